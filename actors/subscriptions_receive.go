@@ -165,7 +165,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 
 // overflows reports whether the messages of subscriptions exceed their limits in an inbox.
 func (sb *subscriptions) overflows(ib *inbox) bool {
-	return ib.fed > sb.shard.rt.cfg.Mail.Entries || ib.fedBytes > inboxBytes
+	return ib.fed > sb.shard.rt.cfg.Mail.Entries || ib.fedBytes > fedBytesLimit
 }
 
 // retryEarly makes the failed entry due that holds back the newest message of an inbox, if there is
@@ -184,7 +184,7 @@ func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
 func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause error) {
 	sb.refused(g, msg, failure.New(failure.Overloaded,
 		"the subscriber keeps failing, and too many entries are waiting for it: %d entries (limit %d) with %d bytes (limit %d); the last failure was %s",
-		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, inboxBytes, shortReason(failureText(cause))))
+		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, fedBytesLimit, shortReason(failureText(cause))))
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.

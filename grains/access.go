@@ -172,15 +172,19 @@ func (v *View) walk(c *collection, from []byte, to kind.Direction, visit func(ke
 
 // unreadable fails the turn because an entry cannot be decoded.
 func (v *View) unreadable(c *collection, key []byte, err error) {
+	v.access.fail(v.errUnreadable(c, key, err))
+}
+
+// errUnreadable returns the failure for an entry that cannot be decoded.
+func (v *View) errUnreadable(c *collection, key []byte, err error) error {
 	name, wrong := c.KeyType.ToJSON(key)
 	if wrong != nil {
 		name = hexKey(key)
 	}
 	if e, ok := err.(*failure.Error); ok && isTooNew(e) { //nolint:errorlint // a wrapped error comes from an upgrade
-		v.access.fail(failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message))
-		return
+		return failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message)
 	}
-	v.access.fail(failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err)))
+	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err))
 }
 
 // attempt calls the given function, which runs an ordinary handler, and returns the handler's
@@ -196,5 +200,8 @@ func (t *Turn) attempt(run func() error) (err error) {
 		t.leave()
 		err = t.access.failed
 	}()
-	return run()
+	if err = run(); err == nil && t.deleted {
+		t.endSubscriptions()
+	}
+	return err
 }

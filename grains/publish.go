@@ -33,7 +33,9 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 		t.Seq = entry.GetSeq()
 		return s.Apply(t, inner, reply)
 	case fanout.MethodPublish:
-		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error { return h.publish(t, string(q.GetRequest())) })
+		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error {
+			return h.publish(t, fanout.ParseJob(string(q.GetRequest())))
+		})
 	case fanout.MethodReceipts:
 		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
 	default:
@@ -68,26 +70,40 @@ func (m *machine) openFeed(t *Turn, name string) (*collection, *fanout.Publisher
 }
 
 // publish sends the next entries of a feed to its subscribers.
-func (m *machine) publish(t *Turn, feed string) error {
-	c, p, err := m.openFeed(t, feed)
+func (m *machine) publish(t *Turn, job fanout.Job) error {
+	c, p, err := m.openFeed(t, job.Feed)
 	if err != nil {
 		return err
 	}
 	t.begin() // converting an entry runs the user's code
-	envelopes, err := p.Publish(func(seq uint64, record []byte, values bool) ([]byte, error) {
+	envelopes, err := p.Publish(job, func(seq uint64, record []byte, values bool) ([]byte, error) {
 		request, err := c.values.request(seq, record, values)
-		if err == nil {
-			return request, nil
+		if err != nil {
+			return nil, t.errUnreadable(c, kind.AppendKeyUint(nil, seq), err)
 		}
-		if isTooNew(err) { // the turn is retried until the node has been upgraded
-			t.unreadable(c, kind.AppendKeyUint(nil, seq), err)
-		}
-		return nil, fanout.UnsendableError("the entry cannot be read: " + excerpt(err))
+		return request, nil
 	})
 	t.end()
 	t.access.check(err)
 	t.sent = append(t.sent, envelopes...)
 	return nil
+}
+
+// endSubscriptions prepares the grain's feeds for kind.Entries.ClearAll, after a handler has deleted
+// the grain. It belongs to the handler's run, because it may need entries that are not in memory.
+func (v *View) endSubscriptions() {
+	a := &v.access
+	a.lock()
+	defer a.unlock()
+	if a.entries == nil || a.failed != nil {
+		return
+	}
+	for _, feed := range a.entries.Unsent() {
+		p, err := fanout.NewPublisher(a.entries, feed, v.turn.Fanout(), v.turn.Seen())
+		if !a.check(err) || !a.check(p.Delete()) {
+			return
+		}
+	}
 }
 
 // confirm records the receipts in an encoded FeedReceipts.
@@ -165,7 +181,7 @@ func (m *machine) describeFanout(q *command) []byte {
 	case fanout.MethodEnvelope, fanout.MethodReceipts:
 		return nil
 	case fanout.MethodPublish:
-		shown.Feed = string(q.GetRequest())
+		shown.Feed = fanout.ParseJob(string(q.GetRequest())).Feed
 	default:
 		inner, entry, err := openEntry(q)
 		if err != nil {

@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -218,7 +219,7 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 	case t.ReadOnly && method == handles.GrainDelete:
 		return false, failure.New(failure.InvalidField, "%s changes the grain; call it with GrainService.Write", method)
 	case method == handles.GrainDelete:
-		return s.deleteUnreadable(t, encodedAnswer(reply))
+		return s.deleteUnreadable(t, q, encodedAnswer(reply))
 	case isInboxMethod(method):
 		return false, kind.ErrMail
 	default:
@@ -228,20 +229,36 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 
 // deleteUnreadable deletes a grain whose state is unreadable, and whose handlers therefore cannot
 // run. Any other grain can be deleted only by its own handlers.
-func (s *state) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err error) {
+func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed bool, err error) {
 	h := s.sharedState
+	if t.Ended != nil {
+		return s.end(t, a)
+	}
 	if s.readable(t) {
 		return false, failure.New(failure.ConditionFailed, "the state of %s/%s is readable, so only the grain's handlers may delete it", h.name, t.Key())
 	}
 	if err := h.remember(s); err != nil {
 		return false, err
 	}
+	seen := h.face(t)
+	err = seen.attempt(func() error { return deleteGrain(s, seen, q, a) })
+	if errors.Is(err, kind.ErrMiss) {
+		s.Undo()
+		return false, h.newState().runAgain(t, q, true, deleteGrain)
+	}
+	if err != nil {
+		return false, err
+	}
+	return s.finish(t, &seen.effects)
+}
+
+// deleteGrain is the handler of handles.GrainDelete.
+func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 	if a != nil {
 		a.Reply, a.Encoding = append(a.Reply[:0], "{}"...), asJSON
 	}
-	seen := h.face(t)
-	seen.Delete()
-	return s.finish(t, &seen.effects)
+	t.Delete()
+	return nil
 }
 
 // finish applies the effects of a handler and checks the resulting state.

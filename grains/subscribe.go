@@ -14,12 +14,12 @@ import (
 // The entries wait in the feed, so the limits on pending messages do not apply. A trimmed entry is
 // kept until it has been sent to all subscribers. If the subscriber's handler fails, or its kind or
 // method does not exist, the entry is retried while later entries wait. Other subscribers are not
-// affected.
+// affected. The same holds if the entry cannot be decoded or upgraded.
 //
-// The subscription ends if the subscriber refuses an entry, if the subscriber falls more than
-// 1,000,000 entries behind, if its next entry cannot be decoded or upgraded, or if the feed's grain
-// is deleted. A subscriber that keeps failing while more than 25,000 entries or 64 MiB from all its
-// subscriptions wait in its inbox refuses the entry with OVERLOADED. A refusal also runs the
+// Deleting the feed's grain ends the subscription like [Feed.Unsubscribe]. The subscription also
+// ends if the subscriber refuses an entry, or falls more than 1,000,000 entries behind. A subscriber
+// that keeps failing while more than 1,000,000 entries or 1 GiB from all its subscriptions wait in
+// its inbox refuses the entry with OVERLOADED. A refusal also runs the
 // [OnRefusal] handler for m, if the feed's kind has one.
 //
 // Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.

@@ -16,47 +16,6 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestUnsendableEntry checks that an entry whose upgrade fails ends only the subscription that
-// needs the entry. The subscriber must receive the earlier entries first, and must be able to
-// subscribe again.
-func TestUnsendableEntry(t *testing.T) {
-	t.Parallel()
-	for want, convert := range map[string]func() (string, error){
-		"failed: no such issue": func() (string, error) { return "", errors.New("no such issue") },
-		"panicked: torn page":   func() (string, error) { panic("torn page") },
-		"too large to send":     func() (string, error) { return strings.Repeat("x", 2*grains.MaxEntryBytes), nil },
-	} {
-		inBubble(t, want, func(t *testing.T) {
-			p := newPress(t, actors.Config{Mail: actors.MailLimits{Window: 4}})
-			p.trouble("slow", 0, errBroken)
-			p.subscribe("slow", "quick")
-			p.publish(10)
-			pass(0)
-			p.stop()
-			p.feed = grains.NewFeed("Paper", "issues", grains.UpgradeValue(1, func(old string) (string, error) {
-				if old == "7 " {
-					return convert()
-				}
-				return old, nil
-			}))
-			p.troubles.Clear()
-			p.start()
-			pass(5 * time.Second)
-			p.edit(func(_ *paper, t *grains.Turn) { p.feed.Append(t, "11") })
-			p.edit(func(_ *paper, t *grains.Turn) {
-				p.feed.Subscribe(t, receive, "slow")
-				p.feed.Append(t, "12")
-			})
-			pass(time.Second)
-			p.wantGot("quick", span(1, 12))
-			p.wantGot("slow", append(span(1, 6), 12))
-			if ended := p.listed("issues.ended"); len(ended) != 1 || !strings.Contains(ended[0], `"key":"slow","method":"Receive","seq":"7"`) || !strings.Contains(ended[0], want) {
-				t.Errorf("the ended subscriptions are %q, want one that ended at entry 7 with %q", ended, want)
-			}
-		})
-	}
-}
-
 // TestOverflowEndsSubscriptions checks that the inbox of a failing grain stays near its limit, whether
 // the grain has many subscriptions or is subscribed again and again. No timer fires meanwhile.
 func TestOverflowEndsSubscriptions(t *testing.T) {

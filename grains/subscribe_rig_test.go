@@ -40,8 +40,9 @@ type reader struct {
 var (
 	issues = grains.NewFeed[string]("Paper", "issues")
 
-	editPaper = grains.Write[int, struct{}]("Paper", "Edit")
-	showPaper = grains.Read[struct{}, paper]("Paper", "Show")
+	editPaper  = grains.Write[int, struct{}]("Paper", "Edit")
+	closePaper = grains.Write[struct{}, struct{}]("Paper", "Close")
+	showPaper  = grains.Read[struct{}, paper]("Paper", "Show")
 
 	receive       = grains.Write[grains.Entry[string], struct{}]("Reader", "Receive")
 	receiveSlowly = grains.Write[string, int]("Reader", "ReceiveSlowly")
@@ -100,7 +101,7 @@ type press struct {
 	cfg   actors.Config
 	store *unsteady
 	more  []*grains.Kind
-	feed  grains.Feed[string] // the version of the feed "issues" that Paper keeps
+	feed  grains.Collection // the version of the feed "issues" that Paper keeps
 
 	edits    sync.Map // the functions that Paper/Edit runs, by number
 	lastEdit atomic.Int64
@@ -133,6 +134,10 @@ func (p *press) kinds() []*grains.Kind {
 				f, _ := p.edits.Load(n)
 				edit, _ := f.(func(*paper, *grains.Turn) error)
 				return struct{}{}, edit(s, t)
+			}),
+			grains.OnWrite(closePaper, func(_ *paper, t *grains.SlowTurn, _ struct{}) (struct{}, error) {
+				t.Delete()
+				return struct{}{}, nil
 			}),
 			grains.OnRefusal(receive, func(s *paper, t *grains.Turn, r grains.Refused[grains.Entry[string]]) error {
 				s.Refusals = append(s.Refusals, fmt.Sprint(r.To, " ", r.In.Seq, " ", string(r.Why.Refusal()), " ", grains.Subscribed(t, issues, receive, r.To)))

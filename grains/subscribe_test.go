@@ -364,10 +364,8 @@ func TestDeleteEndsSubscriptions(t *testing.T) {
 		p.publish(1)
 		p.troubles.Clear()
 		pass(5 * time.Second)
-		p.wantGot("r", span(1, 2))
-		if entries, messages := p.stored('e'), p.stored('m'); entries != 0 || messages != 0 {
-			t.Errorf("%d entries and %d messages are left", entries, messages)
-		}
+		p.wantGot("r", span(1, 5))
+		p.wantNothingLeft()
 	})
 }
 

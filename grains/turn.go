@@ -125,7 +125,7 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 // at that point. Delete also empties the grain's tables and feeds, and ends the subscriptions to
 // those feeds. It cancels all of the grain's tasks and reminders, including those that are already
 // due and those that this turn has set. Messages that were sent without [After] or [At] are still
-// delivered.
+// delivered, and subscribers still receive all entries up to the end of this turn.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()

@@ -10,7 +10,7 @@
 //
 //	FEED.subscribers  a table with one Subscription per subscriber
 //	FEED.progress     a table with one SubscriptionProgress
-//	FEED.ended        a feed of the subscriptions ended by a refusal, by lag or by an unsendable entry
+//	FEED.ended        a feed of the subscriptions ended by a refusal, by lag or by a missing entry
 //
 // The position of a subscriber is the last entry that it has been sent. Subscribers that keep up
 // share the position in FEED.progress, so sending them an entry does not change their records.
@@ -32,6 +32,18 @@
 // checkpoint, and passes skip it until that checkpoint is confirmed. It returns to the shared
 // position once it has caught up. The end of each pass tells the feed which trimmed entries are
 // still needed.
+//
+// # Entries that cannot be converted
+//
+// If the program cannot turn an entry into a request, the subscribers that need the entry fall
+// behind, and the pass continues. A separate [MethodPublish] message retries the conversion. It
+// fails like any message, so an operator sees it, and it starts a pass once it succeeds.
+//
+// # Deletion
+//
+// Deleting a publisher that has unsent entries unsubscribes everyone and trims the feed. If the
+// subscribers are too many for one turn, the deletion is numbered and recorded in FEED.progress,
+// and the next pass applies it to the subscriptions that carry a lower number.
 //
 // # Refusals
 //

@@ -14,8 +14,8 @@ import (
 // The methods of the messages that subscriptions use. No kind can declare these names, so a release
 // without subscriptions keeps such a message waiting.
 const (
-	// MethodPublish and MethodReceipts are handled by the publisher's kind. Their requests are the
-	// name of a feed and a FeedReceipts, respectively.
+	// MethodPublish and MethodReceipts are handled by the publisher's kind. Their requests are a
+	// [Job] and a FeedReceipts, respectively.
 	MethodPublish  = "$publish"
 	MethodReceipts = "$receipts"
 	// MethodEntry is handled by the subscriber's kind. Its request is a FeedMessage.

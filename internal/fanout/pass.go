@@ -25,8 +25,8 @@ const (
 )
 
 // Converter returns the request with which a subscriber's method receives an entry. The argument
-// values is true if the method takes the bare value. An [UnsendableError] ends the subscriptions
-// that need the entry. Any other error must be a *failure.Error, and fails the turn.
+// values is true if the method takes the bare value. An error must be a *failure.Error. It makes the
+// subscribers that need the entry wait.
 type Converter func(seq uint64, record []byte, values bool) (request []byte, err error)
 
 // step is the part of a pass that runs in one turn.
@@ -37,7 +37,7 @@ type step struct {
 	pass     *storev1.SubscriptionProgress
 	weight   int
 	requests map[requestKey][]byte
-	unsent   map[requestKey]UnsendableError
+	failed   map[requestKey]bool
 	open     map[batch]*storev1.FeedEnvelope
 	batches  []batch // the keys of the map open, in the order in which they were added
 }
@@ -65,20 +65,22 @@ type batch struct {
 	checkpoint uint64 // the subscribers' new position
 }
 
-// UnsendableError is the reason why this program cannot turn an entry into a request.
-type UnsendableError string
-
-func (u UnsendableError) Error() string { return string(u) }
-
-// errMissing means that a feed lacks an entry that a subscriber needs. This can happen only after
-// the import of a grain that changed during its export.
-const errMissing = UnsendableError("the entry is missing from the imported feed")
+var (
+	// errUnconverted means that this program cannot turn an entry into a request.
+	errUnconverted = errors.New("the entry cannot be converted")
+	// errMissing means that a feed lacks an entry that a subscriber needs. This can happen only after
+	// the import of a grain that changed during its export.
+	errMissing = errors.New("the entry is missing from the imported feed")
+)
 
 // Publish continues the current pass, or starts a pass if one is needed, and returns the envelopes
-// to send. If work remains, Publish marks the feed as due.
-func (p *Publisher) Publish(convert Converter) ([]kind.Message, error) {
+// to send. If work remains, Publish marks the feed as due. A job that is a retry sends nothing.
+func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) {
 	if p.subscribers.Len() == 0 {
 		return nil, p.feed.Need(0) // an imported feed may retain entries although it has no subscribers
+	}
+	if job.seq != 0 {
+		return nil, p.retry(job, convert)
 	}
 	pass, err := p.readProgress()
 	if err != nil {
@@ -92,7 +94,7 @@ func (p *Publisher) Publish(convert Converter) ([]kind.Message, error) {
 	}
 	st := &step{
 		Publisher: p, convert: convert, pass: pass,
-		requests: make(map[requestKey][]byte), unsent: make(map[requestKey]UnsendableError), open: make(map[batch]*storev1.FeedEnvelope),
+		requests: make(map[requestKey][]byte), failed: make(map[requestKey]bool), open: make(map[batch]*storev1.FeedEnvelope),
 	}
 	if err := st.run(); err != nil {
 		return nil, err
@@ -144,6 +146,9 @@ func (st *step) save() error {
 			return err
 		}
 		pass.Sent, pass.Target, pass.Lowest = pass.GetTarget(), 0, 0
+		if !pass.GetAgain() { // otherwise a deletion may have happened during the pass
+			pass.DeletedAfter = nil
+		}
 	}
 	if st.needsPass(pass) || len(pass.GetNext()) > 0 {
 		st.entries.Publishing().MarkDue(st.name)
@@ -157,6 +162,7 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	if err != nil {
 		return st.unreadable(err)
 	}
+	deleted := applyDeletion(s, st.pass)
 	from := position(s, st.pass.GetSent())
 	if last := st.feed.Last(); last > from && last-from > st.settings.Lag {
 		return st.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, st.settings.Lag))
@@ -166,19 +172,24 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 		st.pass.Lowest = min(st.pass.GetLowest(), from)
 		b.to, b.checkpoint = from, from
 		st.add(b, to.Key, st.lagDoubles(from))
+		if deleted {
+			return put(st.subscribers, key, s)
+		}
 		return nil
 	}
 	window, err := st.fill(&b, s)
-	switch why, unsendable := errors.AsType[UnsendableError](err); {
-	case unsendable && b.to == from:
-		st.weight += len(why)
-		return st.end(key, to, from+1, string(why))
-	case unsendable: // the subscriber gets the earlier entries now, and a later pass ends its subscription
+	switch {
+	case errors.Is(err, errMissing) && b.to == from:
+		return st.end(key, to, from+1, err.Error())
+	case errors.Is(err, errUnconverted) && b.to == from && s.GetBehind() && !deleted:
+		st.pass.Lowest = min(st.pass.GetLowest(), from)
+		return nil
+	case errors.Is(err, errMissing), errors.Is(err, errUnconverted): // the subscriber gets the earlier entries, and falls behind
 	case err != nil:
 		return err
 	}
 	b.checkpoint = b.to
-	changed := s.GetBehind()
+	changed := s.GetBehind() || deleted
 	if gaps := s.GetGaps(); len(gaps) > 0 && b.to >= gaps[0].GetAfter() {
 		if gaps[0].GetThrough() == 0 {
 			st.add(b, to.Key, false)
@@ -209,8 +220,8 @@ func (st *step) lagDoubles(position uint64) bool {
 }
 
 // fill sets b.to to the last entry that a subscriber can be sent now. It returns the smallest window
-// that applies to those entries. If the error is an [UnsendableError], both results are valid, and the error
-// is about the entry after b.to.
+// that applies to those entries. If the error is errMissing or errUnconverted, both results are
+// valid, and the error is about the entry after b.to.
 func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
 	end, size := st.pass.GetTarget(), 0
 	if gaps := s.GetGaps(); len(gaps) > 0 {
@@ -241,8 +252,8 @@ func (st *step) request(of requestKey) ([]byte, error) {
 	if request, ok := st.requests[of]; ok {
 		return request, nil
 	}
-	if why, ok := st.unsent[of]; ok {
-		return nil, why
+	if st.failed[of] {
+		return nil, errUnconverted
 	}
 	record, ok, err := st.feed.Read(of.seq)
 	if err != nil {
@@ -251,15 +262,11 @@ func (st *step) request(of requestKey) ([]byte, error) {
 	if !ok {
 		return nil, errMissing
 	}
-	inner, err := st.convert(of.seq, record, of.values)
-	if len(inner) > maxRequest {
-		err = UnsendableError(fmt.Sprintf("the entry is too large to send: %d bytes, limit %d", len(inner), maxRequest))
-	}
-	if why, ok := errors.AsType[UnsendableError](err); ok {
-		st.unsent[of] = why
-	}
-	if err != nil {
-		return nil, err
+	inner, err := st.toRequest(st.convert, of.seq, record, of.values)
+	if err != nil { // the retry reports the cause
+		st.failed[of] = true
+		st.retryLater(of.seq, of.values)
+		return nil, errUnconverted
 	}
 	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner})
 	st.requests[of] = request

@@ -50,7 +50,7 @@ func NewPublisher(entries kind.Entries, feed string, settings *kind.Fanout, now 
 // the form of its requests changes. The argument values is true if the subscriber's method takes
 // the bare value of each entry.
 func (p *Publisher) Subscribe(to Subscriber, values bool) error {
-	key, s, err := p.find(to)
+	key, s, progress, err := p.findCurrent(to)
 	if err != nil {
 		return err
 	}
@@ -73,39 +73,40 @@ func (p *Publisher) Subscribe(to Subscriber, values bool) error {
 	default:
 		gap.Through = last
 	}
-	s.Values = values
+	s.Values, s.Deletions = values, progress.GetDeletions()
 	p.entries.Publishing().Started++
 	return put(p.subscribers, key, s)
 }
 
 // Unsubscribe ends a subscription after the newest entry, if the subscription exists.
 func (p *Publisher) Unsubscribe(to Subscriber) error {
-	key, s, err := p.find(to)
+	key, s, progress, err := p.findCurrent(to)
 	if err != nil || s == nil || openGap(s) != nil {
 		return err
 	}
-	progress, err := p.readProgress()
-	if err != nil {
-		return err
-	}
-	shared, last, gaps := progress.GetSent(), p.feed.Last(), s.GetGaps()
+	shared := progress.GetSent()
 	if bytes.Compare(key, progress.GetNext()) < 0 {
 		shared = progress.GetTarget()
 	}
-	switch {
-	case position(s, shared) >= last:
+	if position(s, shared) >= p.feed.Last() {
 		return p.remove(key)
-	case len(gaps) > 0 && gaps[len(gaps)-1].GetThrough() == last:
-		gaps[len(gaps)-1].Through = 0
-	default:
-		s.Gaps = append(s.Gaps, &storev1.SubscriptionGap{After: last})
 	}
+	endAfter(s, p.feed.Last())
 	return put(p.subscribers, key, s)
+}
+
+// endAfter opens a gap after the given entry. The subscription must not have an open gap.
+func endAfter(s *storev1.Subscription, last uint64) {
+	if gaps := s.GetGaps(); len(gaps) > 0 && gaps[len(gaps)-1].GetThrough() == last {
+		gaps[len(gaps)-1].Through = 0
+		return
+	}
+	s.Gaps = append(s.Gaps, &storev1.SubscriptionGap{After: last})
 }
 
 // Subscribed reports whether the next entry would be sent to a subscriber.
 func (p *Publisher) Subscribed(to Subscriber) (bool, error) {
-	_, s, err := p.find(to)
+	_, s, _, err := p.findCurrent(to)
 	return s != nil && openGap(s) == nil, err
 }
 
@@ -123,10 +124,16 @@ func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 	if err != nil {
 		return err
 	}
-	p.entries.Publishing().MarkDue(p.name)
 	if progress.GetAgain() {
+		p.entries.Publishing().MarkDue(p.name)
 		return nil
 	}
+	return p.passAgain(progress)
+}
+
+// passAgain stores the progress, and makes sure that a whole pass follows.
+func (p *Publisher) passAgain(progress *storev1.SubscriptionProgress) error {
+	p.entries.Publishing().MarkDue(p.name)
 	progress.Again = true
 	return put(p.progress, progressKey, progress)
 }
@@ -170,6 +177,18 @@ func (p *Publisher) find(of Subscriber) (key []byte, _ *storev1.Subscription, er
 		return nil, nil, p.unreadable(err)
 	}
 	return key, s, nil
+}
+
+// findCurrent is like find, but applies a deletion that no pass has applied to the record yet.
+func (p *Publisher) findCurrent(of Subscriber) (key []byte, s *storev1.Subscription, progress *storev1.SubscriptionProgress, err error) {
+	if key, s, err = p.find(of); err != nil {
+		return nil, nil, nil, err
+	}
+	if progress, err = p.readProgress(); err != nil {
+		return nil, nil, nil, err
+	}
+	applyDeletion(s, progress)
+	return key, s, progress, nil
 }
 
 // addFirst prepares the feed for a new subscriber, if that subscriber is the first.

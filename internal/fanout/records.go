@@ -17,12 +17,8 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The suffixes of the names of a feed's other collections. A program cannot declare a name that
-// contains a dot.
-const (
-	progressSuffix = ".progress"
-	endedSuffix    = ".ended"
-)
+// endedSuffix is like kind.SubscribersSuffix, for the feed of ended subscriptions.
+const endedSuffix = ".ended"
 
 // The version and the type of the values in these collections; see kind.Entry.
 const (
@@ -35,7 +31,7 @@ func subscribersOf(feed string) kind.Collection {
 }
 
 func progressOf(feed string) kind.Collection {
-	return kind.Collection{Name: feed + progressSuffix, KeyType: kind.KeyUint}
+	return kind.Collection{Name: feed + kind.ProgressSuffix, KeyType: kind.KeyUint}
 }
 
 func endedOf(feed string) kind.Collection { return kind.Collection{Name: feed + endedSuffix} }
@@ -57,7 +53,7 @@ func newValue(collection string) proto.Message {
 	switch {
 	case strings.HasSuffix(collection, kind.SubscribersSuffix):
 		return new(storev1.Subscription)
-	case strings.HasSuffix(collection, progressSuffix):
+	case strings.HasSuffix(collection, kind.ProgressSuffix):
 		return new(storev1.SubscriptionProgress)
 	case strings.HasSuffix(collection, endedSuffix):
 		return new(storev1.SubscriptionEnd)

@@ -27,11 +27,15 @@ type Entries interface {
 	// key type.
 	Table(c *Collection) (Table, error)
 	Feed(c *Collection) (Feed, error)
-	// Clear removes all entries of a collection, whatever the type of their keys.
+	// Clear removes all entries of a collection, whatever the type of their keys. A feed with
+	// subscribers is only trimmed.
 	Clear(c *Collection)
 	// ClearAll removes the entries of all collections, including those that the kind does not
-	// declare.
+	// declare. The feeds that Unsent returns are only trimmed and keep their subscriptions, which
+	// the caller must have ended.
 	ClearAll()
+	// Unsent returns the names of the feeds whose subscribers may have yet to be sent an entry.
+	Unsent() []string
 	// Publishing returns the run's report on subscriptions, to which the caller may add.
 	Publishing() *Publishing
 	// Reset discards the changes.

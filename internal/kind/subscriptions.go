@@ -2,9 +2,12 @@ package kind
 
 import "slices"
 
-// SubscribersSuffix is appended to the name of a feed to form the name of the table that lists the
-// feed's subscribers.
-const SubscribersSuffix = ".subscribers"
+// These suffixes are appended to the name of a feed to form the names of the tables that hold its
+// subscriptions. A program cannot declare a name that contains a dot.
+const (
+	SubscribersSuffix = ".subscribers"
+	ProgressSuffix    = ".progress"
+)
 
 // Fanout holds the settings that a grain needs to send the entries of its feeds to subscribers.
 type Fanout struct {
@@ -26,12 +29,19 @@ func (t *Turn) Fanout() *Fanout { return t.shard.Fanout }
 // Publishing describes what a turn has done that concerns the subscriptions to its grain's feeds.
 // The runtime acts on it if the turn succeeds.
 type Publishing struct {
-	// Due lists the feeds that may have entries to send. The runtime gives the grain a turn for each.
+	// Due lists the feeds that may have entries to send, each as a fanout.Job.
+	// The runtime gives the grain a turn for each.
 	Due []string
 	// Started and Ended count the subscriptions that began, and those that ended for any reason other
 	// than Unsubscribe. Why describes one of the subscriptions that ended.
 	Started, Ended uint64
 	Why            string
+}
+
+// Deleted counts subscriptions that the deletion of the grain has ended.
+func (p *Publishing) Deleted(subscriptions uint64) {
+	p.Ended += subscriptions
+	p.Why = "the grain was deleted"
 }
 
 // MarkDue adds a feed to p.Due.

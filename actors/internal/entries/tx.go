@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -214,22 +215,48 @@ func (tx *Tx) Table(c *kind.Collection) (kind.Table, error) { return tx.typed(c)
 func (tx *Tx) Feed(c *kind.Collection) (kind.Feed, error) { return tx.typed(c) }
 
 // Clear implements kind.Entries.
-func (tx *Tx) Clear(c *kind.Collection) { tx.view(c.Name).clear() }
+func (tx *Tx) Clear(c *kind.Collection) {
+	if v := tx.view(c.Name); v.head.Needed != 0 {
+		v.Trim(0)
+	} else {
+		v.clear()
+	}
+}
 
-// ClearAll implements kind.Entries. Only the shard's turn may call it.
+// ClearAll implements kind.Entries.
 func (tx *Tx) ClearAll() {
-	if g := tx.grain; g != nil {
+	unsent := tx.Unsent()
+	for _, v := range tx.views {
+		feed, subscribers := strings.CutSuffix(v.head.Name, kind.SubscribersSuffix)
+		if subscribers {
+			tx.publishing.Deleted(v.head.Len)
+		}
+		switch {
+		case !slices.Contains(unsent, strings.TrimSuffix(feed, kind.ProgressSuffix)):
+			v.clear()
+		case v.head.IsFeed():
+			v.Trim(0)
+		}
+	}
+}
+
+// Unsent implements kind.Entries. It opens all of the grain's collections.
+func (tx *Tx) Unsent() (feeds []string) {
+	tx.lock()
+	defer tx.unlock()
+	if g := tx.grain; g != nil && tx.fork == nil {
 		for i := range g.heads {
-			tx.view(g.heads[i].Name)
+			if name := g.heads[i].Name; tx.opened(name) == nil {
+				tx.open(name)
+			}
 		}
 	}
 	for _, v := range tx.views {
-		if v.head.Len > 0 && strings.HasSuffix(v.head.Name, kind.SubscribersSuffix) {
-			tx.publishing.Ended += v.head.Len
-			tx.publishing.Why = "the grain was deleted"
+		if v.head.HasUnsent() {
+			feeds = append(feeds, v.head.Name)
 		}
-		v.clear()
 	}
+	return feeds
 }
 
 // charge counts a change of the given size against the limit of the turn.

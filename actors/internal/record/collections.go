@@ -46,7 +46,10 @@ func (h *Head) Stored() Head {
 }
 
 // HasStored reports whether any entry of the collection is stored.
-func (h *Head) HasStored() bool { return h.Len > 0 || h.Needed != 0 && h.Needed <= h.Last }
+func (h *Head) HasStored() bool { return h.Len > 0 || h.HasUnsent() }
+
+// HasUnsent reports whether a subscriber may have yet to be sent an entry of a feed.
+func (h *Head) HasUnsent() bool { return h.Needed != 0 && h.Needed <= h.Last }
 
 // IsFeed reports whether the collection is a feed.
 func (h *Head) IsFeed() bool { return h.KeyType == "" }

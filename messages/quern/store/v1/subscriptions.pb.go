@@ -38,7 +38,9 @@ type Subscription struct {
 	Values bool `protobuf:"varint,5,opt,name=values,proto3" json:"values,omitempty"`
 	// The ranges of entries that were appended while the grain was unsubscribed, in ascending order.
 	// A range is removed once the entries before it have been sent.
-	Gaps          []*SubscriptionGap `protobuf:"bytes,6,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps []*SubscriptionGap `protobuf:"bytes,6,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// SubscriptionProgress.deletions when the grain last subscribed.
+	Deletions     uint64 `protobuf:"varint,7,opt,name=deletions,proto3" json:"deletions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -115,6 +117,13 @@ func (x *Subscription) GetGaps() []*SubscriptionGap {
 	return nil
 }
 
+func (x *Subscription) GetDeletions() uint64 {
+	if x != nil {
+		return x.Deletions
+	}
+	return 0
+}
+
 // SubscriptionGap is a range of entries that a subscriber does not receive.
 type SubscriptionGap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -183,7 +192,12 @@ type SubscriptionProgress struct {
 	// The lowest position of any subscriber that the current pass has visited.
 	Lowest uint64 `protobuf:"varint,4,opt,name=lowest,proto3" json:"lowest,omitempty"`
 	// Set if another pass is needed, because a subscriber that is behind is ready for more entries.
-	Again         bool `protobuf:"varint,5,opt,name=again,proto3" json:"again,omitempty"`
+	Again bool `protobuf:"varint,5,opt,name=again,proto3" json:"again,omitempty"`
+	// The number of deletions of the publisher that have left it to a pass to end the subscriptions.
+	Deletions uint64 `protobuf:"varint,6,opt,name=deletions,proto3" json:"deletions,omitempty"`
+	// The feed's last entry at each of the latest of these deletions, oldest first. The list is
+	// emptied once a pass has applied it to all subscriptions.
+	DeletedAfter  []uint64 `protobuf:"varint,7,rep,packed,name=deleted_after,json=deletedAfter,proto3" json:"deleted_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +265,20 @@ func (x *SubscriptionProgress) GetAgain() bool {
 		return x.Again
 	}
 	return false
+}
+
+func (x *SubscriptionProgress) GetDeletions() uint64 {
+	if x != nil {
+		return x.Deletions
+	}
+	return 0
+}
+
+func (x *SubscriptionProgress) GetDeletedAfter() []uint64 {
+	if x != nil {
+		return x.DeletedAfter
+	}
+	return nil
 }
 
 // SubscriptionEnd is an entry of the feed FEED.ended. It describes a subscription that was ended by
@@ -606,23 +634,26 @@ var File_quern_store_v1_subscriptions_proto protoreflect.FileDescriptor
 
 const file_quern_store_v1_subscriptions_proto_rawDesc = "" +
 	"\n" +
-	"\"quern/store/v1/subscriptions.proto\x12\x0equern.store.v1\"\xbb\x01\n" +
+	"\"quern/store/v1/subscriptions.proto\x12\x0equern.store.v1\"\xd9\x01\n" +
 	"\fSubscription\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x1c\n" +
 	"\tconfirmed\x18\x02 \x01(\x04R\tconfirmed\x12\x16\n" +
 	"\x06behind\x18\x03 \x01(\bR\x06behind\x12\x12\n" +
 	"\x04sent\x18\x04 \x01(\x04R\x04sent\x12\x16\n" +
 	"\x06values\x18\x05 \x01(\bR\x06values\x123\n" +
-	"\x04gaps\x18\x06 \x03(\v2\x1f.quern.store.v1.SubscriptionGapR\x04gaps\"A\n" +
+	"\x04gaps\x18\x06 \x03(\v2\x1f.quern.store.v1.SubscriptionGapR\x04gaps\x12\x1c\n" +
+	"\tdeletions\x18\a \x01(\x04R\tdeletions\"A\n" +
 	"\x0fSubscriptionGap\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x18\n" +
-	"\athrough\x18\x02 \x01(\x04R\athrough\"\x84\x01\n" +
+	"\athrough\x18\x02 \x01(\x04R\athrough\"\xc7\x01\n" +
 	"\x14SubscriptionProgress\x12\x12\n" +
 	"\x04sent\x18\x01 \x01(\x04R\x04sent\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x16\n" +
 	"\x06target\x18\x03 \x01(\x04R\x06target\x12\x16\n" +
 	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\x12\x14\n" +
-	"\x05again\x18\x05 \x01(\bR\x05again\"s\n" +
+	"\x05again\x18\x05 \x01(\bR\x05again\x12\x1c\n" +
+	"\tdeletions\x18\x06 \x01(\x04R\tdeletions\x12#\n" +
+	"\rdeleted_after\x18\a \x03(\x04R\fdeletedAfter\"s\n" +
 	"\x0fSubscriptionEnd\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
