@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"log/slog"
 	"slices"
 	"time"
 
@@ -128,8 +129,8 @@ func (cs *collections) abandonUpload(at uploadKey) {
 }
 
 // replace runs the last part of an import. The function apply imports the state. If apply replaces
-// the state, the collections are replaced as well.
-func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func() error) error {
+// the state, the collections are replaced as well. The time of the export is 0 if it is unknown.
+func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt int64, apply func() error) error {
 	r := st.Imported
 	if r.Collections == nil && g.collections() == nil {
 		return apply()
@@ -155,6 +156,13 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func()
 		return err
 	}
 	if in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_ADDED || in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
+		if cs.of(g).HasUnsent() {
+			cs.shard.rt.log.Warn("an import has replaced a feed with unsent entries; its subscribers get only those in the file",
+				slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key))
+		}
+		if imported.HasFeed() {
+			cs.shard.gate.charge(cs.of(g).NoteLost(exportedAt, cs.shard.now()))
+		}
 		cs.shard.gate.charge(imported.Install(cs.of(g), r, in.Entries))
 		cs.shard.gate.markDirty(g)
 		cs.shard.wakePolls(g)

@@ -63,8 +63,10 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		if !r.OK {
 			return fmt.Errorf("actors: shard %d has epoch %d, expected %d: a node is using the store", i, r.Epoch, epoch)
 		}
+		began := max(r.Time, now.UnixMilli())
+		records := []storage.Record{paused, record.LostPeriod(r.Time, began)}
 		// The next restore uses this time to compute how far the epoch was ahead of the clock.
-		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: max(r.Time, now.UnixMilli()), Records: []storage.Record{paused}}
+		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: began, Records: records}
 	}
 	for i, v := range store.Commit(ctx, batches) {
 		if v.Status != storage.Done {

@@ -80,7 +80,8 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 	var err error
 	switch {
 	case !in.GetMore():
-		err = s.collections.replace(g, st, in, func() error {
+		q, _ := c.command.(*quernv1.TransferServiceImportRequest)
+		err = s.collections.replace(g, st, in, q.GetAtMs(), func() error {
 			size := g.size()
 			changed, err := s.apply(g, c, in)
 			if changed && err == nil {

@@ -14,7 +14,7 @@ import (
 
 // Feed is an append-only log that belongs to a grain. Its entries have consecutive sequence
 // numbers, starting at 1. A number is never used again, not even after [Feed.Trim] or after the
-// grain was deleted.
+// grain was deleted. Only a restore or an import can take a feed back; see [Feed.Resume].
 //
 // A feed is stored and read like a [Table], and its changes are undone in the same way. Only a
 // feed's iterators ever read from the disk.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"unsafe"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -72,11 +74,23 @@ func (f Feed[V]) Public() Feed[V] {
 // these reasons:
 //
 //   - CURSOR_TRIMMED: [Feed.Trim] or [Turn.Delete] has removed the next entry.
-//   - CURSOR_AHEAD: after is greater than [Feed.Last].
+//   - CURSOR_AHEAD: after is greater than [Feed.Last], or a restore or an import has undone entries
+//     that the loop has passed. To notice this between two loops as well, use [Feed.Resume].
 //   - NOT_PUBLIC: the node's declaration of the feed lacks [Feed.Public].
 //   - TOO_MANY_FOLLOWERS: the node has reached its limit. Only a new follower is refused.
 func (f Feed[V]) Follow(ctx context.Context, to handles.Invoker, key string, after uint64) iter.Seq2[Entry[V], error] {
 	return f.follow(ctx, to, &quernv1.GrainServiceFollowRequest{Key: key, After: after})
+}
+
+// Resume is like [Feed.Follow] with the cursor last.Seq, but also fails with CURSOR_AHEAD if a
+// restore or an import has given that number to another entry. It uses only last.Seq and last.Time.
+// With a zero Entry, it starts at the oldest entry.
+func (f Feed[V]) Resume(ctx context.Context, to handles.Invoker, key string, last Entry[V]) iter.Seq2[Entry[V], error] {
+	q := &quernv1.GrainServiceFollowRequest{Key: key, After: last.Seq}
+	if !last.Time.IsZero() {
+		q.AfterTime = timestamppb.New(last.Time)
+	}
+	return f.follow(ctx, to, q)
 }
 
 // FollowNew is like [Feed.Follow], but skips the entries that are already in the feed when the
@@ -97,7 +111,7 @@ func (f Feed[V]) follow(ctx context.Context, to handles.Invoker, q *quernv1.Grai
 	}
 }
 
-// follow implements Feed.Follow and Feed.FollowNew. c may be nil.
+// follow implements Feed.Follow, Feed.Resume and Feed.FollowNew. c may be nil.
 func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.GrainServiceFollowRequest) iter.Seq2[erasedEntry, error] {
 	var wrong error
 	switch {

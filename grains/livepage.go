@@ -1,6 +1,8 @@
 package grains
 
 import (
+	"time"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/feedpage"
@@ -66,13 +68,14 @@ func (v *View) page(feed *collection, in feedpage.Request, as encoding) ([]byte,
 		return nil, failure.New(failure.CursorAhead, "cannot follow %s of %.200q after entry %d: the feed has only reached entry %d", feed, v.key, cursor, last)
 	case cursor < trimmed:
 		return nil, failure.New(failure.CursorTrimmed, "cannot follow %s of %.200q after entry %d: the entries up to %d have been removed", feed, v.key, cursor, trimmed)
-	case cursor == last:
-		return nil, nil
+	case in.Time > 0 && v.replaced(feed, cursor, in.Time):
+		return nil, failure.New(failure.CursorAhead, "cannot follow %s of %.200q after entry %d: a restore or an import has replaced the entry that had this number at %s",
+			feed, v.key, cursor, time.UnixMilli(in.Time).UTC().Format(time.RFC3339Nano))
+	}
+	if cursor == last {
+		return v.emptyPage(feed, in, cursor), nil
 	}
 	page, start := feedpage.Begin(cursor), cursor
-	if cursor == last {
-		return page, nil
-	}
 	v.walk(feed, kind.AppendKeyUint(nil, cursor+1), kind.AtOrAbove, func(key, record []byte) bool {
 		value, at, err := feed.values.recode(record, as)
 		if err != nil {
@@ -89,4 +92,40 @@ func (v *View) page(feed *collection, in feedpage.Request, as encoding) ([]byte,
 		feedpage.SetMore(page)
 	}
 	return page, nil
+}
+
+// emptyPage returns the reply to a follower that is up to date. If the entry at the cursor has been
+// removed, the cursor gets the current time.
+func (v *View) emptyPage(feed *collection, in feedpage.Request, cursor uint64) []byte {
+	if in.Time == feedpage.AskTime && cursor > 0 {
+		at, stored := v.timeOf(feed, cursor)
+		if !stored {
+			at = v.turn.Seen()
+		}
+		if at > 0 { // an imported entry may have no time
+			return feedpage.Position(cursor, at)
+		}
+	}
+	if in.Start == feedpage.After {
+		return nil
+	}
+	return feedpage.Begin(cursor)
+}
+
+// replaced reports whether a cursor with the given time belongs to another history of the feed.
+func (v *View) replaced(feed *collection, cursor uint64, at int64) bool {
+	if appended, stored := v.timeOf(feed, cursor); stored {
+		return appended != at
+	}
+	lost, err := v.access.entries.Lost(at)
+	v.access.check(err)
+	return lost
+}
+
+// timeOf returns when an entry was appended. It returns false if the entry has been removed.
+func (v *View) timeOf(feed *collection, seq uint64) (at int64, stored bool) {
+	record, stored, err := v.feed(feed, true).Read(seq)
+	v.access.check(err)
+	e, err := kind.ParseEntry(record)
+	return e.Time, stored && err == nil
 }

@@ -23,6 +23,8 @@ type Update struct {
 	Entries []FeedEntry
 	// Cursor is the sequence number after which a follower would resume.
 	Cursor uint64
+	// CursorTime lets a follower that resumes notice a restore; pass it as AfterTime. It may be zero.
+	CursorTime time.Time
 	// Heartbeat is true if the update has neither a reply nor entries.
 	Heartbeat bool
 }
@@ -60,6 +62,8 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 	switch {
 	case in.GetFromNow() && (page.Cursor != 0 || in.GetResume()):
 		return failure.New(failure.InvalidCursor, "cannot start both at the end of the feed and after entry %d; choose one", page.Cursor)
+	case in.GetAfterTime() != nil && (page.Cursor == 0 || !in.GetAfterTime().IsValid()):
+		return failure.New(failure.InvalidCursor, "a cursor's time must be a valid timestamp, and needs a sequence number above 0")
 	case in.GetFromNow():
 		page.Start = feedpage.Newest
 	case page.Cursor == 0 && !in.GetResume():
@@ -69,10 +73,15 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 		Key: in.GetKey(), Kind: in.GetKind(), Method: GrainFollow, Request: page.Append(nil), Encoding: in.GetEncoding(),
 	}}
 	u := &p.update
+	at := in.GetAfterTime().AsTime().UnixMilli()
+	p.setCursorTime(at)
 	return p.run(ctx, func(out *quernv1.GrainServicePollResponse) (err error) {
 		more := false
-		if len(out.GetReply()) > 0 {
-			page.Cursor, more, err = feedpage.Parse(out.GetReply(), func(seq uint64, at int64, value []byte) {
+		if cursor, cursorTime, ok := feedpage.ParsePosition(out.GetReply()); ok {
+			page.Cursor, at = cursor, cursorTime
+		} else if len(out.GetReply()) > 0 {
+			page.Cursor, more, err = feedpage.Parse(out.GetReply(), func(seq uint64, appended int64, value []byte) {
+				at = appended
 				u.Entries = append(u.Entries, FeedEntry{seq, time.UnixMilli(at), value})
 			})
 		}
@@ -82,11 +91,21 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 		if more {
 			p.next.Version = 0 // the next page is due without a further change
 		}
+		p.setCursorTime(at)
 		page.Start = feedpage.After
 		p.next.Request, p.next.Digest = page.Append(nil), noEntries
 		u.Cursor, u.Heartbeat = page.Cursor, len(u.Entries) == 0
 		return nil
 	})
+}
+
+// setCursorTime sets the time of a follower's cursor. The time is unknown unless it is positive.
+func (p *poller) setCursorTime(at int64) {
+	if at > 0 {
+		p.next.CursorTimeMs, p.update.CursorTime = at, time.UnixMilli(at)
+	} else {
+		p.next.CursorTimeMs, p.update.CursorTime = feedpage.AskTime, time.Time{}
+	}
 }
 
 // noEntries is the digest of the reply that a follower gets if it is up to date.
@@ -147,7 +166,7 @@ func (p *poller) poll(ctx context.Context) (*quernv1.GrainServicePollResponse, e
 		})
 		in, q := &c.in, p.next
 		in.Key, in.Kind, in.Method, in.Request, in.Encoding, in.Strict = q.Key, q.Kind, q.Method, q.Request, q.Encoding, q.Strict
-		in.Version, in.Digest, in.WaitMs = q.Version, q.Digest, q.WaitMs
+		in.Version, in.Digest, in.WaitMs, in.CursorTimeMs = q.Version, q.Digest, q.WaitMs, q.CursorTimeMs
 		c.op.Method, c.op.Key, c.op.Request, c.op.Reply = GrainPoll, in.Key, in, &c.out
 		err := p.to.Invoke(ctx, &c.op)
 		switch {

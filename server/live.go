@@ -52,6 +52,9 @@ func serveLive(ctx context.Context, b Backend, c *watchCaller, in keyedMessage, 
 
 func followResponse(u *handles.Update) *quernv1.GrainServiceFollowResponse {
 	out := &quernv1.GrainServiceFollowResponse{Cursor: u.Cursor, Entries: make([]*quernv1.FeedEntry, len(u.Entries))}
+	if !u.CursorTime.IsZero() {
+		out.CursorTime = timestamppb.New(u.CursorTime)
+	}
 	for i, e := range u.Entries {
 		out.Entries[i] = &quernv1.FeedEntry{Seq: e.Seq, Time: timestamppb.New(e.Time), Value: e.Value}
 	}

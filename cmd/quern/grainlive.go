@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/feedpage"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -50,7 +51,7 @@ func (f *grainFeed) Decode(ctx *kong.DecodeContext) (err error) {
 
 type grainFollowCommand struct {
 	remote
-	After string    `placeholder:"SEQ" help:"Start after the entry with this sequence number, or after the newest entry if SEQ is 'now' (default: start with the oldest entry)."`
+	After string    `placeholder:"SEQ" help:"Start after the entry with this sequence number, or after the newest entry if SEQ is 'now' (default: start with the oldest entry). Append @ and the entry's time to fail if a restore has replaced the entry."`
 	Feed  grainFeed `arg:"" help:"KIND/FEED of a public feed, such as Room/lines."`
 	Key   string    `arg:"" type:"name" help:"The grain's key."`
 }
@@ -62,8 +63,8 @@ func (k *grainFollowCommand) Run(ctx context.Context, a *app) error {
 	}
 	if k.After != "" && !in.GetFromNow() {
 		var err error
-		if in.After, err = strconv.ParseUint(k.After, 10, 64); err != nil {
-			return cli.Usagef("--after %q: must be a sequence number or the word now", k.After)
+		if in.After, in.AfterTime, err = feedpage.ParseCursor(k.After); err != nil {
+			return cli.Usagef("--after %q: must be a sequence number or the word now, or have the form SEQ@TIME", k.After)
 		}
 	}
 	return k.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {

@@ -9,6 +9,11 @@
 //
 // If the request has the start [After] and the feed has no later entry, the reply is empty. All
 // followers that are up to date therefore have the same reply, whatever their cursor is.
+//
+// A poll carries the time of its cursor in a field of its own, which earlier releases ignore. The
+// grain's node puts the byte 3 and the time, as a uvarint, before such a request. If the request
+// asks for the time and there is no entry to return, the reply is the byte 2, followed by the
+// cursor and its time as uvarints.
 package feedpage
 
 import (
@@ -27,25 +32,49 @@ const (
 	Newest              // after the newest entry
 )
 
+// The first bytes of a request and of a reply that have the time of a cursor.
+const (
+	timedRequest = 3
+	timedReply   = 2
+)
+
+// AskTime is the time in the request of a follower that does not know the time of its cursor yet.
+const AskTime = -1
+
 // Request asks for a page.
 type Request struct {
 	Feed   string
 	Start  Start
 	Cursor uint64
+	// Time is the time of the cursor, or AskTime, or 0 if the follower does not use times.
+	Time int64
 }
 
 // Append appends the encoded request to b.
 func (r Request) Append(b []byte) []byte {
+	if r.Time != 0 {
+		b = append(b, WithTime(nil, r.Time)...)
+	}
 	return append(binary.AppendUvarint(append(b, byte(r.Start)), r.Cursor), r.Feed...)
+}
+
+// WithTime returns a copy of an encoded request, with a time added.
+func WithTime(request []byte, time int64) []byte {
+	b := make([]byte, 0, 1+binary.MaxVarintLen64+len(request))
+	return append(binary.AppendUvarint(append(b, timedRequest), uint64(time)), request...)
 }
 
 // ParseRequest decodes a request. It returns false if the request is malformed.
 func ParseRequest(b []byte) (Request, bool) {
+	var time uint64
+	if len(b) > 0 && b[0] == timedRequest {
+		time, b, _ = cutUvarint(b[1:]) // b is empty after a failure
+	}
 	if len(b) == 0 || Start(b[0]) > Newest {
 		return Request{}, false
 	}
 	cursor, feed, ok := cutUvarint(b[1:])
-	return Request{Feed: string(feed), Start: Start(b[0]), Cursor: cursor}, ok
+	return Request{Feed: string(feed), Start: Start(b[0]), Cursor: cursor, Time: int64(time)}, ok
 }
 
 // Begin returns a page without entries, whose first entry will be the one after cursor.

@@ -36,6 +36,9 @@ type Entries interface {
 	ClearAll()
 	// Unsent returns the names of the feeds whose subscribers may have yet to be sent an entry.
 	Unsent() []string
+	// Lost reports whether a restore or an import may have undone a change that was made at the given
+	// time, in Unix milliseconds.
+	Lost(at int64) (bool, error)
 	// Publishing returns the run's report on subscriptions, to which the caller may add.
 	Publishing() *Publishing
 	// Reset discards the changes.

@@ -52,6 +52,11 @@ func (g *Grain) HasEntries() bool {
 	return g != nil && slices.ContainsFunc(g.runs, func(r *run) bool { return r != nil })
 }
 
+// HasUnsent reports whether a subscriber may have yet to be sent an entry of a feed.
+func (g *Grain) HasUnsent() bool {
+	return slices.ContainsFunc(g.heads, func(h record.Head) bool { return h.HasUnsent() })
+}
+
 // InUse reports whether a handler is reading the collections off the shard. g may be nil.
 func (g *Grain) InUse() bool { return g != nil && len(g.forks) > 0 }
 

@@ -84,6 +84,16 @@ func (in *Import) Stage(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) 
 	return size, nil
 }
 
+// HasFeed reports whether any of the imported collections is a feed.
+func (in *Import) HasFeed() bool {
+	for _, c := range in.tally.Collections {
+		if c.KeyType == "" {
+			return true
+		}
+	}
+	return false
+}
+
 // Stored reports whether all staged entries are in the store.
 func (in *Import) Stored() bool { return in.commit <= in.shard.durable.Load() }
 

@@ -59,6 +59,7 @@ type Shard struct {
 	// number stays in the map after the import has ended, because the sweep may already have read
 	// its range.
 	spared map[uint64]bool
+	lost   lostPeriods // forks use it too
 }
 
 // commitLog holds the records of one commit.

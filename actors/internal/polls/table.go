@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/feedpage"
 	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -119,6 +120,10 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 	if wait == 0 || wait > maxWait {
 		wait = maxWait
 	}
+	request := in.GetRequest()
+	if at := in.GetCursorTimeMs(); follower && at != 0 {
+		request = feedpage.WithTime(request, at)
+	}
 	tb.mu.Lock()
 	if err := tb.closed; err != nil {
 		tb.mu.Unlock()
@@ -127,7 +132,7 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 	}
 	p.timeout = time.AfterFunc(wait, p.expire)
 	t := tb.topicOf(topicKey{kind, in.GetKey(), follower})
-	tb.join(p, queryKey{topic: t, method: in.GetMethod(), request: string(in.GetRequest()), encoding: in.GetEncoding(), strict: in.GetStrict()})
+	tb.join(p, queryKey{topic: t, method: in.GetMethod(), request: string(request), encoding: in.GetEncoding(), strict: in.GetStrict()})
 	tb.startReads()
 	return p
 }

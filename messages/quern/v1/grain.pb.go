@@ -485,7 +485,10 @@ type GrainServiceFollowRequest struct {
 	Encoding Encoding `protobuf:"varint,6,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
 	// Set this field if `after` is the `cursor` of an earlier response. The value 0 then means
 	// that the client needs entry 1, so the stream fails if that entry has been removed.
-	Resume        bool `protobuf:"varint,7,opt,name=resume,proto3" json:"resume,omitempty"`
+	Resume bool `protobuf:"varint,7,opt,name=resume,proto3" json:"resume,omitempty"`
+	// The `cursor_time` of an earlier response, or the `time` of the entry `after`. If it is set, the
+	// stream fails with CURSOR_AHEAD if a restore or an import has replaced that entry.
+	AfterTime     *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=after_time,json=afterTime,proto3" json:"after_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -569,13 +572,22 @@ func (x *GrainServiceFollowRequest) GetResume() bool {
 	return false
 }
 
+func (x *GrainServiceFollowRequest) GetAfterTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AfterTime
+	}
+	return nil
+}
+
 // GrainServiceFollowResponse holds the next entries of a feed. A response without entries is a
 // heartbeat.
 type GrainServiceFollowResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Entries []*FeedEntry           `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
 	// The value of `after` with which a new stream continues after this response; see `resume`.
-	Cursor        uint64 `protobuf:"varint,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor uint64 `protobuf:"varint,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The value of `after_time` that belongs to `cursor`, if there is one.
+	CursorTime    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=cursor_time,json=cursorTime,proto3" json:"cursor_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -622,6 +634,13 @@ func (x *GrainServiceFollowResponse) GetCursor() uint64 {
 		return x.Cursor
 	}
 	return 0
+}
+
+func (x *GrainServiceFollowResponse) GetCursorTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CursorTime
+	}
+	return nil
 }
 
 // FeedEntry is an entry of a feed.
@@ -703,7 +722,9 @@ type GrainServicePollRequest struct {
 	// The digest of the reply that the client already has. If it is empty, any reply is new.
 	Digest []byte `protobuf:"bytes,8,opt,name=digest,proto3" json:"digest,omitempty"`
 	// How long to wait for a new reply. 0 means 30 s, which is also the maximum.
-	WaitMs        uint32 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	WaitMs uint32 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// For a follower, the time that belongs to its cursor, in Unix milliseconds, or -1 to ask for it.
+	CursorTimeMs  int64 `protobuf:"zigzag64,10,opt,name=cursor_time_ms,json=cursorTimeMs,proto3" json:"cursor_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -797,6 +818,13 @@ func (x *GrainServicePollRequest) GetDigest() []byte {
 func (x *GrainServicePollRequest) GetWaitMs() uint32 {
 	if x != nil {
 		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *GrainServicePollRequest) GetCursorTimeMs() int64 {
+	if x != nil {
+		return x.CursorTimeMs
 	}
 	return 0
 }
@@ -2563,7 +2591,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x06strict\x18\x06 \x01(\bR\x06strict\"O\n" +
 	"\x19GrainServiceWatchResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x1c\n" +
-	"\theartbeat\x18\x02 \x01(\bR\theartbeat\"\xce\x01\n" +
+	"\theartbeat\x18\x02 \x01(\bR\theartbeat\"\x89\x02\n" +
 	"\x19GrainServiceFollowRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -2571,14 +2599,18 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x05after\x18\x04 \x01(\x04R\x05after\x12\x19\n" +
 	"\bfrom_now\x18\x05 \x01(\bR\afromNow\x12.\n" +
 	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12\x16\n" +
-	"\x06resume\x18\a \x01(\bR\x06resume\"c\n" +
+	"\x06resume\x18\a \x01(\bR\x06resume\x129\n" +
+	"\n" +
+	"after_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\tafterTime\"\xa0\x01\n" +
 	"\x1aGrainServiceFollowResponse\x12-\n" +
 	"\aentries\x18\x01 \x03(\v2\x13.quern.v1.FeedEntryR\aentries\x12\x16\n" +
-	"\x06cursor\x18\x02 \x01(\x04R\x06cursor\"c\n" +
+	"\x06cursor\x18\x02 \x01(\x04R\x06cursor\x12;\n" +
+	"\vcursor_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"cursorTime\"c\n" +
 	"\tFeedEntry\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"\x84\x02\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\xaa\x02\n" +
 	"\x17GrainServicePollRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -2588,7 +2620,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x06strict\x18\x06 \x01(\bR\x06strict\x12\x18\n" +
 	"\aversion\x18\a \x01(\x06R\aversion\x12\x16\n" +
 	"\x06digest\x18\b \x01(\fR\x06digest\x12\x17\n" +
-	"\await_ms\x18\t \x01(\rR\x06waitMs\"b\n" +
+	"\await_ms\x18\t \x01(\rR\x06waitMs\x12$\n" +
+	"\x0ecursor_time_ms\x18\n" +
+	" \x01(\x12R\fcursorTimeMs\"b\n" +
 	"\x18GrainServicePollResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x18\n" +
@@ -2811,48 +2845,50 @@ var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
 	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
 	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
-	8,  // 6: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
-	31, // 7: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
-	0,  // 8: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
-	12, // 9: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
-	13, // 10: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
-	14, // 11: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	17, // 12: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
-	16, // 13: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	26, // 14: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	28, // 15: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
-	32, // 16: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	20, // 17: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	21, // 18: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	13, // 19: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	22, // 20: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	24, // 21: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	23, // 22: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	26, // 23: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	25, // 24: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	25, // 25: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	26, // 26: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	27, // 27: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	29, // 28: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 29: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 30: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 31: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 32: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
-	6,  // 33: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
-	9,  // 34: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
-	11, // 35: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 36: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 37: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 38: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	5,  // 39: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
-	7,  // 40: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
-	10, // 41: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
-	19, // 42: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	36, // [36:43] is the sub-list for method output_type
-	29, // [29:36] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	31, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
+	8,  // 7: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
+	31, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
+	31, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	0,  // 10: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
+	12, // 11: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
+	13, // 12: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
+	14, // 13: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
+	17, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
+	16, // 15: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
+	26, // 16: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	28, // 17: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
+	32, // 18: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
+	20, // 19: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	21, // 20: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	13, // 21: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	22, // 22: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	24, // 23: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
+	23, // 24: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	26, // 25: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	25, // 26: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	25, // 27: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
+	26, // 28: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	27, // 29: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	29, // 30: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 31: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 32: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 33: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 34: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 35: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 36: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 37: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 38: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 39: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 40: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 41: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 42: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 43: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	19, // 44: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	38, // [38:45] is the sub-list for method output_type
+	31, // [31:38] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }

@@ -1,0 +1,26 @@
+package record
+
+import (
+	"encoding/binary"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// TableLost holds the periods whose changes a restore or an import may have undone.
+const TableLost = 'l'
+
+// LostPeriod returns the record of the period [from, to), in Unix milliseconds.
+func LostPeriod(from, to int64) storage.Record {
+	return storage.Record{
+		Key:   binary.BigEndian.AppendUint64([]byte{TableLost}, uint64(from)),
+		Value: binary.BigEndian.AppendUint64(nil, uint64(to)),
+	}
+}
+
+// ParseLostPeriod parses a record of TableLost. It returns false if the record is malformed.
+func ParseLostPeriod(key, value []byte) (from, to int64, ok bool) {
+	if len(key) != 1+8 || len(value) < 8 {
+		return 0, 0, false
+	}
+	return int64(binary.BigEndian.Uint64(key[1:])), int64(binary.BigEndian.Uint64(value)), true
+}
