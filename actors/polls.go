@@ -18,6 +18,9 @@ import (
 
 const defaultFollowerLimit = 250_000
 
+// FollowerLimit returns Config.FollowerLimit, or its default.
+func (r *Runtime) FollowerLimit() int { return r.cfg.FollowerLimit }
+
 var errPollCanceled = failure.New(failure.Canceled, "the poll was canceled")
 
 // SubmitPoll starts a poll. The completer receives the result, possibly before SubmitPoll returns.

@@ -37,6 +37,8 @@ type core struct {
 	peers Peer
 	// heartbeat is how long a watch may go without an event before a heartbeat is sent.
 	heartbeat time.Duration
+	// writeTimeout is Config.WriteTimeout, or 0 for no limit.
+	writeTimeout time.Duration
 	// nodeName is the DNS name in the certificates of the cluster's nodes, or empty if TLS is off.
 	// plaintext is true if connections without TLS are also accepted.
 	nodeName  string

@@ -53,7 +53,7 @@
 // or a calling grain from the network only on the stream of another node. Config.Intercept wraps each
 // operation and watch of a client between admission and the backend.
 //
-// [NewHandler] serves the routes of some user-defined kinds without a listener, for a program that
+// [Handlers] serves the routes of some user-defined kinds without a listener, for a program that
 // authenticates the requests itself.
 //
 // # Watches
@@ -67,7 +67,8 @@
 // Following a feed and watching a read method of a user-defined kind count as watches too. They are
 // served as methods of GrainService, and as server-sent events (GET /Kind/name). Such a stream asks
 // the backend for more only after it has written the previous update, so the server holds only one
-// update for a client that stops reading.
+// update for a client that stops reading. Over HTTP, every watch writes through a responseStream,
+// which ends the response of such a client.
 //
 // # Requests that are rejected early
 //

@@ -40,22 +40,23 @@ var eventsMethod = &handles.Method{Kind: "grain", Name: "Events", Procedure: que
 
 // sendEvents serves a request for server-sent events.
 func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Cache-Control", "no-store")
-	stream := &eventStream{w: w, id: r.Header.Get("Last-Event-ID")}
+	response, ctx := c.streamResponse(w, r, c.writeTimeout)
+	defer response.finish()
+	stream := &eventStream{w: response, id: lastEventID(r)}
 	if stream.id == endID {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	q, wrong := parseEventsRequest(r)
+	q, wrong := parseEventsRequest(r, stream.id)
 	if wrong != nil {
 		c.metrics.fail(wrong.Reason)
 		stream.end(r, wrong)
 		return
 	}
-	endRequest(w, r)
+	stream.fromNow = q.follow.GetFromNow()
 	on := *c
 	on.transport = stream
-	err := on.runWatch(r.Context(), r.RemoteAddr, q.grain(), func(ctx context.Context, b Backend) error {
+	err := on.runWatch(ctx, r.RemoteAddr, q.grain(), func(ctx context.Context, b Backend) error {
 		return q.serve(ctx, b, c.core, stream)
 	})
 	if e, ok := errors.AsType[*failure.Error](err); ok && r.Context().Err() == nil {
@@ -66,8 +67,9 @@ func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
 // eventStream writes server-sent events, and serves as their transport. Only the request's
 // goroutine uses it. It keeps no buffer between updates, and blocks while the client does not read.
 type eventStream struct {
-	w     http.ResponseWriter
-	begun bool
+	w       *responseStream
+	begun   bool
+	fromNow bool // the client has asked for the end of a feed, and has no position yet
 	// id is the position from which the client would resume. Each block without an entry repeats
 	// it, because the standard lets a client forget the ID of an earlier connection.
 	id string
@@ -81,16 +83,23 @@ func (*eventStream) fail(_ context.Context, e *failure.Error) error { return e }
 func (s *eventStream) sendEntries(u *handles.Update) error {
 	var events bytes.Buffer
 	for _, e := range u.Entries {
-		b := strconv.AppendUint(append(events.AvailableBuffer(), "id: "...), e.Seq, 10)
-		b = strconv.AppendUint(append(b, "\ndata: {\"Seq\":"...), e.Seq, 10)
+		b := strconv.AppendUint(append(events.AvailableBuffer(), `data: {"Seq":`...), e.Seq, 10)
 		b = e.Time.UTC().AppendFormat(append(b, `,"Time":"`...), time.RFC3339Nano)
 		events.Write(append(b, `","Value":`...))
 		if err := writeOneLine(&events, e.Value); err != nil {
 			return err
 		}
-		events.WriteString("}\n\n")
+		// The ID comes last, because some libraries resume from the ID of an incomplete event.
+		b = strconv.AppendUint(append(events.AvailableBuffer(), "}\nid: "...), e.Seq, 10)
+		events.Write(append(b, "\n\n"...))
 	}
 	s.id = strconv.FormatUint(u.Cursor, 10)
+	if s.fromNow && events.Len() == 0 {
+		// Some libraries ignore the ID of a block without data. They would ask for the end of the feed
+		// again when they reconnect, and miss the entries in between.
+		events.WriteString("event: start\ndata:\n" + s.idField() + "\n")
+	}
+	s.fromNow = false
 	return s.send(u, &events)
 }
 
@@ -129,9 +138,7 @@ func (s *eventStream) send(u *handles.Update, events *bytes.Buffer) error {
 	if _, err := events.WriteTo(s.w); err != nil {
 		return sendError{err}
 	}
-	if err := http.NewResponseController(s.w).Flush(); err != nil {
-		return sendError{err}
-	}
+	s.w.Flush()
 	return nil
 }
 
@@ -149,7 +156,6 @@ func (s *eventStream) begin(retryAfter time.Duration) {
 	h := s.w.Header()
 	h.Set("Content-Type", eventsType)
 	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("X-Accel-Buffering", "no")                                    // nginx would otherwise hold events back
 	delay := max(retryAfter, reconnectDelay/2) + rand.N(reconnectDelay) //nolint:gosec // jitter need not be secure
 	fmt.Fprintf(s.w, "retry: %d\n", delay.Milliseconds())               //nolint:gosec // a number cannot contain markup
 }
@@ -157,6 +163,9 @@ func (s *eventStream) begin(retryAfter time.Duration) {
 // end reports why the stream has ended.
 func (s *eventStream) end(r *http.Request, e *failure.Error) {
 	temporary := e.Retryable() || e.Reason == failure.OutcomeUnknown || e.Reason == failure.DeadlineExceeded
+	if e == errNoFlush {
+		temporary = true // the client gets one page each time it reconnects
+	}
 	if wrongRequest(e.Reason) && !s.begun {
 		_ = connect.NewErrorWriter().Write(s.w, r, connectFailure(e))
 		return

@@ -97,6 +97,12 @@ data: {"reason":"INTERNAL",.*"retry":false}
 `)
 }
 
+func TestIDsCannotForgeEvents(t *testing.T) {
+	t.Parallel()
+	s := start(t, replying("1", ""), waitLong)
+	expect(t, openEvents(t, s, watchPath+"&lastEventId=1%0Adata:2"), "retry: \\d+\ndata: 1\n\n: heartbeat\nid: .*\n\n")
+}
+
 func TestStopEndsEvents(t *testing.T) {
 	t.Parallel()
 	s := start(t, replying("1"), waitLong)

@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,15 +16,52 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // eventsType is the media type of server-sent events.
 const eventsType = "text/event-stream"
 
-// wantsEvents reports whether a request asks for server-sent events.
-func wantsEvents(r *http.Request) bool {
-	return r.Method == http.MethodGet && strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType)
+// wantsEvents reports whether a request asks for server-sent events. Generated clients often send no
+// suitable Accept header, so a GET of a public feed or of a read method needs none.
+func (c *core) wantsEvents(r *http.Request) bool {
+	if r.Method != http.MethodGet {
+		return false
+	}
+	if strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType) {
+		return true
+	}
+	kindName, name, _ := ownKind(r.URL.Path)
+	for _, api := range c.apis {
+		if api.Name == kindName {
+			return slices.ContainsFunc(api.Feeds, func(f kind.PublicFeed) bool { return f.Name == name }) ||
+				slices.ContainsFunc(api.Methods, func(m kind.Signature) bool { return m.Name == name && !m.Write && !m.Internal })
+		}
+	}
+	return false
+}
+
+var (
+	// lastIDParameter matches the parameters that libraries send instead of the header Last-Event-ID.
+	lastIDParameter = regexp.MustCompile(`(?i)^(evs_)?last[-_]?event[-_]?id$`)
+	// ignoredParameter matches the parameters that only get a request past caches and buffers.
+	ignoredParameter = regexp.MustCompile(`(?i)^(_.*|evs_.*|r|t|v|ts|cb|rnd|rand|random|timestamp|no[-_]?cache|cache[-_]?bust(er)?|padding)$`)
+)
+
+// lastEventID returns the ID of the last event that the client has received, or "". The header takes
+// precedence over a parameter, because EventSource reconnects with its original URL.
+func lastEventID(r *http.Request) string {
+	id, query := r.Header.Get("Last-Event-ID"), r.URL.Query()
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		if values := query[name]; id == "" && lastIDParameter.MatchString(name) {
+			id = values[len(values)-1] // a library appends its ID to the URL that it was given
+		}
+	}
+	if strings.ContainsAny(id, "\r\n") { // the ID is sent back, and must not be able to forge an event
+		return strconv.Quote(id)
+	}
+	return id
 }
 
 // eventsRequest is a request for server-sent events. Its URL names a feed or a read method, and
@@ -36,7 +74,7 @@ type eventsRequest struct {
 
 // parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter "after" for a feed
 // or "request" for a read method.
-func parseEventsRequest(r *http.Request) (*eventsRequest, *failure.Error) {
+func parseEventsRequest(r *http.Request, lastID string) (*eventsRequest, *failure.Error) {
 	query, wrong := eventsQuery(r.URL.RawQuery)
 	if wrong != nil {
 		return nil, wrong
@@ -50,7 +88,7 @@ func parseEventsRequest(r *http.Request) (*eventsRequest, *failure.Error) {
 	q := new(eventsRequest)
 	if !query.Has("request") {
 		q.follow = &quernv1.GrainServiceFollowRequest{Key: to.key, Kind: kind, Feed: name, Encoding: encoding}
-		if wrong := q.setCursor(query, r.Header.Get("Last-Event-ID")); wrong != nil {
+		if wrong := q.setCursor(query, lastID); wrong != nil {
 			return nil, wrong
 		}
 	}
@@ -73,6 +111,7 @@ func eventsQuery(raw string) (url.Values, *failure.Error) {
 		switch {
 		case strings.Contains(strings.ToLower(name), "token"):
 			return nil, failure.New(failure.InvalidField, "a token is not accepted in the URL, because URLs get logged; send it in the Authorization header")
+		case lastIDParameter.MatchString(name), ignoredParameter.MatchString(name):
 		case name != "key" && name != "after" && name != "request":
 			return nil, failure.New(failure.InvalidField, `unknown parameter %.40q in the URL: use "key", and either "after" (for a feed) or "request" (for a read method)`, name)
 		case name != "key" && len(query[name]) > 1:
@@ -93,7 +132,7 @@ func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure
 	case lastEventID != "":
 		q.follow.Resume = true
 		if q.follow.After, err = strconv.ParseUint(lastEventID, 10, 64); err != nil {
-			return failure.New(failure.InvalidCursor, "the header Last-Event-ID is %.40q, which is not a sequence number", lastEventID)
+			return failure.New(failure.InvalidCursor, "the Last-Event-ID is %.40q, which is not a sequence number", lastEventID)
 		}
 	case after == "now":
 		q.follow.FromNow = true

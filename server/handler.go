@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -13,17 +14,33 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// NewHandler returns an HTTP handler that a program mounts in its own server. The handler serves the
+// Handlers creates the HTTP handlers of one node, which share a limit on their watches. Its methods may
+// be called concurrently.
+type Handlers struct{ watches *watchTable }
+
+// NewHandlers returns a Handlers that serves up to the given number of followers and watchers.
+func NewHandlers(limit int) *Handlers {
+	watches := newWatchTable(limit, limit)
+	watches.full = failure.New(failure.TooManyFollowers, "too many followers and watchers on this node: limit %d", limit).After(time.Second)
+	return &Handlers{watches}
+}
+
+// Stop ends all watches with STOPPING, and rejects new ones. It does not wait for their clients.
+func (h *Handlers) Stop() { h.watches.close() }
+
+// New returns an HTTP handler that a program mounts in its own server. The handler serves the
 // calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
 // OpenAPI document of those kinds, and nothing else.
 //
 // The program authenticates the requests, so the handler takes the user from a request's context. It
-// ignores the settings in cfg that concern listeners, TLS, origins and access control.
-func NewHandler(cfg Config) http.Handler {
+// ignores the settings in cfg that concern listeners, TLS, origins, access control and the number of
+// watches.
+func (h *Handlers) New(cfg Config) http.Handler {
 	cfg.Access, cfg.TLS = nil, nil
 	cfg.APIs = slices.DeleteFunc(slices.Clone(cfg.APIs), func(api kind.API) bool { return !slices.Contains(cfg.Kinds, api.Name) })
 	s := &Server{cfg: cfg.withDefaults()}
 	s.core = newCore(s.cfg)
+	s.core.watches = h.watches
 	all := *s.core
 	s.core.intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {

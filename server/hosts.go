@@ -48,7 +48,7 @@ func (s *Server) ownPages(next http.Handler) http.Handler {
 	domains := s.ownDomains()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// A browser sends no Origin header with a GET to the page's own origin.
-		page := r.Header.Get("Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || wantsEvents(r)
+		page := r.Header.Get("Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || s.core.wantsEvents(r)
 		trusted := r.TLS != nil || s.core.access != nil && r.Header.Get("Authorization") != "" || s.allowsOrigin(r) || s.allowsHost(r)
 		if !page || trusted || ownHost(hostOf(r.Host), domains) {
 			next.ServeHTTP(w, r)

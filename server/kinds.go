@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"net/url"
+	"path"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
@@ -54,7 +57,7 @@ func (c *core) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
 		writeText(w, refused.Reason.HTTP(), refused.Error())
 		return
 	}
-	document, err := openapi.Document(c.visibleAPIs(r.Context()), c.access != nil)
+	document, err := openapi.Document(c.visibleAPIs(r.Context()), c.access != nil, pathPrefix(r))
 	if err != nil {
 		writeText(w, http.StatusInternalServerError, err.Error())
 		return
@@ -64,4 +67,15 @@ func (c *core) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-cache, private")
 	_, _ = w.Write(document)
+}
+
+// pathPrefix returns the prefix that a proxy and the program's router have removed from the path of a
+// request for the OpenAPI document. The result does not end with a slash.
+func pathPrefix(r *http.Request) string {
+	mount := ""
+	if sent, err := url.ParseRequestURI(r.RequestURI); err == nil {
+		mount = path.Dir(sent.Path)
+	}
+	prefix := url.URL{Path: path.Join("/", r.Header.Get("X-Forwarded-Prefix"), mount)}
+	return strings.TrimSuffix(prefix.EscapedPath(), "/")
 }

@@ -70,9 +70,6 @@ func (w withReason) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
-// Flush implements http.Flusher.
-func (w withReason) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() } // http.Server's writers support flushing
-
 // Unwrap returns the underlying writer, for use by http.ResponseController.
 func (w withReason) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 

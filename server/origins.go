@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,13 @@ const preflightMaxAge = "3600"
 // defaultPorts maps each scheme of an origin to the port that browsers omit.
 var defaultPorts = map[string]uint64{"http": 80, "https": 443}
 
+// pagelessSchemes never appear in an Origin header. Any other scheme can, because mobile apps, desktop
+// apps and browser extensions choose their own.
+var pagelessSchemes = []string{"", "file", "ftp", "ws", "wss"}
+
+// asciiHost matches the hosts that need no conversion. Browsers allow more of them than DNS does.
+var asciiHost = regexp.MustCompile(`^[\w.-]+$`)
+
 // ParseOrigins validates web origins, such as https://app.example.com, and returns them in the form
 // in which browsers send them.
 func ParseOrigins(origins []string) ([]string, error) {
@@ -48,8 +56,8 @@ func parseOrigin(origin string) (string, error) {
 		return "", errors.New("wildcards are not supported; name each origin")
 	case origin == "null":
 		return "", errors.New("any site can use this origin; serve the page over HTTP, and allow the origin of that server")
-	case err != nil || defaultPorts[u.Scheme] == 0 || u.Hostname() == "":
-		return "", errors.New("must be http://HOST[:PORT] or https://HOST[:PORT]")
+	case err != nil || slices.Contains(pagelessSchemes, u.Scheme) || u.Hostname() == "":
+		return "", errors.New("must be http://HOST[:PORT], https://HOST[:PORT], or the origin of an app, such as capacitor://localhost")
 	case u.User != nil || u.Path != "" && u.Path != "/" || strings.ContainsAny(origin, "?#"):
 		return "", fmt.Errorf("an origin has no user, path, query or fragment; use %s://%s", u.Scheme, u.Host)
 	}
@@ -76,6 +84,9 @@ func originHost(host string) (string, error) {
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Is6() {
 		return "[" + ip.String() + "]", nil
 	}
+	if asciiHost.MatchString(host) {
+		return strings.ToLower(host), nil
+	}
 	ascii, err := idna.Lookup.ToASCII(host)
 	if err != nil {
 		return "", fmt.Errorf("%q is not a valid host name", host)
@@ -85,15 +96,15 @@ func originHost(host string) (string, error) {
 
 // allowsOrigin reports whether a request comes from a page of an allowed origin.
 func (s *Server) allowsOrigin(r *http.Request) bool {
-	return slices.Contains(s.origins, r.Header.Get("Origin"))
+	return slices.Contains(s.origins, strings.ToLower(r.Header.Get("Origin")))
 }
 
 // allowsHost reports whether a request is addressed to the host of an allowed origin. That is the
 // case if a proxy serves a page and the node under one name.
 func (s *Server) allowsHost(r *http.Request) bool {
 	return slices.ContainsFunc(s.origins, func(origin string) bool {
-		_, host, _ := strings.Cut(origin, "://")
-		return strings.EqualFold(host, r.Host)
+		scheme, host, _ := strings.Cut(origin, "://")
+		return defaultPorts[scheme] != 0 && strings.EqualFold(host, r.Host)
 	})
 }
 
@@ -134,7 +145,7 @@ func (s *Server) refusesOrigin(r *http.Request) bool {
 	if origin == "" || strings.EqualFold(host, r.Host) || r.Header.Get("Sec-Fetch-Site") == "same-origin" {
 		return false
 	}
-	return len(s.origins) > 0 || isPreflight(r) || wantsEvents(r)
+	return len(s.origins) > 0 || isPreflight(r) || s.core.wantsEvents(r)
 }
 
 func isPreflight(r *http.Request) bool {

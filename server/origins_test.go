@@ -13,6 +13,12 @@ func TestParseOrigins(t *testing.T) {
 	for origin, want := range map[string]string{
 		"https://app.example":       "https://app.example",
 		" HTTPS://App.Example:443/": "https://app.example",
+		"capacitor://localhost":     "capacitor://localhost",
+		"Ionic://localhost:80/":     "ionic://localhost:80",
+		"app://-":                   "app://-",
+		"app://.":                   "app://.",
+		"safari-web-extension://AB": "safari-web-extension://ab",
+		"http://my_app:3000":        "http://my_app:3000",
 		"http://localhost:80":       "http://localhost",
 		"http://localhost:443":      "http://localhost:443",
 		"http://127.0.0.1:08080":    "http://127.0.0.1:8080",
@@ -31,6 +37,9 @@ func TestParseOrigins(t *testing.T) {
 		"app.example":               "must be http://HOST",
 		"localhost:8080":            "must be http://HOST",
 		"file:///index.html":        "must be http://HOST",
+		"file://host":               "must be http://HOST",
+		"wss://app.example":         "must be http://HOST",
+		"//app.example":             "must be http://HOST",
 		"https://":                  "must be http://HOST",
 		"https://a.example b":       "must be http://HOST",
 		"https://app.example/chat":  "use https://app.example",
@@ -109,6 +118,20 @@ func TestOwnOrigin(t *testing.T) {
 	} {
 		if code, body := ask(t, test.to, "localhost:7412", test.headers...); code != http.StatusOK {
 			t.Errorf("%v: got %d %s", test.headers, code, body)
+		}
+	}
+}
+
+func TestOriginsOfApps(t *testing.T) {
+	t.Parallel()
+	const headers = "cache-control,last-event-id,x-requested-with"
+	origins := []string{"capacitor://localhost", "safari-web-extension://AB-12"}
+	s := start(t, &fake{}, func(c *server.Config) { c.AllowOrigins = origins })
+	for _, origin := range origins {
+		r := do(t, s, http.MethodOptions, "/Room/lines?key=k", nil, "Origin", origin,
+			"Access-Control-Request-Method", "GET", "Access-Control-Request-Headers", headers)
+		if r.header.Get("Access-Control-Allow-Origin") != origin || r.header.Get("Access-Control-Allow-Headers") != headers {
+			t.Errorf("%s: got %d %v", origin, r.code, r.header)
 		}
 	}
 }

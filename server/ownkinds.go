@@ -128,7 +128,7 @@ func (s ownKinds) before(next http.Handler, events *caller, options ...connect.H
 		switch _, _, own := ownKind(r.URL.Path); {
 		case !own:
 			next.ServeHTTP(w, r)
-		case wantsEvents(r):
+		case events.wantsEvents(r):
 			events.sendEvents(w, r)
 		default:
 			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))

@@ -36,6 +36,8 @@ func (m *sharedMessage) encoded(encoding string, encode func(proto.Message) ([]b
 // watchTable limits the number of watches on a server, and ends the watches when the server stops.
 type watchTable struct {
 	limit, perConn int
+	full           *failure.Error // rejects the watches beyond limit
+	warnings       rateLimit      // limits warnings about streams that cannot be served
 
 	mu     sync.Mutex // guards the fields below
 	open   map[*openWatch]struct{}
@@ -54,7 +56,7 @@ var (
 )
 
 func newWatchTable(limit, perConn int) *watchTable {
-	return &watchTable{limit: limit, perConn: perConn, open: make(map[*openWatch]struct{}), conns: make(map[string]int)}
+	return &watchTable{limit: limit, perConn: perConn, full: errManyWatches, open: make(map[*openWatch]struct{}), conns: make(map[string]int)}
 }
 
 // enter registers a watch or returns the reason for rejecting it. A registered watch must call
@@ -66,7 +68,7 @@ func (t *watchTable) enter(w *openWatch) *failure.Error {
 	case t.closed:
 		return errStopping
 	case len(t.open) >= t.limit:
-		return errManyWatches
+		return t.full
 	case t.conns[w.conn] >= t.perConn:
 		return errConnWatches
 	}
@@ -147,6 +149,9 @@ func (c *caller) runWatch(ctx context.Context, conn string, in proto.Message, w 
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	if stream, ok := ctx.Value(responseStreamKey{}).(*responseStream); ok {
+		stream.begin(ctx)
+	}
 	open := &openWatch{conn: conn, end: cancel}
 	if refused := c.watches.enter(open); refused != nil {
 		c.metrics.fail(refused.Reason)

@@ -9,7 +9,6 @@ import (
 	"mime"
 	"net/http"
 	"slices"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -20,23 +19,7 @@ import (
 
 // connect serves a watch over Connect and gRPC-Web.
 func (c *watchCaller) connect(ctx context.Context, in keyedMessage, out connect.StreamingHandlerConn) error {
-	if endRequest, ok := ctx.Value(endRequestKey{}).(func()); ok {
-		endRequest()
-	}
 	return c.watch(ctx, out.Peer().Addr, in, connectSink{out})
-}
-
-// endRequestKey is the context key for a function that calls endRequest. A Connect watch calls
-// that function after reading the request.
-type endRequestKey struct{}
-
-// endRequest clears the request's read deadline, because a watch outlasts that deadline.
-// endRequest first reads the rest of the body while the deadline still applies. Without that read,
-// net/http would read the rest at the end of the call, without any deadline.
-func endRequest(w http.ResponseWriter, r *http.Request) {
-	if _, err := io.Copy(io.Discard, r.Body); err == nil {
-		_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
-	}
 }
 
 // connectSink sends a watch's events over Connect or gRPC-Web.
@@ -51,19 +34,23 @@ func (s connectSink) Send(m proto.Message) error {
 // other method, receives one line of JSON per event, so that curl can be used to watch.
 func (c *watchCaller) orLines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		timeout := c.writeTimeout
+		if c.method == handles.LockHolding {
+			timeout = 0 // a holder that ignores its heartbeats may still be working
+		}
+		stream, ctx := c.streamResponse(w, r, timeout)
+		defer stream.finish()
 		if !isPlainJSON(r) {
-			ctx := context.WithValue(r.Context(), endRequestKey{}, func() { endRequest(w, r) })
-			next.ServeHTTP(w, r.WithContext(ctx))
+			next.ServeHTTP(stream, r.WithContext(ctx))
 			return
 		}
 		in := c.request()
 		err := readJSON(r, in)
-		lines := &lineSink{w: w, r: r}
+		lines := &lineSink{w: stream, r: r}
 		if err == nil {
-			endRequest(w, r)
 			line := *c.caller
 			line.transport = lines
-			err = (&watchCaller{&line, c.method, c.serve}).watch(r.Context(), r.RemoteAddr, in, lines)
+			err = (&watchCaller{&line, c.method, c.serve}).watch(ctx, r.RemoteAddr, in, lines)
 		}
 		lines.end(err)
 	})
@@ -91,7 +78,7 @@ func readJSON(r *http.Request, into proto.Message) error {
 
 // lineSink writes one line of JSON per event. The lineSink also serves as the watch's transport.
 type lineSink struct {
-	w     http.ResponseWriter
+	w     *responseStream
 	r     *http.Request
 	begun bool
 }
@@ -110,7 +97,8 @@ func (s *lineSink) Send(m proto.Message) error {
 	if _, err := s.w.Write(append(slices.Clip(line), '\n')); err != nil {
 		return fmt.Errorf("server: write an event: %w", err)
 	}
-	return http.NewResponseController(s.w).Flush()
+	s.w.Flush()
+	return nil
 }
 
 func (s *lineSink) answered(_ context.Context, o handles.Origin) { setOrigin(s.w.Header(), o) }

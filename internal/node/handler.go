@@ -18,8 +18,7 @@ func (n *Node) Handler(kinds []*grains.Kind) http.Handler {
 func (n *Node) HandlerThrough(kinds []*grains.Kind, chain []grains.Interceptor) http.Handler {
 	cfg := server.Config{
 		Backend: backend{n}, Intercept: n.interceptor(chain), Watches: n.watches, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
-		APIs:       n.apis(),
-		MaxWatches: -1, MaxWatchesPerConn: -1, // Config.MaxFollowers limits them, and the program's server limits its connections
+		APIs: n.apis(),
 	}
 	if m := n.member; m != nil {
 		cfg.Backend = memberBackend{m.router, m}
@@ -29,7 +28,7 @@ func (n *Node) HandlerThrough(kinds []*grains.Kind, chain []grains.Interceptor) 
 			cfg.Kinds = append(cfg.Kinds, string(k.Name()))
 		}
 	}
-	return server.NewHandler(cfg)
+	return n.handlers.New(cfg)
 }
 
 // watches implements server.Config.Watches.

@@ -48,6 +48,7 @@ type Node struct {
 	certs   *certs.Source                  // nil without TLS
 	trusted atomic.Int64                   // end of the lease of a standalone node on PostgreSQL; see leaseExtended
 
+	handlers    *server.Handlers // nil until the runtime has started
 	incarnation cluster.Incarnation
 	backups     backups
 	uploads     uploads
@@ -193,6 +194,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.running.Store(n.runtime)
+	n.handlers = server.NewHandlers(n.runtime.FollowerLimit())
 	if n.member != nil {
 		return n.member.start(ctx)
 	}
@@ -277,6 +279,9 @@ func (n *Node) stop(ctx context.Context) error {
 	n.backups.stopSchedule()
 	if n.member != nil {
 		errs = append(errs, n.member.leave(ctx))
+	}
+	if n.handlers != nil {
+		n.handlers.Stop()
 	}
 	if n.server != nil {
 		errs = append(errs, n.server.Stop(ctx))

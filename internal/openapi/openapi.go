@@ -18,8 +18,9 @@ import (
 type object = map[string]any
 
 // Document returns the document for the methods and public feeds of the given kinds, without their
-// internal methods. If bearer is true, the document says that callers send a token.
-func Document(apis []kind.API, bearer bool) ([]byte, error) {
+// internal methods. If bearer is true, the document says that callers send a token. The prefix is
+// the path under which the routes are served, such as "/api", or "" for the root.
+func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
 	b := builder{paths: object{}}
 	components := object{"responses": object{"Error": b.errorResponse()}}
 	for _, api := range apis {
@@ -34,12 +35,13 @@ func Document(apis []kind.API, bearer bool) ([]byte, error) {
 	}
 	components["schemas"] = b.set.Named
 	document := object{
-		"openapi": "3.1.0",
-		"info":    object{"title": "Quern grains", "version": "1"},
-		// The URL is relative to the document, so it is also correct behind a proxy or a prefix.
-		"servers":    []object{{"url": "."}},
+		"openapi":    "3.1.0",
+		"info":       object{"title": "Quern grains", "version": "1"},
 		"paths":      b.paths,
 		"components": components,
+	}
+	if prefix != "" { // clients append each path to the URL, so "/" or "." would give them two slashes
+		document["servers"] = []object{{"url": prefix}}
 	}
 	if bearer {
 		components["securitySchemes"] = object{"token": object{"type": "http", "scheme": "bearer"}}
@@ -139,7 +141,7 @@ func asJSON(media object) object { return object{"application/json": media} }
 // event's data, so an extension holds that schema.
 func events(data *schema.Schema) object {
 	return object{
-		"description": "Server-sent events, whose data is JSON. The request must have the header Accept: text/event-stream.",
+		"description": "Server-sent events, whose data is JSON. Only the events without a name hold entries or replies.",
 		"content":     object{"text/event-stream": object{"schema": schema.String(), "x-data-schema": data}},
 	}
 }

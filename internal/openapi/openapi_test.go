@@ -237,13 +237,17 @@ func TestDocument(t *testing.T) {
 			{Name: "Credit", Write: true, Internal: true, Request: reflect.TypeFor[Extra](), Reply: base},
 		},
 		Feeds: []kind.PublicFeed{{Name: "lines", Value: reflect.TypeFor[tree]()}},
-	}}, false)
+	}}, false, "")
 	var document struct {
+		Servers    []any
 		Paths      map[string]map[string]struct{ OperationID string }
 		Components struct{ Schemas map[string]any }
 	}
 	if err := errors.Join(err, json.Unmarshal(text, &document)); err != nil {
 		t.Fatal(err)
+	}
+	if document.Servers != nil {
+		t.Errorf("the servers are %v, want none", document.Servers)
 	}
 	const paths = "{/Room/Peek:{get:{OperationID:Room.Peek.watch},post:{OperationID:Room.Peek}},/Room/Post:{post:{OperationID:Room.Post}},/Room/lines:{get:{OperationID:Room.lines.follow}}}"
 	if got := outline(t, document.Paths); got != paths {
