@@ -90,7 +90,7 @@ sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat 
 	$(if $(RACE),CGO_ENABLED=1) go test $(if $(RACE),-race) -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME) $(if $(SEED),-sim.seed=$(SEED))
 
 .PHONY: services
-services: redis consul postgres grpcio grpcurl prometheus chromium
+services: redis consul postgres grpcio grpcurl prometheus chromium seaweedfs
 
 .PHONY: consul
 consul: ## Find or fetch Consul, for the cluster tests
@@ -106,13 +106,13 @@ TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long ./sto
 SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 
 .PHONY: test-whole test-race test-faults test-race-faults
-test-whole: shells seaweedfs ## Run at full size the packages that make test shortens or defers, except those in test-faults
+test-whole: shells ## Run at full size the packages that make test shortens or defers, except those in test-faults
 	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(sort $(SHORTENED) $(filter $(DEFERRED),$(TESTED))))'
 
 test-race: ## Run the short tests with the race detector, except those in test-race-faults
 	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/test/cluster | xargs)"
 
-test-faults: services typescript seaweedfs ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
+test-faults: services typescript ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
 	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
 
 # With the race detector, one cluster under load can use two CPUs, so the tests run one at a time.
@@ -138,7 +138,7 @@ breaking: ## Check that protocol, Go API, command line and routes are compatible
 	@scripts/breaking.sh $(AGAINST)
 
 .PHONY: released
-released: buf consul postgres ## Record a release for `make breaking` and internal/test/compat (REF=…)
+released: buf consul postgres seaweedfs ## Record a release for `make breaking` and internal/test/compat (REF=…)
 	@scripts/released.sh $(REF)
 
 .PHONY: check-generated

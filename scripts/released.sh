@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # scripts/released.sh REF adds a release to the records in internal/test/compat. It builds the
 # release from REF, a tag or a commit, and runs it to write the test data. It needs Consul, a
-# PostgreSQL server and pg_dump.
+# PostgreSQL server, pg_dump and SeaweedFS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 ref=${1:?usage: make released REF=TAG-OR-COMMIT}
 notes=internal/test/compat/testdata/notes
 RELEASED_TREE=$(scripts/tree.sh "$ref" $notes)
-RELEASED_NAME=$(git rev-parse --short=7 "$ref^{commit}")
+RELEASED_NAME=$(git rev-parse --short=8 "$ref^{commit}")
+[[ ! -d internal/test/compat/testdata/releases/${RELEASED_NAME:0:7} ]] || RELEASED_NAME=${RELEASED_NAME:0:7}
 if git show-ref --verify --quiet "refs/tags/$ref"; then
 	RELEASED_NAME=${ref//[^a-zA-Z0-9.]/-}
 fi
@@ -33,11 +34,13 @@ done
 trap finish EXIT
 trap 'exit 1' INT TERM
 
-writer=$notes
+writer=$notes/full
+[[ -f $RELEASED_TREE/grains/task.go ]] || writer=$notes # the second release has no collections or tasks
 [[ -d $RELEASED_TREE/serve ]] || writer=cmd/quern # the first release has no user kinds
 go build -C "$RELEASED_TREE" -buildvcs=false -o "$RELEASED_QUERN" ./cmd/quern
 go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WRITER" "./$writer"
 
 mkdir -p "${files[0]}"
 .tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "${files[0]}/proto.binpb"
+scripts/apidiff.sh record "$RELEASED_TREE" "${files[0]}"
 QUERN_REQUIRE_SERVICES=1 go test -vet=off -count=1 -tags=released -run=TestRecord ./internal/test/compat

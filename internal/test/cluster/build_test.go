@@ -17,7 +17,7 @@ import (
 
 // These are the commits of the releases. The tests build programs from these commits, and so need
 // a clone with the full history.
-const firstRelease, lastRelease = "f27e645", "0fd7b4d"
+const firstRelease, lastRelease = "f27e645", "30079193"
 
 // These are the file names of the programs that build creates.
 const (

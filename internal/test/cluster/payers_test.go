@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/cluster/testdata/bank/ledger"
-	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -38,8 +37,8 @@ type pair struct{ from, to string }
 
 // A life identifies one process of a node.
 type life struct {
-	node, program string
-	number        int // counts the processes of that node
+	node   string
+	number int // counts the processes of that node
 }
 
 // A tenure identifies a period in which one process owns a shard. The period may span several
@@ -154,10 +153,10 @@ func (b *bank) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // beginLife records that a node is starting a new process.
-func (b *bank) beginLife(node, program string) {
+func (b *bank) beginLife(node string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.lives[node] = life{node, program, b.lives[node].number + 1}
+	b.lives[node] = life{node, b.lives[node].number + 1}
 }
 
 // returns lists the shards that were observed to return to a process that had owned them
@@ -171,25 +170,6 @@ func (b *bank) returns() (all []tenure) {
 		}
 	}
 	return all
-}
-
-// excused returns the accounts whose payments may have been lost or repeated because of the
-// known bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns
-// to a process that runs that release. An account is excused if its own shard, or the shard of one
-// of its payers, has returned to such a process.
-func (b *bank) excused() map[string]bool {
-	excused := make(map[string]bool)
-	for _, t := range b.returns() {
-		for n := range allAccounts {
-			if t.program != releasedBank || keyspace.Shard(account(n), bankShards) != t.shard {
-				continue
-			}
-			for payee := range 1 + payees {
-				excused[account(n+payee)] = true
-			}
-		}
-	}
-	return excused
 }
 
 // acknowledged returns the number of acknowledged payments for each pair. The test fails
@@ -227,15 +207,13 @@ func (b *bank) audit() {
 	acked := b.acknowledged()
 	for end := time.Now().Add(patience); ; hold(b.t, 200*time.Millisecond) {
 		arrived, wrong := b.arrived()
-		excused := b.excused()
-		maps.DeleteFunc(wrong, func(payee, _ string) bool { return excused[payee] })
 		if len(wrong) > 0 {
 			b.t.Fatalf("payments were lost, repeated or reordered at %d of %d accounts: %s", len(wrong), allAccounts, slices.Sorted(maps.Values(wrong))[0])
 		}
 		var missing int64
 		var example pair
 		for p, n := range acked {
-			if arrived[p] < n && !excused[p.to] {
+			if arrived[p] < n {
 				missing, example = missing+n-arrived[p], p
 			}
 		}

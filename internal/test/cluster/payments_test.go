@@ -59,17 +59,17 @@ func (b *bank) crash(node int) {
 	b.restart(node)
 }
 
-// TestRollingUpgrade upgrades three replicated nodes from the last release to the current code,
+// TestRollingUpgrade upgrades three nodes from the last release to the current code,
 // one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
-//
-// Release 0.2.0 (0fd7b4d) has a bug that can lose messages if a shard returns to a process that
-// owned the shard before. To avoid the bug, the nodes are restarted strictly in turn. A process
-// then hands shards only to a node that has just started, and the process is replaced before that
-// node could hand the shards back. If a shard returns anyway, for example after a lost lease, the
-// payments to and from that shard's accounts are no longer checked.
 func TestRollingUpgrade(t *testing.T) {
-	b := newBank(t, setting{replicated: true}, releasedBank)
+	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
+	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
+}
+
+func upgradeAndRollBack(t *testing.T, s setting) {
+	t.Helper()
+	b := newBank(t, s, releasedBank)
 	b.awaitPayments(1000)
 	for _, program := range []string{presentBank, releasedBank} {
 		for node := 1; node <= b.nodes; node++ {
@@ -83,19 +83,17 @@ func TestRollingUpgrade(t *testing.T) {
 			b.awaitPayments(500)
 			b.programs[node] = program
 			b.restart(node)
-			b.votes()
+			if s.replicated {
+				b.votes()
+			}
+			b.drainAndUncordon(b.any())
 			b.awaitPayments(1000)
 			t.Logf("n%d runs %s; acked=%d retries=%d", node, program, b.total(), b.retries.Load())
 			b.audit()
 		}
 	}
 	b.stopPayers()
-	excused := len(b.excused())
-	t.Logf("acked=%d retries=%d excused=%d of %d accounts", b.total(), b.retries.Load(), excused, allAccounts)
 	b.audit()
-	if _, wrong := b.arrived(); len(wrong) > 0 && excused > allAccounts/2 {
-		t.Errorf("payments went wrong at %d accounts, and too many shards have returned to processes of the release to tell why", len(wrong))
-	}
 }
 
 // newBank starts three nodes that run the named program, and then starts the payers.
@@ -104,7 +102,7 @@ func newBank(t *testing.T, s setting, program string) *bank {
 	b := &bank{programs: map[int]string{1: program, 2: program, 3: program}, lives: make(map[string]life)}
 	s.nodes, s.consul = len(b.programs), true
 	s.program = func(node int, args []string) *exec.Cmd {
-		b.beginLife(clusterproc.Name(node), b.programs[node])
+		b.beginLife(clusterproc.Name(node))
 		// Drop "serve", because the program has no subcommands. Use few shards, so that each shard
 		// carries many messages.
 		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", strconv.Itoa(bankShards))...)

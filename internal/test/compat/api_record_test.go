@@ -204,6 +204,13 @@ func (a *api) object(o types.Object, name string) {
 		t, name := a.instantiate(o.Type(), name)
 		if o.IsAlias() {
 			a.declare("= func(v *%s) *%s { return v }", name, types.Unalias(t))
+			// Programs can use an internal type only through its alias, and apidiff does not look there.
+			if target, ok := types.Unalias(t).(*types.Named); ok && strings.Contains(target.Obj().Pkg().Path(), "/internal/") {
+				a.defined(t, name, false)
+				if types.Comparable(t) {
+					a.declare("map[%s]bool", name)
+				}
+			}
 			return
 		}
 		a.declare("*%s", name)

@@ -17,9 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -60,10 +59,7 @@ func TestCluster(t *testing.T) {
 	eachRelease(t, releases(t), func(t *testing.T, r release) {
 		t.Helper()
 		server := testservice.Postgres(t)
-		conn, err := pgx.Connect(t.Context(), server.URL())
-		must(t, err)
-		_, err = conn.PgConn().Exec(t.Context(), string(r.read(t, "postgres.sql"))).ReadAll()
-		must(t, errors.Join(err, conn.Close(t.Context())))
+		execute(t, server.URL(), string(r.read(t, "postgres.sql")))
 		c, cfg := r.load(t, "postgres.json"), quern.Config{Store: server.URL()}
 		withNode(t, cfg, c.check)
 
@@ -158,7 +154,8 @@ func openNode(t *testing.T, cfg quern.Config) (*quern.Node, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	cfg.Listen, cfg.Kinds = "127.0.0.1:0", notebook.Kinds(false)
+	cfg.Listen = "127.0.0.1:0"
+	cfg.Kinds = append(notebook.Kinds(false), gazette.Kind(false))
 	return quern.Open(ctx, cfg)
 }
 

@@ -29,6 +29,7 @@ type conversation struct {
 	// The grains of a user-defined kind, by key. The first release has no such grains.
 	Notebooks map[string]shown `json:"notebooks,omitempty"`
 
+	release  release
 	protocol *protoregistry.Files
 }
 
@@ -52,7 +53,7 @@ type operation struct {
 // clients, the conversation ignores any fields that later versions add to a reply.
 func (r release) newConversation(t *testing.T) *conversation {
 	t.Helper()
-	return &conversation{protocol: r.protocol(t)}
+	return &conversation{release: r, protocol: r.protocol(t)}
 }
 
 // load reads a conversation that was recorded with the release.
@@ -201,6 +202,9 @@ func (c *conversation) check(t *testing.T, addr string) {
 	}
 	if c.Notebooks != nil {
 		c.checkGrains(t, addr)
+	}
+	if !c.release.early() {
+		checkGazettes(t, dial(t, addr))
 	}
 }
 

@@ -7,6 +7,7 @@
 // generate. The target also writes these files in testdata/releases/RELEASE:
 //
 //	proto.binpb              the protocol, for "make breaking"
+//	api.tar.gz               the Go API, for apidiff; testdata/api-exceptions.txt lists allowed changes
 //	generated/               the output of protoc-gen-quern, which "make breaking" compiles
 //	commands.txt             commands, flags and variables
 //	routes.txt               HTTP and gRPC routes, with their responses to an empty request
@@ -19,14 +20,18 @@
 //	postgres.json            like embedded.json, on PostgreSQL
 //	postgres.sql             a pg_dump of the schema quern
 //	consul.json              the Consul keys of a cluster on that schema
+//	servers-NAME.sql         a pg_dump of each server, after that cluster has added a second one
+//	servers-consul.json      the cluster's Consul keys at that time
+//	bucket.tar.gz            the objects of a backup of those servers in a bucket
 //	replicated.json          like embedded.json, on three replicated nodes
 //	replicated.tar.gz        their data directories after kill -9
 //	replicated-consul.json   their Consul keys
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
-// with messages that are paused, were refused or have failed. The tests resume the grains and
-// check that each message arrives once.
+// with messages that are paused, were refused or have failed. From the third release on, it contains
+// a table, a feed with subscribers, tasks in every state and periodic reminders. The tests resume the
+// grains and check that each message, entry, task result and tick arrives once.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

@@ -167,4 +167,7 @@ func (c *conversation) deliver(t *testing.T, addr string) {
 		}
 		return nil
 	})
+	if !c.release.early() {
+		deliverGazettes(t, node)
+	}
 }

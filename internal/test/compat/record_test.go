@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -24,6 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/s3proc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -62,7 +64,7 @@ func TestRecordEmbedded(t *testing.T) {
 	if recorded != first {
 		args = []string{"--backup-dir", backups}
 	}
-	node := serve(t, data, "released", args...)
+	node := startWriter(t, data, "released", args...)
 	addr := ready(t, node).GRPC
 	record(t, addr, "embedded.json")
 	if recorded != first {
@@ -71,7 +73,7 @@ func TestRecordEmbedded(t *testing.T) {
 	}
 	node.Kill()
 	pack(t, data, "embedded-killed.tar.gz")
-	node = serve(t, data, "released")
+	node = startWriter(t, data, "released")
 	ready(t, node)
 	stop(t, node)
 	pack(t, data, "embedded-stopped.tar.gz")
@@ -83,7 +85,7 @@ func TestRecordExport(t *testing.T) {
 	if recorded == first {
 		return
 	}
-	addr := ready(t, serve(t, t.TempDir(), "released")).GRPC
+	addr := ready(t, startWriter(t, t.TempDir(), "released")).GRPC
 	record(t, addr, "export.json")
 	recorded.write(t, "export.jsonl", []byte(run(t, program, "export", "--addr", addr)))
 }
@@ -98,7 +100,7 @@ func TestRecordReplicated(t *testing.T) {
 	agent, data := testservice.Consul(t, consulproc.Options{}), t.TempDir()
 	var nodes []*nodeproc.Process
 	for _, name := range members {
-		nodes = append(nodes, serve(t, filepath.Join(data, name), name, "--consul", agent.Addr(), "--cluster", cluster))
+		nodes = append(nodes, startWriter(t, filepath.Join(data, name), name, "--consul", agent.Addr(), "--cluster", cluster))
 	}
 	addr := ready(t, nodes[0]).GRPC
 	c := dial(t, addr)
@@ -126,29 +128,65 @@ func TestRecordReplicated(t *testing.T) {
 func TestRecordCluster(t *testing.T) {
 	server := testservice.Postgres(t)
 	t.Setenv("SHIFTED_CLOCK", ahead)
-	node := serve(t, t.TempDir(), "released", "--store", server.URL())
+	node := startWriter(t, t.TempDir(), "released", "--store", server.URL())
 	record(t, ready(t, node).GRPC, "postgres.json")
 	stop(t, node)
 
 	t.Setenv("SHIFTED_CLOCK", "") // a member whose clock differs from PostgreSQL's acquires no shards
 	agent := testservice.Consul(t, consulproc.Options{})
-	node = serve(t, t.TempDir(), "released", "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
+	node = startWriter(t, t.TempDir(), "released", "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
 	recorded.load(t, "postgres.json").check(t, ready(t, node).GRPC)
 	stop(t, node)
 	saveConsul(t, agent.Addr(), "consul.json")
-	dump := exec.CommandContext(t.Context(), "pg_dump", "-n", "quern", "--inserts", "--no-owner", server.URL())
+	recorded.write(t, "postgres.sql", dumpSchema(t, server.URL()))
+	if !recorded.early() {
+		recordServers(t, server.URL(), agent.Addr())
+	}
+}
+
+// recordServers spreads a cluster's store over two servers. It saves their schemas, the cluster's keys
+// in Consul, and a backup of the cluster in a bucket.
+func recordServers(t *testing.T, mainURL, consul string) {
+	t.Helper()
+	s3 := s3proc.Start(t)
+	urls := []string{mainURL, testservice.Postgres(t).URL()}
+	node := startWriter(t, t.TempDir(), "released", "--store", mainURL, "--consul", consul, "--cluster", cluster,
+		"--backup-dir", "s3://"+s3.Bucket+"/"+string(recorded))
+	addr := ready(t, node).GRPC
+	run(t, program, "store", "add", serverNames[1], urls[1], "--addr", addr)
+	run(t, program, "store", "balance", "--wait", "--addr", addr)
+	run(t, program, "backup", "--addr", addr)
+	stop(t, node)
+
+	saveConsul(t, consul, "servers-consul.json")
+	for i, name := range serverNames {
+		dump := string(dumpSchema(t, urls[i]))
+		for placeholder, value := range serverFacts(t, urls) {
+			dump = strings.ReplaceAll(dump, value, placeholder)
+		}
+		recorded.write(t, "servers-"+name+".sql", []byte(dump))
+	}
+	objects := t.TempDir()
+	for _, key := range s3.Keys(t, "") {
+		must(t, s3.Client.FGetObject(t.Context(), s3.Bucket, key, filepath.Join(objects, key), minio.GetObjectOptions{}))
+	}
+	pack(t, objects, "bucket.tar.gz")
+}
+
+func dumpSchema(t *testing.T, url string) []byte {
+	t.Helper()
+	dump := exec.CommandContext(t.Context(), "pg_dump", "-n", "quern", "--inserts", "--no-owner", url)
 	dump.Stderr = os.Stderr
 	out, err := dump.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
 	// Remove comments and psql's backslash commands.
-	out = regexp.MustCompile(`(?m)^(--.*|\\.*)?\n`).ReplaceAll(out, nil)
-	recorded.write(t, "postgres.sql", out)
+	return regexp.MustCompile(`(?m)^(--.*|\\.*)?\n`).ReplaceAll(out, nil)
 }
 
-// serve starts the writer as a node.
-func serve(t *testing.T, data, name string, args ...string) *nodeproc.Process {
+// startWriter starts the writer as a node.
+func startWriter(t *testing.T, data, name string, args ...string) *nodeproc.Process {
 	t.Helper()
 	return start(t, writer, data, append(args, "--shards", strconv.Itoa(shards), "--node", name)...)
 }
@@ -232,6 +270,9 @@ func record(t *testing.T, addr, name string) {
 func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	t.Helper()
 	repeatable(t, c)
+	if !recorded.early() {
+		startGazettes(t, c)
+	}
 	send := func(l notebook.Letter) {
 		t.Helper()
 		_, err := notebook.Send.Call(t.Context(), c, sender, l)
@@ -254,6 +295,9 @@ func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	send(notebook.Letter{To: friend, Note: "paused 2"})
 	send(notebook.Letter{To: sender, Note: "due", Name: "soon", After: time.Millisecond})
 	send(notebook.Letter{To: sender, Note: "not due", Name: distant, After: 365 * 24 * time.Hour})
+	if !recorded.early() {
+		finishGazettes(t, c)
+	}
 	return showAll(t, c)
 }
 

@@ -26,9 +26,15 @@ const patience = time.Minute
 // A release is the name of a release, and of its directory in testdata/releases.
 type release string
 
-// This is the first release, which has no user-defined kinds, replicated store, backups or
-// exports.
-const first release = "f27e645"
+const (
+	// first has no user-defined kinds, replicated store, backups or exports.
+	first release = "f27e645"
+	// second has no collections, background work, buckets or stores of several servers.
+	second release = "0fd7b4d"
+)
+
+// early reports whether r is one of the first two releases.
+func (r release) early() bool { return r == first || r == second }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
@@ -65,6 +71,16 @@ func releases(t *testing.T) (all []release) {
 func laterReleases(t *testing.T) []release {
 	t.Helper()
 	return slices.DeleteFunc(releases(t), func(r release) bool { return r == first })
+}
+
+// recentReleases returns all recorded releases except the first two.
+func recentReleases(t *testing.T) []release {
+	t.Helper()
+	recent := slices.DeleteFunc(releases(t), release.early)
+	if len(recent) == 0 {
+		t.Fatal("no recent release is recorded")
+	}
+	return recent
 }
 
 // eachRelease runs a subtest for each release, in parallel.

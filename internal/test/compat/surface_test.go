@@ -100,6 +100,9 @@ func (r release) routes(t *testing.T, program string) (lines []string) {
 		paths = append(paths, "/", "/console/", "/console/activity")
 		lines = append(lines, askHTTP(t, http.MethodPost, node.HTTP, "/Kind/Method?key=k"))
 	}
+	if !r.early() {
+		paths = append(paths, "/openapi.json", "/Kind/feed?key=k")
+	}
 	for _, path := range paths {
 		lines = append(lines, askHTTP(t, http.MethodGet, node.HTTP, path))
 	}
