@@ -15,10 +15,14 @@ const featureBackground = "background-work"
 // fanout.
 const featureSubscriptions = "subscriptions"
 
+// featureManyReminders lets a grain keep more scheduled messages than mailLimit and mailBytes allow.
+// Earlier releases can read them, but walk all of them in each turn, and count them as a backlog.
+const featureManyReminders = "many-reminders"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
 // rejects nodes that lack it.
 func Features() []string {
-	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions}
+	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders}
 }

@@ -23,10 +23,6 @@ import (
 // waits in the inbox of its sender, and so does a message that was refused and came back.
 
 const (
-	// mailLimit and mailBytes limit the number and the total size of the waiting messages that one
-	// grain has sent.
-	mailLimit = 1000
-	mailBytes = 1 << 20
 	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
 	// process the messages from other grains.
 	inboxMessages = 100_000
@@ -64,6 +60,8 @@ type mail struct {
 	failures       failureTable
 	// activated is when the shard began to serve, according to the shard's clock.
 	activated int64
+	// manyReminders is set once the cluster has allowed featureManyReminders.
+	manyReminders bool
 }
 
 func (ml *mail) init(s *shard) { ml.shard = s }
@@ -99,86 +97,6 @@ func (ml *mail) reset() { ml.failures.reset(nil) }
 // continues by itself.
 func (ml *mail) busy() bool { return ml.pace.resting > 0 }
 
-// errInboxUnread ends a turn that sent a message before the grain's inbox was loaded. The turn
-// runs again after the load; see [mail.awaitInbox].
-var errInboxUnread = failure.New(failure.Overloaded, "the grain's inbox is not loaded yet")
-
-// refuseSend returns an error if the grain may not send the messages of the running turn. The
-// second argument is the message that the turn processes, or nil if a call caused the turn.
-func (ml *mail) refuseSend(g *grain, of *message) error {
-	s := ml.shard
-	ib := g.inbox()
-	if ib == nil || !ib.read {
-		g.kind.sends = true
-		return errInboxUnread
-	}
-	if of.publishes() { // the publisher has already waited for room in the outbox
-		return nil
-	}
-	if slices.ContainsFunc(s.turnArg.Sent, func(sent kind.Message) bool { return sent.Background() }) {
-		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
-			return err
-		}
-	}
-	waiting := ib.own
-	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
-		waiting += ib.away
-	}
-	headroom := 1
-	if of != nil && of.GetTask() != nil {
-		headroom = resultHeadroom
-	}
-	full := (waiting >= headroom*mailLimit || ib.ownBytes >= headroom*mailBytes) && ml.overfills(g, ib, waiting, of)
-	if !full && !s.outbox.full() && !s.rt.dispatcher.local.full() {
-		return nil
-	}
-	for i := range s.turnArg.Sent {
-		if !s.turnArg.Sent[i].Cancel {
-			s.counts.overloaded.Add(1)
-			if s.outbox.paused() {
-				return failure.New(failure.Overloaded, "grains are paused and too many messages are waiting; run quern grain resume to deliver them").After(time.Second)
-			}
-			if !full {
-				return failure.New(failure.Overloaded, "too many messages are waiting for delivery to other shards: %d", int64(s.outbox.n)+s.rt.dispatcher.local.n.Load()).After(time.Second)
-			}
-			return failure.New(failure.Overloaded, "%d messages from %s/%s are already waiting; run quern grain show to see why",
-				waiting, g.kind.kind.Name(), g.key).After(time.Second)
-		}
-	}
-	return nil
-}
-
-// overfills reports whether the running turn adds to the waiting messages of a grain that has
-// already reached a limit. The message that the turn processes, and the messages that the turn
-// cancels or replaces, no longer count as waiting.
-func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
-	sent, own := ml.shard.turnArg.Sent, of != nil && of.sentBy(g)
-	removers := slices.DeleteFunc(slices.Clone(sent), func(by kind.Message) bool { return !by.Cancel && by.Name == "" })
-	var freed, freedBytes, added, addedBytes int
-	infoBytes := ml.inherited().Size()
-	for _, msg := range ib.messages {
-		gone := own && msg == of
-		for i := 0; i < len(removers) && !gone; i++ {
-			gone = msg.cancelledBy(g, &removers[i])
-		}
-		if gone {
-			freed++
-			freedBytes += msg.bytes - msg.replyBytes()
-		}
-	}
-	for i := range sent {
-		// While a grain handles a message that it sent to itself, the undelayed messages that the
-		// grain sends to other grains do not count toward the limit. If those messages counted, a
-		// full inbox could never shrink.
-		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
-			added++
-			addedBytes += messageBytes(len(one.Request)+one.Size+infoBytes, one.Key, g.key)
-		}
-	}
-	tooMany, tooLarge := waiting-freed >= mailLimit, ib.ownBytes-freedBytes >= mailBytes
-	return (tooMany || tooLarge) && added > freed || tooLarge && !own && addedBytes > freedBytes
-}
-
 // awaitInbox queues a call to run again once its grain's inbox has been loaded.
 func (ml *mail) awaitInbox(g *grain, c *call) {
 	s := ml.shard
@@ -207,6 +125,9 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 	ib, inherited := g.extra.inbox, ml.inherited()
 	for i := range s.turnArg.Sent {
 		sent := &s.turnArg.Sent[i]
+		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, inherited) {
+			continue
+		}
 		if sent.Cancel || sent.Name != "" {
 			ml.cancelSent(g, ib, sent)
 		}
@@ -253,10 +174,9 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 
 // cancelSent removes the waiting messages that a newly sent message cancels or replaces.
 func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
-	for _, msg := range slices.Backward(ib.messages) {
-		if msg.cancelledBy(g, by) {
-			ml.remove(g, ib, msg)
-		}
+	var one [1]*message
+	for _, msg := range slices.Backward(ib.appendCancelled(one[:0], g, by)) {
+		ml.remove(g, ib, msg)
 	}
 }
 
@@ -294,20 +214,21 @@ func (ml *mail) deliver(msg *message, by *call) {
 		return
 	}
 	name, key := msg.recipient()
-	index := s.rt.kindOf(name)
+	index, holder := s.rt.inboxHolder(name, key)
 	msg.NextAtMs = max(s.now(), 1)
-	if index < 0 || !s.rt.kinds[index].userCode {
-		ml.keepUnknown(msg, name, key)
+	g := s.residents.find(index, holder)
+	ib := g.ownInbox()
+	if g.standsIn() {
+		ml.keep(g, ib, msg)
+		ml.markUnserved(g, msg)
 		return
 	}
-	g := s.residents.find(index, key)
-	ib := g.ownInbox()
 	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && ib.clogged(g, s.rt.cfg.Mail.Backlog) {
 		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
 		return
 	}
 	ml.keep(g, ib, msg)
-	if by == nil || len(ib.messages) > 1 || ib.called || !ml.canTake(g, ib) {
+	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) {
 		ml.scheduleTurn(index, g)
 		return
 	}
@@ -324,38 +245,50 @@ func (ml *mail) canTake(g *grain, ib *inbox) bool {
 // keep adds a message to an inbox.
 func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	msg.number, msg.stored, msg.noted = s.numbers.next(), false, false
+	msg.number, msg.stored, msg.change = s.numbers.next(), false, 0
 	before := ib.weight()
-	ib.messages = append(ib.messages, msg)
-	ib.count(g, msg, 1)
+	ib.add(g, msg, s.now())
 	s.residents.charge(ib.weight() - before)
-	ml.markChanged(g, msg)
+	ml.addToCommit(g, ib, msg)
 }
 
 // remove removes a message from an inbox.
 func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	at, before := slices.Index(ib.messages, msg), ib.weight()
-	ib.messages = slices.Delete(ib.messages, at, at+1)
-	ib.count(g, msg, -1)
+	before := ib.weight()
+	ib.remove(g, msg)
 	s.residents.charge(ib.weight() - before)
 	if msg.gone = true; msg.queued() {
 		s.tasks.cancel(g, msg)
 	}
 	if !msg.stored { // the store has no record to delete
-		s.gate.charge(-msg.bytes)
+		ib.forgetChange(msg)
+		s.gate.charge(-msg.bytes - len(msg.GetName()))
 		return
 	}
-	ib.gone = append(ib.gone, msg)
-	ml.markChanged(g, msg)
+	ml.addToCommit(g, ib, msg)
 }
 
-// markChanged makes the next commit write or delete a message.
+// markChanged must be called after a message in g's inbox has changed. The next commit then writes
+// the message.
 func (ml *mail) markChanged(g *grain, msg *message) {
+	if msg.gone {
+		return
+	}
+	ib := g.extra.inbox
+	before := ib.weight()
+	ib.update(msg)
+	ml.shard.residents.charge(ib.weight() - before)
+	ml.addToCommit(g, ib, msg)
+}
+
+// addToCommit makes the next commit write or delete a message.
+func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	if !msg.noted {
-		msg.noted = true
-		s.gate.charge(msg.bytes)
+	if msg.change == 0 {
+		ib.changed = append(ib.changed, msg)
+		msg.change = len(ib.changed)
+		s.gate.charge(msg.bytes + len(msg.GetName()) + len(msg.GetFailure()))
 	}
 	if !g.is(dirty) {
 		s.gate.markDirty(g)

@@ -46,6 +46,7 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 				return
 			}
 			s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
+			ml.failureChanges = append(ml.failureChanges, failureChange{id: keyID{t.Kind, t.Key}})
 			for _, msg := range messages {
 				if key := record.AppendMailKey(nil, t.Kind, t.Key, msg.number); !moves.taken[string(key)] {
 					moves.taken[string(key)] = true

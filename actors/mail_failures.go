@@ -34,6 +34,7 @@ type inboxFailure struct {
 	why              string
 	at               int64
 	refused, failing bool
+	unserved         bool // a stand-in has marked a message; see mail_unserved.go
 }
 
 // failedOrRefused reports whether the message has failed, or was refused and waits for an
@@ -51,7 +52,8 @@ func (t *inboxFailure) add(msg *message, at int64) {
 	case t.why == "":
 		t.why = shortReason(msg.GetFailure())
 	}
-	t.failing = t.failing || msg.GetFailures() >= keepsFailing
+	t.unserved = t.unserved || msg.awaitsKind()
+	t.failing = t.failing || t.unserved || msg.GetFailures() >= keepsFailing
 	t.at = max(t.at, at)
 }
 
@@ -71,9 +73,18 @@ type failureChange struct {
 // noteFailures summarizes the failures of an inbox that is being committed. The summary is
 // published when the commit is durable.
 func (ml *mail) noteFailures(g *grain, ib *inbox) {
-	change := failureChange{id: keyID{g.kind.kind.Name(), g.key}}
+	change := failureChange{id: g.address()}
 	for _, msg := range ib.messages {
 		change.add(msg, ml.shard.now())
+	}
+	for msg := range ib.agenda.kept {
+		change.add(msg, ml.shard.now())
+		break // further ones would not change the summary
+	}
+	for msg := range ib.agenda.failed {
+		if change.add(msg, ml.shard.now()); change.failing && !g.standsIn() {
+			break
+		}
 	}
 	ml.failureChanges = append(ml.failureChanges, change)
 }
@@ -144,6 +155,13 @@ func (t *failureTable) stuckGrains(limit int) (stuck []keyID, known bool) {
 		}
 	}
 	return stuck, true
+}
+
+// unserved reports whether an inbox is known to have a message that a stand-in has marked.
+func (t *failureTable) unserved(id keyID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.grains[id].unserved
 }
 
 // set replaces the entry of a grain. The caller must hold t.mu.

@@ -31,8 +31,8 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *
 		return identity{l.GetOriginShard(), l.GetOriginNumber(), l.GetRefusal() != nil}
 	}
 	ib := g.ownInbox()
-	known := make(map[identity]bool, len(ib.messages))
-	for _, msg := range ib.messages {
+	known := make(map[identity]bool, ib.size())
+	for msg := range ib.all {
 		known[of(&msg.MessageRecord)] = true
 	}
 	for _, imported := range messages {
@@ -66,7 +66,11 @@ func (msg *message) anonymize() {
 // cannot use yet.
 func (ml *mail) admitImport(c *call) (err error) {
 	for i := range c.steps {
+		scheduled := 0
 		for _, m := range c.steps[i].Imported.GetMessages() {
+			if m.GetDueAtMs() != 0 && m.GetFromKey() == c.steps[i].Key {
+				scheduled++
+			}
 			switch {
 			case m.GetTask() != nil || m.GetRepeat() != nil:
 				err = ml.shard.rt.cfg.UseFeature(featureBackground)
@@ -74,6 +78,11 @@ func (ml *mail) admitImport(c *call) (err error) {
 				err = ml.shard.rt.cfg.UseFeature(featureSubscriptions)
 			}
 			if err != nil {
+				return err
+			}
+		}
+		if scheduled > mailLimit {
+			if err := ml.shard.rt.cfg.UseFeature(featureManyReminders); err != nil {
 				return err
 			}
 		}

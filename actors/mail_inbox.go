@@ -1,20 +1,29 @@
 package actors
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/quern-io/quern/internal/kind"
+)
 
 // inbox holds the messages that wait at a grain.
 type inbox struct {
-	read     bool       // the stored messages have been loaded
-	called   bool       // a call that processes messages is queued
-	caller   *call      // the latest call that was queued to process messages; supersedes earlier calls
-	messages []*message // ordered by number
-	gone     []*message // removed messages, which the next commit deletes
+	read   bool  // the stored messages have been loaded
+	called bool  // a call that processes messages is queued
+	caller *call // the latest call that was queued to process messages; supersedes earlier calls
+	// Each message is either in the agenda or in the field messages, which is ordered by number.
+	messages []*message
+	agenda   agenda
+	changed  []*message // the messages that the next commit writes or deletes
+	// overtaken counts the messages that have left since a message of the agenda last did.
+	overtaken int
 	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
 	bytes, replyBytes int
-	// The fields "own" and "ownBytes" are the number and size of the messages here that the grain
-	// sent itself. The field "away" is the number of the grain's messages in the outbox.
-	own, ownBytes, away int
+	// The fields "own" and "scheduled" count the waiting and the scheduled messages here that the grain
+	// sent itself; see mail_quota.go. The field "away" is the number of its messages in the outbox.
+	own, scheduled volume
+	away           int
 	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
 	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
@@ -54,25 +63,144 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 		ib.fedBytes += n * msg.bytes
 	}
 	ib.replyBytes += n * msg.replyBytes()
-	if msg.sentBy(g) {
-		msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil
-		ib.own += n
-		ib.ownBytes += n * (msg.bytes - msg.replyBytes())
+	if msg.scheduled() {
+		ib.scheduled.add(msg.volume(), n)
+	} else if msg.sentBy(g) {
+		ib.own.add(msg.volume(), n)
 	}
+}
+
+// remeasure accounts for the encoded size of a message.
+func (ib *inbox) remeasure(g *grain, msg *message) {
+	ib.count(g, msg, -1)
+	msg.bytes = msg.measure()
+	ib.count(g, msg, 1)
+}
+
+func (ib *inbox) size() int { return len(ib.messages) + len(ib.agenda.slots) }
+
+// all yields every message.
+func (ib *inbox) all(yield func(*message) bool) {
+	for _, msg := range ib.messages {
+		if !yield(msg) {
+			return
+		}
+	}
+	for _, slot := range ib.agenda.slots {
+		if !yield(slot.msg) {
+			return
+		}
+	}
+}
+
+// add adds a message that has been waiting since the given time.
+func (ib *inbox) add(g *grain, msg *message, since int64) {
+	msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil && msg.sentBy(g)
+	ib.count(g, msg, 1)
+	if msg.belongsInAgenda() {
+		ib.agenda.add(msg, since)
+	} else {
+		ib.messages = append(ib.messages, msg)
+	}
+}
+
+func (ib *inbox) remove(g *grain, msg *message) {
+	ib.count(g, msg, -1)
+	if msg.inAgenda() {
+		ib.agenda.remove(msg)
+		ib.overtaken = 0
+	} else {
+		ib.dequeue(msg)
+	}
+}
+
+// dequeue removes a message from the field messages.
+func (ib *inbox) dequeue(msg *message) {
+	ib.overtaken++
+	at := slices.Index(ib.messages, msg)
+	if at == 0 && len(ib.messages) > roundMessages { // do not move a long backlog
+		ib.messages[0] = nil
+		ib.messages = ib.messages[1:]
+		return
+	}
+	ib.messages = slices.Delete(ib.messages, at, at+1)
+}
+
+// update moves a message that has changed to its new place.
+func (ib *inbox) update(msg *message) {
+	if msg.inAgenda() {
+		ib.agenda.update(msg)
+	} else if msg.belongsInAgenda() {
+		ib.dequeue(msg)
+		ib.agenda.add(msg, 0)
+	}
+}
+
+// forgetChange takes a message out of the next commit.
+func (ib *inbox) forgetChange(msg *message) {
+	end := len(ib.changed) - 1
+	last := ib.changed[end]
+	ib.changed[msg.change-1], last.change = last, msg.change
+	ib.changed[end], msg.change = nil, 0
+	ib.changed = ib.changed[:end]
+}
+
+// appendCancelled appends the messages that leave g's inbox when g sends the given message. Cancel
+// removes any message of g with the given name. Deleting the grain, or sending another message with
+// the same name, removes only messages that were sent with a due time, whether or not that time has
+// come.
+func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*message {
+	switch {
+	case by.Name != "":
+		to = append(to, ib.agenda.named(by.Name)...)
+		if !by.Cancel || ib.own.n == 0 {
+			break
+		}
+		for _, msg := range ib.messages {
+			if msg.GetName() == by.Name && msg.GetRefusal() == nil && msg.sentBy(g) {
+				to = append(to, msg)
+			}
+		}
+	case by.Cancel:
+		for _, slot := range ib.agenda.slots {
+			if slot.msg.reminder {
+				to = append(to, slot.msg)
+			}
+		}
+	}
+	return to
 }
 
 // weighedEntries is the number of an inbox's messages of subscriptions that count toward the
 // resident limit. If all of them counted, one subscriber could make its shard refuse every delivery.
 const weighedEntries = 2 * defaultWindow
 
+// Only weighedAgenda messages of an agenda count toward the resident limit, for the same reason. Each
+// further one counts as agendaOverhead bytes of the memory budget, in addition to its encoded size.
+const (
+	weighedAgenda  = 16
+	agendaOverhead = 512
+)
+
 // weight returns how much the inbox counts toward the resident limit.
-func (ib *inbox) weight() int { return len(ib.messages) - max(0, ib.fed-weighedEntries) }
+func (ib *inbox) weight() int {
+	return len(ib.messages) - max(0, ib.fed-weighedEntries) + min(len(ib.agenda.slots), weighedAgenda)
+}
+
+// memory returns how much the inbox counts toward the memory budget.
+func (ib *inbox) memory() int {
+	return ib.bytes + agendaOverhead*max(0, len(ib.agenda.slots)-weighedAgenda)
+}
+
+// costly reports whether the inbox takes so long to load that only a lack of memory justifies
+// dropping it. ib may be nil.
+func (ib *inbox) costly() bool { return ib != nil && ib.read && len(ib.agenda.slots) > mailLimit }
 
 // clogged reports whether the inbox is full, or has a large backlog behind a message whose handler
 // fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
 // messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
-	n, bytes := len(ib.messages)-ib.fed, ib.bytes-ib.replyBytes-ib.fedBytes
+	n, bytes := len(ib.messages)-ib.fed, ib.bytes-ib.replyBytes-ib.fedBytes-ib.scheduled.bytes
 	if n >= inboxMessages || bytes >= inboxBytes {
 		return true
 	}
@@ -91,26 +219,47 @@ func (ib *inbox) next(now int64) (found *message) {
 		if msg.GetNextAtMs() > now {
 			return true
 		}
-		if found == nil || max(msg.GetNextAtMs(), msg.GetSentAtMs()) < found.GetNextAtMs() {
+		if found == nil || msg.overtakes(found) {
 			found = msg
 		}
 		return msg.GetFailures() > 0
 	})
-	return found
+	switch first := ib.agenda.first(); {
+	case first == nil || first.GetNextAtMs() > now:
+		return found
+	case found == nil:
+		return first
+	case found.number < first.number && !first.overtakes(found), found.number > first.number && found.overtakes(first):
+		return found
+	case (ib.own.n >= mailLimit/2 || ib.own.bytes >= mailBytes/2) && ib.overtaken < roundMessages && found.GetFailures() == 0:
+		// Many reminders that are due at once must not fill the inbox with the messages that they send.
+		return found
+	default:
+		return first
+	}
 }
 
-// due returns when the inbox next needs a turn, or 0 if the inbox needs no turn.
-func (ib *inbox) due() (first int64) {
+// overtakes reports whether the message was due before the retry of an earlier message that has failed.
+func (msg *message) overtakes(earlier *message) bool {
+	return earlier.GetFailures() > 0 && max(msg.GetNextAtMs(), msg.GetSentAtMs()) < earlier.GetNextAtMs()
+}
+
+// due returns when the inbox next needs a turn, or 0 if the inbox needs no turn. If several messages
+// are due now, the result is the time of any of them.
+func (ib *inbox) due(now int64) (first int64) {
+	if msg := ib.agenda.first(); msg != nil {
+		first = msg.GetNextAtMs()
+	}
 	ib.each(func(msg *message) bool {
 		first = earlier(first, msg.GetNextAtMs())
-		return true
+		return first > now
 	})
 	return first
 }
 
 // This method calls the given function for every message that can run as soon as it is due. It
 // stops if the function returns false. A message is skipped if an earlier message with the same
-// sender and receiver has failed and must go first. Reminders are exempt from this ordering. The
+// sender and receiver has failed and must go first. The agenda is not visited. The
 // entries of a feed always stay in order.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
@@ -123,7 +272,6 @@ func (ib *inbox) each(visit func(*message) bool) {
 			if !stalled.admit(msg) {
 				continue
 			}
-		case msg.reminder:
 		case slices.ContainsFunc(failed, msg.samePair):
 			continue
 		case msg.GetFailures() > 0 && msg.GetFailures() < orderedAttempts:

@@ -25,8 +25,11 @@ type message struct {
 	info   *callinfo.Info
 	bytes  int    // approximate size in memory
 	number uint64 // orders the messages of an inbox or of the outbox
-	stored bool   // the message has a record under its number, or the commit in flight writes that record
-	noted  bool   // the message has changed since the last commit started
+	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
+	// since the last commit started.
+	change int
+	place  agendaPlace
+	stored bool // the message has a record under its number, or the commit in flight writes that record
 	gone   bool
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
 	// The flag is not set for a refused message that has returned to its sender's inbox.
@@ -179,24 +182,10 @@ func (msg *message) waitsToLeave(g *grain) bool {
 	return msg.GetNextAtMs() != 0 && msg.GetNextAtMs() == msg.GetDueAtMs() && msg.GetRefusal() == nil && msg.sentBy(g)
 }
 
-// cancelledBy reports whether msg is removed from g's inbox when g sends the given message. Cancel
-// removes any message with the given name. Deleting the grain, or sending another message with the
-// same name, removes only messages that were sent with a due time, whether or not that time has
-// come.
-func (msg *message) cancelledBy(g *grain, sent *kind.Message) bool {
-	switch {
-	case !msg.sentBy(g) || msg.GetRefusal() != nil:
-		return false
-	case sent.Name == "":
-		return sent.Cancel && msg.reminder
-	default:
-		return sent.Name == msg.GetName() && (sent.Cancel || msg.reminder)
-	}
-}
-
 // sentBy reports whether a handler of g has sent the message.
 func (msg *message) sentBy(g *grain) bool {
-	return msg.GetFromKey() == g.key && msg.GetFromKind() == g.kind.kind.Name() && !msg.ofFeed()
+	at := g.address()
+	return msg.GetFromKey() == at.key && msg.GetFromKind() == at.kind && !msg.ofFeed()
 }
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The

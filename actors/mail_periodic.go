@@ -1,11 +1,13 @@
 package actors
 
 import (
+	"bytes"
 	"log/slog"
 	"strconv"
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/schedule"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -20,6 +22,56 @@ import (
 // scheduleRetry is the delay, in milliseconds, before a node tries again to parse a schedule. A
 // node cannot parse a schedule if it lacks the data of the time zone.
 const scheduleRetry = 60_000
+
+// continueSchedule reports whether a periodic reminder that g has sent has the name and the ticks of
+// one that g already has. If so, the existing reminder takes over the method, the request and the
+// caller. Its current tick keeps its time, its failures and its ID, under which a slow handler may
+// already have written.
+func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
+	s := ml.shard
+	named := ib.agenda.named(sent.Name)
+	if len(named) != 1 || !named[0].hasTicksOf(sent, s.now()) {
+		return false
+	}
+	msg, method := named[0], kind.TickPrefix+sent.Method
+	if sent.Start == kind.StartAnyTime && sent.Due > msg.GetDueAtMs() && s.rt.notices.first(notice{sent.Kind, sent.Method}) {
+		s.rt.log.Info("periodic reminder was set again and keeps its next tick; to restart the period, as a watchdog must, add the option After",
+			slog.String("kind", sent.Kind), slog.String("key", g.key), slog.String("method", sent.Method))
+	}
+	if msg.GetRepeat().GetStarted() && msg.GetMethod() == method && bytes.Equal(msg.GetRequest(), sent.Request) {
+		return true // the retry needs the same user to get the stored results of its calls
+	}
+	before := msg.bytes
+	ib.count(g, msg, -1)
+	msg.Method, msg.Request, msg.Encoding = method, sent.Request, 0
+	msg.info, msg.Info = info, nil
+	msg.bytes = msg.measure()
+	ib.count(g, msg, 1)
+	s.gate.charge(max(0, msg.bytes-before))
+	ml.markChanged(g, msg)
+	return true
+}
+
+// hasTicksOf reports whether the message is a periodic reminder that has the same future ticks as a
+// newly sent one.
+func (msg *message) hasTicksOf(sent *kind.Message, now int64) bool {
+	if msg.GetRepeat().GetSchedule() != sent.Schedule || sent.Start == kind.StartAfresh {
+		return false
+	}
+	due := msg.GetDueAtMs()
+	if due == sent.Due {
+		return true
+	}
+	ticks, err := schedule.Parse(sent.Schedule)
+	if err != nil {
+		return false
+	}
+	first, second := time.UnixMilli(min(due, sent.Due)), time.UnixMilli(max(due, sent.Due))
+	if second.After(ticks.Next(time.UnixMilli(now))) {
+		return false // one of the two reminders leaves out the next tick
+	}
+	return sent.Start == kind.StartAnyTime || ticks.Latest(first, second).Equal(second)
+}
 
 // beginTick moves a periodic reminder to the latest tick that is due, unless the handler has
 // already started for the current tick. It returns false, and delays the reminder, if this node

@@ -1,10 +1,13 @@
 package actors
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -26,6 +29,9 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	if command == nil || reply == nil {
 		return false, failure.New(failure.UnknownMethod, "%T is not a request about messages", c.command)
 	}
+	if g.standsIn() && ib.size() == 0 {
+		return false, s.rt.unknownKind(g.address().kind)
+	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
 	if command.GetMethod() == handles.GrainMessages {
 		reply.Reply, err = json.Marshal(ml.selectFromInbox(g, ib, command.GetRequest()))
@@ -35,10 +41,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	if err := json.Unmarshal(command.GetRequest(), &id); err != nil {
 		return false, failure.New(failure.InvalidField, "the request must be a message ID in double quotes")
 	}
-	for _, msg := range ib.messages {
-		if msg.id() != id {
-			continue
-		}
+	if msg := ib.find(id); msg != nil {
 		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
 			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
 		}
@@ -57,7 +60,29 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		err := s.outbox.dropPosted(g, msg)
 		return err == nil, err
 	}
+	if g.standsIn() { // the message may be stored under another name of its kind
+		return false, s.rt.unknownKind(g.address().kind)
+	}
 	return false, failure.New(failure.InvalidField, "no message %q is waiting at %s/%s; run quern grain show to list the messages", id, g.kind.kind.Name(), g.key)
+}
+
+// find returns the message with the given ID, or nil. An ID that ends with message.tick matches a
+// periodic reminder only while it is at that tick.
+func (ib *inbox) find(id string) *message {
+	plain, _, _ := strings.Cut(id, "@")
+	_, digits, _ := strings.Cut(plain, "-")
+	origin, err := strconv.ParseUint(digits, 36, 64)
+	if err != nil {
+		return nil
+	}
+	for _, messages := range [][]*message{ib.agenda.byOrigin.find(ib.agenda.slots, originKey, origin), ib.messages} {
+		for _, msg := range messages {
+			if msg.GetOriginNumber() == origin && (msg.id() == id || msg.id()+msg.tick() == id) {
+				return msg
+			}
+		}
+	}
+	return nil
 }
 
 // find returns the message with the given ID that g has sent to another shard, or nil.
@@ -127,6 +152,8 @@ type messageInfo struct {
 	// Schedule is set for a periodic reminder, and Task is set for a task.
 	Schedule string    `json:"schedule,omitempty"`
 	Task     *taskInfo `json:"task,omitempty"`
+	// Omitted is set in the last element of an incomplete list, and is the number of missing messages.
+	Omitted int `json:"omitted,omitempty"`
 }
 
 // taskInfo describes the progress of a task to callers.
@@ -138,12 +165,42 @@ type taskInfo struct {
 	Ended bool `json:"ended,omitempty"`
 }
 
+// A list of a grain's messages ends after listedAgenda messages or listedBytes of the agenda.
+const (
+	listedAgenda = 2000
+	listedBytes  = 2 << 20
+)
+
+// listed returns the messages to list, ordered by number. From a large agenda, it selects the failed and
+// refused messages first, then the queued tasks, and then the messages that are due soonest.
+func (ib *inbox) listed() []*message {
+	slots := slices.Clone(ib.agenda.slots)
+	for i := range slots {
+		if slot := &slots[i]; slot.msg.failedOrRefused() {
+			slot.rank = -1
+		} else if slot.rank == noTurn {
+			slot.rank = 0
+		}
+	}
+	slices.SortFunc(slots, func(a, b agendaSlot) int { return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.number, b.number)) })
+	list, size := slices.Clone(ib.messages), 0
+	for _, slot := range slots[:min(len(slots), listedAgenda)] {
+		list = append(list, slot.msg)
+		if size += slot.msg.volume().bytes; size >= listedBytes {
+			break
+		}
+	}
+	slices.SortFunc(list, func(a, b *message) int { return cmp.Compare(a.number, b.number) })
+	return list
+}
+
 // describeInbox describes the messages that wait at a grain, and the messages that the grain has
 // sent but that have not been delivered yet.
 func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 	s := ml.shard
 	infos := []messageInfo{}
-	for _, msg := range ib.messages {
+	listed := ib.listed()
+	for _, msg := range listed {
 		infos = append(infos, ml.describe(g, msg))
 	}
 	for _, queue := range s.outbox.queues {
@@ -159,6 +216,9 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 		if one := &infos[i]; s.outbox.paused() && one.Status != "refused" && one.Status != "failed" && one.Status != "running" {
 			one.Status = "paused"
 		}
+	}
+	if omitted := ib.size() - len(listed); omitted > 0 {
+		infos[len(infos)-1].Omitted = omitted
 	}
 	return infos
 }
@@ -197,6 +257,9 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 func (r *Runtime) describeRequest(msg *message) []byte {
 	index := r.kindOf(msg.GetKind())
 	if index < 0 {
+		if json.Valid(msg.GetRequest()) && utf8.Valid(msg.GetRequest()) {
+			return msg.GetRequest()
+		}
 		return nil
 	}
 	d, ok := r.kinds[index].kind.(kind.Describer)
@@ -212,15 +275,14 @@ func (r *Runtime) describeRequest(msg *message) []byte {
 }
 
 // selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has
-// no ID, the result describes all messages of the grain. An ID that ends with message.tick selects a
-// periodic reminder only while it is at that tick.
+// no ID, the result lists the messages of the grain.
 func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []messageInfo {
 	var id string
 	if json.Unmarshal(request, &id) != nil || id == "" {
 		return ml.describeInbox(g, ib)
 	}
-	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.id() == id || msg.id()+msg.tick() == id }); at >= 0 {
-		one := ml.describe(g, ib.messages[at])
+	if msg := ib.find(id); msg != nil {
+		one := ml.describe(g, msg)
 		one.ID = id
 		return []messageInfo{one}
 	}

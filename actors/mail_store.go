@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 	"encoding/binary"
+	"math"
 	"slices"
 	"time"
 
@@ -23,7 +24,7 @@ type restingInbox struct {
 // rest is called when a grain has been committed. If the grain's inbox has messages, rest adds the
 // inbox to the list that forgetResting checks later.
 func (ml *mail) rest(g *grain) {
-	if ib := g.inbox(); ib != nil && len(ib.messages) > 0 && !ib.resting {
+	if ib := g.inbox(); ib != nil && ib.size() > 0 && !ib.resting {
 		ib.resting = true
 		ml.resting = append(ml.resting, restingInbox{g, ml.shard.now()})
 		ml.publishResting()
@@ -57,7 +58,10 @@ func (ml *mail) forgetResting() {
 			continue
 		}
 		ib.resting = false
-		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || !s.outbox.paused() && earlier(ib.due(), now+inboxIdleTime) != now+inboxIdleTime {
+		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
+			continue
+		}
+		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || !s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime {
 			ml.rest(g)
 			continue
 		}
@@ -69,13 +73,6 @@ func (ml *mail) forgetResting() {
 		ml.resting = nil
 	}
 	ml.publishResting()
-}
-
-// keepUnknown stores a message for a kind that this node does not serve. A node that serves the
-// kind later finds the message through the message's timer.
-func (ml *mail) keepUnknown(msg *message, name, key string) {
-	msg.number = ml.shard.numbers.next()
-	ml.addLoose(msg, name, key)
 }
 
 // looseMessage is a message for an inbox that is not in memory.
@@ -120,29 +117,30 @@ func (ml *mail) addTimer(f *pendingCommit, id keyID, due int64) {
 // encodeInbox adds the changed messages of a grain to the commit.
 func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 	s := ml.shard
-	name, failed := g.kind.kind.Name(), false
-	for _, messages := range [][]*message{ib.gone, ib.messages} {
-		for _, msg := range messages {
-			if !msg.noted {
-				continue
-			}
-			msg.noted, failed = false, failed || msg.failedOrRefused()
-			if err := f.addMessage(name, g.key, msg); err != nil {
-				return err
-			}
-			if msg.GetTask() != nil {
-				s.tasks.encodeEntry(f, g, msg)
-			}
+	at, failed := g.address(), false
+	for _, msg := range ib.changed {
+		msg.change = 0
+		failed = failed || msg.failedOrRefused()
+		if err := f.addMessage(at.kind, at.key, msg); err != nil {
+			return err
+		}
+		if msg.GetTask() != nil {
+			s.tasks.encodeEntry(f, g, msg)
+		}
+		if msg.value != nil && msg.inAgenda() { // the size of the request was only an estimate
+			ib.remeasure(g, msg)
 		}
 	}
 	if failed {
 		ml.noteFailures(g, ib)
 	}
-	clear(ib.gone)
-	ib.gone = ib.gone[:0]
+	clear(ib.changed)
+	if ib.changed = ib.changed[:0]; cap(ib.changed) > keptRecords {
+		ib.changed = nil
+	}
 	// As with idempotency results, a timer that fires too early is harmless, so such a timer need
 	// not be rescheduled.
-	due := ib.due()
+	due := ib.due(s.now())
 	if ib.timerUnsure && ib.timer == due {
 		ib.timer = 0 // Write the timer again.
 	}
@@ -180,12 +178,15 @@ func (ml *mail) install(g *grain, read []*message) {
 		return
 	}
 	ib.read = true
+	firstArrived := uint64(math.MaxUint64)
+	for msg := range ib.all {
+		firstArrived = min(firstArrived, msg.number)
+	}
 	arrived, before := ib.messages, ib.weight()
 	ib.messages = nil
 	for _, msg := range read {
-		if len(arrived) == 0 || msg.number < arrived[0].number {
-			ib.messages = append(ib.messages, msg)
-			ib.count(g, msg, 1)
+		if msg.number < firstArrived {
+			ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
 		}
 	}
 	ib.messages = append(ib.messages, arrived...)
@@ -200,9 +201,10 @@ func (ml *mail) storeUnloaded(g *grain) {
 		return
 	}
 	ml.unloaded |= g.flags & committing
-	for _, msg := range ib.messages {
+	at := g.address()
+	for msg := range ib.all {
 		if !msg.stored {
-			ml.addLoose(msg, g.kind.kind.Name(), g.key)
+			ml.addLoose(msg, at.kind, at.key)
 			ml.unloaded |= dirty
 		}
 	}
@@ -214,7 +216,8 @@ func (ml *mail) delaysLoads() bool { return ml.unloaded != 0 }
 // readInbox reads a grain's inbox from the store.
 func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err error) {
 	var broken error
-	w.messages, broken, err = r.scanInbox(ctx, shard, w.grain.kind.kind.Name(), w.grain.key)
+	at := w.grain.address()
+	w.messages, broken, err = r.scanInbox(ctx, shard, at.kind, at.key)
 	return tableError(w.grain, err, broken)
 }
 

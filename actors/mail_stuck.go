@@ -30,7 +30,7 @@ const (
 
 // stuck reports whether the message needs an operator's attention.
 func (msg *message) stuck() bool {
-	return msg.kept() || msg.GetFailure() != "" && msg.GetFailures() >= keepsFailing
+	return msg.kept() || msg.awaitsKind() || msg.GetFailure() != "" && msg.GetFailures() >= keepsFailing
 }
 
 // trouble returns the status and the error of a stuck message.
@@ -87,6 +87,9 @@ func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListR
 		if err := r.readStuck(ctx, p, shard, from, prefixes); err != nil {
 			return nil, err
 		}
+	}
+	if len(p.found) == 0 && p.next == "" && in.GetAfter() == "" && in.GetKind() != "" && r.kindOf(in.GetKind()) < 0 {
+		return nil, r.unknownKind(in.GetKind())
 	}
 	out := &quernv1.MessageServiceListResponse{Next: p.next}
 	for _, one := range p.found {
@@ -145,12 +148,13 @@ func (r *Runtime) newStuckPage(in *quernv1.MessageServiceListRequest) (*stuckPag
 		return nil, failure.New(failure.InvalidField, `invalid status %.40q: it must be "refused" or "failed"`, s)
 	}
 	p := &stuckPage{query: in, table: []byte{record.TableMail}}
-	if in.GetKind() != "" {
-		k, err := r.scanKind(in.GetKind())
-		if err != nil {
+	if name := in.GetKind(); name != "" {
+		if k, err := r.scanKind(name); err == nil {
+			name = k.Name()
+		} else if len(name) > maxKindName {
 			return nil, err
 		}
-		p.table = record.AppendKindPrefix(nil, record.TableMail, k.Name())
+		p.table = record.AppendKindPrefix(nil, record.TableMail, name)
 	}
 	if p.from = p.table; in.GetAfter() == "" {
 		return p, nil

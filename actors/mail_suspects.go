@@ -54,3 +54,15 @@ func (r *Runtime) logOverdue(ctx context.Context, text string, at keyID, msg *me
 			slog.String("from", msg.GetFromKind()+"/"+msg.GetFromKey()))
 	}
 }
+
+// notice identifies a line about a kind or a method that a node logs only once.
+type notice struct{ kind, method string }
+
+// notices remembers the notices that were logged. Its methods may be called concurrently.
+type notices struct{ logged sync.Map }
+
+// first reports whether this is the first call for a notice.
+func (p *notices) first(n notice) bool {
+	_, logged := p.logged.LoadOrStore(n, nil)
+	return !logged
+}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -63,14 +62,6 @@ func (msg *message) homeStore() (id [16]byte) {
 
 // replyBytes returns the part of the message's size that is the reply of a task.
 func (msg *message) replyBytes() int { return len(msg.GetTask().GetReply()) }
-
-// queuedTask returns the task with the given ticket, or nil.
-func (ib *inbox) queuedTask(ticket uint64) *message {
-	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.GetTask().GetTicket() == ticket }); at >= 0 {
-		return ib.messages[at]
-	}
-	return nil
-}
 
 // startTask adds a task that the running turn has started to the grain's inbox.
 func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message) {

@@ -14,6 +14,23 @@ import (
 
 // This file processes the messages in a grain's inbox, one per turn.
 
+// timerFired queues the turn for the due timer of an inbox.
+func (ml *mail) timerFired(t record.TimerKey) {
+	rt := ml.shard.rt
+	index, key := rt.inboxHolder(t.Kind, t.Key)
+	switch {
+	case ml.suspended():
+	case index == rt.standInIndex():
+		if !ml.failures.unserved(keyID{t.Kind, t.Key}) { // every sweep finds this timer
+			ml.queueTurn(index, key, t.Due)
+		}
+	case t.Kind != rt.kinds[index].kind.Name():
+		ml.moveInbox(t)
+	default:
+		ml.queueTurn(index, key, t.Due)
+	}
+}
+
 // turn processes one message of a grain.
 func (ml *mail) turn(g *grain, c *call) {
 	s := ml.shard
@@ -25,7 +42,8 @@ func (ml *mail) turn(g *grain, c *call) {
 	ib.called = false
 	if c.due != 0 && c.due != ib.timer { // the timer that caused this call is not the one that the inbox has recorded
 		if ib.timer != 0 {
-			s.gate.deleteRecord(record.AppendTimerKey(nil, c.due, record.TableMail, g.kind.kind.Name(), g.key))
+			at := g.address()
+			s.gate.deleteRecord(record.AppendTimerKey(nil, c.due, record.TableMail, at.kind, at.key))
 		} else {
 			ib.timer, ib.timerUnsure = c.due, true
 		}
@@ -50,6 +68,8 @@ func (ml *mail) turn(g *grain, c *call) {
 		if ib.timerPassed(s.now()) {
 			s.gate.markDirty(g) // the commit reschedules the timer
 		}
+	case g.standsIn():
+		ml.standInTurn(g, ib)
 	case c.arrival.number == 0 && ml.postpone(ib, msg, c):
 		return
 	case msg.awaitsAttempt():
@@ -93,6 +113,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 		ml.logSuspect(g, msg)
 		ml.beginAttempt(msg, c)
+		ib.update(msg)
 		if ml.isRunaway(msg) {
 			ml.reportRunaway(g, msg)
 		}

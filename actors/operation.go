@@ -137,7 +137,7 @@ func (r *Runtime) fillCall(op *Operation) (*call, error) {
 	}
 	index := r.kindOf(op.Kind)
 	if index < 0 {
-		return nil, r.unknownKind(op.Kind)
+		return r.fillUnserved(op)
 	}
 	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain {
 		c := r.calls.get()

@@ -196,19 +196,19 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 		if r.weight <= limit || len(r.ring) == 0 {
 			return evicted
 		}
-		evicted += r.visit(now)
+		evicted += r.visit(now, false)
 	}
 	return evicted
 }
 
 // visit evicts the grain under the hand and returns 1, or moves the hand past the grain and returns
-// 0. The ring must not be empty.
-func (r *residents) visit(now int64) (evicted int) {
+// 0. The ring must not be empty. A grain with a costly inbox is evicted only to free memory.
+func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 	if r.hand >= len(r.ring) {
 		r.hand = 0
 	}
 	g := r.ring[r.hand]
-	if g.is(touched) || !g.evictable(now) {
+	if g.is(touched) || !g.evictable(now) || !forMemory && g.inbox().costly() {
 		g.clear(touched)
 		r.hand++
 		return 0

@@ -29,7 +29,7 @@ func (g *grain) bytes() int {
 		n += t.bytes()
 	}
 	if ib := g.inbox(); ib != nil {
-		n += ib.bytes
+		n += ib.memory()
 	}
 	if g.collections() != nil {
 		n += collectionsBytes
@@ -92,7 +92,7 @@ func (r *residents) trimBytes() (evicted int) {
 			}
 			b.lapped = tick
 		}
-		evicted += r.visit(s.now())
+		evicted += r.visit(s.now(), true)
 	}
 	r.publishBytes(0)
 	return evicted

@@ -255,6 +255,7 @@ type Runtime struct {
 	dispatcher      dispatcher
 	messagePool     messagePool
 	suspects        suspects
+	notices         notices
 	localCounts     locals.Counts
 	taskSlots       taskSlots
 	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
@@ -285,6 +286,7 @@ func New(cfg Config) (*Runtime, error) {
 	for _, k := range cfg.Kinds {
 		r.kinds = append(r.kinds, newKindInfo(k))
 	}
+	r.kinds = append(r.kinds, kindInfo{kind: standIn{}})      // see standInIndex
 	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
 	r.methods.init(r.kinds)
 	shards := int(info.Shards)

@@ -117,7 +117,7 @@ func (ts *timers) encode(f *pendingCommit, g *grain, class byte, timer *int64, d
 	if due == *timer {
 		return
 	}
-	name := g.kind.kind.Name()
+	id := g.address()
 	for _, t := range [...]struct {
 		at     int64
 		remove bool
@@ -126,7 +126,7 @@ func (ts *timers) encode(f *pendingCommit, g *grain, class byte, timer *int64, d
 			continue
 		}
 		start := len(f.arena)
-		f.arena = record.AppendTimerKey(f.arena, t.at, class, name, g.key)
+		f.arena = record.AppendTimerKey(f.arena, t.at, class, id.kind, id.key)
 		f.add(start, len(f.arena), t.remove)
 	}
 	*timer = due
@@ -224,6 +224,10 @@ func (ts *timers) swept(page timerPage, err error) {
 	}
 	ts.next.Store(next)
 	for _, t := range page.due {
+		if t.Class == record.TableMail {
+			s.mail.timerFired(t)
+			continue
+		}
 		// The timers of a kind that this node does not serve stay in the table.
 		index := s.rt.kindOf(t.Kind)
 		if t.Kind == session.KindName {
@@ -240,16 +244,6 @@ func (ts *timers) swept(page timerPage, err error) {
 func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 	s := ts.shard
 	g := s.residents.lookup(kindIndex, t.Key)
-	switch {
-	case t.Class == record.TableMail && s.mail.suspended():
-		return
-	case t.Class == record.TableMail && t.Kind != s.rt.kinds[kindIndex].kind.Name():
-		s.mail.moveInbox(t)
-		return
-	case t.Class == record.TableMail:
-		s.mail.queueTurn(kindIndex, t.Key, t.Due)
-		return
-	}
 	if t.Class == record.TableState && g != nil && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
 		s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
 		return

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"runtime/debug"
 
@@ -365,6 +366,9 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
+	if c.message != nil && reason != nil { // the error is stored with the message, and goes to no caller
+		err = failure.New(failure.HandlerFailed, "%s; panic: %s", err.Message, shortReason(fmt.Sprint(reason)))
+	}
 	s.meter.end(err)
 	switch {
 	case reason != nil, c.runner != nil: // see commandRunner.handlerFailed

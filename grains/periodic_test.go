@@ -63,12 +63,12 @@ func TestPeriodicReminder(t *testing.T) {
 		"outage": {
 			meanwhile: func(e *errands) { e.stop(); pass(30 * time.Second); e.open(e.t) }, want: []time.Duration{10, 40, 50, 60},
 		},
-		"pause":    {meanwhile: func(e *errands) { e.pause(); pass(30 * time.Second); e.resume() }, want: []time.Duration{10, 40, 50, 60}},
-		"crash":    {meanwhile: (*errands).crash, want: []time.Duration{10, 20, 30, 40, 50, 60}},
-		"canceled": {meanwhile: func(e *errands) { e.run("k", "cancel") }, want: []time.Duration{10}},
-		"deleted":  {meanwhile: func(e *errands) { e.run("k", "delete") }, want: []time.Duration{10}},
-		"dropped":  {meanwhile: func(e *errands) { _ = e.command(handles.GrainDrop, "k") }, want: []time.Duration{10}},
-		"replaced": {meanwhile: func(e *errands) { e.run("k", "set") }, want: []time.Duration{10, 25, 35, 45, 55}},
+		"pause":     {meanwhile: func(e *errands) { e.pause(); pass(30 * time.Second); e.resume() }, want: []time.Duration{10, 40, 50, 60}},
+		"crash":     {meanwhile: (*errands).crash, want: []time.Duration{10, 20, 30, 40, 50, 60}},
+		"canceled":  {meanwhile: func(e *errands) { e.run("k", "cancel") }, want: []time.Duration{10}},
+		"deleted":   {meanwhile: func(e *errands) { e.run("k", "delete") }, want: []time.Duration{10}},
+		"dropped":   {meanwhile: func(e *errands) { _ = e.command(handles.GrainDrop, "k") }, want: []time.Duration{10}},
+		"restarted": {meanwhile: func(e *errands) { e.run("k", "cancel", "set") }, want: []time.Duration{10, 25, 35, 45, 55}},
 		"canceled by its handler": {
 			tick: func(t *grains.Turn, _ int) error { t.Cancel("x"); return nil }, want: []time.Duration{10},
 		},
@@ -133,6 +133,7 @@ func TestSlowTicks(t *testing.T) {
 			}
 			return 0, t.Err()
 		})))
+		synctest.Wait() // until the outbox is loaded, a reminder waits for the next sweep
 		r.run("k", "set")
 		pass(1500 * time.Millisecond)
 		r.run("k", "send") // waits for the tick that is running, and for no other

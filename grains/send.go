@@ -30,7 +30,8 @@ const (
 // retained and listed if the recipient's handler keeps failing.
 //
 // The turn fails if the message cannot be sent, for example because the key is invalid. The turn
-// also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages.
+// also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages. Messages
+// that are scheduled for a time have a separate limit of 150,000 messages or 32 MiB.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
 	at, value := hold(m.to, in)
 	m.to.sendMessage(t, key, at, value, options)

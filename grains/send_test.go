@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -428,7 +429,7 @@ func TestStoredTimeOutOfRange(t *testing.T) {
 }
 
 // TestReplaceAtTheLimit checks that a grain at its limit of pending messages can replace and
-// cancel those messages, but cannot add another message.
+// cancel those messages, but cannot add another message. An older node keeps the limit low.
 func TestReplaceAtTheLimit(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct{ reminders, bytes int }{
@@ -449,7 +450,7 @@ func TestReplaceAtTheLimit(t *testing.T) {
 				"swap":    func(t *grains.Turn) error { t.Cancel("8"); return sends(request, later)(t) },
 				"delete":  func(t *grains.Turn) error { t.Delete(); act.Send(t, "heir", "farewell"); return nil },
 			}}
-			r := newRig(t, newStore(), s.kind())
+			r := newRigWith(t, actors.Config{Store: newStore(), UseFeature: lacksFeature}, s.kind())
 			r.run("k", "fill", "replace", "swap")
 			if _, err := act.Call(t.Context(), r, "k", "add"); !errors.Is(err, failure.Overloaded) {
 				t.Errorf("one more: %v, want OVERLOADED", err)

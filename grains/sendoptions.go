@@ -59,6 +59,10 @@ func Named(name string) SendOption { return SendOption{is: optionName, text: nam
 // cancels or replaces it. [Turn.Due] returns the time of the tick, and each tick has its own
 // [Turn.ID].
 //
+// A reminder that is set again with the same name and schedule keeps its next tick, even an overdue
+// one, and takes the new method and request. To restart the period instead, as a watchdog does, add
+// After(d), or call [Turn.Cancel] first.
+//
 // Ticks never overlap. If several ticks are due, for example after an outage, only the latest one
 // runs. A tick whose handler fails is retried like any message, and later ticks wait for it. A tick
 // whose handler returns a refusal is skipped, and no [OnRefusal] handler runs.
@@ -89,9 +93,9 @@ func dueMillis(at time.Time) (int64, error) {
 // applyOptions applies the options to a message, which is a task if its Timeout is set.
 func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error) {
 	var (
-		at          time.Time
-		ticks       schedule.Schedule
-		timed, cron bool
+		at                   time.Time
+		ticks                schedule.Schedule
+		timed, delayed, cron bool
 	)
 	for _, o := range options {
 		switch o.is {
@@ -105,6 +109,7 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			}
 			if at, timed = o.at, true; at.IsZero() {
 				at = t.Now().Add(max(0, o.duration))
+				delayed = true
 			}
 		case optionEvery, optionCron:
 			if !ticks.IsZero() {
@@ -130,6 +135,13 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 	}
 	if err != nil || ticks.IsZero() {
 		return err
+	}
+	switch {
+	case cron:
+	case delayed:
+		to.Start = kind.StartAfresh
+	case !timed:
+		to.Start = kind.StartAnyTime
 	}
 	return makePeriodic(to, ticks, cron, t)
 }

@@ -41,7 +41,20 @@ type Message struct {
 	// Schedule is set if the message is a periodic reminder; see schedule.Parse. Due is then the
 	// time of the first tick.
 	Schedule string
+	Start    Start
 }
+
+// Start says whether a periodic reminder continues an existing one with the same name and schedule.
+type Start uint8
+
+const (
+	// StartOnTick continues the existing reminder if Message.Due is one of its ticks.
+	StartOnTick Start = iota
+	// StartAnyTime continues the existing reminder, because the sender has only chosen a period.
+	StartAnyTime
+	// StartAfresh replaces the existing reminder.
+	StartAfresh
+)
 
 // Background reports whether the message is a task or a periodic reminder. Such a message has a
 // nonzero Due and an encoded Request, and is addressed to its sender.

@@ -1,0 +1,210 @@
+package actors
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// This file limits the messages that one grain has sent. A scheduled message was sent with a time,
+// and is still at its sender. All other messages are waiting ones, and many of those mean that a
+// recipient does not keep up.
+
+const (
+	// mailLimit and mailBytes limit the number and the total size of the waiting messages.
+	mailLimit = 1000
+	mailBytes = 1 << 20
+	// scheduledLimit and scheduledBytes limit the scheduled messages, which are loaded together, and
+	// exported in one line.
+	scheduledLimit = 150_000
+	scheduledBytes = 32 << 20
+	// deletionBytes limits the size of the keys that one commit removes if the grain is deleted. Stores
+	// accept commits of 16 MiB. Each key takes deletionOverhead bytes besides the grain's kind and key.
+	deletionBytes    = 10 << 20
+	deletionOverhead = 24
+)
+
+// volume is a number of messages with their total size. The field "names" is the length of their names,
+// kinds and methods, which only scheduledBytes covers.
+type volume struct{ n, bytes, names int }
+
+// add adds (sign is 1) or subtracts (sign is -1) another volume.
+func (t *volume) add(other volume, sign int) {
+	t.n += sign * other.n
+	t.bytes += sign * other.bytes
+	t.names += sign * other.names
+}
+
+func (msg *message) volume() volume {
+	names := len(msg.GetName()) + len(msg.GetKind()) + len(msg.GetFromKind()) + len(msg.handler())
+	return volume{1, msg.bytes - msg.replyBytes(), names}
+}
+
+// scheduled reports whether a message in its sender's inbox counts as scheduled. A task does only if
+// it was started with a delay, and has not ended.
+func (msg *message) scheduled() bool {
+	return msg.reminder && (msg.GetTask() == nil || msg.awaitsAttempt() && msg.GetDueAtMs() > msg.GetSentAtMs())
+}
+
+// errInboxUnread ends a turn that sent a message before the grain's inbox was loaded. The turn
+// runs again after the load; see [mail.awaitInbox].
+var errInboxUnread = failure.New(failure.Overloaded, "the grain's inbox is not loaded yet")
+
+// refuseSend returns an error if the grain may not send the messages of the running turn. The
+// second argument is the message that the turn processes, or nil if a call caused the turn.
+func (ml *mail) refuseSend(g *grain, of *message) error {
+	s := ml.shard
+	ib, sent := g.inbox(), s.turnArg.Sent
+	if ib == nil || !ib.read {
+		g.kind.sends = true
+		return errInboxUnread
+	}
+	if of.publishes() { // the publisher has already waited for room in the outbox
+		return nil
+	}
+	if slices.ContainsFunc(sent, func(one kind.Message) bool { return one.Background() }) {
+		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
+			return err
+		}
+	}
+	if err := ml.refuseScheduled(g, ib, of); err != nil {
+		return err
+	}
+	waiting := ib.own
+	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
+		waiting.n += ib.away
+	}
+	full := waiting.reachesMailLimit(of) && ml.overfills(g, ib, waiting, of)
+	switch {
+	case !full && !s.outbox.full() && !s.rt.dispatcher.local.full():
+		return nil
+	case !slices.ContainsFunc(sent, func(one kind.Message) bool { return !one.Cancel }):
+		return nil
+	case s.outbox.paused():
+		return ml.overloaded("grains are paused and too many messages are waiting; run quern grain resume to deliver them")
+	case !full:
+		return ml.overloaded("too many messages are waiting for delivery to other shards: %d", int64(s.outbox.n)+s.rt.dispatcher.local.n.Load())
+	default:
+		return ml.overloaded("%d messages from %s/%s are already waiting; run quern grain show to see why", waiting.n, g.kind.kind.Name(), g.key)
+	}
+}
+
+func (ml *mail) overloaded(format string, args ...any) error {
+	ml.shard.counts.overloaded.Add(1)
+	return failure.New(failure.Overloaded, format, args...).After(time.Second)
+}
+
+// reachesMailLimit reports whether t has reached mailLimit or mailBytes, for a turn that processes
+// the given message, which may be nil.
+func (t *volume) reachesMailLimit(of *message) bool {
+	headroom := 1
+	if of != nil && of.GetTask() != nil {
+		headroom = resultHeadroom
+	}
+	return t.n >= headroom*mailLimit || t.bytes >= headroom*mailBytes
+}
+
+// refuseScheduled returns an error if the running turn adds scheduled messages beyond a limit. The
+// grain's waiting messages count too, because a reminder that is refused becomes one of them.
+func (ml *mail) refuseScheduled(g *grain, ib *inbox, of *message) error {
+	s := ml.shard
+	if !slices.ContainsFunc(s.turnArg.Sent, func(one kind.Message) bool { return one.Due != 0 }) {
+		return nil
+	}
+	name := g.kind.kind.Name()
+	limit := min(scheduledLimit, deletionBytes/(len(name)+len(g.key)+deletionOverhead))
+	_, growth := ml.added(g, of)
+	total := growth
+	total.add(ib.scheduled, 1)
+	total.add(ib.own, 1)
+	needsFeature := !ml.manyReminders && ib.scheduled.reachesMailLimit(of)
+	if !needsFeature && total.n <= limit && total.bytes+total.names <= scheduledBytes {
+		return nil
+	}
+	_, freed := ml.freed(g, ib, of)
+	growth.add(freed, -1)
+	total.add(freed, -1)
+	// A message of the grain may always replace itself, because it could never leave otherwise.
+	more, larger := growth.n > 0, growth.bytes > 0 && (of == nil || !of.sentBy(g))
+	switch size := total.bytes + total.names; {
+	case more && total.n > limit:
+		return ml.overloaded("too many scheduled messages at %s/%s: %d, limit %d; divide them among several grains", name, g.key, total.n, limit)
+	case (more || larger) && size > scheduledBytes:
+		return ml.overloaded("the scheduled messages at %s/%s are too large: %d bytes, limit %d; keep large values in a table", name, g.key, size, scheduledBytes)
+	case needsFeature && (more || larger && ib.scheduled.bytes-freed.bytes >= mailBytes):
+		err := s.rt.cfg.UseFeature(featureManyReminders)
+		if errors.Is(err, failure.StateTooNew) {
+			return ml.overloaded("%d messages from %s/%s are already waiting for their time, and more need an upgrade: %v", ib.scheduled.n, name, g.key, err)
+		}
+		ml.manyReminders = err == nil
+		return err
+	default:
+		return nil
+	}
+}
+
+// overfills reports whether the running turn adds to the waiting messages of a grain that has
+// already reached a limit. A waiting message may take the place of a scheduled one.
+func (ml *mail) overfills(g *grain, ib *inbox, waiting volume, of *message) bool {
+	added, scheduled := ml.added(g, of)
+	if added.n == 0 {
+		return false
+	}
+	freed, unscheduled := ml.freed(g, ib, of)
+	freed.n += max(0, unscheduled.n-scheduled.n)
+	freed.bytes += max(0, unscheduled.bytes-scheduled.bytes)
+	own := of != nil && of.sentBy(g)
+	tooMany, tooLarge := waiting.n-freed.n >= mailLimit, waiting.bytes-freed.bytes >= mailBytes
+	return (tooMany || tooLarge) && added.n > freed.n || tooLarge && !own && added.bytes > freed.bytes
+}
+
+// added counts the messages that the running turn sends.
+func (ml *mail) added(g *grain, of *message) (waiting, scheduled volume) {
+	s := ml.shard
+	own, infoBytes := of != nil && of.sentBy(g), ml.inherited().Size()
+	for i := range s.turnArg.Sent {
+		one := &s.turnArg.Sent[i]
+		size := volume{
+			n:     1,
+			bytes: messageBytes(len(one.Request)+one.Size+infoBytes, one.Key, g.key),
+			names: len(one.Name) + len(one.Kind) + len(g.kind.kind.Name()) + len(one.Method),
+		}
+		switch {
+		case one.Cancel:
+		case one.Due != 0 && (one.Timeout == 0 || one.Due > s.now()):
+			scheduled.add(size, 1)
+		case own && one.Key != g.key:
+			// While a grain handles a message that it sent to itself, its messages to other grains do
+			// not count. If they counted, a full inbox could never shrink.
+		default:
+			waiting.add(size, 1)
+		}
+	}
+	return waiting, scheduled
+}
+
+// freed counts the grain's own messages that the running turn processes, cancels or replaces.
+func (ml *mail) freed(g *grain, ib *inbox, of *message) (waiting, scheduled volume) {
+	gone := make(messageSet)
+	if of != nil && of.sentBy(g) {
+		gone[of] = struct{}{}
+	}
+	var cancelled []*message
+	for i := range ml.shard.turnArg.Sent {
+		cancelled = ib.appendCancelled(cancelled, g, &ml.shard.turnArg.Sent[i])
+	}
+	for _, msg := range cancelled {
+		gone[msg] = struct{}{}
+	}
+	for msg := range gone {
+		if msg.scheduled() {
+			scheduled.add(msg.volume(), 1)
+		} else {
+			waiting.add(msg.volume(), 1)
+		}
+	}
+	return waiting, scheduled
+}

@@ -1,0 +1,109 @@
+package actors
+
+import (
+	"log/slog"
+	"net/url"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// A shard can have messages for a kind that its node does not serve: the name is mistyped, the kind
+// was removed, or the node runs an older program. A stand-in grain then holds the inbox, so that
+// operators can list and drop the messages. The stand-in runs no message, and only marks the due ones
+// as stuck. Their times, their counts of failures and their timer stay as they are, so a node that
+// serves the kind runs them as soon as it takes over the shard.
+
+// markedAtOnce is the number of messages that one turn of a stand-in marks.
+const markedAtOnce = 1000
+
+// standIn is the kind and the state of the stand-in grains. It stores nothing under its own name.
+type standIn struct{ Stateless }
+
+func (standIn) Name() string { return "$unserved" }
+
+func (standIn) New() State { return standIn{} }
+
+// Apply implements State.
+func (standIn) Apply(*Turn, proto.Message, proto.Message) (bool, error) { return false, kind.ErrMail }
+
+func (r *Runtime) standInIndex() int { return r.sessionIndex() - 1 }
+
+func (g *grain) standsIn() bool {
+	_, ok := g.kind.kind.(standIn)
+	return ok
+}
+
+// inboxHolder returns the kind index and the key of the grain that holds an inbox on this node.
+func (r *Runtime) inboxHolder(name, key string) (int, string) {
+	if index := r.kindOf(name); index >= 0 && r.kinds[index].userCode {
+		return index, key
+	}
+	return r.standInIndex(), url.PathEscape(name) + "/" + key
+}
+
+// address returns the kind and the key under which the grain's messages and timers are stored.
+func (g *grain) address() keyID {
+	if !g.standsIn() {
+		return keyID{g.kind.kind.Name(), g.key}
+	}
+	escaped, key, _ := strings.Cut(g.key, "/")
+	name, _ := url.PathUnescape(escaped) // inboxHolder has escaped the name
+	return keyID{name, key}
+}
+
+// fillUnserved continues fillCall for a kind that the node does not serve. It fails with UNKNOWN_KIND
+// unless the operation lists, retries or drops messages.
+func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
+	var method string
+	if command, ok := op.Command.(interface{ GetMethod() string }); ok {
+		method = command.GetMethod()
+	}
+	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop)
+	if method != handles.GrainMessages && !changes || len(op.Kind) > maxKindName || op.Guard != nil {
+		return nil, r.unknownKind(op.Kind)
+	}
+	index, key := r.inboxHolder(op.Kind, op.Key)
+	redirected := *op
+	redirected.Key = key
+	redirected.IdempotencyKey = "" // no node would ever remove the stored result
+	return r.fillRare(&redirected, index)
+}
+
+// awaitsKind reports whether a stand-in has marked the message.
+func (msg *message) awaitsKind() bool {
+	return msg.GetFailure() != "" && strings.HasPrefix(msg.GetFailure(), failure.UnknownKind.String()+":")
+}
+
+// markUnserved marks a message in the inbox of a stand-in.
+func (ml *mail) markUnserved(g *grain, msg *message) {
+	rt, at := ml.shard.rt, g.address()
+	if rt.notices.first(notice{kind: at.kind}) {
+		rt.log.Warn("message is waiting for a kind that this node does not serve; see quern grain list --stuck",
+			slog.String("kind", at.kind), slog.String("key", at.key), slog.String("method", msg.handler()), slog.String("from", msg.GetFromKey()))
+	}
+	msg.Failure = failureText(failure.New(failure.UnknownKind, "the shard's node does not serve kind %s", at.kind))
+	ml.shard.gate.charge(len(msg.GetFailure()))
+	ml.markChanged(g, msg)
+}
+
+// standInTurn marks the messages that are due.
+func (ml *mail) standInTurn(g *grain, ib *inbox) {
+	s := ml.shard
+	var due []*message
+	for msg := range ib.all {
+		if !msg.kept() && !msg.queued() && msg.GetNextAtMs() <= s.now() && len(due) < markedAtOnce {
+			due = append(due, msg)
+		}
+	}
+	for _, msg := range due {
+		ml.markUnserved(g, msg)
+		if s.gate.full() {
+			return
+		}
+	}
+}

@@ -1,0 +1,212 @@
+package grains_test
+
+import (
+	"encoding/json"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// times returns a step that runs another step n times.
+func times(n int, step func(*grains.Turn) error) func(*grains.Turn) error {
+	return func(t *grains.Turn) (err error) {
+		for i := 0; i < n && err == nil; i++ {
+			err = step(t)
+		}
+		return err
+	}
+}
+
+// TestManyScheduledMessages schedules more messages than may wait, for the same time.
+func TestManyScheduledMessages(t *testing.T) {
+	t.Parallel()
+	const n = 3000
+	later := grains.After(time.Hour)
+	for name, row := range map[string]struct {
+		set  func(*grains.Turn) error
+		want int
+	}{
+		"reminders":           {sends("ring", later), n},
+		"each sends two more": {sends("fork", later), 2 * n},
+		"to another grain":    {func(t *grains.Turn) error { act.Send(t, "other", "ring", later); return nil }, n},
+		"tasks":               {starts("in", later), n},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			e := newErrands(t, actors.Config{}, steps{"set": times(n/3, row.set), "fork": times(2, sends("ring")), "send": sends("sent")})
+			e.run("k", "set", "set")
+			e.restart()
+			e.run("k", "set", "send")
+			pass(time.Hour + 200*time.Millisecond) // too short for a retry
+			for _, a := range e.started() {
+				a.returns("done", nil)
+			}
+			if got := e.count("ring") + len(e.results); got != row.want || e.count("sent") != 1 {
+				t.Errorf("%d scheduled and %d other messages have run, want %d and 1", got, e.count("sent"), row.want)
+			}
+			e.wantNoRecords()
+		})
+	}
+}
+
+// TestRemindersAgainstModel sets, replaces and cancels reminders at random.
+func TestRemindersAgainstModel(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		type pending struct {
+			name, request string
+			due           time.Time
+		}
+		var (
+			model []pending
+			next  pending
+			want  []string
+		)
+		e := newErrands(t, actors.Config{}, steps{
+			"set": func(t *grains.Turn) error {
+				return sends(next.request, grains.At(next.due), grains.Named(next.name))(t)
+			},
+			"unset": func(t *grains.Turn) error { t.Cancel(next.name); return nil },
+		})
+		dice := rand.New(rand.NewPCG(1, 2))
+		for i := range 3000 {
+			delay := time.Duration(dice.IntN(60))*time.Second + 500*time.Millisecond
+			next = pending{strconv.Itoa(dice.IntN(100)), "#" + strconv.Itoa(i), time.Now().Add(delay)}
+			sameName := func(p pending) bool { return p.name == next.name }
+			switch n := dice.IntN(200); {
+			case n == 0:
+				e.run("k", "delete")
+				model = nil
+			case n < 4:
+				e.crash()
+			case n < 20:
+				e.pause()
+				pass(2 * time.Second)
+				e.resume()
+				pass(time.Second)
+				slices.SortStableFunc(model, func(a, b pending) int { return a.due.Compare(b.due) })
+				for len(model) > 0 && model[0].due.Before(time.Now()) {
+					want, model = append(want, model[0].request), model[1:]
+				}
+			case n < 60:
+				e.run("k", "unset")
+				model = slices.DeleteFunc(model, sameName)
+			default:
+				e.run("k", "set")
+				model = append(slices.DeleteFunc(model, sameName), next)
+			}
+		}
+		if n := len(e.messages("Script", "k")); n != len(model) {
+			t.Errorf("%d reminders are left, want %d", n, len(model))
+		}
+		got := slices.DeleteFunc(e.stepper.done, func(step string) bool { return step[0] != '#' })
+		if !slices.Equal(got, want) {
+			t.Errorf("these reminders ran:\n%v\nwant:\n%v", got, want)
+		}
+	})
+}
+
+// TestLimitsOfScheduledMessages fills a grain, and deletes it in a commit that every store accepts.
+func TestLimitsOfScheduledMessages(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		key                   string
+		bytes, perTurn, turns int
+		refusal               string
+	}{
+		"number":   {"k", 1, 10_000, 15, "160000, limit 150000"},
+		"bytes":    {"k", 1 << 19, 1, 63, "bytes, limit 33554432"},
+		"long key": {strings.Repeat("k", 512), 1, 1000, 19, "20000, limit 19346"},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			set := sends(strings.Repeat("x", row.bytes), grains.After(time.Hour))
+			e := newErrands(t, actors.Config{}, steps{"set": times(row.perTurn, set), "send": sends("sent")})
+			e.judge(func(b storage.Batch) (storage.Status, bool) {
+				size := 0
+				for _, r := range b.Records {
+					size += len(r.Key) + len(r.Value) + 4
+				}
+				if size > 11<<20 {
+					t.Errorf("a commit has %d bytes", size)
+				}
+				return storage.Done, true
+			})
+			e.run(row.key, slices.Repeat([]string{"set"}, row.turns)...)
+			_, err := act.Call(t.Context(), e, row.key, "set")
+			wantFailure(t, err, failure.Overloaded, row.refusal)
+
+			shown, err := e.raw("Script", handles.GrainMessages, row.key, "", quernv1.Encoding_ENCODING_JSON, "")
+			var list []struct{ Omitted int }
+			if err != nil || json.Unmarshal([]byte(shown), &list) != nil || len(shown) > 8<<20 {
+				t.Fatalf("the list has %d bytes: %v", len(shown), err)
+			}
+			if n := len(list) + list[len(list)-1].Omitted; n != row.turns*row.perTurn {
+				t.Errorf("the list accounts for %d messages", n)
+			}
+
+			e.run(row.key, "send", "delete")
+			e.wantNoRecords()
+			if e.count("sent") != 1 {
+				t.Error("a message without a delay has not arrived")
+			}
+		})
+	}
+}
+
+// TestManyRemindersNeedTheFeature checks that a grain outgrows the limit of release 0.3.0 only if
+// no node of that release can inherit the grain.
+func TestManyRemindersNeedTheFeature(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var upgraded atomic.Bool
+		cfg := actors.Config{UseFeature: func(name string) error {
+			if upgraded.Load() {
+				return nil
+			}
+			return lacksFeature(name)
+		}}
+		set := sends("ring", grains.After(time.Hour))
+		e := newErrands(t, cfg, steps{"fill": times(999, set), "set": set})
+		e.run("k", "fill", "set")
+		_, err := act.Call(t.Context(), e, "k", "set")
+		wantFailure(t, err, failure.Overloaded, "n2 lacks many-reminders")
+		upgraded.Store(true)
+		e.run("k", "set")
+	})
+}
+
+func lacksFeature(name string) error { return failure.New(failure.StateTooNew, "n2 lacks %s", name) }
+
+// TestManyRemindersStayInMemory checks that only a lack of memory makes a node load a grain's many
+// reminders again.
+func TestManyRemindersStayInMemory(t *testing.T) {
+	t.Parallel()
+	for name, budget := range map[string]int64{"enough memory": 0, "too little memory": 1 << 20} {
+		inBubble(t, name, func(t *testing.T) {
+			set, store := sends("ring", grains.After(time.Hour)), &unreadOnce{Store: newStore()}
+			cfg := actors.Config{Store: store, ResidentLimit: 100, WaitLimit: 100, MemoryBudget: budget}
+			e := newErrands(t, cfg, steps{"fill": times(5000, set), "set": set})
+			e.run("k", "fill")
+			for i := range 500 {
+				e.run(strconv.Itoa(i), "nothing")
+			}
+			pass(time.Minute)
+			store.fails.Store(true)
+			_, err := act.Call(t.Context(), e, "k", "set")
+			if loaded := !store.fails.Load(); loaded != (budget != 0) || loaded != (err != nil) {
+				t.Errorf("loaded again: %v, error: %v", loaded, err)
+			}
+		})
+	}
+}
