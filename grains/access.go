@@ -21,13 +21,19 @@ func (v *View) reader() *View { return v }
 // unwound by a panic. A slow handler continues with empty results, and its context is canceled.
 // In both cases the error becomes the result of the turn, whatever the handler returns.
 type access struct {
+	*accessSlices
+
 	entries kind.Entries // nil if the grain cannot have collections, or the slow handler has returned
-	kept    []*collection
-	cold    bool  // see kind.Turn.Cold
-	failed  error // the first error
+	cold    bool         // see kind.Turn.Cold
+	failed  error        // the first error
+	slow    *slowAccess  // nil for an ordinary handler
+}
+
+// accessSlices holds the slices of an access. They are behind a pointer so that View is comparable.
+type accessSlices struct {
+	kept []*collection
 	// key and record are buffers for encoding one entry.
 	key, record []byte
-	slow        *slowAccess // nil for an ordinary handler
 }
 
 // slowAccess lets the goroutines of a slow handler share an access.

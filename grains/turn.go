@@ -53,6 +53,8 @@ type Turn struct {
 	// The field lent is a message that handlers reuse, and lentType describes it; see method.decode.
 	lent     unsafe.Pointer
 	lentType *plan.Plan
+
+	slices accessSlices // View.access points here
 }
 
 // AnyTurn is a [*Turn] or a [*SlowTurn].
@@ -192,6 +194,7 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	}
 	seen.effects.begin(t, string(m.stored))
 	a := &seen.access
+	a.accessSlices = &seen.slices
 	a.entries, a.kept, a.cold, a.failed = t.Entries, m.collections, t.Cold, nil
 }
 

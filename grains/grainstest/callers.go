@@ -23,14 +23,22 @@ func (w *World) As(caller grains.Caller) *World {
 // messages of grains are not intercepted.
 func (w *World) Intercepted(interceptors ...grains.Interceptor) *World {
 	view := *w
-	view.interceptors = slices.Concat(w.interceptors, interceptors)
+	view.interceptors = new(slices.Concat(w.chain(), interceptors))
 	return &view
+}
+
+// chain returns the interceptors of the view.
+func (w *World) chain() []grains.Interceptor {
+	if w.interceptors == nil {
+		return nil
+	}
+	return *w.interceptors
 }
 
 // Handler is like quern.Node.Handler. Its requests pass through the interceptors of
 // [World.Intercepted], but [World.As] does not affect them.
 func (w *World) Handler(kinds ...*grains.Kind) http.Handler {
-	return w.node.HandlerThrough(kinds, w.interceptors)
+	return w.node.HandlerThrough(kinds, w.chain())
 }
 
 // withCaller returns a context that holds the caller of the view.

@@ -74,7 +74,7 @@ type World struct {
 	node *node.Simulated
 	// These fields are set only in the views that As and Intercepted return.
 	caller       grains.Caller
-	interceptors []grains.Interceptor
+	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
 }
 
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
@@ -104,7 +104,7 @@ func New(tb testing.TB, kinds ...*grains.Kind) *World {
 // Invoke implements handles.Invoker, so that a World can be passed to grain methods and to
 // functions such as handles.NewCounter in place of a node.
 func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
-	return w.node.InvokeThrough(w.withCaller(ctx), op, w.interceptors)
+	return w.node.InvokeThrough(w.withCaller(ctx), op, w.chain())
 }
 
 // Advance moves the clock of all grains forward by d, and runs everything that becomes due in that
