@@ -33,9 +33,13 @@
 // Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
 // value must be closed exactly once, and never while it is in use.
 //
-// Each client also follows a feed and watches a read method for the whole run.
+// Each client also follows a feed and watches a read method for the whole run. Followers that stay
+// connected during a restore must get an error if they have seen a lost entry, and must otherwise
+// continue.
 //
-// Grains also subscribe to the feeds of other grains, and fail or refuse some of the entries.
+// Grains also subscribe to the feeds of other grains, and fail or refuse some of the entries. One
+// publisher is deleted again and again. A quarter of the seeds end with a release that cannot upgrade
+// some unsent entries, followed by its fix.
 //
 // One worker makes messages get stuck, and then lists, drops and retries them.
 //

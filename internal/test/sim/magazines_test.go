@@ -15,17 +15,19 @@ import (
 // feed and trims the feed. It also subscribes and unsubscribes readers. The magazine's state lists
 // the issues that each reader is owed, and each reader lists the issues that it has applied. In
 // the end, the lists must be equal, although readers sometimes fail for a while or refuse an
-// issue.
+// issue, and one magazine is often deleted.
 type magazines struct {
 	world *world
 	round int // part of each key, because a restore lets sequence numbers repeat
 }
 
 const (
-	magazineKeys = 2
+	magazineKeys = 3
 	readerKeys   = 5
 	// One reader has a slow handler. Another refuses some issues, and is never unsubscribed.
 	slowReader, pickyReader = 0, 1
+	// One magazine is deleted after some editions. Its issues are never refused.
+	deletedMagazine = 2
 )
 
 // A magazine is the state of the kind Magazine. Its arrays are indexed by reader.
@@ -47,19 +49,19 @@ type issue struct {
 	Fails   string
 	Until   int64
 	Refused bool // by the picky reader
+	Torn    bool // the faulty release cannot upgrade the issue
 }
 
 // An edition is a write to a magazine.
 type edition struct {
-	Round, Reader int
-	Leaves        bool
-	Issues, Keeps int
-	Issue         issue
+	Round, Reader   int
+	Leaves, Deletes bool
+	Issues, Keeps   int
+	Issue           issue
 }
 
 var (
-	magazineIssues = grains.NewFeed[issue]("Magazine", "issues")
-
+	inheritDebts    = grains.Write[magazine, none]("Magazine", "Inherit")
 	editMagazine    = grains.Write[edition, none]("Magazine", "Edit")
 	showMagazine    = grains.Read[none, magazine]("Magazine", "Show")
 	readIssue       = grains.Write[grains.Entry[issue], struct{}]("Subscriber", "Read")
@@ -70,9 +72,11 @@ var (
 func magazineKey(round, i int) string   { return fmt.Sprintf("magazine%d-%d", round, i) }
 func subscriberKey(round, i int) string { return fmt.Sprintf("subscriber%d-%d", round, i) }
 
-func magazineKind() *grains.Kind {
+func magazineKind(release int32) *grains.Kind {
+	magazineIssues := issuesOf(release)
 	return grains.New("Magazine",
-		grains.OnWrite(editMagazine, (*magazine).edit),
+		grains.OnWrite(editMagazine, func(m *magazine, t *grains.Turn, e edition) (none, error) { return m.edit(t, magazineIssues, e) }),
+		grains.OnWrite(inheritDebts, (*magazine).inherit),
 		grains.OnRefusal(readIssue, func(m *magazine, _ *grains.Turn, r grains.Refused[grains.Entry[issue]]) error {
 			m.Subscribed[pickyReader] = false
 			m.Owed[pickyReader] = slices.DeleteFunc(m.Owed[pickyReader], func(seq uint64) bool { return seq >= r.In.Seq })
@@ -97,7 +101,7 @@ func subscriberKind() *grains.Kind {
 		grains.OnRead(showSubscriber, func(s *subscriber, _ *grains.View, _ none) (subscriber, error) { return *s, nil }))
 }
 
-func (m *magazine) edit(t *grains.Turn, e edition) (none, error) {
+func (m *magazine) edit(t *grains.Turn, magazineIssues grains.Feed[issue], e edition) (none, error) {
 	switch key := subscriberKey(e.Round, e.Reader); {
 	case e.Leaves:
 		magazineIssues.Unsubscribe(t, readIssue, key)
@@ -117,6 +121,19 @@ func (m *magazine) edit(t *grains.Turn, e edition) (none, error) {
 		}
 	}
 	magazineIssues.Trim(t, e.Keeps)
+	if e.Deletes {
+		inheritDebts.Send(t, t.Key(), *m)
+		t.Delete()
+	}
+	return none{}, nil
+}
+
+// inherit adds the issues that the magazine owed when it was deleted.
+func (m *magazine) inherit(_ *grains.Turn, deleted magazine) (none, error) {
+	for reader, owed := range deleted.Owed {
+		m.Owed[reader] = append(m.Owed[reader], owed...)
+		slices.Sort(m.Owed[reader])
+	}
 	return none{}, nil
 }
 
@@ -139,6 +156,9 @@ func (l *magazines) step(k *worker) {
 		Issue: issue{Magazine: k.IntN(magazineKeys), Refused: k.oneIn(15)},
 	}
 	e.Leaves = e.Reader != pickyReader && k.oneIn(4)
+	if e.Issue.Magazine == deletedMagazine {
+		e.Issue.Refused, e.Deletes = false, k.oneIn(4)
+	}
 	if k.oneIn(12) {
 		e.Issue.Fails, e.Issue.Until = subscriberKey(l.round, k.IntN(readerKeys)), time.Now().Add(k.upTo(2*time.Second)).UnixMilli()
 	}
@@ -173,6 +193,8 @@ func (l *magazines) compare(ctx context.Context, c *client.Client, of, reader in
 		return fmt.Errorf("%s: %w", from, err)
 	}
 	switch got, owed := s.Got[of], m.Owed[reader]; {
+	case of == deletedMagazine && !slices.Equal(got, owed): // the magazine may have yet to inherit
+		return fmt.Errorf("%s has the issues %v of %s, but is owed %v", to, got, from, owed)
 	case len(got) > len(owed) || !slices.Equal(got, owed[:len(got)]):
 		l.world.violate("%s has the issues %v of %s, but is owed %v", to, got, from, owed)
 	case len(got) < len(owed):

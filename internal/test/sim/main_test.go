@@ -57,12 +57,14 @@ const (
 	timedTakeover       path = "timed takeover"
 	fewPolls            path = "polls of a few peers"
 	exportedMessages    path = "export with messages"
+	followedRestore     path = "restore with followers"
+	fixedFault          path = "faulty release and its fix"
 )
 
 // The fixed seeds together must take each of rarePaths.
 var rarePaths = []path{
 	refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer,
-	tableExcerpt, timedTakeover, fewPolls, exportedMessages,
+	tableExcerpt, timedTakeover, fewPolls, exportedMessages, followedRestore, fixedFault,
 }
 
 // leastBatched is how often the fixed seeds together must reach each of batchCases.

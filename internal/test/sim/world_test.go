@@ -42,6 +42,7 @@ type world struct {
 	// the same time on the bubble's clock.
 	steps      atomic.Int64
 	operations atomic.Int64
+	release    atomic.Int32 // the release of the magazines that new processes run
 	storming   atomic.Bool
 
 	mu         sync.Mutex // guards the fields below
@@ -81,6 +82,11 @@ func (w *world) run() {
 		w.operator.drain(first, first, 0, false, true)
 	}
 	l := newLoad(w)
+	if w.failed() {
+		return
+	}
+	kept := l.postUntil(keptBulletin, 2)
+	l.postUntil(rewoundBulletin, 2)
 	if w.idleFrom > 0 {
 		time.AfterFunc(w.idleFrom, func() { l.stopping.Store(true) })
 	}
@@ -88,13 +94,16 @@ func (w *world) run() {
 	case w.failed() || !w.round(l, w.schedule, w.lastingOutage):
 	case w.operator.backup != nil:
 		l.rewind(w.operator.backup.step)
-		if w.operator.restore() {
+		if l.restoreWithFollowers(kept) {
 			w.round(l, w.secondSchedule, nil)
 		}
 	case w.newShards != 0:
 		if w.operator.reshard(l) && l.check() {
 			w.round(l, w.secondSchedule, nil)
 		}
+	}
+	if w.seed%4 == 3 && !w.failed() {
+		l.deployFaultyRelease()
 	}
 }
 
