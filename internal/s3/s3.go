@@ -18,6 +18,7 @@ import (
 	"io/fs"
 	"net/http"
 	"strings"
+	"sync"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -37,6 +38,7 @@ type Bucket struct {
 	client    *minio.Core
 	keys      *redactor
 	transport *http.Transport
+	doubtful  sync.Map // the full keys for which Archived has to ask the server
 }
 
 // Open returns a client for a location. It checks that an access key is configured, but sends no
@@ -89,7 +91,8 @@ func (b *Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 }
 
 // List returns the sizes of the objects whose keys begin with dir, which is empty or ends with a
-// slash. Unless recursive is set, List omits the objects whose keys have further slashes.
+// slash. Unless recursive is set, List omits the objects whose keys have further slashes. The size
+// of an object in an archive class is -1.
 func (b *Bucket) List(ctx context.Context, dir string, recursive bool) (map[string]int64, error) {
 	sizes := make(map[string]int64)
 	for o := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: recursive, FetchOwner: new(false)}) {
@@ -97,7 +100,7 @@ func (b *Bucket) List(ctx context.Context, dir string, recursive bool) (map[stri
 			return nil, b.explain(ctx, "list", dir, o.Err)
 		}
 		if !strings.HasSuffix(o.Key, "/") {
-			sizes[strings.TrimPrefix(o.Key, b.fullKey(""))] = o.Size
+			sizes[strings.TrimPrefix(o.Key, b.fullKey(""))] = b.listedSize(&o)
 		}
 	}
 	if err := ctx.Err(); err != nil { // the library ends such a listing early without an error
@@ -126,6 +129,9 @@ func (b *Bucket) explain(ctx context.Context, action, key string, err error) err
 	text, response := err.Error(), minio.ToErrorResponse(err)
 	if response.Code == minio.NoSuchKey {
 		return fmt.Errorf("%s %s/%s: %w", action, b, key, fs.ErrNotExist)
+	}
+	if response.Code == archivedCode {
+		text = "the object is in an archive storage class; retrieve it first, for example with aws s3api restore-object"
 	}
 	if response.Code != "" {
 		text = response.Code + ": " + text

@@ -24,8 +24,11 @@ type Bucket interface {
 	// Get returns fs.ErrNotExist if the object does not exist.
 	Get(ctx context.Context, key string) (io.ReadCloser, error)
 	// List returns the sizes of the objects whose keys begin with dir. Unless recursive is set, it
-	// omits the keys that have further slashes. List visits the keys in ascending order.
+	// omits the keys that have further slashes. List visits the keys in ascending order. The size is
+	// negative if the listing shows that the object is in an archive, from which it cannot be read.
 	List(ctx context.Context, dir string, recursive bool) (map[string]int64, error)
+	// Archived reports whether an object is in an archive although List has returned its size.
+	Archived(ctx context.Context, key string) (bool, error)
 	// Delete succeeds if the object does not exist.
 	Delete(ctx context.Context, key string) error
 }
@@ -60,6 +63,8 @@ type catalog struct {
 	names []string
 	// done holds the names that have the mark of a finished upload.
 	done map[string]bool
+	// archived holds the names whose manifests are in an archive.
+	archived map[string]bool
 }
 
 func readCatalog(ctx context.Context, b Bucket) (catalog, error) {
@@ -67,10 +72,11 @@ func readCatalog(ctx context.Context, b Bucket) (catalog, error) {
 	if err != nil {
 		return catalog{}, fmt.Errorf("backup: %w", err)
 	}
-	c := catalog{done: make(map[string]bool)}
-	for key := range keys {
+	c := catalog{done: make(map[string]bool), archived: make(map[string]bool)}
+	for key, size := range keys {
 		if name, ok := strings.CutSuffix(key, ManifestSuffix); ok && IsBucketName(name) {
 			c.names = append(c.names, name)
+			c.archived[name] = size < 0
 		} else if name, ok := strings.CutSuffix(key, doneSuffix); ok && IsBucketName(name) {
 			c.done[name] = true
 		}
@@ -103,7 +109,7 @@ func listFiles(ctx context.Context, b Bucket) (map[string]int64, error) {
 	return sizes, nil
 }
 
-// storedIn reports whether a result of listFiles includes the file.
+// storedIn reports whether a result of listFiles includes the file, outside an archive.
 func (e *entry) storedIn(sizes map[string]int64) bool {
 	size, ok := sizes[e.key()]
 	return ok && size == e.Bytes

@@ -125,6 +125,8 @@ func (b *bucket) List(_ context.Context, dir string, recursive bool) (map[string
 	}
 }
 
+func (*bucket) Archived(context.Context, string) (bool, error) { return false, nil }
+
 func (b *bucket) Delete(_ context.Context, key string) error {
 	err := b.request("delete", key)
 	if err == nil {

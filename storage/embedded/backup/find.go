@@ -26,6 +26,8 @@ type Backup struct {
 	fs     vfs.FS
 	bucket Bucket // nil if the backup is in fs
 	list   *list
+	// archived is set by shelf.inspect if some of the files are in an archive.
+	archived bool
 }
 
 func newBackup(fsys vfs.FS, bucket Bucket, dir string, l *list) *Backup {

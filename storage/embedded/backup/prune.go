@@ -27,8 +27,8 @@ type shelf interface {
 }
 
 // Latest returns the newest good backup in the target that o names. It returns nil if there is
-// none, or if that backup belongs to another store. Latest checks that the backup's files exist,
-// but does not read them.
+// none, or if that backup belongs to another store or is partly archived. Latest checks that the
+// backup's files exist, but does not read them.
 func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error) {
 	s, err := openShelf(ctx, o.withDefaults())
 	if err != nil {
@@ -40,7 +40,7 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 		switch {
 		case err != nil:
 			return nil, err
-		case good && own.sameStore(&b.list.header):
+		case good && !b.archived && own.sameStore(&b.list.header):
 			return b, nil
 		case good:
 			return nil, nil //nolint:nilnil // no backup is a valid result
@@ -160,7 +160,7 @@ func (s *bucketShelf) names() []string { return s.catalog.names }
 
 func (s *bucketShelf) inspect(ctx context.Context, name string) (*Backup, bool, error) {
 	l, err := getList(ctx, s.Bucket, name)
-	if err != nil && !errors.Is(err, ErrNone) && !errors.Is(err, ErrDamaged) {
+	if err != nil && !errors.Is(err, ErrNone) && !errors.Is(err, ErrDamaged) && !s.catalog.archived[name] {
 		return nil, false, err
 	}
 	if l == nil {
@@ -169,8 +169,16 @@ func (s *bucketShelf) inspect(ctx context.Context, name string) (*Backup, bool, 
 	if l.whole {
 		s.lists[name] = l
 	}
-	good := l.whole && s.catalog.done[name] && !slices.ContainsFunc(l.entries, func(e entry) bool { return !e.storedIn(s.sizes) })
-	return newBackup(s.FS, s.Bucket, urlOf(s.Bucket, name), l), good, nil
+	b := newBackup(s.FS, s.Bucket, urlOf(s.Bucket, name), l)
+	good := l.whole && s.catalog.done[name]
+	for _, e := range l.entries {
+		if s.sizes[e.key()] < 0 {
+			b.archived = true
+		} else if !e.storedIn(s.sizes) {
+			good = false
+		}
+	}
+	return b, good, nil
 }
 
 // remove deletes the manifest, which ends the backup's existence. sweep deletes the rest.

@@ -90,7 +90,7 @@ func (u *uploader) findPrevious(ctx context.Context) error {
 			continue
 		}
 		l, err := getList(ctx, u.Bucket, name)
-		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
+		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || err != nil && c.archived[name] {
 			continue
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (u *uploader) checkOwner(ctx context.Context, c catalog) error {
 	}
 	for _, name := range slices.Backward(names) {
 		l, err := getList(ctx, u.Bucket, name)
-		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
+		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || err != nil && c.archived[name] {
 			continue
 		}
 		if err == nil {
@@ -136,7 +136,15 @@ func (u *uploader) plan(ctx context.Context) (err error) {
 		return err
 	}
 	for i, e := range u.entries {
-		if p, ok := u.had[e.table()]; ok {
+		p, reuse := u.had[e.table()]
+		if reuse {
+			archived, err := u.Bucket.Archived(ctx, p.key())
+			if err != nil {
+				return fmt.Errorf("backup: %w", err)
+			}
+			reuse = !archived
+		}
+		if reuse {
 			u.entries[i], u.relied = p.entry, append(u.relied, p.listedBy)
 		} else {
 			u.entries[i].In = u.name
@@ -244,7 +252,7 @@ func (u *uploader) finish(ctx context.Context) error {
 	}
 	for _, e := range u.entries {
 		if !e.storedIn(sizes) {
-			return fmt.Errorf("backup: %s is missing or has the wrong size after the upload: check that no lifecycle rule deletes objects", urlOf(u.Bucket, e.key()))
+			return fmt.Errorf("backup: %s is missing or has the wrong size after the upload, or is archived: check that no lifecycle rule deletes objects, or archives new ones", urlOf(u.Bucket, e.key()))
 		}
 	}
 	mark := strings.NewReader(time.Now().UTC().Format(time.RFC3339) + "\n")
