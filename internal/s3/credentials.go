@@ -2,64 +2,114 @@ package s3
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
-	"gopkg.in/ini.v1"
 )
 
 const howToLogIn = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, name a credentials file in AWS_SHARED_CREDENTIALS_FILE, " +
 	"or append ?credentials=instance to the URL to use the role of this machine or pod"
 
-// staticKey returns the access key in the standard variables, or else the key in the standard
-// credentials file. The client library's own reader of that file is not used, because it also runs
-// programs and calls single sign-on services, and its errors quote lines of the file.
-func staticKey() (credentials.Value, error) {
-	key := credentials.Value{
-		AccessKeyID: variable("AWS_ACCESS_KEY_ID"), SecretAccessKey: variable("AWS_SECRET_ACCESS_KEY"),
-		SessionToken: variable("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4,
-	}
+func newKey(id, secret, token string) credentials.Value {
+	return credentials.Value{AccessKeyID: id, SecretAccessKey: secret, SessionToken: token, SignerType: credentials.SignatureV4}
+}
+
+// findKey returns the access key that the AWS CLI would use, or else the command that prints that key.
+func findKey() (key credentials.Value, command []string, err error) {
+	key = newKey(variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"), cmp.Or(variable("AWS_SESSION_TOKEN"), variable("AWS_SECURITY_TOKEN")))
 	switch {
 	case key.AccessKeyID != "" && key.SecretAccessKey != "":
-		return key, nil
+		return key, nil, nil
 	case key.AccessKeyID != "" || key.SecretAccessKey != "":
-		return credentials.Value{}, errors.New("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set")
+		return key, nil, errors.New("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set")
 	}
-	path := variable("AWS_SHARED_CREDENTIALS_FILE")
-	if path == "" {
-		home, err := os.UserHomeDir()
-		if err != nil {
-			return credentials.Value{}, errors.New("no credentials: " + howToLogIn)
+	p, err := loadProfile()
+	if err != nil {
+		return key, nil, err
+	}
+	return p.findKey()
+}
+
+// findKey tries the profile's sources of keys in the order of the AWS CLI.
+func (p *profile) findKey() (key credentials.Value, command []string, err error) {
+	for _, name := range []string{"role_arn", "web_identity_token_file", "sso_account_id", "sso_role_name"} {
+		if p.get(name) != "" {
+			return key, nil, p.errUnsupported(name)
 		}
-		path = filepath.Join(home, ".aws", "credentials")
 	}
-	content, err := os.ReadFile(path) //nolint:gosec // the operator chose the path
-	if err != nil {
-		return credentials.Value{}, fmt.Errorf("no credentials (%w): %s", err, howToLogIn)
+	var from settings
+	switch {
+	case p.inCredentials.get("aws_access_key_id") != "":
+		from = p.inCredentials
+	case p.get("login_session") != "":
+		return key, nil, p.errUnsupported("login_session")
+	case p.settings[processSetting] != "":
+		if command = splitWords(p.settings[processSetting]); command == nil {
+			err = fmt.Errorf("%s has an unclosed quote in %s", p.description, processSetting)
+		}
+		return key, command, err
+	default:
+		from = p.inConfig
 	}
-	file, err := ini.LoadSources(ini.LoadOptions{SpaceBeforeInlineComment: true}, content)
-	if err != nil {
-		return credentials.Value{}, fmt.Errorf("%s is not a valid credentials file: each line must be [PROFILE] or NAME = VALUE", path)
-	}
-	name := cmp.Or(variable("AWS_PROFILE"), "default")
-	profile := file.Section(name)
-	key.AccessKeyID, key.SecretAccessKey = profile.Key("aws_access_key_id").Value(), profile.Key("aws_secret_access_key").Value()
-	key.SessionToken = profile.Key("aws_session_token").Value()
+	key = newKey(from.get("aws_access_key_id"), from.get("aws_secret_access_key"), cmp.Or(from.get("aws_session_token"), from.get("aws_security_token")))
 	if key.AccessKeyID == "" || key.SecretAccessKey == "" {
-		return credentials.Value{}, fmt.Errorf("the profile %s in %s lacks aws_access_key_id or aws_secret_access_key", name, path)
+		err = fmt.Errorf("no credentials: %s lacks aws_access_key_id or aws_secret_access_key: %s", p.description, howToLogIn)
 	}
-	return key, nil
+	return key, nil, err
 }
 
-// static is a credentials.Provider that calls staticKey for each request, so that a replaced
-// credentials file takes effect without a restart.
-type static struct{}
-
-func (static) RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error) {
-	return staticKey()
+func (p *profile) errUnsupported(name string) error {
+	return fmt.Errorf("%s has %s, which is not supported: select another profile with %s = aws configure export-credentials --profile NAME",
+		p.description, name, processSetting)
 }
-func (static) Retrieve() (credentials.Value, error) { return staticKey() }
-func (static) IsExpired() bool                      { return true }
+
+// configured is a credentials.Provider that calls findKey for each request, so that a replaced file
+// takes effect without a restart. The client library serializes the calls.
+type configured struct {
+	// printed is the key from the last run of command.
+	command []string
+	printed credentials.Value
+}
+
+func (c *configured) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	key, command, err := findKey()
+	if err != nil || command == nil {
+		return key, err
+	}
+	expires := c.printed.Expiration
+	if slices.Equal(command, c.command) && (expires.IsZero() || time.Until(expires) > renewBefore) {
+		return c.printed, nil
+	}
+	if key, err = runProcess(cmp.Or(cc.Context, context.Background()), command); err == nil {
+		c.command, c.printed = command, key
+	}
+	return key, err
+}
+
+func (c *configured) Retrieve() (credentials.Value, error) {
+	return c.RetrieveWithCredContext(&credentials.CredContext{})
+}
+
+func (*configured) IsExpired() bool { return true }
+
+// newProvider returns the source of a location's keys. It neither sends a request nor runs a program.
+func newProvider(at Location) (credentials.Provider, error) {
+	switch {
+	case !at.instance:
+		_, _, err := findKey()
+		return &configured{}, err
+	case variable("AWS_WEB_IDENTITY_TOKEN_FILE") != "":
+		return &credentials.IAM{Endpoint: variable("AWS_ENDPOINT_URL_STS")}, nil
+	case variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" || variable("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "":
+		return &credentials.IAM{}, nil
+	case strings.EqualFold(variable("AWS_EC2_METADATA_DISABLED"), "true"):
+		return nil, errors.New("credentials=instance needs the instance metadata service, but AWS_EC2_METADATA_DISABLED is set")
+	default:
+		return &credentials.IAM{Endpoint: strings.TrimRight(at.metadata, "/")}, nil
+	}
+}

@@ -22,12 +22,16 @@ type Location struct {
 	endpoint url.URL
 	region   string
 	instance bool // whether the credentials are those of the machine or the pod
+	// These fields are empty for the defaults.
+	metadata   string // the address of the instance metadata service
+	caBundle   string // the path of the certificate authorities
+	addressing string // "path" or "virtual"
 }
 
 var errKeyInURL = errors.New("s3: the URL must not contain an access key: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
 
 // Parse parses s3://BUCKET/PREFIX?endpoint=URL&region=NAME&credentials=instance. The endpoint and
-// the region default to the standard AWS variables. Errors do not quote text that may be a key.
+// the region default to those of the AWS CLI. Errors do not quote text that may be a key.
 func Parse(text string) (Location, error) {
 	if strings.Contains(text, "@") {
 		return Location{}, errKeyInURL
@@ -55,11 +59,32 @@ func Parse(text string) (Location, error) {
 	if l.instance = query.Has("credentials"); l.instance && query.Get("credentials") != "instance" {
 		return Location{}, fmt.Errorf("%s: the parameter credentials must be omitted or have the value instance", l)
 	}
-	if l.endpoint, err = parseEndpoint(cmp.Or(query.Get("endpoint"), variable("AWS_ENDPOINT_URL_S3"), variable("AWS_ENDPOINT_URL"))); err != nil {
+	if err := configure(&l, query.Get("endpoint"), query.Get("region")); err != nil {
 		return Location{}, fmt.Errorf("%s: %w", l, err)
 	}
-	l.region = cmp.Or(query.Get("region"), s3utils.GetRegionFromURL(l.endpoint), variable("AWS_REGION"), variable("AWS_DEFAULT_REGION"), "us-east-1")
 	return l, nil
+}
+
+// configure takes each setting from the URL's parameter, the environment or the profile, in that order.
+// A faulty profile is an error only if the endpoint has to come from it; see also findKey.
+func configure(l *Location, endpoint, region string) (err error) {
+	p, faulty := loadProfile()
+	if endpoint == "" {
+		if endpoint, err = p.endpoint(); err != nil {
+			return err
+		}
+	}
+	if endpoint == "" && faulty != nil {
+		return faulty
+	}
+	if l.endpoint, err = parseEndpoint(endpoint); err != nil {
+		return err
+	}
+	l.region = cmp.Or(region, s3utils.GetRegionFromURL(l.endpoint), variable("AWS_REGION"), variable("AWS_DEFAULT_REGION"), p.get("region"), "us-east-1")
+	l.metadata = cmp.Or(variable("AWS_EC2_METADATA_SERVICE_ENDPOINT"), p.get("ec2_metadata_service_endpoint"))
+	l.caBundle = cmp.Or(variable("AWS_CA_BUNDLE"), p.get("ca_bundle"))
+	l.addressing = p.get("s3.addressing_style")
+	return nil
 }
 
 func parseEndpoint(text string) (url.URL, error) {
@@ -67,10 +92,10 @@ func parseEndpoint(text string) (url.URL, error) {
 		return url.URL{}, errors.New("the S3 server is not named: set AWS_ENDPOINT_URL_S3 to its address, such as https://s3.example.com, or append ?endpoint=ADDRESS to the URL")
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
-		return url.URL{}, errors.New("invalid endpoint: must be https://HOST or http://HOST, with an optional port")
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery != "" {
+		return url.URL{}, errors.New("invalid endpoint: must be https://HOST or http://HOST, with an optional port and path")
 	}
-	return url.URL{Scheme: u.Scheme, Host: u.Host}, nil
+	return url.URL{Scheme: u.Scheme, Host: u.Host, Path: strings.TrimRight(u.Path, "/")}, nil
 }
 
 // variable returns an environment variable without the white space that editors leave around it.

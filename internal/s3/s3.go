@@ -1,7 +1,7 @@
 // Package s3 reads and writes objects on an S3-compatible server.
 //
 // The package contacts only the server that its user names; there is no default endpoint. It takes
-// access keys from the standard AWS variables and the standard credentials file, and asks a
+// access keys and settings from the variables and the files of the AWS CLI, and asks a
 // metadata service for credentials only if the URL says credentials=instance. No error contains
 // a key.
 package s3
@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -44,18 +45,24 @@ type Bucket struct {
 // Open returns a client for a location. It checks that an access key is configured, but sends no
 // request. A nil dial means the machine's network.
 func Open(at Location, dial DialFunc) (*Bucket, error) {
-	b := &Bucket{at: at, keys: &redactor{Provider: static{}}}
-	var err error
-	if at.instance {
-		b.keys.Provider = &credentials.IAM{}
-	} else if _, err = staticKey(); err != nil {
+	provider, err := newProvider(at)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", at, err)
 	}
-	if b.transport, err = newTransport(dial); err != nil {
+	b := &Bucket{at: at, keys: &redactor{Provider: provider}}
+	if b.transport, err = newTransport(dial, at.caBundle); err != nil {
 		return nil, fmt.Errorf("%s: %w", at, err)
+	}
+	keys, lookup := credentials.New(b.keys), minio.BucketLookupAuto
+	switch {
+	case at.addressing == "path":
+		lookup = minio.BucketLookupPath
+	case at.addressing == "virtual" && net.ParseIP(at.endpoint.Hostname()) == nil && !strings.Contains(at.Bucket, "."):
+		lookup = minio.BucketLookupDNS
 	}
 	b.client, err = minio.NewCore(at.endpoint.Host, &minio.Options{
-		Creds: credentials.New(b.keys), Secure: at.endpoint.Scheme == "https", Region: at.region, Transport: b.transport, MaxRetries: attempts,
+		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, MaxRetries: attempts,
+		Transport: pathTransport{b, keys}, BucketLookup: lookup,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", at, err)

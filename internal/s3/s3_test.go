@@ -33,6 +33,7 @@ func setEnv(t *testing.T, pairs ...string) {
 		}
 	}
 	t.Setenv("HOME", t.TempDir())
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	for i := 0; i < len(pairs); i += 2 {
 		t.Setenv(pairs[i], pairs[i+1])
 	}
@@ -87,7 +88,7 @@ func TestParse(t *testing.T) {
 		"s3://bucket/%zz":                       "invalid URL",
 		"s3://bucket/a#b":                       "invalid URL",
 		"s3://bucket?endpoint=nas.invalid:9000": "invalid endpoint",
-		"s3://bucket?endpoint=https://nas.invalid/path": "invalid endpoint",
+		"s3://bucket?endpoint=https://nas.invalid/path": "https://nas.invalid/path north",
 		"s3://bucket?region=a&region=b":                 "repeated parameter",
 
 		"s3://" + keyID + ":" + keySecret + "@bucket/x":                            "must not contain an access key",
@@ -142,7 +143,7 @@ func TestCredentials(t *testing.T) {
 		{profiles, "", []string{"AWS_ACCESS_KEY_ID", "ENV", "AWS_SECRET_ACCESS_KEY", "hush"}, "ENV"},
 		{profiles, "", []string{"AWS_ACCESS_KEY_ID", keyID}, "only one of"},
 		{"[default]\n" + keySecret + "\n", "", nil, "not a valid credentials file"},
-		{"[default]\nsso_role_name = r\nsso_account_id = 1\n", "", nil, "lacks aws_access_key_id"},
+		{"[default]\nsso_role_name = r\nsso_account_id = 1\n", "", nil, "sso_account_id, which is not supported"},
 		{profiles, "&credentials=instance", nil, "ROLE"},
 	} {
 		server := httptest.NewServer(handler)

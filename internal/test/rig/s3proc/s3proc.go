@@ -73,6 +73,9 @@ func Start(tb testing.TB) *Server {
 			tb.Setenv(name, "")
 		}
 	}
+	tb.Setenv("AWS_CONFIG_FILE", os.DevNull)
+	tb.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
+	tb.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	tb.Setenv("AWS_ACCESS_KEY_ID", s.KeyID)
 	tb.Setenv("AWS_SECRET_ACCESS_KEY", s.KeySecret)
 	tb.Setenv("AWS_ENDPOINT_URL_S3", s.Endpoint)
