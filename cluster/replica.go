@@ -17,6 +17,9 @@ type Replica struct {
 	// Filled reports whether the replica has ever caught up with all committed data. If Filled is
 	// false for every replica, the store's data is lost.
 	Filled bool
+	// Founder is Record.Founders[0] of the replica's store, or zero if it is unknown. It tells the
+	// replicas of a restored store from those of the original.
+	Founder uint64
 }
 
 // Candidate is a node that is waiting for other nodes to bootstrap a replicated store together
@@ -25,10 +28,11 @@ type Candidate struct {
 	Node string
 	// ID is the ID that the node's replica will have.
 	ID uint64
-	// ClusterID and Shards describe the data in the node's data directory. Both fields are zero if
+	// These fields describe the data in the node's data directory, as in Record. They are zero if
 	// the directory has no data.
 	ClusterID [16]byte
 	Shards    uint32
+	Restored  int64
 }
 
 // AddReplica adds a node's replica to the table, unless r is zero.

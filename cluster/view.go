@@ -118,6 +118,10 @@ type Record struct {
 	// Founders are the IDs of the replicas that bootstrap a replicated store. Unused elements are
 	// zero. On PostgreSQL, the first element identifies the restore that created the store, if any.
 	Founders [MaxFounders]uint64
+	// Restored is when the store was restored from a backup, and Rewritten is when a running node
+	// found the record missing and wrote it again. Both are in Unix milliseconds, or zero for never.
+	// Release 0.3.0 drops both when it writes the record.
+	Restored, Rewritten int64
 	// Protocol is the version of the protocol between nodes, starting at 1. In a node's own
 	// record, Protocol is the highest version that the node supports. The leader raises the
 	// cluster's version once all members support a higher version. From version 2 on, all nodes
@@ -141,9 +145,6 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 // difference. Zero fields of the node's record match any value. LockDelay, Base and Features are
 // not compared, because the cluster's values always apply.
 func (r Record) Fit(own Record) error {
-	differ := func(what string, cluster, own any) error {
-		return fmt.Errorf("%w: %s is %v, but this node has %v", ErrRecord, what, cluster, own)
-	}
 	switch {
 	case own.Format != 0 && r.Format != own.Format:
 		return differ("the cluster's format", r.Format, own.Format)
@@ -155,13 +156,25 @@ func (r Record) Fit(own Record) error {
 		return differ("the cluster's store", r.Store, own.Store)
 	case own.Shards != 0 && r.Shards != own.Shards:
 		return differ("the cluster's number of shards", r.Shards, own.Shards)
+	default:
+		return r.FitStore(own)
+	}
+}
+
+func differ(what string, cluster, own any) error {
+	return fmt.Errorf("%w: %s is %v, but this node has %v", ErrRecord, what, cluster, own)
+}
+
+// FitStore is the part of Fit that checks that both records name the same copy of the same store.
+func (r Record) FitStore(own Record) error {
+	switch {
 	case own.ClusterID != [16]byte{} && r.ClusterID != own.ClusterID:
 		return differ("the cluster's id", uuid.UUID(r.ClusterID), uuid.UUID(own.ClusterID))
-	case own.Store == "postgres" && r.Founders != own.Founders:
+	case own.Store == "postgres" && (r.Founders != own.Founders || r.Restored != own.Restored):
 		// Epochs cannot fence a node that writes to another copy of the store.
 		return fmt.Errorf("%w: the cluster uses another copy of this node's PostgreSQL store, and one of the two was restored from a backup; correct --store or, to switch the cluster to this copy, stop all nodes and delete the cluster's keys in Consul",
 			ErrRecord)
-	case own.Founders[0] != 0 && r.Founders[0] != 0 && r.Founders != own.Founders:
+	case own.Founders[0] != 0 && (r.Founders[0] != 0 || r.Store == "postgres") && r.Founders != own.Founders:
 		// A restore keeps the cluster ID but starts a new Raft log.
 		return fmt.Errorf("%w: the cluster's store was bootstrapped by replica %016x, but this node's data comes from a store bootstrapped by replica %016x; this happens after a restore, so give the node an empty data directory",
 			ErrRecord, r.Founders[0], own.Founders[0])

@@ -33,6 +33,8 @@ type Peer interface {
 	CloseSessionHere(shard uint32, id string, done func(epoch uint64, err error))
 	// ClusterID returns the cluster's ID, which other nodes verify when they connect.
 	ClusterID() []byte
+	// StoreCopy names this node's copy of the store; see wire.OtherCopy.
+	StoreCopy() string
 	// Offer, Copy, Highest, Deliver, Describe, PauseShards and Read implement PeerService.
 	Offer(ctx context.Context, in *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error)
 	Copy(ctx context.Context, in *quernv1.PeerServiceCopyRequest) (*quernv1.PeerServiceCopyResponse, error)

@@ -215,14 +215,15 @@ func (s *stream) hello() error {
 		return s.grains.transport.fail(s.frames.Context(), failure.New(failure.StoreUnavailable, "%v", s.grains.backend.Ready()))
 	}
 	var cluster []byte
+	var storeCopy string
 	if s.grains.peers != nil {
-		cluster = s.grains.peers.ClusterID()
+		cluster, storeCopy = s.grains.peers.ClusterID(), s.grains.peers.StoreCopy()
 	}
 	var err error
 	s.out.origins, err = wire.AppendHello(s.out.origins, &quernv1.StreamHello{
 		Node: s.grains.backend.Name(), Shards: s.grains.backend.Shards(),
 		Window: streamWindow, MaxFrameBytes: uint32(s.grains.maxFrame),
-		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, Polls: true,
+		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, StoreCopy: storeCopy, Polls: true,
 		Batches: s.grains.commands != nil, WideBatches: s.grains.commands != nil,
 	})
 	s.wakeWriter()

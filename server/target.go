@@ -25,8 +25,12 @@ func (c *core) verifyTarget(ctx context.Context) *failure.Error {
 	}
 	self := wire.Identity(cluster, c.backend.Name())
 	_ = grpc.SetHeader(ctx, metadata.Pairs(wire.HeaderBy, self)) // fails only if the call has already ended
-	if len(to) == 1 && to[0] == self {
-		return nil
+	if len(to) != 1 || to[0] != self {
+		return failure.New(failure.NotOwner, "the call reached %s, but is addressed to %s", wire.DescribeIdentity(self), wire.DescribeIdentity(to[0]))
 	}
-	return failure.New(failure.NotOwner, "the call reached %s, but is addressed to %s", wire.DescribeIdentity(self), wire.DescribeIdentity(to[0]))
+	theirs := metadata.ValueFromIncomingContext(ctx, wire.HeaderStoreCopy)
+	if len(theirs) > 0 && c.peers != nil && wire.OtherCopy(theirs[0], c.peers.StoreCopy()) {
+		return failure.New(failure.Unreachable, "%s uses another copy of the store: one of the two was restored from a backup", wire.DescribeIdentity(self))
+	}
+	return nil
 }

@@ -157,7 +157,7 @@ func (c *Client) Establish(ctx context.Context, want cluster.Record) (cluster.Re
 	k := key{cluster: c.cluster, kind: aRecord}
 	var record cluster.Record
 	err := c.write(ctx, "establish the cluster", func(time.Time) error {
-		if _, found := c.consul.state.entries[k]; !found {
+		if e, found := c.consul.state.entries[k]; !found || recordOf(e).Index == want.Index {
 			fresh, err := want.Complete()
 			if err != nil {
 				return err

@@ -139,6 +139,18 @@ func (fc *FakeConsul) DeleteLock(name string, shard uint32) {
 	fc.remove(key{cluster: name, kind: aLock, shard: shard})
 }
 
+// DeleteKeys deletes all keys of a cluster as an operator would. The members and sessions remain.
+func (fc *FakeConsul) DeleteKeys(name string) {
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
+	fc.advance(time.Now())
+	for k := range fc.state.entries {
+		if k.cluster == name {
+			fc.remove(k)
+		}
+	}
+}
+
 // EndSession ends a session as an operator would.
 func (fc *FakeConsul) EndSession(s cluster.Session) {
 	fc.mu.Lock()

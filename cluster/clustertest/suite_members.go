@@ -41,6 +41,14 @@ func testEstablish(f *fixture) {
 	}
 	_, err = f.server.Connect(f, f.name+"-other", 0).Establish(f.ctx(), cluster.Record{Shards: 3})
 	f.wantErr("Establish with an invalid number of shards", err, cluster.ErrRecord)
+
+	want.Restored, want.Rewritten = 5, 6
+	if got, err := a.Establish(f.ctx(), want); err != nil || got.Restored != 5 || got.Rewritten != 6 {
+		f.Errorf("Establish with the record's index = %+v, %v; want the new record", got, err)
+	}
+	want.Restored++
+	_, err = a.Establish(f.ctx(), want)
+	f.wantErr("Establish with the index of a replaced record", err, cluster.ErrRecord)
 }
 
 func testEstablishAtOnce(f *fixture) {

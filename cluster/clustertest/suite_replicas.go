@@ -16,7 +16,7 @@ func testReplicas(f *fixture) {
 		f.Fatalf("establish: %v", err)
 	}
 	const odd = "node/1?x=%2F#"
-	want := map[string]cluster.Replica{odd: {ID: 1<<64 - 1, Addr: "[::1]:7411", Filled: true}, "b": {ID: 2, Addr: "b:1"}}
+	want := map[string]cluster.Replica{odd: {ID: 1<<64 - 1, Addr: "[::1]:7411", Filled: true, Founder: 1 << 63}, "b": {ID: 2, Addr: "b:1"}}
 	for node, r := range want {
 		if err := a.PutReplica(f.ctx(), node, r); err != nil {
 			f.Fatalf("PutReplica for node %s: %v", node, err)
@@ -41,7 +41,7 @@ func testReplicas(f *fixture) {
 // testCandidates checks that candidates are in the table for as long as their sessions live.
 func testCandidates(f *fixture) {
 	all := []cluster.Candidate{
-		{Node: "a", ID: 9, ClusterID: [16]byte{1}, Shards: 64}, {Node: "b", ID: 1 << 63}, {Node: "c", ID: 1}, {Node: "c", ID: 2},
+		{Node: "a", ID: 9, ClusterID: [16]byte{1}, Shards: 64, Restored: 5}, {Node: "b", ID: 1 << 63}, {Node: "c", ID: 1}, {Node: "c", ID: 2},
 	}
 	sessions := make([]cluster.Session, len(all))
 	connections := make([]cluster.Authority, len(all))

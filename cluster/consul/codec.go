@@ -112,14 +112,15 @@ func decodeOrder(value []byte) cluster.Order {
 }
 
 type replicaJSON struct {
-	// ID is in hexadecimal.
-	ID     string `json:"id,omitempty"`
-	Addr   string `json:"addr,omitempty"`
-	Filled bool   `json:"filled,omitempty"`
+	// ID and Founder are in hexadecimal.
+	ID      string `json:"id,omitempty"`
+	Addr    string `json:"addr,omitempty"`
+	Filled  bool   `json:"filled,omitempty"`
+	Founder string `json:"founder,omitempty"`
 }
 
 func encodeReplica(r cluster.Replica) ([]byte, error) {
-	return json.Marshal(replicaJSON{formatReplicaID(r.ID), r.Addr, r.Filled})
+	return json.Marshal(replicaJSON{formatReplicaID(r.ID), r.Addr, r.Filled, formatReplicaID(r.Founder)})
 }
 
 // decodeReplica returns the zero Replica if the value is invalid.
@@ -132,19 +133,21 @@ func decodeReplica(value []byte) cluster.Replica {
 	if err != nil {
 		return cluster.Replica{}
 	}
-	return cluster.Replica{ID: id, Addr: in.Addr, Filled: in.Filled}
+	founder, _ := strconv.ParseUint(in.Founder, 16, 64) // the empty text gives 0
+	return cluster.Replica{ID: id, Addr: in.Addr, Filled: in.Filled, Founder: founder}
 }
 
 type candidateJSON struct {
 	Node string `json:"node"`
 	ID   string `json:"id"`
-	// ClusterID and Shards describe the data that the node already has.
+	// These fields describe the data that the node already has.
 	ClusterID string `json:"cluster_id,omitempty"`
 	Shards    uint32 `json:"shards,omitempty"`
+	Restored  int64  `json:"restored_ms,omitempty"`
 }
 
 func encodeCandidate(c cluster.Candidate) ([]byte, error) {
-	return json.Marshal(candidateJSON{c.Node, formatReplicaID(c.ID), formatID(c.ClusterID), c.Shards})
+	return json.Marshal(candidateJSON{c.Node, formatReplicaID(c.ID), formatID(c.ClusterID), c.Shards, c.Restored})
 }
 
 // decodeCandidate returns false if the value is invalid.
@@ -158,7 +161,7 @@ func decodeCandidate(value []byte) (cluster.Candidate, bool) {
 		return cluster.Candidate{}, false
 	}
 	data, err := parseID[[16]byte](in.ClusterID)
-	return cluster.Candidate{Node: in.Node, ID: id, ClusterID: data, Shards: in.Shards}, err == nil
+	return cluster.Candidate{Node: in.Node, ID: id, ClusterID: data, Shards: in.Shards, Restored: in.Restored}, err == nil
 }
 
 // formatReplicaID returns a replica ID in hexadecimal, or "" if it is zero.
@@ -197,8 +200,10 @@ type recordJSON struct {
 	LockDelayMS int64  `json:"lock_delay_ms"`
 	Base        uint64 `json:"base_epoch,string"`
 	// Founders are replica IDs.
-	Founders []string `json:"founders,omitempty"`
-	Features []string `json:"features,omitempty"`
+	Founders  []string `json:"founders,omitempty"`
+	Features  []string `json:"features,omitempty"`
+	Restored  int64    `json:"restored_ms,omitempty"`
+	Rewritten int64    `json:"rewritten_ms,omitempty"`
 }
 
 func encodeRecord(r cluster.Record) ([]byte, error) {
@@ -214,6 +219,7 @@ func encodeRecord(r cluster.Record) ([]byte, error) {
 	return json.Marshal(recordJSON{
 		Format: r.Format, Protocol: r.Protocol, ClusterID: formatID(r.ClusterID), Store: r.Store,
 		Shards: r.Shards, LockDelayMS: r.LockDelay.Milliseconds(), Base: r.Base, Founders: founders, Features: r.Features.Names(),
+		Restored: r.Restored, Rewritten: r.Rewritten,
 	})
 }
 
@@ -244,6 +250,7 @@ func decodeRecord(value []byte) (cluster.Record, error) {
 	r := cluster.Record{
 		ClusterID: id, Store: in.Store, Shards: in.Shards, Base: in.Base, Format: in.Format, Protocol: in.Protocol,
 		LockDelay: time.Duration(min(max(in.LockDelayMS, 0), maxDelayMS+1)) * time.Millisecond,
+		Restored:  in.Restored, Rewritten: in.Rewritten,
 	}
 	if r.Features = cluster.NewFeatures(in.Features...); r.Features != "" && r.Format == featuresFormat {
 		r.Format = recordFormat

@@ -26,8 +26,11 @@ func (a *Authority) Establish(ctx context.Context, want cluster.Record) (cluster
 		if err != nil {
 			return cluster.Record{}, classify(what, needsKeys, err)
 		}
+		var index uint64
 		if found != nil {
-			return a.fit(found, want)
+			if index = found.ModifyIndex; want.Index == 0 || index != want.Index {
+				return a.fit(found, want)
+			}
 		}
 		fresh, err := want.Complete()
 		if err != nil {
@@ -39,7 +42,7 @@ func (a *Authority) Establish(ctx context.Context, want cluster.Record) (cluster
 		}
 		// A CAS with index zero writes only if the key does not exist. The next iteration reads
 		// the record of whichever node won.
-		pair := &api.KVPair{Key: a.keys.record(), Value: value}
+		pair := &api.KVPair{Key: a.keys.record(), Value: value, ModifyIndex: index}
 		if _, _, err := a.api.KV().CAS(pair, write(ctx)); err != nil {
 			return cluster.Record{}, classify(what, needsKeys, err)
 		}

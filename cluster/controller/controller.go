@@ -46,6 +46,8 @@ type Controller struct {
 	unanswered atomic.Bool
 	// filling is set while this node's replica of the store is still catching up.
 	filling atomic.Bool
+	// expelled is set once the cluster record has shown that this process must never serve again.
+	expelled atomic.Bool
 	// severalAgents is set once several agents have responded at the authority's address.
 	severalAgents atomic.Bool
 	refusals      refusals

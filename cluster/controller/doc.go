@@ -132,6 +132,20 @@
 // if it is already running. If the authority loses the recorded features, every node that
 // remembers those features records them again.
 //
+// # Restores
+//
+// Epochs cannot fence a node that uses another copy of the store, so the cluster record names the
+// copy. A node that reads the record of another store stops its shards, leaves the cluster, and never
+// writes the record again.
+//
+// To switch to a restored copy, the operator deletes the cluster's keys. A forgotten node cannot tell
+// that from a loss of data, and writes the record again, but marks it as rewritten. For an hour, a
+// starting node whose copy was restored later replaces such a record. A running node always replaces
+// the record of an earlier copy, which can only have come back because the authority lost data.
+//
+// A forgotten node also lists its store's replicas again. They must not join the restored store's Raft
+// group, so each entry names its store's founder, and the entries of other founders are ignored.
+//
 // # Stores that are not shared
 //
 // The states in a node's own store are current only if no other node has served the shard since

@@ -26,7 +26,11 @@ func establish(ctx context.Context, a cluster.Authority, want cluster.Record, j 
 	said := ""
 	for again := (backoff{}); ; {
 		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		record, err := a.Establish(attempt, want)
+		var record cluster.Record
+		err := replaceRecord(attempt, a, want, log)
+		if err == nil {
+			record, err = a.Establish(attempt, want)
+		}
 		cancel()
 		asked(err)
 		switch {

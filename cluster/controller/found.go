@@ -87,8 +87,12 @@ func (f *founding) step(ctx context.Context) (there bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, standEvery+attemptTimeout)
 	defer cancel()
 	t, err := f.a.Table(ctx, cluster.Watch{Index: f.index, Wait: standEvery})
-	if err != nil || t.Record != nil {
-		return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	if t.Record != nil {
+		err := replaceRecord(ctx, f.a, f.record(f.self), f.log)
+		return err == nil || errors.Is(err, cluster.ErrRecord), err
 	}
 	f.index = t.Index
 	stands := slices.Contains(t.Candidates, f.self)
@@ -111,15 +115,20 @@ func (f *founding) step(ctx context.Context) (there bool, err error) {
 
 // write writes the cluster record, unless another candidate has already done so.
 func (f *founding) write(ctx context.Context, first []cluster.Candidate) (there bool, err error) {
+	_, err = establish(ctx, f.a, f.record(first...), f.jitter, f.log, func(error) {})
+	return err == nil || errors.Is(err, cluster.ErrRecord), err
+}
+
+// record returns the cluster record of a store with the given founders.
+func (f *founding) record(first ...cluster.Candidate) cluster.Record {
 	want := f.want
 	for i, c := range first {
 		want.Founders[i] = c.ID
 	}
 	if data := first[0]; data.ClusterID != [16]byte{} {
-		want.ClusterID, want.Shards = data.ClusterID, data.Shards
+		want.ClusterID, want.Shards, want.Restored = data.ClusterID, data.Shards, data.Restored
 	}
-	_, err = establish(ctx, f.a, want, f.jitter, f.log, func(error) {})
-	return err == nil || errors.Is(err, cluster.ErrRecord), err
+	return want
 }
 
 // join returns the existing cluster record. It also returns an error if this node is incompatible

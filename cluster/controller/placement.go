@@ -73,6 +73,8 @@ type placementState struct {
 	// establish is set if there is no cluster record and this node has to write one.
 	establish, establishing bool
 	establishAt             time.Duration
+	// outdated is the index of a record that this node has to replace, or 0; see dropOutdated.
+	outdated uint64
 
 	// raising is set while this node writes a higher protocol version into the cluster record. The
 	// next attempt does not start before raiseAt.
@@ -202,7 +204,11 @@ func (c *core) establish(ctx context.Context) {
 	}
 	p.establishing = true
 	want := c.record
-	want.Index, want.Base = 0, cluster.BaseEpoch(clock.TimeOfDay(time.Now()), max(want.Base, ctl.epochs.highest()))
+	want.Index, want.Restored, want.Rewritten = p.outdated, ctl.cfg.Record.Restored, 0
+	if p.outdated == 0 {
+		want.Rewritten = time.Now().UnixMilli()
+	}
+	want.Base = cluster.BaseEpoch(clock.TimeOfDay(time.Now()), max(want.Base, ctl.epochs.highest()))
 	ctl.cfg.Logger.WarnContext(ctx, "Consul has lost the cluster's record; writing it again", slog.Any("epoch", want.Base))
 	ctl.running.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)

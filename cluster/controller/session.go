@@ -11,7 +11,7 @@ import (
 
 // keepSession renews the member's health check and session until ctx is done, and rejoins if the
 // session is lost. While the store is failing, this node stays out of the cluster. If the node
-// lacks a recorded feature, it leaves permanently, so that it holds neither locks nor leadership.
+// is expelled, it leaves permanently, so that it holds neither locks nor leadership.
 func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session) {
 	ticker := time.NewTicker(ctl.cfg.CheckTTL / 3)
 	defer ticker.Stop()
@@ -52,7 +52,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 }
 
 // keepAlive keeps renewing the session. It returns cluster.ErrSessionLost if the session is lost,
-// the store's error if the store is failing, cluster.ErrRecord if this node lacks a feature, and
+// the store's error if the store is failing, cluster.ErrRecord if this node is expelled, and
 // nil when ctx is done.
 func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, due <-chan time.Time) error {
 	var check <-chan time.Time
@@ -75,8 +75,8 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 				return cluster.ErrSessionLost
 			}
 		case <-due:
-			if err := ctl.View().Record.Admit(ctl.cfg.Member.Features); err != nil {
-				return err
+			if ctl.expelled.Load() {
+				return cluster.ErrRecord
 			}
 			attempt, cancel := context.WithTimeout(ctx, timeout)
 			err := ctl.cfg.Authority.KeepAlive(attempt, session)

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -38,6 +39,7 @@ func (ctl *Controller) cancelOn(ctx context.Context, cancel context.CancelFunc, 
 // readTable applies a table or an excerpt.
 func (c *core) readTable(r reading) {
 	t := r.Table
+	c.dropOutdated(&t)
 	if t.IndexReset {
 		c.placement.resetMissing(c)
 	}
@@ -83,17 +85,21 @@ func (c *core) lockOwner(shard uint32) Route {
 }
 
 // readRecord applies the cluster record. If the record is missing, this node writes the record
-// again. If the record is incompatible, this node cannot own shards.
+// again. If the record is incompatible, this node cannot own shards. If it names another store, or a
+// feature that this node lacks, the node leaves the cluster for good.
 func (c *core) readRecord(r *cluster.Record) {
-	var wrong error
+	if c.ctl.expelled.Load() {
+		return
+	}
+	var wrong, final error
 	switch r {
 	case nil:
 		c.placement.resetMissing(c)
 		c.do(c.m.Cluster(c.now(), "", c.record.Base))
 		c.placement.establish = true
 	default:
-		own := c.record
-		own.ClusterID, own.Protocol = c.ctl.cfg.Record.ClusterID, c.ctl.cfg.Record.Protocol
+		own := c.ownRecord()
+		final = r.FitStore(own)
 		if wrong = r.Fit(own); wrong == nil && r.LockDelay != own.LockDelay {
 			wrong = errDelay(own.LockDelay, r.LockDelay)
 		}
@@ -105,8 +111,9 @@ func (c *core) readRecord(r *cluster.Record) {
 			c.do(c.m.Cluster(c.now(), recordID(r), r.Base))
 		}
 	}
-	if lacking := c.record.Admit(c.ctl.cfg.Member.Features); lacking != nil {
-		wrong = lacking
+	if final = cmp.Or(final, c.record.Admit(c.ctl.cfg.Member.Features)); final != nil {
+		wrong = cmp.Or(wrong, final)
+		c.ctl.expelled.Store(true)
 		c.releaseAll() // This call also stops the shards that are served without leases.
 	}
 	c.setRecordErr(wrong)

@@ -144,7 +144,7 @@ func call[R any](ctx context.Context, r *Router, to peerKey, do func(context.Con
 
 // withTarget adds the identity of the intended node to the call's metadata.
 func (r *Router) withTarget(ctx context.Context, to peerKey) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, wire.HeaderTo, wire.Identity(r.ClusterID(), to.node))
+	return metadata.AppendToOutgoingContext(ctx, wire.HeaderTo, wire.Identity(r.ClusterID(), to.node), wire.HeaderStoreCopy, r.StoreCopy())
 }
 
 // verifyResponder returns err unchanged if the response came from the intended node. A response

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -180,6 +181,8 @@ func (p *peer) verify(h *quernv1.StreamHello) error {
 	switch {
 	case !bytes.Equal(h.GetClusterId(), r.ClusterID()):
 		return fmt.Errorf("%w: node belongs to cluster %x, want %x", errHello, h.GetClusterId(), r.ClusterID())
+	case wire.OtherCopy(h.GetStoreCopy(), r.StoreCopy()):
+		return fmt.Errorf("%w: node uses copy %s of the store, want %s", errHello, h.GetStoreCopy(), r.StoreCopy())
 	case h.GetNode() != p.node:
 		return fmt.Errorf("%w: expected node %s, but %s responded", errHello, p.node, h.GetNode())
 	case h.GetShards() != r.shards:

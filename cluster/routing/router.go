@@ -46,6 +46,8 @@ type Config struct {
 	// ClusterID identifies the cluster. The router sends nothing to a node that reports a
 	// different ID.
 	ClusterID [16]byte
+	// StoreCopy names this node's copy of the store. The nodes of another copy count as another cluster.
+	StoreCopy string
 	// View returns the current view of the cluster.
 	View func() View
 	// TLS provides the certificates for connections to other nodes, each of which must present a
@@ -179,6 +181,9 @@ func (r *Router) Name() string { return r.self }
 
 // ClusterID implements server.Peer.
 func (r *Router) ClusterID() []byte { return r.cfg.ClusterID[:] }
+
+// StoreCopy implements server.Peer.
+func (r *Router) StoreCopy() string { return r.cfg.StoreCopy }
 
 // Shards returns the number of shards in the cluster.
 func (r *Router) Shards() uint32 { return r.shards }

@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/storage"
 )
 
 // members is a cluster of complete nodes in a synctest bubble.
@@ -34,7 +35,8 @@ type members struct {
 	began    time.Time
 	consul   *clustertest.FakeConsul
 	network  *memnet.Network
-	disks    [4]vfs.FS // indexed by node number
+	disks    [6]vfs.FS     // indexed by node number
+	shared   storage.Store // if set, the store of the nodes that start from now on
 	kinds    []*grains.Kind
 	provider trace.TracerProvider
 	now      func() time.Time // the clock for grains; nil selects the bubble's clock
@@ -73,7 +75,7 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
 		Kinds: w.kinds, TracerProvider: w.provider,
 	}, node.Environment{
-		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now,
+		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {

@@ -77,17 +77,31 @@ func (m *member) record() cluster.Record {
 	switch {
 	case m.node.cfg.postgres():
 		r.Store, r.ClusterID, r.Shards = "postgres", m.node.info.ClusterID, m.node.info.Shards
-		r.Founders[0] = m.node.postgresSource().Origin()
+		source := m.node.postgresSource()
+		r.Founders[0], r.Restored = source.Origin(), source.Restored()
 	case m.node.cfg.Store == StoreReplicated:
 		r.Store = StoreReplicated
 		if m.replica != nil {
 			r.ClusterID, r.Shards, r.Features = m.node.info.ClusterID, m.node.info.Shards, m.replica.file.Features
+			r.Restored = m.replica.file.Restored
 			for i, id := range m.replica.file.Founders {
 				r.Founders[i] = uint64(id)
 			}
 		}
 	}
 	return r
+}
+
+// storeCopy returns routing.Config.StoreCopy.
+func (m *member) storeCopy() string {
+	switch r := m.record(); {
+	case m.node.cfg.postgres():
+		return fmt.Sprintf("%x-%d", r.Founders[0], r.Restored)
+	case r.Founders[0] != 0:
+		return replicaID(r.Founders[0]).String()
+	default:
+		return ""
+	}
 }
 
 // openMemory creates the store for a cluster in which each node keeps its states in memory. The
@@ -131,6 +145,7 @@ func (m *member) start(ctx context.Context) error {
 	m.router, err = routing.New(routing.Config{
 		Local: localShards{n}, ClusterID: n.info.ClusterID, View: m.view, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		TLS: n.certs, NodeName: certs.NodeName(n.cfg.Cluster), AllowPlaintext: n.cfg.AllowPlaintext, Connect: n.env.Connect,
+		StoreCopy: m.storeCopy(),
 	})
 	if err != nil {
 		return err
@@ -292,8 +307,9 @@ func (v view) Members() []routing.Member {
 	return all
 }
 
-// Fresh implements routing.View.
-func (v view) Fresh() bool { return v.View.Fresh }
+// Fresh implements routing.View. The view of an incompatible node counts as fresh, because the router
+// would otherwise ask the other nodes for the owners.
+func (v view) Fresh() bool { return v.View.Fresh || v.Err != nil }
 
 // stateOf returns a member's state as the CLI displays it.
 func stateOf(m *cluster.Member) string {

@@ -91,7 +91,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	}
 	r.store.Store(s)
 	if id := replicaID(s.Member()); r.file.ID != id {
-		r.file = replicaFile{ID: id, Founders: r.file.Founders, Features: r.file.Features}
+		r.file = replicaFile{ID: id, Founders: r.file.Founders, Restored: r.file.Restored, Features: r.file.Features}
 	}
 	r.file.Made = true
 	m.replica = r
@@ -131,6 +131,9 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 		}
 	}
 	self := cluster.Candidate{Node: cfg.Node, ID: uint64(r.file.ID), ClusterID: has.Cluster, Shards: has.Shards}
+	if has.Store == StoreEmbedded {
+		self.Restored = r.file.Restored
+	}
 	room := &waitingRoom{node: m.node}
 	record, err := controller.Found(ctx, m.authority, m.record(), self, m.node.env.Seed, cfg.Logger, func(why string) { room.wait(ctx, why) })
 	room.close(ctx)
@@ -140,6 +143,7 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	if err != nil {
 		return fmt.Errorf("quern: cluster %s, data directory %s: %w", cfg.Cluster, r.dir, err)
 	}
+	r.file.Restored = max(self.Restored, record.Restored)
 	for i, id := range record.Founders {
 		r.file.Founders[i] = replicaID(id)
 	}

@@ -32,6 +32,8 @@ type replicaFile struct {
 	Filled bool `json:"filled,omitempty"`
 	// Founders distinguishes this store from a store that was restored from one of its backups.
 	Founders [cluster.MaxFounders]replicaID `json:"founders,omitzero"`
+	// Restored is as in cluster.Record.
+	Restored int64 `json:"restored_ms,omitempty"`
 	// Protocol is the cluster's protocol version.
 	Protocol uint32 `json:"protocol,omitempty"`
 	// Features are the features that the cluster has recorded.

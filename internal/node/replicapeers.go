@@ -102,7 +102,7 @@ func (r *replica) follow(ctx context.Context) {
 func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	name := r.member.node.cfg.Node
 	r.mu.Lock()
-	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.member.node.advertised(), Filled: r.file.Filled}
+	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.member.node.advertised(), Filled: r.file.Filled, Founder: v.Record.Founders[0]}
 	known := maps.Clone(r.file.Peers)
 	r.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
@@ -111,7 +111,7 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	if len(v.Replicas) == 0 { // Consul was wiped, or this is the first replica
 		for other, p := range known {
 			if other != name {
-				if err := put(other, cluster.Replica{ID: uint64(p.ID), Addr: p.Addr, Filled: p.Filled}); err != nil {
+				if err := put(other, cluster.Replica{ID: uint64(p.ID), Addr: p.Addr, Filled: p.Filled, Founder: self.Founder}); err != nil {
 					return err
 				}
 			}

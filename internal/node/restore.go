@@ -57,9 +57,9 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 		err = b.Check(ctx, o.progress("check"))
 	}
 	if err == nil && !o.DryRun {
-		return describeBackup(b, 0), b.Restore(ctx, data, o.progress("restore"), revive)
+		return describeBackup(b, 0), b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
 	}
-	return describeBackup(b, 0), salvage(ctx, b, data, o, err)
+	return describeBackup(b, 0), salvage(ctx, fsys, b, data, o, err)
 }
 
 // restoreFromBucket restores the backup at an s3:// URL, or the newest backup below it. The files
@@ -86,14 +86,14 @@ func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o Re
 	case o.DryRun:
 		err = b.Check(ctx, o.progress("check"))
 	default:
-		err = b.Restore(ctx, data, o.progress("restore"), revive)
+		err = b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
 	}
-	return describeBackup(b, 0), salvage(ctx, b, data, o, err)
+	return describeBackup(b, 0), salvage(ctx, fsys, b, data, o, err)
 }
 
 // salvage restores the readable parts of a backup if the given error means that the backup is
 // damaged and the options ask for it. Otherwise it returns the error.
-func salvage(ctx context.Context, b *backup.Backup, data string, o RestoreOptions, err error) error {
+func salvage(ctx context.Context, fsys vfs.FS, b *backup.Backup, data string, o RestoreOptions, err error) error {
 	switch {
 	case !errors.Is(err, backup.ErrDamaged):
 		return err
@@ -101,7 +101,7 @@ func salvage(ctx context.Context, b *backup.Backup, data string, o RestoreOption
 		return fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
 	}
 	o.Damaged(err)
-	return b.Salvage(ctx, data, o.Damaged, revive)
+	return b.Salvage(ctx, data, o.Damaged, reviveIn(fsys, data))
 }
 
 func (o RestoreOptions) progress(what string) func(backup.Progress) {
@@ -123,7 +123,7 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former 
 		return found, nil
 	}
 	options := replicated.Options{Dir: from, FS: fsys}
-	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true}
+	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true, Restored: time.Now().UnixMilli()}
 	file.Founders[0] = file.ID
 	if err := replicated.Recover(ctx, options, uint64(file.ID), wire.SuccessorID(former)); err != nil {
 		return found, err
@@ -143,6 +143,18 @@ func sameDir(a, b string) bool {
 	one, errA := os.Stat(a)
 	other, errB := os.Stat(b)
 	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
+}
+
+// reviveIn returns a function like revive that also records the time of the restore in a data directory,
+// in case the directory becomes the first replica of a cluster.
+func reviveIn(fsys vfs.FS, data string) func(context.Context, storage.Store) error {
+	return func(ctx context.Context, s storage.Store) error {
+		if err := revive(ctx, s); err != nil {
+			return err
+		}
+		file := replicaFile{ID: newReplicaID(), Restored: time.Now().UnixMilli()}
+		return file.write(fsys, data)
+	}
 }
 
 // revive prepares a restored store for use, and blocks until a node can safely open the store.

@@ -11,6 +11,8 @@ const (
 	// HeaderBy holds the [Identity] of the responding node. A node sends this header only if the
 	// request had the header HeaderTo.
 	HeaderBy = "quern-by-bin"
+	// HeaderStoreCopy names the sender's copy of the store; see [OtherCopy].
+	HeaderStoreCopy = "quern-store-copy"
 )
 
 // Identity encodes a node's cluster ID and name. The cluster ID has at most 255 bytes, and is
@@ -32,3 +34,7 @@ func DescribeIdentity(identity string) string {
 	}
 	return fmt.Sprintf("node %q of cluster %x", node, cluster)
 }
+
+// OtherCopy reports whether two nodes use different copies of a store, such as the original and a
+// restored backup, which have the same ID. An empty name is unknown, and matches every copy.
+func OtherCopy(a, b string) bool { return a != b && a != "" && b != "" }

@@ -1925,7 +1925,10 @@ type StreamHello struct {
 	// Whether the node has GrainService.Poll.
 	Polls bool `protobuf:"varint,9,opt,name=polls,proto3" json:"polls,omitempty"`
 	// Whether batches may be wide; see StreamBatch.
-	WideBatches   bool `protobuf:"varint,10,opt,name=wide_batches,json=wideBatches,proto3" json:"wide_batches,omitempty"`
+	WideBatches bool `protobuf:"varint,10,opt,name=wide_batches,json=wideBatches,proto3" json:"wide_batches,omitempty"`
+	// Tells the node's store from the other copies of that store, such as restored backups. It may be
+	// empty. Only other nodes compare it.
+	StoreCopy     string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2028,6 +2031,13 @@ func (x *StreamHello) GetWideBatches() bool {
 		return x.WideBatches
 	}
 	return false
+}
+
+func (x *StreamHello) GetStoreCopy() string {
+	if x != nil {
+		return x.StoreCopy
+	}
+	return ""
 }
 
 // StreamOrigin identifies the node that serves a shard.
@@ -2721,7 +2731,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
-	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xa6\x02\n" +
+	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xc5\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2735,7 +2745,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\abatches\x18\b \x01(\bR\abatches\x12\x14\n" +
 	"\x05polls\x18\t \x01(\bR\x05polls\x12!\n" +
 	"\fwide_batches\x18\n" +
-	" \x01(\bR\vwideBatches\"N\n" +
+	" \x01(\bR\vwideBatches\x12\x1d\n" +
+	"\n" +
+	"store_copy\x18\v \x01(\tR\tstoreCopy\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
