@@ -67,6 +67,9 @@ func (m *meter) traceAttempt(a *attempt) {
 
 // traceCommit starts the span of a call whose reply waits at the gate. call.complete ends the span.
 func (m *meter) traceCommit(c *call, result error) {
+	if tracing.Unsampled(c.info) {
+		return
+	}
 	if _, slow := result.(*slowCall); !slow && c.task == taskOperation && !c.commitSpan.Started() { //nolint:errorlint // it takes an error's place
 		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
 	}

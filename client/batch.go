@@ -38,10 +38,11 @@ func (st *stream) push(p piece) {
 // draft is the wide batch that is being encoded. Its memory is shared by all streams, because a
 // writer completes its batch before it releases engine.mu.
 type draft struct {
-	batch    *batch // nil while the draft is empty
-	commands wire.WideBatch
-	bytes    int       // total size of the requests
-	deadline time.Time // the latest deadline of the commands; zero if any command has none
+	batch     *batch // nil while the draft is empty
+	commands  wire.WideBatch
+	bytes     int       // total size of the requests
+	deadline  time.Time // the latest deadline of the commands; zero if any command has none
+	unsampled bool      // the same for the rounds of all commands
 }
 
 // encodePending encodes all pending commands. Encoding a piece can make further commands pending,
@@ -50,7 +51,15 @@ func (st *stream) encodePending() {
 	for len(st.pending) > 0 {
 		all := st.pending
 		st.pending, st.sparePending, st.bytes = st.sparePending, nil, 0
+		unsampled := all[:0] // these come last, so that they share a batch
 		for _, p := range all {
+			if p.of.unsampled {
+				unsampled = append(unsampled, p)
+			} else {
+				st.encodePiece(p)
+			}
+		}
+		for _, p := range unsampled {
 			st.encodePiece(p)
 		}
 		clear(all)
@@ -65,7 +74,13 @@ func (st *stream) encodePending() {
 func (st *stream) encodePiece(p piece) {
 	e, r := st.engine, p.of
 	// A blocking call needs its own id, so that it can be canceled.
-	single := !st.hello.GetWideBatches() || !p.inWindow() || len(r.info) > 0
+	single := !st.hello.GetWideBatches() || !p.inWindow() || len(r.info) > 0 && !r.unsampled
+	if !single && e.draft.unsampled != r.unsampled {
+		if e.draft.batch != nil {
+			st.seal()
+		}
+		e.draft.unsampled = r.unsampled
+	}
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
@@ -150,7 +165,11 @@ func (st *stream) finishBatch() {
 	}
 	b.remaining = len(b.entries)
 	before := len(st.out.operations)
-	out := d.commands.Append(st.out.operations, &wire.Batch{ID: b.id, TimeoutMS: timeout(d.deadline)}, d.bytes)
+	header := wire.Batch{ID: b.id, TimeoutMS: timeout(d.deadline)}
+	if d.unsampled {
+		header.Info = unsampledInfo
+	}
+	out := d.commands.Append(st.out.operations, &header, d.bytes)
 	for rest := b.entries; len(rest) > 0; {
 		first, n := rest[0], 1
 		for n < len(rest) && rest[n] == (entry{first.of, first.index + n}) {

@@ -14,7 +14,7 @@ import (
 // errors that the package documentation lists.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 	var err error
-	if tracing.Sampled(ctx) {
+	if tracing.Present(ctx) {
 		err = c.invokeTraced(ctx, op)
 	} else {
 		err = c.invoke(ctx, op)
@@ -45,7 +45,7 @@ func (c *Client) invoke(ctx context.Context, op *handles.Operation) error {
 
 // InvokeAll implements handles.Batcher.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
-	if tracing.Sampled(ctx) {
+	if tracing.Present(ctx) {
 		var span tracing.Span
 		ctx, span = traceBatch(ctx, ops)
 		defer span.EndBatch(ops)

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -28,9 +29,10 @@ type round struct {
 	// batch. The field "replies" holds the encoded replies.
 	requests, replies []byte
 	// info is the encoded metadata and trace context of all commands. If it is not empty, the
-	// commands are sent as single operations.
+	// commands are sent as single operations, unless it equals unsampledInfo.
 	info      []byte
-	remaining int // commands that have not completed
+	unsampled bool // info equals unsampledInfo
+	remaining int  // commands that have not completed
 	wake      chan struct{}
 	// deadline is the caller's deadline, or zero if the caller has none. retryUntil is the retry
 	// deadline, after which no attempt starts.
@@ -125,6 +127,10 @@ func (r *round) setInfo(ctx context.Context) bool {
 	}
 	err := info.Err()
 	if err == nil {
+		r.unsampled = info.Meta == "" && tracing.Unsampled(info)
+		if r.unsampled {
+			info = tracing.AsUnsampled(nil)
+		}
 		r.info = info.Append(r.info)
 		return true
 	}
@@ -244,5 +250,6 @@ func (p *roundPool) put(r *round) {
 	clear(r.calls)
 	r.calls, r.requests, r.replies, r.info = r.calls[:0], r.requests[:0], r.replies[:0], r.info[:0]
 	r.deadline, r.retryUntil = time.Time{}, time.Time{}
+	r.unsampled = false
 	p.free.Put(r)
 }

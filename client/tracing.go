@@ -8,12 +8,23 @@ import (
 	"github.com/quern-io/quern/internal/tracing"
 )
 
-// invokeTraced is invoke for a context that holds a sampled span.
+// invokeTraced is invoke for a context that holds a span.
 func (c *Client) invokeTraced(ctx context.Context, op *handles.Operation) error {
+	if !tracing.Sampled(ctx) {
+		return c.invoke(unsampled(ctx), op)
+	}
 	span, info := tracing.ForClient(ctx).Call(ctx, callinfo.From(ctx), op)
 	err := c.invoke(callinfo.With(ctx, info), op)
 	span.Answered(op.Origin, err)
 	return err
+}
+
+// unsampledInfo is the encoded Info of the calls that carry nothing but the decision not to sample.
+var unsampledInfo = tracing.AsUnsampled(nil).Append(nil)
+
+// unsampled returns a context whose calls tell their handlers that the trace is not sampled.
+func unsampled(ctx context.Context) context.Context {
+	return callinfo.With(ctx, tracing.AsUnsampled(callinfo.From(ctx)))
 }
 
 // unaryClaims returns the metadata and the trace context of a unary call. Such a call also carries a
@@ -28,6 +39,9 @@ func unaryClaims(ctx context.Context) *callinfo.Info {
 
 // traceBatch starts the span of a batch, and returns the context with which the batch is sent.
 func traceBatch(ctx context.Context, ops []*handles.Operation) (context.Context, tracing.Span) {
+	if !tracing.Sampled(ctx) {
+		return unsampled(ctx), tracing.Span{}
+	}
 	span, info := tracing.ForClient(ctx).Batch(ctx, callinfo.From(ctx), len(ops))
 	return callinfo.With(span.In(ctx), info), span
 }

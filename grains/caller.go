@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // The limits of a call's user and metadata.
@@ -100,7 +101,7 @@ func (t *innerCalls) prepare(ctx context.Context, run *kind.SlowRun, of, key str
 	}
 	t.inherited = new(inherited.Copy())
 	t.inherited.Extend()
-	return callinfo.With(ctx, t.inherited)
+	return callinfo.With(tracing.JoinUnsampled(ctx, run.Info), t.inherited)
 }
 
 // infoFor returns the caller and the metadata of a call that the run makes with the given context.

@@ -79,7 +79,7 @@
 // # Traces
 //
 // If Config.Tracer is set, each unary operation and each watch gets a span, which may start a trace.
-// An operation on a stream gets a span only if it carries a trace context. See tracing.go.
+// An operation on a stream gets a span only if it carries a sampled trace. See tracing.go.
 //
 // # Metrics
 //

@@ -6,7 +6,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -84,5 +86,5 @@ func (c *core) around(ctx context.Context, to Target, next func(context.Context)
 	if c.intercept == nil {
 		return next(ctx)
 	}
-	return c.intercept(ctx, to, next)
+	return c.intercept(tracing.JoinUnsampled(ctx, callinfo.From(ctx)), to, next)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // interceptingBackend is the backend of the streams if the server has an interceptor. An interceptor
@@ -121,7 +122,7 @@ func (b *interceptingBackend) start(i *interceptedOp, done op.Completer) context
 			within, cancel = context.WithDeadline(within, i.deadline)
 			defer cancel()
 		}
-		err = b.intercept(within, TargetOf(i.op), i.run)
+		err = b.intercept(tracing.JoinUnsampled(within, i.op.Info), TargetOf(i.op), i.run)
 	})
 	return end
 }

@@ -52,7 +52,7 @@ func (o *streamOp) startSpan() {
 	switch op, tracer := &o.sub.Op, o.stream.grains.tracer; {
 	case op.Method == handles.GrainPoll:
 		op.Info = tracing.Without(op.Info)
-	case tracer != nil:
+	case tracer != nil && !tracing.Unsampled(op.Info):
 		o.span, op.Info = tracer.Serve(context.Background(), op.Info, op.Method, op.Request)
 	}
 }

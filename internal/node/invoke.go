@@ -19,7 +19,7 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
-	if n.tracer != nil && (tracing.Sampled(ctx) || tracing.Carried(op.Info)) {
+	if n.tracer != nil && (tracing.Present(ctx) || tracing.Carried(op.Info)) {
 		return n.invokeTraced(ctx, op)
 	}
 	if op.Info != nil || callinfo.From(ctx) != nil {
@@ -214,7 +214,7 @@ func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.Submi
 
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
-	if n.tracer != nil && tracing.Sampled(ctx) {
+	if n.tracer != nil && tracing.Present(ctx) {
 		n.invokeAllTraced(ctx, ops)
 		return
 	}

@@ -27,7 +27,7 @@ func (n *Node) newTracer() *tracing.Tracer {
 	return tracing.New(n.cfg.TracerProvider, n.cfg.Node, methods)
 }
 
-// invokeTraced is Invoke for an operation that may belong to a sampled trace.
+// invokeTraced is Invoke for an operation that may belong to a trace.
 func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) (err error) {
 	own := op.Info
 	info := cmp.Or(own, callinfo.From(ctx))
@@ -43,7 +43,7 @@ func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) (err err
 	return n.route(ctx, op)
 }
 
-// invokeAllTraced is InvokeAll for operations that belong to a sampled trace.
+// invokeAllTraced is InvokeAll for operations that belong to a trace.
 func (n *Node) invokeAllTraced(ctx context.Context, ops []*handles.Operation) {
 	span, info := n.tracer.Batch(ctx, callinfo.From(ctx), len(ops))
 	returned := false

@@ -89,14 +89,9 @@ func (r *recorder) take(t *testing.T) string {
 	return tree
 }
 
-// tracedChores is like chores, but its handlers start their own spans if they are traced.
+// tracedChores is like chores, but its handlers start their own spans.
 func tracedChores(tracer trace.Tracer) *grains.Kind {
-	own := func(ctx context.Context) (context.Context, trace.Span) {
-		if !trace.SpanContextFromContext(ctx).IsValid() {
-			return ctx, trace.SpanFromContext(ctx)
-		}
-		return tracer.Start(ctx, "own")
-	}
+	own := func(ctx context.Context) (context.Context, trace.Span) { return tracer.Start(ctx, "own") }
 	return grains.New("Chore",
 		grains.OnWrite(choreDo, func(n *int, _ *grains.Turn, how string) (int, error) { *n++; return 0, endAs(how) }),
 		grains.OnRead(choreCount, func(n *int, _ *grains.View, _ struct{}) (int, error) { return *n, nil }),
@@ -174,8 +169,15 @@ func TestTraces(t *testing.T) {
 		}
 
 		unsampled := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{1}})
-		start(trace.ContextWithSpanContext(w.Context(), unsampled))
+		quiet := trace.ContextWithSpanContext(w.Context(), unsampled)
+		start(quiet)
 		check("calls that are not sampled", "")
+
+		q := httptest.NewRequestWithContext(w.Context(), http.MethodPost, "/Chore/Start?key="+second, strings.NewReader(`"`+third+`"`))
+		q.Header.Set("Content-Type", "application/json")
+		q.Header.Set("Traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00")
+		all[0].Handler(w.kinds).ServeHTTP(httptest.NewRecorder(), q)
+		check("a request that is not sampled", "")
 
 		malformed := callinfo.With(w.Context(), &callinfo.Info{TraceParent: "00-secret"})
 		for _, c := range []*client.Client{streamed, unary} {
@@ -189,7 +191,7 @@ func TestTraces(t *testing.T) {
 			want string
 		}{
 			{"a forwarded call with its consequences", func(ctx context.Context) {
-				_, _ = choreStart.Call(w.Context(), streamed, second, third) // loads the inbox, so that the traced handler runs only once
+				_, _ = choreStart.Call(quiet, streamed, second, third) // loads the inbox, so that the traced handler runs only once
 				_, _ = choreStart.Call(ctx, streamed, second, third)
 			}, `
 handle Chore/Do reminder linked

@@ -12,6 +12,9 @@ import (
 // Sampled reports whether ctx holds a span of a sampled trace.
 func Sampled(ctx context.Context) bool { return trace.SpanContextFromContext(ctx).IsSampled() }
 
+// Present reports whether ctx holds a span, sampled or not.
+func Present(ctx context.Context) bool { return trace.SpanContextFromContext(ctx).IsValid() }
+
 // Carried reports whether info has a trace context, which may be malformed.
 func Carried(info *callinfo.Info) bool { return info != nil && info.TraceParent != "" }
 
@@ -32,7 +35,7 @@ func Without(info *callinfo.Info) *callinfo.Info {
 // With returns a version of info that carries the span in ctx, even if that span is not sampled. It
 // returns info itself if ctx has no span.
 func With(ctx context.Context, info *callinfo.Info) *callinfo.Info {
-	if !trace.SpanContextFromContext(ctx).IsValid() {
+	if !Present(ctx) {
 		return info
 	}
 	traced := info.Copy()
@@ -45,7 +48,7 @@ func With(ctx context.Context, info *callinfo.Info) *callinfo.Info {
 // parentOf returns a context that holds the parent for a new span. A span in ctx is preferred, because
 // a middleware or a handler has started it under the span that info carries.
 func parentOf(ctx context.Context, info *callinfo.Info) context.Context {
-	if trace.SpanContextFromContext(ctx).IsValid() {
+	if Present(ctx) {
 		return ctx
 	}
 	return extract(ctx, info)
@@ -55,7 +58,11 @@ func extract(ctx context.Context, info *callinfo.Info) context.Context {
 	if !Carried(info) {
 		return ctx
 	}
-	return propagation.TraceContext{}.Extract(ctx, (*carrier)(info))
+	ctx = propagation.TraceContext{}.Extract(ctx, (*carrier)(info))
+	if info.TraceParent == anyUnsampled {
+		return withOwnID(ctx)
+	}
+	return ctx
 }
 
 // carrier adapts an Info to propagation.TextMapCarrier.

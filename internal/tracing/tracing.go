@@ -1,8 +1,8 @@
 // Package tracing creates the OpenTelemetry spans of nodes and clients. It is part of Quern's engine;
 // programs do not import it. It depends only on the OpenTelemetry API, not on the SDK.
 //
-// Between spans, a trace travels as W3C text in a [callinfo.Info]. Only a sampled trace is carried, so
-// an unsampled call has no Info for the sake of tracing, and stays in its batch.
+// Between spans, a trace travels as W3C text in a [callinfo.Info]. A call from Go whose trace is not
+// sampled carries only that decision ([AsUnsampled]), so that it can stay in a batch.
 //
 // Asking a sampler costs about as much as a whole embedded call. A trace therefore starts only at a
 // request that is expensive anyway ([Tracer.Serve]) and at a traced reminder ([Tracer.Handle]). All
@@ -80,14 +80,21 @@ var (
 )
 
 // start starts a span, and returns a version of info that carries the span. If the span is not
-// sampled, the result is the zero Span and an Info without a trace.
+// sampled, the first result is the zero Span.
 func (t *Tracer) start(parent context.Context, info *callinfo.Info, name string, options ...trace.SpanStartOption) (Span, *callinfo.Info) {
 	ctx, span := t.tracer.Start(parent, name, append(options, t.common)...)
-	if !span.SpanContext().IsSampled() {
-		span.End()
+	if span.SpanContext().IsSampled() {
+		return Span{span}, With(ctx, info)
+	}
+	span.End()
+	switch {
+	case Present(parent): // the caller's logs may have the trace's ID
+		return Span{}, With(ctx, info)
+	case Present(ctx):
+		return Span{}, AsUnsampled(Without(info))
+	default: // the provider creates no spans
 		return Span{}, Without(info)
 	}
-	return Span{span}, With(ctx, info)
 }
 
 // nameOf returns the name of a call's span. A name that the caller has chosen is used only if it is
@@ -112,14 +119,21 @@ func (t *Tracer) nameOf(m *handles.Method, request any) string {
 // polls for as long as it runs.
 func (t *Tracer) Call(ctx context.Context, info *callinfo.Info, op *handles.Operation) (Span, *callinfo.Info) {
 	parent := parentOf(ctx, info)
-	if op.Method == handles.GrainPoll || !Sampled(parent) {
+	switch span := trace.SpanContextFromContext(parent); {
+	case op.Method == handles.GrainPoll || !span.IsValid():
 		return Span{}, Without(info)
+	case span.IsSampled():
+		return t.start(parent, info, t.nameOf(op.Method, op.Request), asClient)
+	default:
+		return Span{}, AsUnsampled(info)
 	}
-	return t.start(parent, info, t.nameOf(op.Method, op.Request), asClient)
 }
 
-// Batch is like Call for several operations, which share one span. ctx must hold a sampled span.
+// Batch is like Call for several operations, which share one span. ctx must hold a span.
 func (t *Tracer) Batch(ctx context.Context, info *callinfo.Info, operations int) (Span, *callinfo.Info) {
+	if !Sampled(ctx) {
+		return Span{}, AsUnsampled(info)
+	}
 	return t.start(ctx, info, "batch", asClient, trace.WithAttributes(keyOperations.Int(operations)))
 }
 
@@ -146,6 +160,9 @@ type Run struct {
 // Handle starts the span of a run whose Info carries a trace. It returns the Info that the run's
 // calls, messages and tasks inherit.
 func (t *Tracer) Handle(info *callinfo.Info, run Run) (Span, *callinfo.Info) {
+	if Unsampled(info) && !run.Reminder {
+		return Span{}, info
+	}
 	parent := Context(info)
 	if !Sampled(parent) {
 		return Span{}, Without(info)
