@@ -84,13 +84,19 @@ func newCoder[T any]() *coder {
 func (c *coder) init(t reflect.Type) {
 	none := reflect.Zero(t).Interface()
 	c.goType = t
-	if _, c.message = none.(proto.Message); !c.message {
+	c.message = t.Kind() == reflect.Pointer && t.Implements(aMessage)
+	if !c.message {
 		c.plan = plan.Of(t)
 		return
 	}
 	of := t.Elem()
 	c.plan = plan.Of(of)
-	c.empty = func() unsafe.Pointer { return reflect.New(of).UnsafePointer() }
+	embedded := plan.EmbeddedMessage(of)
+	c.empty = func() unsafe.Pointer {
+		at := reflect.New(of).UnsafePointer()
+		embedded.Allocate(at)
+		return at
+	}
 	if _, ok := none.(ownCodec); ok {
 		c.generated = c.plan.Flat()
 	}

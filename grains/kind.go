@@ -132,7 +132,7 @@ func build(k *Kind, of stateType, parts []part) (kind.Kind, error) {
 			report(k.site, "kind name %q %s", name, problem)
 		}
 	}
-	for _, problem := range m.form.problems {
+	for _, problem := range slices.Concat(m.form.problems, fieldsBesideMessage(of.goType)) {
 		report(k.site, "the state of %s: %s", k.name, problem)
 	}
 	for _, p := range parts {

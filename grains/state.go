@@ -49,7 +49,11 @@ func newStateForm(of stateType) stateForm {
 	if t.Kind() == reflect.Pointer {
 		f.problems = []string{fmt.Sprintf("%v is a pointer type, so changes to the state would be lost; use %v", t, t.Elem())}
 	} else if m := of.asMessage(of.newState()); m != nil {
-		f.message, f.typ = true, typeHash(m.ProtoReflect().Descriptor().FullName())
+		f.message = true
+		f.problems = indirectMessage(t, reflect.Pointer, reflect.Interface)
+		if f.problems == nil {
+			f.typ = typeHash(m.ProtoReflect().Descriptor().FullName())
+		}
 	} else {
 		f.problems = problemsOf(t)
 	}
@@ -137,10 +141,7 @@ func (s *state) Size() int {
 
 // clear resets the state to that of a grain without a record.
 func (s *state) clear() {
-	if s.more = nil; s.sharedState.form.message {
-		proto.Reset(s.message())
-		return
-	}
+	s.more = nil
 	s.reflectValue().SetZero()
 }
 

@@ -10,15 +10,49 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/plan"
 )
 
-// problemsOf returns a validation error for each part of a type that JSON would lose. Protobuf
-// messages and types with their own marshalers lose nothing. problemsOf does not ask a message for
-// its name, because methods are declared during package initialization, when the name may not be
-// available yet.
+// problemsOf returns a validation error for each part of a type that its encoding would lose.
+// problemsOf does not ask a message for its name, because methods are declared during package
+// initialization, when the name may not be available yet.
 func problemsOf(t reflect.Type) []string {
-	if t.Implements(aMessage) {
-		return nil
+	return append(decodingProblems(t), fieldsBesideMessage(t)...)
+}
+
+// fieldsBesideMessage returns a validation error for each field that a struct has in addition to an
+// embedded protobuf message. Such a struct is encoded as that message. t may point to the struct.
+func fieldsBesideMessage(t reflect.Type) (problems []string) {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	message := plan.EmbeddedMessage(t)
+	for _, f := range message.Beside(t) {
+		if of := f.Type(); of.Kind() == reflect.Func || of.Kind() == reflect.Chan || of.PkgPath() == "sync" && of.Name() != "Map" {
+			continue // the field holds no data
+		}
+		problems = append(problems, fmt.Sprintf(`%v.%s would be lost, because only the embedded protobuf message %s is encoded; move the field into the message, or tag it json:"-"`, t, f, message))
+	}
+	return problems
+}
+
+// indirectMessage returns a validation error if the struct t embeds a protobuf message through a field
+// of one of the given kinds.
+func indirectMessage(t reflect.Type, kinds ...reflect.Kind) []string {
+	for _, f := range plan.EmbeddedMessage(t) {
+		if slices.Contains(kinds, f.Type.Kind()) {
+			return []string{fmt.Sprintf("%v cannot be decoded, because its embedded %v would be nil; embed a message by value", t, f.Type)}
+		}
+	}
+	return nil
+}
+
+// decodingProblems is like problemsOf for a type that is never encoded, such as the old type of an
+// upgrade.
+func decodingProblems(t reflect.Type) []string {
+	if t.Kind() == reflect.Pointer && t.Implements(aMessage) {
+		return indirectMessage(t.Elem(), reflect.Interface)
 	}
 	if reflect.PointerTo(t).Implements(aMessage) {
 		return []string{fmt.Sprintf("%v is a protobuf message, which must not be copied; use *%v", t, t)}
@@ -46,7 +80,7 @@ func validateType(t reflect.Type, name string, seen []reflect.Type, report func(
 		}
 		return
 	}
-	if t.Implements(aMessage) || reflect.PointerTo(t).Implements(aMessage) {
+	if t.Kind() != reflect.Interface && t.Implements(aMessage) || reflect.PointerTo(t).Implements(aMessage) {
 		report(fmt.Sprintf("%s is a protobuf message inside a plain Go type and cannot be encoded as JSON; store its fields instead, or make the outer type a message", name))
 		return
 	}

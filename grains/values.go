@@ -55,7 +55,7 @@ func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueU
 // newValueUpgrade returns an upgrade that has no code yet. The argument "none" is true if the user's
 // function is missing.
 func newValueUpgrade(from int, old *coder, none bool) valueUpgrade {
-	u := valueUpgrade{from: from, old: newValueType(old), problems: problemsOf(old.goType)}
+	u := valueUpgrade{from: from, old: newValueType(old), problems: decodingProblems(old.goType)}
 	if none {
 		u.problems = append(u.problems, "the function passed to UpgradeValue is nil")
 	}

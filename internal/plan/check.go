@@ -339,7 +339,13 @@ func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
 		return nil
 	}
 	encoded, err := c.marshal(nil, n, p)
-	if err != nil || was != nil && bytes.Equal(encoded, was) {
+	if err != nil {
+		return err
+	}
+	if was != nil && bytes.Equal(encoded, was) {
+		if anySet(n.bypassed, n.value(p)) { // the encoding does not show a change to these fields
+			_, err = n.readBack(encoded, p)
+		}
 		return err
 	}
 	if c.growth += len(encoded) + delimiters; c.comparing {

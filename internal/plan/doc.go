@@ -44,7 +44,7 @@
 // # JSON
 //
 // [Plan.AppendJSON] writes the same bytes as encoding/json without HTML escaping, with two
-// differences: AppendJSON returns an error instead of losing data, and calls pointer-receiver
+// differences: AppendJSON never drops data silently, and calls pointer-receiver
 // marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] decodes common
 // input itself and passes everything else to encoding/json, which therefore decides what is valid
 // and supplies the error messages.

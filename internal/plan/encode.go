@@ -186,6 +186,9 @@ func (e *encoder) sort(n *node, b block) ([]entry, error) {
 	start := len(s.sorted)
 	for i := range b.count {
 		name, err := keyText(n, n.key.at(b.keys, i))
+		if err == nil && n.bypassed != nil {
+			err = checkTextKey(n, n.key.at(b.keys, i))
+		}
 		if err != nil {
 			return nil, err
 		}

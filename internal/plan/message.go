@@ -17,14 +17,14 @@ const (
 	unknownFields = "unknownFields"
 )
 
-func isMessage(t reflect.Type) bool {
-	return reflect.PointerTo(t).Implements(reflect.TypeFor[proto.Message]())
-}
+var protoMessage = reflect.TypeFor[proto.Message]()
+
+func isMessage(t reflect.Type) bool { return reflect.PointerTo(t).Implements(protoMessage) }
 
 // compileMessage fills in the node of a message's struct.
 func (c *compiler) compileMessage(n *node) {
 	if !transparentMessage(n.typ) {
-		n.kind, n.refs, n.marshaler = kindMarshaler, 1, new(marshaler)
+		n.kind, n.refs, n.marshaler = kindMarshaler, 1, &marshaler{embedded: EmbeddedMessage(n.typ)}
 		return
 	}
 	c.compileFields(n)

@@ -212,15 +212,15 @@ func emptyTest(t reflect.Type) func(unsafe.Pointer) bool {
 
 type zeroer interface{ IsZero() bool }
 
-func hasIsZero(t reflect.Type) bool {
-	return t.Implements(reflect.TypeFor[zeroer]()) || reflect.PointerTo(t).Implements(reflect.TypeFor[zeroer]())
-}
+func hasIsZero(t reflect.Type) bool { return implements(t, reflect.TypeFor[zeroer]()) }
 
-// zeroTest returns a function that reports whether omitzero omits a value.
+// zeroTest returns a function that reports whether omitzero omits a value. Unlike encoding/json, it
+// keeps a value that has data in a field that a promoted IsZero method cannot see.
 func zeroTest(t reflect.Type) func(unsafe.Pointer) bool {
 	if !hasIsZero(t) {
 		return func(p unsafe.Pointer) bool { return reflect.NewAt(t, p).Elem().IsZero() }
 	}
+	bypassed := promotedFrom(pointee(t), reflect.TypeFor[zeroer]()).Beside(pointee(t))
 	return func(p unsafe.Pointer) bool {
 		v := reflect.NewAt(t, p)
 		if t.Kind() == reflect.Pointer {
@@ -229,7 +229,7 @@ func zeroTest(t reflect.Type) func(unsafe.Pointer) bool {
 			}
 		}
 		z, ok := reflect.TypeAssert[zeroer](v)
-		return ok && z.IsZero()
+		return ok && !anySet(bypassed, v) && z.IsZero()
 	}
 }
 

@@ -116,6 +116,8 @@ type node struct {
 	base64    bool // a slice of bytes
 	textKeys  bool // a map whose keys have marshaling methods
 	marshaler *marshaler
+	// bypassed holds the fields of a marshaler, or of a map's keys, that a promoted method cannot see.
+	bypassed []Path
 }
 
 // A role determines how a field is treated. The package comment describes the roles.
@@ -227,6 +229,9 @@ func (c *compiler) compileKind(n *node) {
 		c.compileReference(n, kindSlice, within)
 	case reflect.Map:
 		n.textKeys = n.mode&inJSON != 0 && hasTextKeys(t)
+		if n.textKeys {
+			n.bypassed = c.bypassed(pointee(t.Key()), textMarshaler)
+		}
 		c.later = append(c.later, func() { n.key = c.compile(t.Key(), inMemory) })
 		c.compileReference(n, kindMap, within)
 	case reflect.Interface:

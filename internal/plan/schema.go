@@ -156,7 +156,7 @@ func (d describer) members(to *schema.Schema, n *node, required bool) {
 // write any JSON, so the schema is more specific only for a few types of the standard library.
 func (d describer) marshaler(n *node) *schema.Schema {
 	t := n.typ
-	switch from := promotedFrom(t); {
+	switch from := promotedFrom(t, jsonMarshaler); {
 	case t == numberType && n.mode&quoted != 0:
 		return quotedSchema(kindFloat)
 	case t == numberType:
@@ -167,7 +167,7 @@ func (d describer) marshaler(n *node) *schema.Schema {
 		return &schema.Schema{Type: schema.Types{"string"}, Description: "The text of the Go type " + t.String() + ".", Placeholder: d.zero(n)}
 	case t.PkgPath() == "math/big" && t.Name() == "Int":
 		return &schema.Schema{Type: schema.Types{"integer"}, Placeholder: "0"}
-	case from >= 0 && t.Field(from).Type == timeType && !declares(t, jsonMarshaler):
+	case from != nil && from.Type() == timeType:
 		return schema.Time()
 	default:
 		return &schema.Schema{Description: "The Go type " + t.String() + " writes its own JSON.", Placeholder: d.zero(n)}
