@@ -55,7 +55,7 @@ type dedupTable struct {
 type dedupEntry struct {
 	table  *dedupTable
 	id     string
-	record []byte // nil if the key has no result
+	record []byte // nil if the key has neither a result nor a binding
 	holds  int32
 	// known is false until the key's record has been read from the store. requested is set while
 	// that read is pending, so that only one read is requested at a time.
@@ -153,8 +153,8 @@ func (d *dedup) hasResult(g *grain, c *call) bool {
 }
 
 // answerRepeat completes a call with the kept result if the call's idempotency key has a result, or
-// with an error if the grain may keep no further result. Otherwise answerRepeat returns false, and
-// the turn must run. The key must have been looked up.
+// with an error if the key is bound to another user or the grain may keep no further result.
+// Otherwise answerRepeat returns false, and the turn must run. The key must have been looked up.
 func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	s, t := d.shard, g.dedup()
 	e := t.entries[c.idempotencyKey]
@@ -166,6 +166,8 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 		s.gate.answer(g, 0, c, d.replay(e, &r, c))
 	case c.finished: // the call was already admitted before its slow handler ran
 		return false
+	case d.boundToOther(e, c):
+		s.gate.answer(g, 0, c, usedByOther(c.idempotencyKey))
 	default:
 		if err = d.makeRoom(t); err == nil {
 			return false
@@ -180,7 +182,7 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 // the call has a different request, or if the result belongs to another user.
 func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	if !c.info.MayRepeat(r.User) {
-		return failure.New(failure.IDReused, "idempotency key %q was already used by another user, whose write may have been applied; only that user can get its result", c.idempotencyKey)
+		return usedByOther(c.idempotencyKey)
 	}
 	if !r.Hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
@@ -204,16 +206,18 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
 // does not keep failures that are independent of the state, so that a retry runs again.
 func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
+	e := g.dedup().entries[c.idempotencyKey]
 	if isNoAnswer(err) {
+		d.share(e, c)
 		return err
 	}
-	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: c.info.Owner(), Hash: c.hash}
+	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot encode the reply, so it was not stored for retries")
 	}
-	if broken := d.keep(g.dedup().entries[c.idempotencyKey], &r); broken != nil {
+	if broken := d.keep(e, &r); broken != nil {
 		return broken
 	}
 	return err
@@ -234,6 +238,8 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	s, t := d.shard, e.table
 	if e.record == nil {
 		t.total.add(at, len(encoded))
+	} else {
+		t.total.bytes += max(0, len(encoded)-len(e.record))
 	}
 	if t.filter != nil {
 		t.filter.add(hashID(e.id))

@@ -69,6 +69,7 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	state    atomic.Uint32
 	search   deadlockSearch
 	rerun    bool // the handler is a kind.Rerun
+	bound    bool // this run has reserved the idempotency key for its user; see dedup.bind
 	awaited  bool // FinishHandlers waits for this handler
 	stopping bool // the handler's context was canceled because the node is stopping
 }
@@ -92,12 +93,16 @@ func (r *slowCall) Error() string { return r.handler.Error() }
 // slowContext is the context of a slow handler. The underlying context is only created when the
 // handler first uses it.
 type slowContext struct {
-	until  time.Duration // the deadline, as the time since clockOrigin
-	span   tracing.Span  // the span of the handler or the attempt, if it is traced
+	until time.Duration // the deadline, as the time since clockOrigin
+	span  tracing.Span  // the span of the handler or the attempt, if it is traced
+	// tellsCause makes the cause visible to context.Cause, which costs a second context.
+	tellsCause bool
+
 	mu     sync.Mutex
-	made   context.Context //nolint:containedctx // this is a context
-	cancel context.CancelFunc
-	ended  bool
+	made   context.Context         //nolint:containedctx // this is a context
+	cancel context.CancelCauseFunc // nil unless tellsCause is set
+	stop   context.CancelFunc
+	cause  error // nil until the context is canceled
 }
 
 // Deadline implements context.Context.
@@ -117,22 +122,37 @@ func (c *slowContext) whole() context.Context {
 	defer c.mu.Unlock()
 	if c.made == nil {
 		now := time.Now()
-		c.made, c.cancel = context.WithDeadline(c.span.In(context.Background()), now.Add(c.until-now.Sub(clockOrigin)))
-		if c.ended {
-			c.cancel()
+		c.made, c.stop = context.WithDeadline(c.span.In(context.Background()), now.Add(c.until-now.Sub(clockOrigin)))
+		if c.tellsCause {
+			c.made, c.cancel = context.WithCancelCause(c.made)
 		}
+		c.cancelMade()
 	}
 	return c.made
 }
 
 // end cancels the context.
-func (c *slowContext) end() {
+func (c *slowContext) end() { c.endWith(context.Canceled) }
+
+// endWith cancels the context with the given cause, unless it is already canceled.
+func (c *slowContext) endWith(cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ended = true
-	if c.cancel != nil {
-		c.cancel()
+	if c.cause == nil {
+		c.cause = cause
+		c.cancelMade()
 	}
+}
+
+// cancelMade passes a cancellation on to the underlying context. The caller must hold c.mu.
+func (c *slowContext) cancelMade() {
+	if c.made == nil || c.cause == nil {
+		return
+	}
+	if c.tellsCause {
+		c.cancel(c.cause)
+	}
+	c.stop()
 }
 
 var errSlow = failure.New(failure.Slow, "the method has a slow handler; call it through GrainService.WriteSlow")
@@ -170,6 +190,7 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	if rerun {
 		r.start()
 	} else {
+		r.bound = s.dedup.bind(g, c)
 		s.gate.answer(g, 0, c, r)
 	}
 }

@@ -34,6 +34,8 @@ const (
 	resultExact   = 5
 	resultKeptFor = 6
 	resultUser    = 7
+	resultBoundAt = 8
+	resultShared  = 9
 )
 
 // Encode returns the result's record.
@@ -67,15 +69,16 @@ func (r *Result) encodeReply() []byte {
 	return protowire.AppendBytes(protowire.AppendTag(b, resultReply, protowire.BytesType), r.Reply)
 }
 
-// ResultAge returns the field At of an encoded result, limited to the range from 1 to [kind.MaxDue],
-// and reports whether it has a KeptFor. It returns 0 if b is malformed. It does not allocate.
+// ResultAge returns the field At of an encoded result or binding, limited to the range from 1 to
+// [kind.MaxDue], and reports whether it has a KeptFor. It returns 0 if b is malformed. It does not
+// allocate.
 func ResultAge(b []byte) (at int64, kept bool) {
 	for len(b) > 0 {
 		field, form, n := protowire.ConsumeField(b)
 		switch {
 		case n < 0:
 			return 0, false
-		case field == resultAt && form == protowire.VarintType:
+		case (field == resultAt || field == resultBoundAt) && form == protowire.VarintType:
 			v, _ := protowire.ConsumeVarint(b[tagBytes:n])
 			at = int64(v)
 		case field == resultKeptFor:
@@ -84,6 +87,33 @@ func ResultAge(b []byte) (at int64, kept bool) {
 		b = b[n:]
 	}
 	return min(max(at, 1), kind.MaxDue), kept
+}
+
+// Binding reserves an idempotency key that has no result yet. A Binding is stored as a OnceRecord,
+// which [DecodeResult] takes for a result that expired long ago.
+type Binding struct {
+	// At is the time from which the retention period counts, in Unix milliseconds.
+	At   int64
+	User string
+	// SharedHash, if not 0, is the released hash of a request that other users may repeat.
+	SharedHash uint64
+}
+
+// Encode returns the binding's record.
+func (b Binding) Encode() []byte {
+	out := appendUint(nil, resultAt, 1)
+	out = appendString(out, resultUser, b.User)
+	out = appendUint(out, resultBoundAt, uint64(b.At))
+	return protowire.AppendFixed64(protowire.AppendTag(out, resultShared, protowire.Fixed64Type), b.SharedHash)
+}
+
+// DecodeBinding decodes the record of a binding. It returns the zero Binding for any other record.
+func DecodeBinding(b []byte) Binding {
+	var m storev1.OnceRecord
+	if proto.Unmarshal(b, &m) != nil || m.GetBoundAtMs() == 0 {
+		return Binding{}
+	}
+	return Binding{At: m.GetBoundAtMs(), User: m.GetUser(), SharedHash: m.GetSharedHash()}
 }
 
 // DecodeResult decodes the record of a result.

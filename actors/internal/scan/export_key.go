@@ -153,13 +153,16 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 	return found, err
 }
 
-// addAnswer adds a kept result to r.
+// addAnswer adds a kept result to r. It skips a binding, because the call that the binding protects
+// has another ID after an import.
 func (p *exporter) addAnswer(r *quernv1.KeyRecord, id, stored []byte) error {
 	answer := new(storev1.OnceRecord)
 	if err := proto.Unmarshal(stored, answer); err != nil {
 		return undecodable(p.name, r.GetKey(), err)
 	}
-	r.Answers = append(r.Answers, &quernv1.KeptAnswer{IdempotencyKey: string(id), Record: answer})
+	if answer.GetBoundAtMs() == 0 {
+		r.Answers = append(r.Answers, &quernv1.KeptAnswer{IdempotencyKey: string(id), Record: answer})
+	}
 	return nil
 }
 
