@@ -14,6 +14,9 @@ import (
 // A handler returns the constant itself, or adds a message with [Refusal.Refuse]. The grain's
 // state is left unchanged, and a retry with the same idempotency key gets the same refusal.
 // Callers test for the refusal with errors.Is(err, bank.NoFunds).
+//
+// A handler may wrap its own refusal, as with %w. But if it wraps the refusal that a call to another
+// grain has returned, the handler fails.
 type Refusal string //nolint:errname // a refusal is an expected result
 
 // Error implements error.
@@ -30,13 +33,18 @@ func (r Refusal) Restore(message string, details map[string]string) *Error {
 	if r == "" {
 		return &Error{Reason: Refused, Message: message}
 	}
-	return &Error{Reason: Refused, Message: message, refusal: &refusal{name: r, details: details}}
+	return &Error{Reason: Refused, Message: message, refusal: &refusal{name: r, details: details, restored: true}}
 }
+
+// Restored is for the engine; programs do not need it. It reports whether e is a refusal that a call
+// has returned, rather than one that the program has made with [Refusal.Refuse].
+func (e *Error) Restored() bool { return e.refusal != nil && e.refusal.restored }
 
 // refusal holds the fields that only a REFUSED error has. It is immutable.
 type refusal struct {
-	name    Refusal
-	details map[string]string
+	name     Refusal
+	details  map[string]string
+	restored bool
 }
 
 // With returns a copy of a refusal with an additional machine-readable detail, which callers read
@@ -50,7 +58,7 @@ func (e *Error) With(name, value string) *Error {
 	maps.Copy(details, e.refusal.details)
 	details[text(name)] = text(value)
 	c := *e
-	c.refusal = &refusal{name: e.refusal.name, details: details}
+	c.refusal = &refusal{name: e.refusal.name, details: details, restored: e.refusal.restored}
 	return &c
 }
 

@@ -225,32 +225,67 @@ const (
 // as NOT_OWNER from an inner call, would mislead the caller, who would take that reason as the
 // reason why the outer call failed.
 func refused(m fmt.Stringer, err error) error {
-	switch e := err.(type) { //nolint:errorlint // a wrapped refusal came from another grain
-	case failure.Refusal:
-		return checkRefusal(m, e.Refuse(""))
-	case *failure.Error:
-		if e == nil {
-			return nil
-		}
-		if e.Refusal() != "" {
-			return checkRefusal(m, e)
-		}
+	if isNil(err) {
+		return nil
+	}
+	if e := refusalIn(err); e != nil {
+		return checkRefusal(m, e, failure.HandlerFailed)
 	}
 	hint := " (not a refusal: use failure.Refusal if the handler meant to decline the request)"
-	inner, foreign := errors.AsType[*failure.Error](err)
-	_, bare := errors.AsType[failure.Refusal](err)
-	switch {
-	case bare || foreign && inner.Refusal() != "":
-		hint = " (a wrapped refusal counts as a failure; return it unwrapped)"
-	case foreign:
+	if inner, _ := errors.AsType[*failure.Error](err); inner != nil {
 		hint = ""
+		if inner.Restored() {
+			hint = " (the wrapped refusal of another call counts as a failure; return it unwrapped to pass it on)"
+		}
 	}
 	return failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint) // omit the cause, so that local and remote callers get the same error
 }
 
+// refusalIn returns the refusal that a handler's error stands for, or nil if the error is a failure.
+// A handler that wraps the error of a call to another grain has not decided to refuse its own call,
+// so only the handler's own refusals count if they are wrapped.
+func refusalIn(err error) *failure.Error {
+	switch e := err.(type) { //nolint:errorlint // ownRefusal looks at wrapped errors
+	case failure.Refusal:
+		return e.Refuse("")
+	case *failure.Error:
+		if e.Refusal() != "" {
+			return e
+		}
+	}
+	e := ownRefusal(err)
+	if e != nil && e.Message == "" {
+		return e.Refusal().Restore(excerpt(err), e.Details())
+	}
+	return e
+}
+
+// ownRefusal returns the first refusal in the errors' trees that no call has returned, or nil. It
+// ignores the cause of a *failure.Error.
+func ownRefusal(errs ...error) (found *failure.Error) {
+	for _, err := range errs {
+		switch e := err.(type) { //nolint:errorlint // this function unwraps
+		case failure.Refusal:
+			found = e.Refuse("")
+		case *failure.Error:
+			if e != nil && e.Refusal() != "" && !e.Restored() {
+				found = e
+			}
+		case interface{ Unwrap() error }:
+			found = ownRefusal(e.Unwrap())
+		case interface{ Unwrap() []error }:
+			found = ownRefusal(e.Unwrap()...)
+		}
+		if found != nil {
+			break
+		}
+	}
+	return found
+}
+
 // isNil reports whether a handler's error is nil or a nil *failure.Error.
 func isNil(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // as in refused
+	e, ok := err.(*failure.Error) //nolint:errorlint // only a bare nil pointer is a mistake for nil
 	return err == nil || ok && e == nil
 }
 
@@ -263,22 +298,19 @@ func excerpt(err error) string {
 	return text
 }
 
-// checkRefusal enforces the size limit on a refusal, which is stored for retries, and strips the
-// fields that are not stored.
-func checkRefusal(m fmt.Stringer, e *failure.Error) error {
+// checkRefusal returns a refusal as its caller gets it, without the fields that are not stored for
+// retries. If the refusal is too large to be stored, the result has the given reason instead.
+func checkRefusal(m fmt.Stringer, e *failure.Error, tooLarge failure.Reason) error {
 	size := len(e.Refusal()) + len(e.Message)
 	for name, value := range e.Details() {
 		size += len(name) + len(value)
 	}
 	if size > maxRefusalBytes {
-		return failure.New(failure.HandlerFailed, "the refusal %s of %s is too large: %d bytes, limit %d", e.Refusal(), m, size, maxRefusalBytes)
+		return failure.New(tooLarge, "the refusal %s of %s is too large: %d bytes, limit %d", e.Refusal(), m, size, maxRefusalBytes)
 	}
-	if e.Cause == nil && e.RetryAfter == 0 && e.Owner == nil {
-		return e
+	received := e.Refusal().Restore(strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
+	if e.Cause == nil {
+		received.Cause = e // a caller in this process may test for the handler's own value
 	}
-	own := e.Refusal().Refuse("%s", e.Message)
-	for name, value := range e.Details() {
-		own = own.With(name, value)
-	}
-	return own
+	return received
 }

@@ -87,14 +87,18 @@ type Result[Q, A any] struct {
 	Reply A
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
-	// attempt timed out. The reason is LIMIT if the reply was too large or could not be encoded. It is
-	// OUTCOME_UNKNOWN if the node crashed during ten consecutive attempts.
+	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
+	// refusal was too large. It is OUTCOME_UNKNOWN if the node crashed during ten consecutive attempts.
 	Err error
 }
 
 // TaskTurn is passed to each attempt of a task. TaskTurn implements context.Context. The context is
 // done when the attempt times out, when the task is canceled, when the node loses the grain's shard
 // or stops, and when the attempt has returned. The methods of TaskTurn are safe for concurrent use.
+//
+// Test context.Cause with errors.Is to learn why the context is done. After failure.Canceled, the task
+// is over. After failure.Stopping or failure.Moving, it will run again. In these three cases, the
+// attempt's result is dropped. After a timeout, the cause is context.DeadlineExceeded.
 type TaskTurn struct {
 	context.Context //nolint:containedctx // a TaskTurn is the attempt's context
 	innerCalls
@@ -216,10 +220,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
 	out, err := task.attempt(t, in)
 	if err != nil {
-		if e := refused(m, err); errors.Is(e, failure.Refused) {
-			return nil, e
-		}
-		return nil, failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err))
+		return nil, attemptError(m, err)
 	}
 	reply, err := m.reply.append(nil, out, as)
 	switch {
@@ -229,6 +230,18 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 		return nil, failure.New(failure.Limit, "the reply of the task %s is too large: %d bytes, limit %d", m, len(reply), MaxTaskReplyBytes)
 	}
 	return reply, nil
+}
+
+// attemptError converts the error of an attempt into the error for the runtime; see kind.Task.
+func attemptError(m *method, err error) error {
+	if e := refusalIn(err); e != nil {
+		return checkRefusal(m, e, failure.Limit)
+	}
+	failed := failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err))
+	if e, _ := errors.AsType[*failure.Error](err); e != nil {
+		failed.RetryAfter = e.RetryAfter
+	}
+	return failed
 }
 
 func (m *machine) addTask(task *boundTask, site string, report func(site, format string, args ...any)) {

@@ -227,8 +227,8 @@ func stubsOfKinds(t *testing.T, addr string, count int64) {
 }
 
 // TestErrorsOfHandlers checks how a handler's error reaches the caller, in process and over the
-// network. A nil *failure.Error means success, and a refusal is recognized only if the refusal is
-// not wrapped in another error.
+// network. A nil *failure.Error means success, and a refusal is recognized even if it is
+// wrapped in another error.
 func TestErrorsOfHandlers(t *testing.T) {
 	t.Parallel()
 	var none *failure.Error
@@ -253,14 +253,14 @@ func TestErrorsOfHandlers(t *testing.T) {
 	for name, to := range map[string]handles.Invoker{"node": node, "client": remote} {
 		for how, want := range map[string]string{
 			"nil": "", "bare": "quern: NO_FUNDS",
-			"wrapped": "pay: quern: NO_FUNDS (a wrapped refusal counts as a failure; return it unwrapped)",
-			"told":    "pay: quern: NO_FUNDS: no (a wrapped refusal counts as a failure; return it unwrapped)",
+			"wrapped": "quern: NO_FUNDS: pay: quern: NO_FUNDS",
+			"told":    "quern: NO_FUNDS: no",
 		} {
 			text, err := texts.Call(t.Context(), to, "k", how)
 			list, listErr := lists.Call(t.Context(), to, "k", []string{how})
 			for _, err := range []error{err, listErr} {
 				if want == "" && (err != nil || text != how || len(list) != 1) || want != "" && (err == nil || !strings.HasSuffix(err.Error(), want)) ||
-					errors.Is(err, noFunds) != (how == "bare") {
+					errors.Is(err, noFunds) != (how != "nil") {
 					t.Errorf("%s by %s: %q, %q, %v; want %q", how, name, text, list, err, want)
 				}
 			}
