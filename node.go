@@ -137,9 +137,9 @@ func (n *Node) HTTPAddr() string { return n.engine.HTTPAddr() }
 // Metrics returns the set that holds the node's metrics.
 func (n *Node) Metrics() *metrics.Set { return n.engine.Metrics() }
 
-// Close shuts the node down gracefully. It first waits for running slow handlers, for up to 80% of
-// the time that remains until ctx's deadline. Close then rejects new operations, finishes the
-// operations in progress and stops the node. If ctx is done first, the remaining operations fail
-// with an unknown outcome and Close returns an error. If Close is called again, it waits for the
-// first Close to finish and returns the same error.
+// Close shuts the node down gracefully. It first waits for running tasks and slow handlers, for up to
+// 80% of the time that remains until ctx's deadline, or for 30 seconds each if ctx has no deadline.
+// Close then rejects new operations, finishes the operations in progress and stops the node. If ctx
+// is done first, the remaining operations fail with an unknown outcome and Close returns an error.
+// If Close is called again, it waits for the first Close to finish and returns the same error.
 func (n *Node) Close(ctx context.Context) error { return n.engine.Close(ctx) }

@@ -47,6 +47,9 @@ type tasks struct {
 	// fields.
 	next    atomic.Int64
 	awaited atomic.Bool
+	// Runtime.HoldTasks sets the hold, and reads the count, which is the length of the map attempts.
+	hold  atomic.Pointer[taskHold]
+	count atomic.Int32
 }
 
 // taskStep is a change to an attempt that takes effect when the change to its grain is durable.
@@ -145,8 +148,18 @@ func (ts *tasks) reset() {
 	s := ts.shard
 	for _, a := range ts.attempts {
 		s.interruptedAttempts.add(a, s.rt.cfg.TaskLimit)
-		ts.forget(a)
+		ts.interrupt(a)
 	}
+}
+
+// interrupt drops an attempt whose task will run again.
+func (ts *tasks) interrupt(a *attempt) {
+	cause := errTaskMoving
+	if rt := ts.shard.rt; rt.stopsTasks() || rt.taskSlots.stopBy.Load() != nil {
+		cause = errTaskStopping
+	}
+	a.context.endWith(cause)
+	ts.forget(a)
 }
 
 // current reports whether the shard still knows an attempt.
@@ -158,11 +171,12 @@ func (ts *tasks) forget(a *attempt) {
 		return
 	}
 	delete(ts.attempts, a.run.Ticket)
+	ts.count.Add(-1)
 	if a.inbox != nil {
 		a.inbox.attempts--
 	}
 	if a.stage == attemptRunning {
-		a.context.end()
+		a.context.endWith(errTaskCanceled) // has no effect after tasks.interrupt
 		time.AfterFunc(slowGrace, a.abandon)
 	} else {
 		a.releaseSlot()
@@ -222,12 +236,13 @@ func (ts *tasks) expectInterruption() {
 }
 
 // stop interrupts the attempts because the node is stopping. Results that have arrived are still
-// stored.
+// stored. Later results are dropped, because a task may return early without an error once its context
+// has ended.
 func (ts *tasks) stop() {
 	ts.expectInterruption()
 	for _, a := range ts.attempts {
 		if a.stage == attemptClaimed || a.stage == attemptRunning {
-			ts.forget(a)
+			ts.interrupt(a)
 		}
 	}
 }
@@ -241,7 +256,7 @@ func (r *Runtime) stopsTasks() bool {
 // mayStart reports whether an attempt may start now.
 func (ts *tasks) mayStart() bool {
 	s := ts.shard
-	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended()
+	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !ts.held()
 }
 
 // sweepAt schedules tasks.sweep for the given time.
@@ -257,7 +272,7 @@ func (ts *tasks) nextDue() int64 { return ts.next.Load() }
 // due reports whether the sweeper must post tasks.sweep. Any goroutine may call it.
 func (ts *tasks) due() bool {
 	next := ts.next.Load()
-	return next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false))
+	return ts.holdLapsed() || next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false))
 }
 
 // sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore

@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"runtime/debug"
 	"sync/atomic"
@@ -57,6 +58,14 @@ const (
 	attemptFinished                      // the result is not durable yet
 )
 
+// These are the causes with which the context of an attempt is canceled. They are no *failure.Error,
+// because a watch under that context would pass such a cause off as its own error.
+var (
+	errTaskCanceled = fmt.Errorf("%w: the task was canceled (%w)", context.Canceled, failure.Canceled)
+	errTaskStopping = fmt.Errorf("%w: the node is stopping, and the task will run again (%w)", context.Canceled, failure.Stopping)
+	errTaskMoving   = fmt.Errorf("%w: the shard is moving or reloading, and the task will run again (%w)", context.Canceled, failure.Moving)
+)
+
 // attemptContext is the context of an attempt. Besides its deadline in real time, it ends when the
 // shard's clock reaches the attempt's deadline, because a test may simulate that clock.
 type attemptContext struct {
@@ -76,18 +85,20 @@ func (c *attemptContext) Err() error {
 
 func (c *attemptContext) expire() {
 	c.expired.Store(true)
-	c.end()
+	c.endWith(context.DeadlineExceeded)
 }
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
 func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
 	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex}
 	a.run.Key, a.run.Ticket = key, ticket
+	a.context.tellsCause = true
 	a.hasSlot.Store(true)
 	if ts.attempts == nil {
 		ts.attempts = make(map[uint64]*attempt)
 	}
 	ts.attempts[ticket] = a
+	ts.count.Add(1)
 	return a
 }
 
@@ -184,7 +195,7 @@ func (a *attempt) work() {
 			err = a.panicked(recover())
 		}
 		if e, ok := errors.AsType[*failure.Error](err); ok && returned && !endsTask(e) && a.overran() {
-			err = a.timedOut(e.Message)
+			err = a.timedOut(e.Message).After(e.RetryAfter)
 		}
 		a.context.span.End(err)
 		a.context.end()
@@ -201,7 +212,7 @@ func (a *attempt) overran() bool {
 	return a.context.expired.Load() || time.Since(clockOrigin) >= a.context.until
 }
 
-func (a *attempt) timedOut(detail string) error {
+func (a *attempt) timedOut(detail string) *failure.Error {
 	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v: %s", a.run.Attempt, a.name, a.timeout, detail)
 }
 
@@ -213,7 +224,7 @@ func (a *attempt) panicked(reason any) error {
 	s := a.activation.owner
 	s.counts.panics.Add(1)
 	s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
-	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked; the node's log has the stack", a.run.Attempt, a.name)
+	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %.200q; the node's log has the stack", a.run.Attempt, a.name, fmt.Sprint(reason))
 }
 
 // returned takes the result of an attempt. It drops the result of an attempt that was canceled or

@@ -42,9 +42,15 @@ func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
 // free and no earlier task of the shard is known to be waiting.
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
-	if len(ts.queue.page) == 0 && ts.mayStart() && s.rt.taskSlots.take(nil) {
-		ts.claim(ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket()), g, msg)
+	if len(ts.queue.page) > 0 || !ts.mayStart() || !s.rt.taskSlots.take(nil) {
+		return
 	}
+	a := ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
+	if ts.held() { // HoldTasks may have just counted the attempts without this one
+		ts.forget(a)
+		return
+	}
+	ts.claim(a, g, msg)
 }
 
 // encodeEntry adds to the commit the records that keep the queue consistent with a task.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +14,8 @@ import (
 // methods of taskSlots may be called concurrently.
 type taskSlots struct {
 	rt *Runtime
+	// stopBy is when a stopping node interrupts its attempts. It is nil until the node begins to stop.
+	stopBy atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	used    int

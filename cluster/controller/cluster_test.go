@@ -497,6 +497,8 @@ func (f *fakeShards) Drain(ctx context.Context, shard uint32, epoch uint64) erro
 	return nil
 }
 
+func (f *fakeShards) HoldTasks(uint32) bool { return true }
+
 func (f *fakeShards) Resume(shard uint32, _ uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

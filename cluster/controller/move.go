@@ -39,6 +39,8 @@ const (
 	maxSetbacks     = 3
 	// drainTimeout bounds the drain of shards that no member can take.
 	drainTimeout = 20 * time.Second
+	// taskPoll is how often a shard whose move waits for tasks is checked.
+	taskPoll = 50 * time.Millisecond
 )
 
 // moves tracks the shards that are being handed over.
@@ -130,12 +132,19 @@ func (c *core) moveShards(ctx context.Context) {
 	}
 	m.pending = false
 	alone := m.leaving != nil && !c.othersReady()
+	busy := c.holdTasks(alone)
+	if len(busy) > 0 {
+		m.again(now + taskPoll)
+		if alone { // no other node would serve the remaining shards meanwhile
+			return
+		}
+	}
 	wave := c.nextWave(alone)
 	batches := make(map[cluster.Incarnation][]moving)
 	members := make(map[cluster.Incarnation]cluster.Member)
 	for i, epoch := range c.serving {
 		shard := uint32(i)
-		if _, moves := m.inProgress[shard]; epoch == 0 || moves || len(m.inProgress) >= wave {
+		if _, moves := m.inProgress[shard]; epoch == 0 || moves || busy[shard] || len(m.inProgress) >= wave {
 			continue
 		}
 		to, ok := c.receiver(shard)
@@ -166,6 +175,26 @@ func (c *core) moveShards(ctx context.Context) {
 		}
 		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, c.delay()) })
 	}
+}
+
+// holdTasks returns the shards that are due to move, but have to wait for their tasks. It asks the
+// shards of all waves, so that their waits overlap.
+func (c *core) holdTasks(alone bool) map[uint32]bool {
+	busy := make(map[uint32]bool)
+	for i, epoch := range c.serving {
+		if epoch == 0 {
+			continue
+		}
+		shard := uint32(i)
+		_, due := c.receiver(shard)
+		if c.confirmed[i] || alone {
+			due = c.moves.leaving != nil
+		}
+		if due && !c.ctl.cfg.Shards.HoldTasks(shard) {
+			busy[shard] = true
+		}
+	}
+	return busy
 }
 
 // nextWave returns the number of moves that may be in progress now. If moves are going badly, a

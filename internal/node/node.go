@@ -243,14 +243,14 @@ func (n *Node) reads(kindName, method string) bool {
 	return false
 }
 
-// Close stops the node. Close lets slow handlers finish, rejects new operations and completes the
-// operations in flight. If ctx ends first, the remaining operations fail with an unknown outcome
-// and Close returns an error. Later calls to Close wait for the first call and return the same
-// error.
+// Close stops the node. Close lets tasks and slow handlers finish, rejects new operations and
+// completes the operations in flight. If ctx ends first, the remaining operations fail with an
+// unknown outcome and Close returns an error. Later calls to Close wait for the first call and return
+// the same error.
 func (n *Node) Close(ctx context.Context) error {
 	n.draining.Store(true)
 	n.closing.Do(func() {
-		n.finishHandlers(ctx)
+		n.finishWork(ctx)
 		n.err = n.stop(ctx)
 		n.access.Close()
 		n.certs.Close()
@@ -260,12 +260,23 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.err
 }
 
-// finishHandlers waits for running slow handlers. The wait lasts at most four fifths of the time
-// until ctx's deadline, to leave time for the rest of the shutdown.
-func (n *Node) finishHandlers(ctx context.Context) {
-	if deadline, ok := ctx.Deadline(); ok {
+// finishWork gives running tasks and slow handlers four fifths of the time until ctx's deadline, which
+// leaves time for the rest of the shutdown. A member of a cluster does not wait for tasks here, but
+// hands over each shard when the shard's tasks have finished.
+func (n *Node) finishWork(ctx context.Context) {
+	until := time.Now().Add(kind.SlowLimit)
+	deadline, limited := ctx.Deadline()
+	if limited {
+		until = deadline.Add(-time.Until(deadline) / 5)
+	}
+	n.runtime.EndTasksBy(until)
+	if n.member == nil {
+		n.runtime.FinishTasks(ctx) // first, because FinishHandlers turns callers away
+	}
+	if limited {
+		// Handlers that started while the tasks used up the time get half of what is left.
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/5))
+		ctx, cancel = context.WithTimeout(ctx, max(time.Until(until), time.Until(deadline)/2))
 		defer cancel()
 	}
 	n.runtime.FinishHandlers(ctx, n.member == nil)
