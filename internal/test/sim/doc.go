@@ -28,7 +28,8 @@
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,
-// and keep writing to their grain after a cancellation or a move.
+// and keep writing to their grain after a cancellation or a move. After the faults, a node is
+// restarted or drained during tasks, each of which must run once and deliver one result.
 //
 // Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
 // value must be closed exactly once, and never while it is in use.

@@ -127,7 +127,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.modems.kind(p), w.depots.kind(p)))
+	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
 }
 
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
@@ -286,6 +286,7 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 		return nil
 	}
 	l.process.world.prompter.hear(r.Message)
+	l.process.world.stops.hear(r.Message)
 	if slices.Contains(defects, r.Message) {
 		text := r.Message
 		r.Attrs(func(a slog.Attr) bool {

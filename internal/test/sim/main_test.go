@@ -64,7 +64,7 @@ const (
 // The fixed seeds together must take each of rarePaths.
 var rarePaths = []path{
 	refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer,
-	tableExcerpt, timedTakeover, fewPolls, exportedMessages, followedRestore, fixedFault,
+	tableExcerpt, timedTakeover, fewPolls, exportedMessages, calmStop, followedRestore, fixedFault,
 }
 
 // leastBatched is how often the fixed seeds together must reach each of batchCases.

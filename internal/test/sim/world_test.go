@@ -37,6 +37,7 @@ type world struct {
 	prompter prompter
 	modems   modems
 	chores   chores
+	stops    stops
 	depots   depots
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
@@ -129,6 +130,7 @@ func (w *world) round(l *load, schedule []event, outage *plannedOutage) bool {
 		l.check() &&
 		w.checkTelemetry() &&
 		w.operator.checkSchedule() &&
+		w.checkStops() &&
 		w.checkReplicasEqual()
 }
 
