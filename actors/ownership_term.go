@@ -68,6 +68,13 @@ func (r *Runtime) leaseValid(t *leaseTerm) bool {
 	return int64(r.cfg.Clock()) < t.until.Load()
 }
 
+// HasLease reports whether this node's lease on a shard is valid now, so that no other node can have
+// committed to the shard since the lease term began.
+func (r *Runtime) HasLease(shard uint32) bool {
+	t := r.shards[shard].ownership.grantedTerm()
+	return t != nil && int64(r.cfg.Clock()) < t.until.Load()
+}
+
 // leaseCovers reports whether the replies of turns that ran under the term t may be sent. The last
 // argument is a reading of Config.Clock from after those turns.
 func (r *Runtime) leaseCovers(t *leaseTerm, now time.Duration) bool {

@@ -67,6 +67,8 @@ type storeServer struct {
 	Shards  uint32 `json:"shards"`
 	Planned uint32 `json:"shards_planned"`
 	Problem string `json:"problem,omitempty"`
+	// Warnings describes the checks that the node cannot make on the server.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Run lists the servers.
@@ -215,7 +217,7 @@ func storeResultOf(s *quernv1.StoreServiceStatusResponse) storeResult {
 		case v.GetDraining():
 			state = "drained"
 		}
-		r.Servers = append(r.Servers, storeServer{v.GetName(), v.GetUrl(), state, v.GetShards(), v.GetShardsPlanned(), v.GetProblem()})
+		r.Servers = append(r.Servers, storeServer{v.GetName(), v.GetUrl(), state, v.GetShards(), v.GetShardsPlanned(), v.GetProblem(), v.GetWarnings()})
 	}
 	return r
 }
@@ -234,6 +236,9 @@ func (r *remote) printStore(a *app, s storeResult, hint string) {
 	for _, v := range s.Servers {
 		if v.Problem != "" {
 			fmt.Fprintf(a.stdout, "\n%s\n", oneLine(v.Problem))
+		}
+		for _, warning := range v.Warnings {
+			fmt.Fprintf(a.stdout, "\nwarning for %s: %s\n", v.Server, oneLine(warning))
 		}
 	}
 	if s.ShardsToMove > 0 {

@@ -50,13 +50,16 @@ func TestStoreDrainReports(t *testing.T) {
 		{0, "connection refused", "unavailable", remove},
 	} {
 		m := &moving{fakeConnection{newFake()}, []*quernv1.StoreServiceStatusResponse{{Servers: []*quernv1.StoreServer{
-			{Name: "pg2"}, {Name: "pg3", Draining: true, Shards: c.shards, Problem: c.problem},
+			{Name: "pg2", Warnings: []string{"fsync is off"}}, {Name: "pg3", Draining: true, Shards: c.shards, Problem: c.problem},
 		}}}}
 		var out strings.Builder
 		a := &app{stdout: &out, stderr: &out, dial: func(context.Context, string, client.Options) (connection, error) { return m, nil }}
 		code := a.run(t.Context(), []string{"store", "drain", "pg3"})
 		if got := strings.Join(strings.Fields(out.String()), " "); code != exitDone || !strings.Contains(got, "pg3 "+c.state) || !strings.Contains(got, c.hint) {
 			t.Errorf("%+v: exit code %d: %s", c, code, out.String())
+		}
+		if !strings.Contains(out.String(), "warning for pg2: fsync is off") {
+			t.Errorf("the warning is missing: %s", out.String())
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,12 +37,18 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	n.eachMetric(func(name, label string, value float64) {
 		remaining := time.Duration(value * float64(time.Second))
 		switch {
+		case name == "quern_store_open" && value == 0 && n.cfg.postgres():
+			add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
+				"the store is unreachable, is read-only or may have lost commits: calls fail")
 		case name == "quern_store_open" && value == 0:
-			add(true, "QuernStoreAway", "Bring back a majority of the nodes or PostgreSQL, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
+			add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
 				"the store is unreachable: calls fail with STORE_UNAVAILABLE")
 		case name == "quern_store_free_bytes" && value < lowDiskSpace:
 			add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
 				"the disk is nearly full: writes will be rejected after another %.1f GB", max(0, value)/1e9)
+		case name == "quern_store_free_bytes" && math.IsNaN(value) && n.cfg.MinFreeBytes >= 0:
+			add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
+				"the file system does not report its free space: the node cannot keep the disk from filling up")
 		case name == "quern_lease_clock_ahead_seconds" && (value > farClock || value < -farClock):
 			add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
 				"the clock is off by %.0f s: the node keeps its shards but acquires no new ones", value)
@@ -58,6 +65,9 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 			add(false, "QuernAccessFileRefused", `Run "quern access check FILE" to see the error.`, "the access file is invalid; the previous version remains in effect")
 		}
 	})
+	for _, warning := range n.storeWarnings() {
+		add(false, "", "See the requirements for PostgreSQL in the manual.", "a check of the store is off: %s", warning)
+	}
 	if n.member != nil {
 		switch v := n.member.seen(); {
 		case v.Err != nil:

@@ -18,6 +18,20 @@ const featureServers = "several-servers"
 // storeHasGrown reports whether any node may have added a server to the store.
 func (m *member) storeHasGrown() bool { return m.seen().Record.Features.Has(featureServers) }
 
+// hasLease implements postgres.Options.Owns.
+func (n *Node) hasLease(shard uint32) bool {
+	r := n.running.Load()
+	return r != nil && r.HasLease(shard)
+}
+
+// storeWarnings describes the checks that the node's store cannot make.
+func (n *Node) storeWarnings() []string {
+	if s, ok := n.store.(interface{ Warnings() []string }); ok {
+		return s.Warnings()
+	}
+	return nil
+}
+
 // shardServers returns the function for controller.Config.Servers.
 func (n *Node) shardServers() func() []int {
 	if s, ok := n.store.(interface{ Servers() []int }); ok {
@@ -51,6 +65,7 @@ func (n *Node) StoreStatus(ctx context.Context, _ *quernv1.StoreServiceStatusReq
 	for _, s := range servers {
 		server := &quernv1.StoreServer{
 			Name: s.Name, Url: s.URL, Draining: s.Draining, Shards: uint32(s.Shards), ShardsPlanned: uint32(s.Planned), Copies: uint32(s.Copies),
+			Warnings: s.Warnings,
 		}
 		if s.Problem != nil {
 			server.Problem = secret.Hide(s.Problem.Error())

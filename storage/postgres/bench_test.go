@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"slices"
 	"testing"
@@ -43,7 +44,7 @@ func benchCommit(b *testing.B, server *pgproc.Server, n, keys int) {
 	ours, theirs := machine.CPUTime(), server.CPU()
 	for b.Loop() {
 		for i := range batches {
-			batches[i] = storage.Batch{Shard: uint32(i), Epoch: 1, Records: batches[i].Records[:0]}
+			batches[i] = storage.Batch{Shard: uint32(i), Epoch: 1, Time: int64(len(took) + 1), Records: batches[i].Records[:0]}
 		}
 		for range n {
 			// Take large steps, to imitate random access.
@@ -96,5 +97,58 @@ func BenchmarkRead(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+var snapshotTime = flag.Duration("snapshot", 10*time.Second, "how long BenchmarkOpenSnapshot keeps its snapshot open")
+
+// BenchmarkOpenSnapshot compares the rate of commits at the end of a snapshot with the rate before it. Each
+// commit writes one of 100,000 keys in each of 8 shards. In the case "hot", it also rewrites one fixed record
+// in each of them, as a client's session does.
+func BenchmarkOpenSnapshot(b *testing.B) {
+	b.Run("spread", func(b *testing.B) { benchSnapshot(b, nil) })
+	b.Run("hot", func(b *testing.B) {
+		benchSnapshot(b, []storage.Record{{Key: []byte("session"), Value: make([]byte, 60)}})
+	})
+}
+
+func benchSnapshot(b *testing.B, hot []storage.Record) {
+	b.Helper()
+	const shards, keys = 256, 100_000
+	server := testservice.Postgres(b, "shared_buffers=256MB", "max_wal_size=4GB")
+	s := opened(b, postgres.Options{URL: server.URL(), Shards: shards})
+	raises := make([]storage.Raise, shards)
+	for i := range raises {
+		raises[i] = storage.Raise{Shard: uint32(i), Epoch: 1}
+	}
+	_, err := s.Raise(b.Context(), raises)
+	must(b, err)
+	next := 0
+	run := func(d time.Duration) (commits, cpuEach float64) {
+		cpu := server.CPU()
+		batches := make([]storage.Batch, 8)
+		for end := time.Now().Add(d); time.Now().Before(end); commits++ {
+			for i := range batches {
+				next = (next + 7_368_787) % keys
+				records := append(slices.Clip(hot), storage.Record{Key: fmt.Appendf(nil, "counter:%d", next), Value: make([]byte, 20)})
+				batches[i] = storage.Batch{Shard: uint32(next % shards), Epoch: 1, Time: time.Now().UnixMilli(), Records: records}
+			}
+			for _, v := range s.Commit(b.Context(), batches) {
+				must(b, v.Err)
+			}
+		}
+		return commits, float64((server.CPU() - cpu).Microseconds()) / commits
+	}
+	window := *snapshotTime / 10
+	for b.Loop() {
+		before, cpuBefore := run(window)
+		snapshot := farm{servers: []*pgproc.Server{server}}.session(b, openSnapshot)
+		between, _ := run(*snapshotTime - window)
+		after, cpuAfter := run(window)
+		must(b, snapshot.Close(b.Context()))
+		b.ReportMetric(after/before, "rate-ratio")
+		b.ReportMetric(between+after, "commits")
+		b.ReportMetric(cpuBefore, "server-cpu-µs-before")
+		b.ReportMetric(cpuAfter, "server-cpu-µs-after")
 	}
 }

@@ -20,6 +20,7 @@ type item struct {
 	verdict *storage.Verdict
 	// sets and removes are the batch's records, sorted by key and without duplicate keys.
 	sets, removes []*storage.Record
+	id            int64 // see progress.id
 	settled       bool
 }
 
@@ -165,8 +166,8 @@ func (s *Store) lock(ctx context.Context, conn *pgx.Conn, items []*item, query s
 		var epoch int64
 		var fsync string
 		_, err := pgx.ForEachRow(rows, []any{&shard, &epoch, &fsync}, func() error {
-			if fsync == "off" {
-				return fmt.Errorf("%w: fsync was switched off: set fsync = on in postgresql.conf", ErrUnsafe)
+			if fsync == "off" && s.checkFsync {
+				return errFsync
 			}
 			epochs[uint32(shard)] = uint64(epoch)
 			return nil
@@ -232,6 +233,9 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 	default:
 		err = committed(tag)
 	}
+	if err == nil {
+		err = s.acknowledge(items, timelineOf(conn))
+	}
 	for _, it := range items {
 		if err != nil {
 			it.settle(storage.Unclear, fmt.Errorf("%w: the commit was not confirmed: %w", ErrUnavailable, err))
@@ -240,6 +244,19 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 		}
 	}
 	return nil
+}
+
+// acknowledge records that the server must have the items. It then checks the verdict, so trial.confirm
+// either looks for the items or keeps them from being acknowledged.
+func (s *Store) acknowledge(items []*item, timeline string) error {
+	for _, it := range items {
+		b := it.batch
+		s.claims[b.Shard].replace(b.Epoch, progress{epoch: b.Epoch, time: b.Time, id: it.id})
+		if it.id != 0 {
+			s.times.clean.Store(false)
+		}
+	}
+	return s.checkTimeline(timeline)
 }
 
 // The method unanswered handles an error that arrives before the reply to COMMIT. If the server
@@ -303,14 +320,6 @@ func (s *Store) queueRemoves(b *pgx.Batch, items []*item) {
 	if len(shards) > 0 {
 		b.Queue(s.sql.remove, shards, keys)
 	}
-}
-
-func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
-	shards, times := make([]int32, len(items)), make([]int64, len(items))
-	for i, it := range items {
-		shards[i], times[i] = int32(it.batch.Shard), it.batch.Time
-	}
-	b.Queue(s.sql.touch, shards, times)
 }
 
 // blame returns an error that names the record that the server rejects. The method uses a binary

@@ -17,7 +17,7 @@ const minVersion = 130000
 // facts are the properties that determine whether a server may be used.
 type facts struct {
 	version            int
-	standby            bool
+	standby, readOnly  bool
 	fsync, synchronous string
 	// process is the id of the server process for this session. Some compatible databases have no
 	// such process and report 0 or -1.
@@ -31,20 +31,31 @@ type facts struct {
 // settings.
 const (
 	factsQuery = `SELECT current_setting('server_version_num'), pg_is_in_recovery(),
-	current_setting('fsync', true), current_setting('synchronous_commit', true), pg_backend_pid()`
+	current_setting('fsync', true), current_setting('synchronous_commit', true), pg_backend_pid(),
+	current_setting('default_transaction_read_only', true)`
 	timelineQuery = `, CASE WHEN pg_is_in_recovery() THEN '' ELSE
 	(SELECT system_identifier::text FROM pg_control_system()) || '/' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END`
 )
 
-// check rejects servers that are too old, are standbys, or may lose acknowledged commits.
+// Reasons for rejecting a server that can also arise on an open connection.
+var (
+	errReadOnly = fmt.Errorf("%w or read-only: default_transaction_read_only is on: set the URL to the database that accepts writes; "+
+		"to write to this one anyway, add default_transaction_read_only=off to the URL", ErrStandby)
+	errFsync = fmt.Errorf("%w: fsync is off: set fsync = on in postgresql.conf; "+
+		"if the provider makes commits durable without fsync, as Neon does, add check_fsync=off to the URL", ErrUnsafe)
+)
+
+// check rejects servers that are too old, do not accept writes, or may lose acknowledged commits.
 func (f facts) check() error {
 	switch {
 	case f.version < minVersion:
 		return fmt.Errorf("%w: version %d; use PostgreSQL %d or newer", ErrTooOld, f.version/10000, minVersion/10000)
 	case f.standby:
 		return fmt.Errorf("%w: set the URL to the primary, or list all hosts separated by commas", ErrStandby)
+	case f.readOnly:
+		return errReadOnly
 	case f.fsync == "off":
-		return fmt.Errorf("%w: fsync is off: set fsync = on in postgresql.conf and restart the server", ErrUnsafe)
+		return errFsync
 	case f.synchronous == "off":
 		return fmt.Errorf("%w: synchronous_commit is off: set it to on (or to local, remote_write, remote_apply) for this role and database, and in the URL", ErrUnsafe)
 	}
@@ -63,16 +74,29 @@ func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 	if err := s.set(ctx, conn); err != nil {
 		return fmt.Errorf("postgres: session settings: %w", err)
 	}
-	f, err := readFacts(ctx, conn, factsQuery+timelineQuery)
-	if refusedFor(err, classBadStatement, classNotSupported, codeNotInThisState) {
-		f, err = readFacts(ctx, conn, factsQuery) // this database has no timelines
+	f, noTimeline := readFacts(ctx, conn, factsQuery+timelineQuery)
+	err := noTimeline
+	if refused(err) {
+		f, err = readFacts(ctx, conn, factsQuery)
 	}
 	if err != nil {
 		return err
 	}
 	conn.CustomData()[timelineKey] = f.timeline
 	conn.CustomData()[pooledKey] = f.process > 0 && f.process != int64(conn.PID())
-	return f.check()
+	var unchecked string
+	if !s.checkFsync && f.fsync == "off" {
+		f.fsync = ""
+		unchecked = "fsync is off and the URL has check_fsync=off, so commits are durable only if the provider makes them so"
+	} else if f.fsync == "" || f.synchronous == "" {
+		unchecked = "the server does not report fsync and synchronous_commit, so commits are durable only if the provider makes them so"
+	}
+	if err := f.check(); err != nil {
+		return err
+	}
+	s.warn(ctx, "durability", unchecked)
+	return s.optional(ctx, noTimeline, "a failover that loses commits can go unnoticed",
+		"EXECUTE ON FUNCTION pg_control_system(), pg_current_wal_lsn(), pg_walfile_name(pg_lsn)")
 }
 
 func readFacts(ctx context.Context, conn *pgconn.PgConn, query string) (facts, error) {
@@ -90,8 +114,9 @@ func readFacts(ctx context.Context, conn *pgconn.PgConn, query string) (facts, e
 		return facts{}, fmt.Errorf("postgres: server process: %w", err)
 	}
 	f := facts{version: version, standby: string(row[1]) == "t", fsync: string(row[2]), synchronous: string(row[3]), process: process}
-	if len(row) > 5 {
-		f.timeline = string(row[5])
+	f.readOnly = string(row[5]) == "on"
+	if len(row) > 6 {
+		f.timeline = string(row[6])
 	}
 	return f, nil
 }

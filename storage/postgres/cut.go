@@ -247,7 +247,7 @@ func (n *snapshot) list(ctx context.Context, several bool) error {
 	return n.call(ctx, func(ctx context.Context) (err error) {
 		var shard uint32
 		var epoch, time int64
-		const query = `SELECT shard, epoch, time FROM $shards WHERE shard >= 0 AND shard < $1 ORDER BY shard`
+		query := `SELECT shard, epoch, ` + n.store.shardTime() + ` FROM $shards s WHERE shard >= 0 AND shard < $1 ORDER BY shard`
 		rows, _ := n.conn.Query(ctx, n.store.expand(query), n.store.info.Shards) // ForEachRow returns the error
 		_, err = pgx.ForEachRow(rows, []any{&shard, &epoch, &time}, func() error {
 			n.shards = append(n.shards, storage.Frozen{Shard: shard, Epoch: uint64(epoch), Time: time})

@@ -14,9 +14,13 @@
 //	        may be missing)
 //	shards  one row per shard: epoch, incarnation and time of the last commit
 //	states  (shard, key) → value, as bytea, because a key may contain U+0000
+//	history one row: the server's timeline and beat, and why it may have lost commits
+//	commits (shard, time, id) of the commits that did not update their shard's row
 //
 // The first node to open an empty schema creates the tables. The node creates the tables in one
-// transaction under an advisory lock, so several nodes may start at the same time.
+// transaction under an advisory lock, so several nodes may start at the same time. Earlier releases
+// have only the first three tables, and a node adds the others. If its role may not, the store is bare: it
+// keeps the server's history in memory, and warns.
 //
 // # Life of a commit
 //
@@ -42,6 +46,17 @@
 //   - If the reply to COMMIT is lost or comes with a warning, the verdict is Unclear. A
 //     warning means that the wait for a synchronous standby was interrupted.
 //
+// # Times
+//
+// A commit normally updates the time in its shard's row. In two cases it adds a row to the table commits
+// instead, and the shard's time is the latest one in either table:
+//
+//   - The time equals that of the previous commit. The row's id then shows that a server has the commit.
+//   - An old snapshot keeps the server from removing row versions, through all of which each commit would
+//     have to search. This case waits until every connected member reads the table.
+//
+// A sweep every second copies the times to the shards' rows, and deletes the rows with earlier times.
+//
 // # Reads
 //
 // At most two read round trips are in flight, not counting slow round trips. Reads that arrive in
@@ -51,18 +66,27 @@
 //
 // # Server checks
 //
-// Every new connection must lead to a primary of version 13 or newer with fsync and
+// Every new connection must lead to a writable primary of version 13 or newer with fsync and
 // synchronous_commit enabled. Otherwise the connection is rejected and the next host in the URL is
 // tried. Every commit checks fsync again, and synchronous_commit is pinned for the session.
 // Compatible databases must support advisory locks. A database without WAL positions, such as
-// Amazon Aurora, has no timelines, so the timeline check below does not apply to such a database.
+// Amazon Aurora, has no timelines, so the timeline checks below do not apply to it. A check that cannot be
+// made appears in [Store.Warnings].
 //
-// A server that was promoted or restored may lack acknowledged commits. To detect such a loss, the
-// store remembers each epoch that it has raised, along with the server's system identifier and
-// timeline. A commit, read, scan or compare-and-set fails with ErrTimeline if the timeline has
-// changed, and with ErrBackwards if the epoch in the shard's row is lower than the remembered
-// epoch. Either error stops the shard. A raise without a compare-and-set, as a single node makes
-// at startup, skips these checks and trusts the server's current data.
+// # Lost commits
+//
+// A server that was promoted or restored may lack acknowledged commits. Every process judges each server on
+// every new connection and once a second. The server may have lost commits if:
+//
+//   - its row says so;
+//   - it lacks this process's last raise or commit of a shard;
+//   - its beat, which members increase every second, is below one that was acknowledged;
+//   - it is another instance, or is on an earlier timeline;
+//   - it is on a later timeline, commits did not wait for a standby, and some shard has no owner that holds
+//     its lease and finds its last commit. Calls are retried while the owners record their findings in the row.
+//
+// A loss is recorded in the row, and calls fail with ErrBackwards. [Spread.Accept], or the start of a single
+// node, begins a new era of beats, and each process that sees the era reloads its shards.
 //
 // # Logins
 //
@@ -103,17 +127,8 @@
 // the epochs in the store fence any node that wrongly believes it is the owner. Every connection
 // of a member holds the single-node advisory lock in shared mode.
 //
-// A member opens the store as a [Spread]. While there is one server, the member judges that server on
-// every new connection and once a second. It continues on a new timeline if commits waited for a
-// synchronous standby and none of its own raises and commits is missing. Otherwise it doubts the server,
-// and its commits, reads and raises fail with ErrBackwards. Format 1 has no place for that verdict, so the
-// members exchange it through two more shared advisory locks:
-//
-//	doubt   held by each member that has doubts; stops the members that continued after the failover
-//	accept  held by [Spread.Accept] until no member has doubts; makes those members reload their shards
-//
-// A member that starts trusts the server, so restarting all members also accepts a loss. A member that
-// learns of a second server writes its doubts into the table named server, which is described below.
+// A member opens the store as a [Spread]. Members that do not use the table history, which are bare or
+// of release 0.3.0, exchange losses and their acceptance with the others through shared advisory locks.
 //
 // The server releases advisory locks only after the session has ended. Close waits for the
 // sessions to end, for at most 2 s in each step of closing, so that the next process to open the
@@ -128,7 +143,7 @@
 //
 //	list    one row: the servers and the planned home of each shard, with a version
 //	homes   one row per shard: the latest generation that this server knows, and its home
-//	server  one row: the server's name, beat and timeline, and the beats of the others
+//	server  one row, which replaces history and also has the beats of the other servers
 //
 // The owner of a shard moves the shard to its planned home while serving it:
 //
@@ -143,10 +158,7 @@
 //
 // The owner also deletes the copies that interrupted moves have left behind.
 //
-// Each process probes each server every second. A probe passes on the newest list, and checks that the
-// server's beat has not fallen behind what any server has recorded. Every new connection passes the same
-// check. A new timeline is accepted if commits waited for a synchronous standby and no commit that this
-// process knows is missing. Otherwise the server is marked, and is not used until [Spread.Accept].
+// Each process probes each server every second. A probe judges the server and passes on the newest list.
 //
 // # Cuts
 //

@@ -44,7 +44,7 @@ var (
 	// ErrUnavailable means that the server is unreachable or temporarily not working. Nothing was
 	// done, unless the error is in an Unclear verdict. The error is retryable.
 	ErrUnavailable = failure.NewCause(failure.StoreUnavailable, "postgres: server is not available")
-	// ErrStandby means that the server is not a primary. The error is retryable.
+	// ErrStandby means that the server is not a primary, or is read-only. The error is retryable.
 	ErrStandby = failure.NewCause(failure.StoreUnavailable, "postgres: server is a standby")
 	// ErrUnsafe means that the server runs with fsync=off or synchronous_commit=off, so the server
 	// may lose acknowledged commits. Nothing was done.
@@ -69,13 +69,10 @@ var (
 	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
 	// succeed.
 	ErrFenced = errors.New("postgres: shard has a different epoch")
-	// ErrBackwards means that the shard's stored epoch is lower than an epoch that this process
-	// has raised. Either the database was restored from a backup, or a server that lacked commits
-	// took over. Retries fail until the shard is claimed again.
+	// ErrBackwards means that the server may have lost acknowledged commits in a restore or a failover.
+	// Retries fail until the loss is accepted and the shard is claimed again.
 	ErrBackwards = failure.NewCause(failure.StoreUnavailable, "postgres: the store has reverted to an earlier state")
-	// ErrTimeline means that the server's timeline has changed since the shard's epoch was raised.
-	// A standby was promoted, and that server may lack the latest commits. Retries fail until the
-	// shard is claimed again.
+	// ErrTimeline means that a call reached a former primary after a standby was promoted.
 	ErrTimeline = failure.NewCause(failure.StoreUnavailable, "postgres: the server is on another timeline")
 )
 
@@ -96,6 +93,7 @@ const (
 	codeNoDatabase       = "3D000"
 	codeBadPassword      = "28P01"
 	codeBadAuthorization = "28000"
+	codeReadOnly         = "25006"
 	codeNotInThisState   = "55000"
 	codeLockNotAvailable = "55P03"
 	codeSerialization    = "40001"

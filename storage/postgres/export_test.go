@@ -105,7 +105,7 @@ func Occupy(ctx context.Context, s *Spread, name string, f func()) error {
 
 // Move moves a shard to the named server, whatever the plan says.
 func Move(ctx context.Context, s *Spread, shard uint32, to string) error {
-	m := &move{spread: s, shard: shard, epoch: s.places[shard].progress().epoch, source: s.home(shard), target: s.view.Load().named(to)}
+	m := &move{spread: s, shard: shard, epoch: s.claims[shard].progress().epoch, source: s.home(shard), target: s.view.Load().named(to)}
 	if m.source == m.target {
 		return ErrOvertaken
 	}
@@ -128,10 +128,23 @@ func Home(s *Spread, shard uint32) string { return s.home(shard).name }
 // RememberLaterTimeline changes the verdict that s formed while it opened, as if the server had been on a
 // later timeline then.
 func RememberLaterTimeline(s *Spread) {
-	t := *s.sole.trust.Load()
+	h := &s.view.Load().servers[0].store.Load().history
+	t := *h.verdict.Load()
 	t.timeline += "0" // timelines are compared as text
-	s.sole.trust.Store(&t)
+	h.verdict.Store(&t)
 }
 
 // NoteUnclear tells s that a commit had the verdict Unclear.
 func NoteUnclear(s *Spread, b storage.Batch) { s.places[b.Shard].committed(&b, storage.Unclear) }
+
+// Confirming returns o for a member that has the leases for which owns returns true, and that waits the given
+// time for the other owners after a switchover.
+func Confirming(o Options, owns func(shard uint32) bool, timeout time.Duration) Options {
+	o.Owns, o.hooks.confirmTimeout = owns, timeout
+	return o
+}
+
+// Advisory returns the key of one of the store's advisory locks.
+func Advisory(s *Spread, name string) int64 {
+	return s.view.Load().servers[0].store.Load().advisory(name)
+}

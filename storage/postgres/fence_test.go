@@ -219,7 +219,7 @@ func TestLockedRowHoldsUpItsShardOnly(t *testing.T) {
 }
 
 // TestStoreThatWentBack lowers the epoch in a shard's row after a raise. The shard's operations
-// must fail with ErrBackwards until the shard is claimed again.
+// must fail with ErrBackwards until the store is opened again.
 func TestStoreThatWentBack(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -228,12 +228,15 @@ func TestStoreThatWentBack(t *testing.T) {
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 7})
 	admin(t, server, `UPDATE quern.shards SET epoch = 6 WHERE shard = 1`)
 	stopped(t, s, 7, postgres.ErrBackwards)
+	refused(t, s, storage.Raise{Shard: 1, Epoch: 8}, postgres.ErrBackwards)
+	must(t, s.Close(t.Context()))
+	s = open(t, postgres.Options{URL: server.URL()})
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 8})
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
 // TestOtherTimeline checks that once the server is on a new timeline, as after a promotion, a
-// shard's operations fail with ErrTimeline until the shard is claimed again.
+// shard's operations fail with ErrBackwards until the store is opened again.
 func TestOtherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -248,7 +251,10 @@ func TestOtherTimeline(t *testing.T) {
 	if err := errors.Join(server.Stop(), server.StartAs(t.Context(), "recovery.signal")); err != nil {
 		t.Fatal(err)
 	}
-	stopped(t, s, 7, postgres.ErrTimeline)
+	stopped(t, s, 7, postgres.ErrBackwards)
+	refused(t, s, storage.Raise{Shard: 1, Epoch: 8}, postgres.ErrBackwards)
+	must(t, s.Close(t.Context()))
+	s = open(t, postgres.Options{URL: server.URL()})
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 8})
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }

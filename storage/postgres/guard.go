@@ -265,6 +265,9 @@ func (g *guard) retake(ctx context.Context) bool {
 func (g *guard) prove(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
 	defer cancel()
+	if v := g.store.history.verdict.Load(); v.good() && succession(v.timeline, timelineOf(g.conn), true) == lostTimeline {
+		return fmt.Errorf("%w: the lock is on the former primary", ErrTimeline)
+	}
 	var has bool
 	until := g.store.options.Clock() + trustTime
 	const query = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'ExclusiveLock' AND pid = pg_backend_pid() AND ` + granted + `)`

@@ -198,7 +198,7 @@ func (s *Store) trip(group []*lookup) error {
 			all.readers.Go(s.runLookups)
 		}
 	})
-	err := s.persist(s.quit, func(ctx context.Context, conn *pgx.Conn) error {
+	err := s.persist(s.quit, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
 		if len(group) == 1 {
 			return s.fetch(ctx, conn, group)
 		}
@@ -209,7 +209,7 @@ func (s *Store) trip(group []*lookup) error {
 			return errSlow
 		}
 		return err
-	})
+	}))
 	timer.Stop()
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -221,7 +221,7 @@ func (s *Store) trip(group []*lookup) error {
 }
 
 // fetch runs all lookups in one round trip. It reads the shards' rows last, to verify that the
-// server has not lost commits; see claim.check.
+// server has not lost commits; see Store.checkClaim.
 func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) error {
 	var b pgx.Batch
 	// If shards can move, a row proves that the shard's records are complete only in the same

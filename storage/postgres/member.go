@@ -14,11 +14,12 @@ func (s *Store) join(ctx context.Context, tx pgx.Tx) error {
 	if s.options.Cluster == "" {
 		return nil
 	}
-	if _, err := tx.Exec(ctx, s.sql.addCluster); err != nil {
+	if err := s.addColumn(ctx, tx, "cluster"); err != nil {
 		return err
 	}
+	const statement = `UPDATE $meta SET cluster = coalesce(cluster, $1) RETURNING cluster`
 	var name string
-	if err := tx.QueryRow(ctx, s.sql.name, s.options.Cluster).Scan(&name); err != nil {
+	if err := tx.QueryRow(ctx, s.expand(statement), s.options.Cluster).Scan(&name); err != nil {
 		return err
 	}
 	if name != s.options.Cluster {
@@ -28,7 +29,7 @@ func (s *Store) join(ctx context.Context, tx pgx.Tx) error {
 }
 
 // share takes the single-node lock in shared mode for the lifetime of the connection, so that a
-// single node cannot serve alongside the members of a cluster.
+// single node cannot serve alongside the members of a cluster. It also takes equippedLock.
 func (s *Store) share(ctx context.Context, conn *pgx.Conn) error {
 	if s.options.Cluster == "" {
 		return nil
@@ -36,8 +37,9 @@ func (s *Store) share(ctx context.Context, conn *pgx.Conn) error {
 	if !s.sessions.lock(conn) {
 		return ErrClosed
 	}
+	const query = `SELECT CASE WHEN $1 THEN pg_try_advisory_lock_shared($2) END, pg_try_advisory_lock_shared($3)`
 	var had bool
-	if err := conn.QueryRow(ctx, `SELECT pg_try_advisory_lock_shared($1)`, s.advisory("lone node")).Scan(&had); err != nil {
+	if err := conn.QueryRow(ctx, query, !s.bare.Load(), s.advisory(equippedLock), s.advisory("lone node")).Scan(nil, &had); err != nil {
 		return fmt.Errorf("postgres: acquire the cluster's shared lock: %w", err)
 	}
 	if !had {

@@ -20,8 +20,8 @@ func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
 }
 
 // TestMembersStopOnAnotherTimeline checks that claiming a shard, which members do automatically,
-// does not bypass the check for a promotion or a restore. Only restarting the member resets the
-// check.
+// does not bypass the check for a promotion or a restore. Opening the store again, as a single
+// node does, accepts the loss.
 func TestMembersStopOnAnotherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -29,14 +29,11 @@ func TestMembersStopOnAnotherTimeline(t *testing.T) {
 	s := open(t, o)
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 7})
 	raise(t, s, storage.Raise{Shard: 3, Epoch: 7})
-	admin(t, server, `UPDATE quern.shards SET epoch = 6 WHERE shard = 3`)
-	refused(t, s, storage.Raise{Shard: 3, Epoch: 8}, postgres.ErrBackwards)
-	raise(t, s, storage.Raise{Shard: 1, Epoch: 8})
 	if err := errors.Join(server.Stop(), server.StartAs(t.Context(), "recovery.signal")); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, s, storage.Raise{Shard: 1, Epoch: 9}, postgres.ErrTimeline)
-	refused(t, s, storage.Raise{Shard: 2, Epoch: 9}, postgres.ErrTimeline) // this process never raised shard 2
+	refused(t, s, storage.Raise{Shard: 1, Epoch: 9}, postgres.ErrBackwards)
+	refused(t, s, storage.Raise{Shard: 2, Epoch: 9}, postgres.ErrBackwards) // this process never raised shard 2
 	if err := s.Close(t.Context()); err != nil {
 		t.Error(err)
 	}

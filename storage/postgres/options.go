@@ -44,7 +44,8 @@ type Options struct {
 	// may have the parameters of libpq and pgxpool, and schema=NAME for the schema of Quern's
 	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the hosts
 	// are tried in turn to find the primary. A pooler between the node and the server must use
-	// session pooling. OpenSpread also accepts several URLs, separated by spaces.
+	// session pooling. The parameter check_fsync=off allows a server that is durable without fsync.
+	// OpenSpread also accepts several URLs, separated by spaces.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
 	// schema, or 256 for a new schema. Open returns ErrShards if the schema has a different
@@ -93,6 +94,9 @@ type Options struct {
 	// Grown, if set, reports whether another process may have added a server to a [Spread] of one
 	// server. Until then, the Spread does not look for other servers. Grown must not block.
 	Grown func() bool
+	// Owns, if set, reports whether this process still has the lease under which it last raised a shard's
+	// epoch. With it, a Spread can prove that a promoted asynchronous standby has all commits. Owns must not block.
+	Owns func(shard uint32) bool
 	// Secure makes a Spread reject servers whose URLs do not pass [Options.Secured].
 	Secure bool
 
@@ -119,8 +123,8 @@ type hooks struct {
 	cutLag func(server string)
 	// still keeps a Spread from moving shards and from watching its only server by itself.
 	still bool
-	// probeTimeout replaces the constant of that name.
-	probeTimeout time.Duration
+	// probeTimeout and confirmTimeout replace the constants of those names.
+	probeTimeout, confirmTimeout time.Duration
 }
 
 func (o Options) withDefaults() Options {
@@ -143,6 +147,7 @@ func (o Options) withDefaults() Options {
 		o.hooks.rowLock = rowLock
 	}
 	orDefault(&o.hooks.probeTimeout, probeTimeout)
+	orDefault(&o.hooks.confirmTimeout, confirmTimeout)
 	orDefault(&o.Patience, defaultPatience)
 	orDefault(&o.Timeout, defaultTimeout)
 	orDefault(&o.LockTimeout, defaultLockTimeout)
@@ -179,6 +184,21 @@ func splitURLs(text string) []string {
 	return strings.Split(nextURL.ReplaceAllString(text, "\x00$1"), "\x00")
 }
 
+// decodeQuery returns the parameters of a URL for encodeQuery. Package url would turn %20 into +, which is
+// not a space to PostgreSQL, so U+0000 stands in for it.
+func decodeQuery(u *url.URL) url.Values {
+	query, _ := url.ParseQuery(strings.ReplaceAll(u.RawQuery, "%20", "%00")) // see Store.logIgnored
+	return query
+}
+
+func encodeQuery(query url.Values) string { return strings.ReplaceAll(query.Encode(), "%00", "%20") }
+
+// sameURL reports whether a URL without a password is the one in the list of servers, where release 0.3.0
+// wrote a space as +.
+func sameURL(public, listed string) bool {
+	return strings.ReplaceAll(public, "%20", "+") == strings.ReplaceAll(listed, "%20", "+")
+}
+
 // withoutPassword removes the passwords from a valid URL, and reports whether there were any.
 func withoutPassword(text string) (public string, had bool) {
 	u, err := url.Parse(text)
@@ -188,14 +208,14 @@ func withoutPassword(text string) (public string, had bool) {
 	if _, had = u.User.Password(); had {
 		u.User = url.User(u.User.Username())
 	}
-	query := u.Query()
+	query := decodeQuery(u)
 	for key := range query {
 		if strings.Contains(strings.ToLower(key), "password") {
 			query.Del(key)
 			had = true
 		}
 	}
-	u.RawQuery, u.Fragment = query.Encode(), ""
+	u.RawQuery, u.Fragment = encodeQuery(query), ""
 	return u.String(), had
 }
 
@@ -229,33 +249,44 @@ func (o Options) secured() bool {
 // schemaName matches the valid schema names, which contain no special characters.
 var schemaName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 
-// parse splits the URL into the pool's configuration and the schema.
-func (o Options) parse() (*pgxpool.Config, string, error) {
+// parameters are the parameters of a URL that are meant for Quern.
+type parameters struct {
+	schema     string
+	checkFsync bool
+}
+
+// parse splits the URL into the pool's configuration and Quern's own parameters.
+func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	if o.Shards != 0 && !keyspace.ValidShards(o.Shards) {
-		return nil, "", fmt.Errorf("%w: got %d, must be a power of two no larger than %d", ErrShards, o.Shards, keyspace.MaxShards)
+		return nil, nil, fmt.Errorf("%w: got %d, must be a power of two no larger than %d", ErrShards, o.Shards, keyspace.MaxShards)
 	}
 	u, err := url.Parse(o.URL)
 	if err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" {
-		return nil, "", fmt.Errorf("%w: it must have the form postgres://user@host/database", ErrURL) // omit the URL, which may contain a password
+		return nil, nil, fmt.Errorf("%w: it must have the form postgres://user@host/database", ErrURL) // omit the URL, which may contain a password
 	}
-	query := u.Query()
+	query := decodeQuery(u)
 	schema := defaultSchema
 	if query.Has("schema") {
 		schema = query.Get("schema")
 		query.Del("schema")
 	}
 	if !schemaName.MatchString(schema) || strings.HasPrefix(schema, "pg_") {
-		return nil, "", fmt.Errorf("%w: schema=%s: a schema name must have 1 to 63 lower-case letters, digits or underscores, and must not start with a digit or pg_", ErrURL, schema)
+		return nil, nil, fmt.Errorf("%w: schema=%s: a schema name must have 1 to 63 lower-case letters, digits or underscores, and must not start with a digit or pg_", ErrURL, schema)
 	}
 	if attrs := query.Get("target_session_attrs"); !slices.Contains([]string{"", "any", "primary", "read-write"}, attrs) {
-		return nil, "", fmt.Errorf("%w: target_session_attrs=%s: Quern works only on the primary; remove this parameter", ErrURL, attrs)
+		return nil, nil, fmt.Errorf("%w: target_session_attrs=%s: Quern works only on the primary; remove this parameter", ErrURL, attrs)
 	}
 	query.Del("target_session_attrs") // Store.validate checks every connection instead
+	fsync := query.Get("check_fsync")
+	if fsync != "" && fsync != "on" && fsync != "off" {
+		return nil, nil, fmt.Errorf("%w: check_fsync=%s: must be on or off", ErrURL, fsync)
+	}
+	query.Del("check_fsync")
 	conns := query.Has("pool_max_conns")
-	u.RawQuery = query.Encode()
+	u.RawQuery = encodeQuery(query)
 	cfg, err := pgxpool.ParseConfig(u.String())
 	if err != nil {
-		return nil, "", fmt.Errorf("%w: %w", ErrURL, err)
+		return nil, nil, fmt.Errorf("%w: %w", ErrURL, err)
 	}
 	if !conns {
 		cfg.MaxConns = defaultConns
@@ -267,5 +298,5 @@ func (o Options) parse() (*pgxpool.Config, string, error) {
 	if cfg.ConnConfig.RuntimeParams["application_name"] == "" {
 		cfg.ConnConfig.RuntimeParams["application_name"] = "quern"
 	}
-	return cfg, schema, nil
+	return cfg, &parameters{schema: schema, checkFsync: fsync != "off"}, nil
 }

@@ -63,7 +63,7 @@ func TestCommitLostBehindAPooler(t *testing.T) {
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	verdict := commitWithoutStandby(t, server, s, batch(1, 1, "k", "v"))
 	eventually(t, func() bool {
-		return is(t, server.URL(), `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')`)
+		return is(t, server.URL(), `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'commit')`)
 	})
 	if err := server.Stop(); err != nil {
 		t.Fatal(err)

@@ -105,7 +105,6 @@ func TestHostileRole(t *testing.T) {
 		"idle_session_timeout":                {"300ms", "0"},
 		"idle_in_transaction_session_timeout": {"1ms", "3s"},
 		"default_transaction_isolation":       {"serializable", "read committed"},
-		"default_transaction_read_only":       {"on", "off"},
 		"statement_timeout":                   {"300ms", "10s"},
 		"lock_timeout":                        {"1ms", "2s"},
 		"exit_on_error":                       {"on", "off"},
@@ -134,7 +133,7 @@ func TestHostileRole(t *testing.T) {
 
 	// The server reports an interrupted wait for a standby only with a warning.
 	verdict := commitWithoutStandby(t, server, s, batch(1, 1, "k", "x"))
-	const cancel = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE wait_event = 'SyncRep'`
+	const cancel = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'commit'`
 	eventually(t, func() bool { return is(t, server.URL(), cancel) })
 	if v := <-verdict; v.Status != storage.Unclear {
 		t.Errorf("a commit that did not wait for its standby: %+v", v)

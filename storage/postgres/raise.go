@@ -3,57 +3,13 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"sync"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/quern-io/quern/storage"
 )
-
-// A claim records the last raise of a shard by this process.
-type claim struct {
-	mu       sync.Mutex
-	epoch    uint64 // the highest epoch that this process has raised, or 0
-	timeline string // the server's timeline at that raise
-}
-
-func (c *claim) raised(epoch uint64, timeline string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if epoch >= c.epoch {
-		c.epoch, c.timeline = epoch, timeline
-	}
-}
-
-// check compares what the server reports with the claim. A server on another timeline, or with a
-// lower epoch, may have lost acknowledged commits.
-func (c *claim) check(shard uint32, epoch uint64, timeline string) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case c.epoch == 0:
-		return nil
-	case c.timeline != timeline:
-		return fmt.Errorf("%w: the epoch of shard %d was raised on timeline %q, but the server is now on timeline %q: verify that no commits are missing, then restart the node", ErrTimeline, shard, c.timeline, timeline)
-	case epoch < c.epoch:
-		return fmt.Errorf("%w: shard %d has epoch %d, but this node raised it to %d: the database was restored from a backup or is missing commits; restart the node to continue from that state", ErrBackwards, shard, epoch, c.epoch)
-	default:
-		return nil
-	}
-}
-
-// checkClaim returns an error if the server may have lost commits of a shard whose row has the
-// epoch stored. The caller's state dates from the epoch used, which is 0 if it has no state.
-func (s *Store) checkClaim(shard uint32, stored, used uint64, timeline string) error {
-	if o := s.sole.Load(); o != nil {
-		return o.check(shard, stored, used, timeline)
-	}
-	if v := s.server.Load(); v != nil {
-		return v.checkEpoch(shard, used) // server.admit has checked the timeline
-	}
-	return s.claims[shard].check(shard, stored, timeline)
-}
 
 // row is a row of the shards table.
 type row struct {
@@ -76,9 +32,7 @@ func (r *row) raise(q *storage.Raise) storage.Raised {
 // If a single node has lost its lock, Raise waits up to Options.Patience for the node to reacquire
 // the lock.
 //
-// If the server's timeline has changed since a shard's last raise, or the shard's epoch has
-// decreased, commits may have been lost. Raise then rejects every compare-and-set and every raise
-// by a cluster member, and Raised.Err gives the reason.
+// If the server may have lost commits, Raise rejects the requests, and Raised.Err gives the reason.
 //
 // Raise returns ErrUnavailable, ErrShard, ErrClosed or the context's error. After an error, the
 // epochs may or may not have been raised.
@@ -120,7 +74,7 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 			raised[i].Err = s.noRow(q.Shard) // the shard may have moved, which must not hold up the others
 			continue
 		}
-		if err := s.lineage(q, r.epoch, timeline); err != nil {
+		if err := s.checkClaim(q.Shard, r.epoch, q.From, timeline); err != nil {
 			raised[i] = storage.Raised{Epoch: r.epoch, Time: r.time, Err: err}
 			continue
 		}
@@ -130,34 +84,9 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 		return nil, err
 	}
 	for i := range requests {
-		if raised[i].OK {
-			s.claims[requests[i].Shard].raised(raised[i].Epoch, timeline)
-			s.timeline.CompareAndSwap(nil, &timeline)
-		}
+		s.claims[requests[i].Shard].raised(raised[i])
 	}
 	return raised, nil
-}
-
-// lineage returns an error if an epoch must not be raised because the server may have lost
-// commits. A single node's first raise of a shard skips this check. A cluster member never skips
-// the check, because members take over shards automatically, and a takeover must not resume a
-// shard that the check has stopped.
-func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
-	if q.From == 0 && s.options.Cluster == "" {
-		return nil
-	}
-	if err := s.checkTimeline(timeline); err != nil {
-		return err
-	}
-	return s.checkClaim(q.Shard, epoch, q.From, timeline)
-}
-
-// checkTimeline returns an error if the timeline has changed under a member that does not use a [Spread].
-func (s *Store) checkTimeline(timeline string) error {
-	if first := s.timeline.Load(); s.options.Cluster != "" && !s.options.spread && first != nil && *first != timeline {
-		return fmt.Errorf("%w: this node raised its first epoch on timeline %q, but the server is now on timeline %q: verify that no commits are missing, then restart the nodes", ErrTimeline, *first, timeline)
-	}
-	return nil
 }
 
 // lockRows begins a transaction and locks the rows of the requested shards.
@@ -169,14 +98,23 @@ func (s *Store) lockRows(ctx context.Context, conn *pgx.Conn, requests []storage
 	rows := make(map[uint32]*row, len(requests))
 	var b pgx.Batch
 	b.Queue("begin")
-	b.Queue(s.sql.rows, shards).Query(func(found pgx.Rows) error {
+	var locked []int32
+	b.Queue(s.sql.rows, shards).Query(func(found pgx.Rows) (err error) {
+		locked, err = pgx.CollectRows(found, pgx.RowTo[int32])
+		return err
+	})
+	// Only a later statement sees the time of a commit for which the lock has waited.
+	query := `SELECT shard, epoch, incarnation, ` + s.shardTime() + ` FROM $shards s WHERE shard = ANY($1)`
+	b.Queue(s.expand(query), shards).Query(func(found pgx.Rows) error {
 		var shard int32
 		var epoch, time int64
 		var incarnation []byte
 		_, err := pgx.ForEachRow(found, []any{&shard, &epoch, &incarnation, &time}, func() error {
 			r := &row{epoch: uint64(epoch), time: time}
 			copy(r.incarnation[:], incarnation)
-			rows[uint32(shard)] = r
+			if _, ok := slices.BinarySearch(locked, shard); ok { // a shard may have arrived in between
+				rows[uint32(shard)] = r
+			}
 			return nil
 		})
 		return err

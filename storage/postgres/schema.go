@@ -26,6 +26,10 @@ const (
 // on to update the rows' time, so two transactions that shared the lock would deadlock.
 const rowLock = "FOR NO KEY UPDATE"
 
+// addedTables creates the tables that earlier releases neither create nor use.
+const addedTables = `CREATE TABLE IF NOT EXISTS ` + historyTable + rowColumns + `;
+CREATE TABLE IF NOT EXISTS $commits (shard integer, time bigint, id bigint, PRIMARY KEY (shard, time, id))`
+
 // statements holds the store's SQL statements, with the schema name filled in.
 type statements struct {
 	exists, meta, identity   string
@@ -33,12 +37,12 @@ type statements struct {
 	insertMeta, insertShards string
 	lockShards, lockFree     string
 	upsert, remove, touch    string
+	appendTimes              string
 	rows, raise              string
 	read, epochs             string
 	ascending, descending    scans
 	owned, own, disown       string
 	witness, witnessFree     string
-	addCluster, name         string
 }
 
 // scans holds the statements that read a page in one direction, without and with an upper bound.
@@ -85,7 +89,8 @@ func newStatements(schema, rowLock string) statements {
 	WHERE s.shard = d.shard AND s.key = d.key`,
 		touch: `UPDATE ` + shards + ` s SET time = b.time FROM unnest($1::integer[], $2::bigint[]) AS b(shard, time)
 	WHERE s.shard = b.shard`,
-		rows: `SELECT shard, epoch, incarnation, time FROM ` + shards + ` WHERE shard = ANY($1) ORDER BY shard FOR NO KEY UPDATE`,
+		appendTimes: `INSERT INTO ` + quoted + `.commits (shard, time, id) SELECT *, $3::bigint FROM unnest($1::integer[], $2::bigint[])`,
+		rows:        `SELECT shard FROM ` + shards + ` WHERE shard = ANY($1) ORDER BY shard FOR NO KEY UPDATE`,
 		raise: `UPDATE ` + shards + ` s SET epoch = r.epoch, incarnation = r.incarnation
 	FROM unnest($1::integer[], $2::bigint[], $3::bytea[]) AS r(shard, epoch, incarnation) WHERE s.shard = r.shard`,
 		// Force one index lookup per key, even if the planner has no statistics for the table yet.
@@ -98,8 +103,6 @@ func newStatements(schema, rowLock string) statements {
 		owned:      `SELECT coalesce(owner = $1, true) FROM ` + meta,
 		own:        `UPDATE ` + meta + ` SET owner = $1`,
 		disown:     `UPDATE ` + meta + ` SET owner = NULL WHERE owner = $1`,
-		addCluster: `ALTER TABLE ` + meta + ` ADD COLUMN IF NOT EXISTS cluster text`,
-		name:       `UPDATE ` + meta + ` SET cluster = coalesce(cluster, $1) RETURNING cluster`,
 	}
 }
 
@@ -183,7 +186,41 @@ func (s *Store) createTables(ctx context.Context, tx pgx.Tx, schema bool) error 
 			return err
 		}
 	}
-	return nil
+	_, err := tx.Exec(ctx, s.expand(addedTables))
+	return err
+}
+
+// addTables runs statements that add the named tables to a schema in use. The tables get the grants of the
+// table of states, and its owner if possible, so that other roles can still use and dump the store.
+func (s *Store) addTables(ctx context.Context, conn *pgx.Conn, statements string, names ...string) error {
+	const query = `SELECT coalesce(string_agg(statement, ';'), '') FROM pg_class s, pg_class t, LATERAL (
+	SELECT format('GRANT %s ON %s TO %s', privilege_type, t.oid::regclass, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+	FROM aclexplode(s.relacl) UNION ALL SELECT format('ALTER TABLE %s OWNER TO %s', t.oid::regclass, s.relowner::regrole)
+	WHERE t.relowner <> s.relowner AND pg_has_role(s.relowner, 'USAGE') AND has_schema_privilege(s.relowner, s.relnamespace, 'CREATE')) AS x(statement)
+	WHERE s.oid = '$states'::regclass AND t.relnamespace = s.relnamespace AND t.relname = ANY($1) AND pg_has_role(t.relowner, 'USAGE')`
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		lock := fmt.Sprintf(`SELECT pg_advisory_xact_lock(%d);`, s.advisory("set-up"))
+		if _, err := tx.Exec(ctx, lock+s.expand(statements)); err != nil {
+			return err
+		}
+		var grants string
+		if err := tx.QueryRow(ctx, s.expand(query), names).Scan(&grants); err != nil {
+			return err
+		}
+		_, err := tx.Exec(ctx, grants)
+		return err
+	})
+}
+
+// addColumn adds a text column to the table meta unless it exists. ALTER TABLE would wait for a running
+// pg_dump even if it changed nothing.
+func (s *Store) addColumn(ctx context.Context, tx pgx.Tx, name string) error {
+	var exists bool
+	if err := tx.QueryRow(ctx, s.expand(`SELECT to_jsonb(m) ? $1 FROM $meta m`), name).Scan(&exists); err != nil || exists {
+		return err
+	}
+	_, err := tx.Exec(ctx, s.expand(`ALTER TABLE $meta ADD COLUMN IF NOT EXISTS `+name+` text`))
+	return err
 }
 
 func (s *Store) readMeta(ctx context.Context, tx pgx.Tx) error {

@@ -58,7 +58,7 @@ func (s *Store) Renew(ctx context.Context) error {
 }
 
 func (s *Store) writeSource(ctx context.Context, tx pgx.Tx, source Source) error {
-	if _, err := tx.Exec(ctx, s.expand(`ALTER TABLE $meta ADD COLUMN IF NOT EXISTS source text`)); err != nil {
+	if err := s.addColumn(ctx, tx, "source"); err != nil {
 		return err
 	}
 	_, err := tx.Exec(ctx, s.expand(`UPDATE $meta SET source = $1`), string(source))

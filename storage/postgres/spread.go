@@ -23,7 +23,7 @@ type Spread struct {
 	source  Source
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
-	sole    *sole         // used while the store has one server
+	claims  []claim       // indexed by shard
 	replan  chan struct{} // see Spread.wake
 	// The context quit ends the mover and the goroutines that watch the servers.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
@@ -67,6 +67,7 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 		return nil, err
 	}
 	s := &Spread{options: o, info: first.info, source: first.Source(), places: make([]place, first.info.Shards), replan: make(chan struct{}, 1)}
+	s.claims = first.claims
 	s.quit, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	url, _ := withoutPassword(first.options.URL)
 	only := newServer(s, firstServer, url)
@@ -76,8 +77,6 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 	for i := range s.places {
 		s.places[i].home.Store(only)
 	}
-	s.sole = newSole(only, first)
-	first.sole.Store(s.sole)
 	if err := s.meet(ctx); err != nil {
 		return nil, errors.Join(err, s.Close(ctx))
 	}
@@ -114,9 +113,6 @@ func (s *Spread) meet(ctx context.Context) error {
 	if err := s.discover(ctx); err != nil {
 		return err
 	}
-	if s.Several() {
-		s.sole.store.sole.Store(nil) // this process remembers nothing from the time of one server
-	}
 	for version := int64(0); version != s.view.Load().list.Version; {
 		version = s.view.Load().list.Version
 		s.survey(ctx, s.view.Load().servers)
@@ -134,7 +130,7 @@ func (s *Spread) discover(ctx context.Context) error {
 	var name string
 	var l list
 	store := w.servers[0].store.Load()
-	err := store.do(ctx, func(ctx context.Context, conn *pgx.Conn) (err error) {
+	err := store.doUnchecked(ctx, func(ctx context.Context, conn *pgx.Conn) (err error) {
 		var format int32
 		if err := conn.QueryRow(ctx, store.expand(`SELECT format FROM $meta`)).Scan(&format); err != nil || format != formatSpread {
 			return err
@@ -198,8 +194,9 @@ func (s *Spread) wake() {
 
 // survey checks the given servers concurrently.
 func (s *Spread) survey(ctx context.Context, servers []*server) {
-	if !s.view.Load().several() {
-		_ = s.sole.review(ctx, true) // calls to an only server report its outage
+	if w := s.view.Load(); !w.several() {
+		w.servers[0].store.Load().history.suspect.Store(true)
+		_ = w.servers[0].review(ctx, false) // calls to an only server report its outage
 		return
 	}
 	var all sync.WaitGroup
@@ -224,12 +221,15 @@ func (s *Spread) run() {
 		if s.options.Grown != nil && s.options.Grown() {
 			_ = s.discover(s.quit) // the next tick tries again
 		}
-		switch {
+		switch w := s.view.Load(); {
 		case s.options.hooks.still:
-		case s.Several():
+		case w.several():
 			m.pass(s.quit)
-		default:
-			_ = s.sole.review(s.quit, false) // the next tick tries again
+		case w.servers[0].review(s.quit, false) == nil && w.servers[0].problem() == nil:
+			// Every member beats, because no other server records this one's beat.
+			store := w.servers[0].store.Load()
+			store.beat(s.quit, map[string]int64{})
+			store.sweep(s.quit)
 		}
 	}
 }

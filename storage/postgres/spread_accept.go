@@ -26,7 +26,7 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 		return nil, err
 	}
 	if !w.several() {
-		return nil, s.sole.accept(ctx)
+		return nil, w.servers[0].acceptOnly(ctx)
 	}
 	newest := make([]homeRow, s.info.Shards)
 	for _, v := range w.servers {
@@ -49,7 +49,7 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 		if incomplete, err = v.reconcile(ctx, store, tx, newest); err != nil {
 			return err
 		}
-		beat := (max(r.beat, v.history.known.Load())>>eraShift + 1) << eraShift
+		beat := nextEra(max(r.beat, v.known.Load()))
 		const statement = `UPDATE $server SET beat = $1, timeline = $2, lost = '', synchronous = ` + synchronous
 		_, err = tx.Exec(ctx, store.expand(statement), beat, timelineOf(tx.Conn()))
 		return err
@@ -79,7 +79,7 @@ func (v *server) unchecked(ctx context.Context, f func(ctx context.Context, stor
 			if _, err := tx.Exec(ctx, store.expand(`SELECT FROM $server FOR UPDATE`)); err != nil {
 				return err
 			}
-			r, err := v.readRow(ctx, store, tx.Conn())
+			r, err := store.readRow(ctx, tx.Conn(), serverTable)
 			if err != nil {
 				return err
 			}

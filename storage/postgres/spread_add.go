@@ -72,7 +72,7 @@ func (l list) add(added entry) error {
 	case e == nil:
 	case e.State == removed:
 		return fmt.Errorf("%w: %s was removed, and names cannot be used again; choose another name", ErrChange, e.Name)
-	case e.URL != added.URL:
+	case !sameURL(added.URL, e.URL):
 		return fmt.Errorf("%w: the name %s belongs to %s; choose another name", ErrChange, e.Name, e.URL)
 	default:
 		e.State = active

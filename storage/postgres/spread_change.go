@@ -15,6 +15,8 @@ type ServerStatus struct {
 	Draining  bool
 	// Problem is the reason why the server cannot be used, or nil.
 	Problem error
+	// Warnings describes the checks that this process cannot make on the server.
+	Warnings []string
 	// Shards is the number of shards whose home the server is, and Planned is that number after all
 	// moves. Copies is the number of other shards of which the server may have records.
 	Shards, Planned, Copies int
@@ -29,6 +31,7 @@ func (s *Spread) Status(ctx context.Context) (servers []ServerStatus, toMove int
 	planned := w.list.load()
 	for _, v := range w.servers {
 		status := ServerStatus{Name: v.name, URL: v.url, Draining: w.list.entry(v.name).State == draining, Problem: v.problem(), Planned: planned[v.name]}
+		status.Warnings = v.warnings()
 		for shard := range s.info.Shards {
 			if s.home(shard) == v {
 				status.Shards++

@@ -46,7 +46,7 @@ type mover struct {
 func (m *mover) pass(ctx context.Context) {
 	s, worked := m.spread, false
 	for shard := uint32(0); shard < s.info.Shards && ctx.Err() == nil; shard++ {
-		epoch, w, home := s.places[shard].progress().epoch, s.view.Load(), s.home(shard)
+		epoch, w, home := s.claims[shard].progress().epoch, s.view.Load(), s.home(shard)
 		if epoch == 0 || home.problem() != nil {
 			continue
 		}
@@ -190,7 +190,7 @@ func (m *move) explainRefusal(ctx context.Context) error {
 		return err
 	}
 	if uint64(stored) != m.epoch {
-		m.spread.places[m.shard].disown(m.epoch)
+		m.spread.claims[m.shard].replace(m.epoch, progress{})
 	}
 	return errOvertaken
 }
@@ -333,6 +333,9 @@ func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) 
 	if err := m.copyKeys(ctx, p.takeChanged()); err != nil {
 		return err
 	}
+	// The shard takes its time along, but not its rows in the table of commits.
+	c := &m.spread.claims[m.shard]
+	c.replace(m.epoch, progress{epoch: m.epoch, time: c.progress().time})
 	left, err := m.leave(ctx)
 	if err != nil {
 		return err
@@ -347,7 +350,7 @@ func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) 
 // leave decides the move. In one transaction on the source, it deletes the shard's row and records the
 // next home. It fails if the source has a newer list, in which the target may be draining.
 func (m *move) leave(ctx context.Context) (left homeRow, err error) {
-	const statement = `WITH gone AS (DELETE FROM $shards WHERE shard = $1 AND epoch = $2 RETURNING epoch, incarnation, time)
+	const statement = `WITH gone AS (DELETE FROM $shards s WHERE shard = $1 AND epoch = $2 RETURNING epoch, incarnation, %s AS time)
 UPDATE $homes h SET generation = generation + 1, home = $4, copy = true, epoch = gone.epoch, incarnation = gone.incarnation, time = gone.time
 	FROM gone WHERE shard = $1 AND generation = $3 AND EXISTS (SELECT FROM $list WHERE version <= $5 FOR SHARE)
 	RETURNING h.incarnation, h.time`
@@ -357,7 +360,8 @@ UPDATE $homes h SET generation = generation + 1, home = $4, copy = true, epoch =
 	}
 	left = homeRow{Shard: m.shard, Generation: m.generation + 1, Home: m.target.name, Epoch: int64(m.epoch)}
 	err = m.source.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) error {
-		return required(tx.QueryRow(ctx, store.expand(statement), m.shard, left.Epoch, m.generation, left.Home, l.Version), &left.Incarnation, &left.Time)
+		query := store.expand(fmt.Sprintf(statement, store.shardTime()))
+		return required(tx.QueryRow(ctx, query, m.shard, left.Epoch, m.generation, left.Home, l.Version), &left.Incarnation, &left.Time)
 	})
 	return left, err
 }

@@ -21,19 +21,11 @@ type place struct {
 
 	mu         sync.Mutex
 	generation int64 // of home
-	last       progress
 	// unclear is the highest epoch in which a commit had the verdict Unclear. Such a commit may still
 	// take effect, so the shard cannot be copied until its epoch has been raised.
 	unclear uint64
 	// changed holds the keys that were written since a move last took them. It is nil without a move.
 	changed map[string]struct{}
-}
-
-// progress is the last epoch that this process has raised, and the shard's time at the last
-// acknowledged commit. The epoch is 0 if this process is not the owner.
-type progress struct {
-	epoch uint64
-	time  int64
 }
 
 // learn records that a server was the home in a generation. The server is nil if it is not in the list.
@@ -91,29 +83,6 @@ func (p *place) keepWithin(w *view) {
 	}
 }
 
-func (p *place) progress() progress {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.last
-}
-
-func (p *place) raised(r storage.Raised) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if r.OK && r.Epoch >= p.last.epoch {
-		p.last = progress{r.Epoch, r.Time}
-	}
-}
-
-// disown records that the shard's epoch is no longer the given one.
-func (p *place) disown(epoch uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.last.epoch == epoch {
-		p.last = progress{}
-	}
-}
-
 // committed records the verdict of a batch. The gate must be held.
 func (p *place) committed(b *storage.Batch, status storage.Status) {
 	p.mu.Lock()
@@ -122,9 +91,6 @@ func (p *place) committed(b *storage.Batch, status storage.Status) {
 	case storage.Unclear:
 		p.unclear = max(p.unclear, b.Epoch)
 	case storage.Done:
-		if b.Epoch == p.last.epoch {
-			p.last.time = b.Time
-		}
 		for i := 0; p.changed != nil && i < len(b.Records); i++ {
 			p.changed[string(b.Records[i].Key)] = struct{}{}
 		}
@@ -157,4 +123,19 @@ func (p *place) stopCollecting() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.changed = nil
+}
+
+// moving reports whether a shard is being moved, or is not at its planned home.
+func (s *Spread) moving(shard uint32) bool {
+	p := &s.places[shard]
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.changed != nil || p.home.Load().name != s.view.Load().list.Homes[shard]
+}
+
+// isHome reports whether this process believes that the store's server is a shard's home.
+func (s *Store) isHome(shard uint32) bool {
+	v := s.server.Load()
+	// Just after server.takeOver, the home may still be the server's predecessor, which has the same store.
+	return v == nil || v.spread.places[shard].home.Load().store.Load() == s
 }

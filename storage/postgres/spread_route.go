@@ -260,7 +260,6 @@ func (s *Spread) Raise(ctx context.Context, requests []storage.Raise) ([]storage
 					continue
 				}
 				all[i] = raised[n]
-				s.places[shards[i]].raised(raised[n])
 			}
 		},
 	})

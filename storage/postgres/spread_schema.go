@@ -10,7 +10,7 @@ import (
 )
 
 // tableNames matches the placeholders that Store.expand replaces.
-var tableNames = regexp.MustCompile(`\$(meta|shards|states|server|list|homes)\b`)
+var tableNames = regexp.MustCompile(`\$(meta|shards|states|server|list|homes|history|commits)\b`)
 
 // expand replaces placeholders such as $homes with the qualified names of the tables.
 func (s *Store) expand(statement string) string {
@@ -35,9 +35,7 @@ func (s *Store) inTransaction(ctx context.Context, f func(ctx context.Context, t
 // extend gives a schema the format for several servers. The new table of homes names the first
 // server for every shard.
 func (s *Store) extend(ctx context.Context, tx pgx.Tx, name string, l list) error {
-	const tables = `CREATE TABLE $server (one boolean PRIMARY KEY DEFAULT true CHECK (one), name text NOT NULL,
-	beat bigint NOT NULL DEFAULT 0, seen jsonb NOT NULL DEFAULT '{}', timeline text NOT NULL,
-	synchronous boolean NOT NULL, lost text NOT NULL DEFAULT '') WITH (fillfactor = 10);
+	const tables = `CREATE TABLE ` + serverTable + rowColumns + `;
 CREATE TABLE $list (one boolean PRIMARY KEY DEFAULT true CHECK (one), version bigint NOT NULL, list text NOT NULL);
 CREATE TABLE $homes (shard integer PRIMARY KEY, generation bigint NOT NULL DEFAULT 0, home text NOT NULL,
 	copy boolean NOT NULL DEFAULT false, epoch bigint NOT NULL DEFAULT 0,
@@ -52,10 +50,6 @@ CREATE TABLE $homes (shard integer PRIMARY KEY, generation bigint NOT NULL DEFAU
 	b.Queue(s.expand(`UPDATE $meta SET format = $1`), formatSpread)
 	return tx.SendBatch(ctx, &b).Close()
 }
-
-// synchronous is an SQL condition that holds if the session's commits wait for a standby.
-const synchronous = `coalesce(current_setting('synchronous_standby_names', true) <> ''
-	AND current_setting('synchronous_commit', true) NOT IN ('local', 'off'), false)`
 
 func (s *Store) readList(ctx context.Context, conn *pgx.Conn) (l list, err error) {
 	var text []byte

@@ -34,9 +34,12 @@ type server struct {
 	log       *slog.Logger
 	store     atomic.Pointer[Store] // nil until the URL has been parsed
 	lane      atomic.Int32
-	history   history
-	homes     atomic.Pointer[[]homeRow] // the server's table of homes at the last probe
-	listed    atomic.Int64              // the version of the server's list at the last probe
+	// known is the highest beat whose commit was acknowledged, to this process or to one that recorded it
+	// on a server.
+	known  atomic.Int64
+	waited int64                     // the beat that the watcher saw one interval ago; only the watcher uses it
+	homes  atomic.Pointer[[]homeRow] // the server's table of homes at the last probe
+	listed atomic.Int64              // the version of the server's list at the last probe
 
 	probed  chan struct{} // closed after the first probe
 	failing chan struct{} // tells the watcher that a call has failed
@@ -74,7 +77,6 @@ func newServer(s *Spread, name, url string) *server {
 		spread: s, name: name, url: url, log: s.options.Logger.With(slog.String("store_server", name)),
 		probed: make(chan struct{}), failing: make(chan struct{}, 1), probing: make(turnstile, 1),
 	}
-	v.history.admitting, v.history.void = make(turnstile, 1), make([]atomic.Uint64, s.info.Shards)
 	v.life, v.end = context.WithCancel(s.quit)
 	return v
 }
@@ -82,8 +84,6 @@ func newServer(s *Spread, name, url string) *server {
 // takeOver continues with the connections that the Spread used before it had a list of servers.
 func (v *server) takeOver(only *server) {
 	store := only.store.Load()
-	// If this process has raised an epoch, it must reload its shards after any loss that was accepted since.
-	v.history.met, v.history.void = store.timeline.Load() != nil, only.history.void
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
@@ -188,6 +188,33 @@ func (v *server) watch() {
 	}
 }
 
+// beat increases the server's beat, unless another process has done so since the last call, and records
+// the acknowledged beats of all servers. It then sweeps the server.
+func (v *server) beat(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, probeEvery)
+	defer cancel()
+	store := v.store.Load()
+	read := store.history.read.Load()
+	if read == v.waited {
+		seen := make(map[string]int64)
+		for _, other := range v.spread.view.Load().servers {
+			seen[other.name] = other.known.Load()
+		}
+		beat := store.beat(ctx, seen)
+		v.observe(beat)
+		read = max(read, beat)
+	}
+	v.waited = read
+	store.sweep(ctx)
+}
+
+// observe records that a beat was acknowledged.
+func (v *server) observe(beat int64) {
+	for known := v.known.Load(); beat > known && !v.known.CompareAndSwap(known, beat); {
+		known = v.known.Load()
+	}
+}
+
 // probe finds out whether the server is up, and exchanges the list and the homes with it.
 func (v *server) probe(ctx context.Context) {
 	if v.probing.enter(ctx) != nil {
@@ -227,7 +254,7 @@ func (v *server) connect() error {
 	o := v.spread.options
 	o.URL, o.Logger = v.url, v.log
 	for _, own := range splitURLs(v.spread.options.URL) {
-		if public, _ := withoutPassword(own); public == v.url {
+		if public, _ := withoutPassword(own); sameURL(public, v.url) {
 			o.URL = own
 		}
 	}
@@ -259,7 +286,14 @@ func (v *server) examine(ctx context.Context) (err error) {
 	store := v.store.Load()
 	for range probeAttempts {
 		err = store.attemptOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
-			if err := v.admit(ctx, store, conn); err != nil {
+			found, err := store.admit(ctx, conn, false)
+			if err != nil {
+				return err
+			}
+			if err := store.objection(found); err != nil {
+				return err
+			}
+			if err := store.tend(ctx, conn); err != nil {
 				return err
 			}
 			return v.exchange(ctx, store, conn)

@@ -191,7 +191,7 @@ func TestSpread(t *testing.T) {
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
 		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome,
 		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
-		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open clears sole": testOpenClearsSole,
+		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -201,7 +201,7 @@ func TestSpread(t *testing.T) {
 }
 
 // unchanged is an SQL condition that holds for a store of one server.
-const unchanged = `(SELECT format = 1 FROM SCHEMA.meta) AND (SELECT count(*) = 3 FROM pg_tables WHERE schemaname = 'SCHEMA')`
+const unchanged = `(SELECT format = 1 FROM SCHEMA.meta) AND (SELECT count(*) = 5 FROM pg_tables WHERE schemaname = 'SCHEMA')`
 
 // testOneServer checks that a store keeps its format until a server has been added, and that afterwards
 // only a Spread opens it.
@@ -734,7 +734,8 @@ func TestAddAfterFailover(t *testing.T) {
 	b := batch(1, 1, "k", "v")
 	b.Time = 100
 	wantCommit(t, s, b, storage.Done, nil)
-	f.exec(t, 0, `UPDATE SCHEMA.shards SET time = time - 1`) // simulates a standby that lacks the commit
+	f.exec(t, 0, `UPDATE SCHEMA.shards SET time = time - 1`)     // simulates a standby that lacks the commit
+	f.exec(t, 0, `UPDATE SCHEMA.history SET synchronous = true`) // so that only s can notice
 	must(t, errors.Join(f.servers[0].Stop(), f.servers[0].StartAs(t.Context(), "recovery.signal")))
 	eventually(t, func() bool { return f.is(t, 0, `NOT pg_is_in_recovery()`) })
 	f.grow(t, f.options(nil))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,20 +19,26 @@ import (
 
 // Store is a [storage.Store] on a PostgreSQL server. All methods may be called concurrently.
 type Store struct {
-	options    Options
-	schema     string
-	sql        statements
-	pool       pool
-	probes     *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
-	info       storage.Info
-	source     Source
-	identified atomic.Bool            // set once info and source are known, so that new connections can be checked against them
-	claims     []claim                // indexed by shard
-	timeline   atomic.Pointer[string] // the server's timeline when this process first raised an epoch
-	guard      *guard                 // nil unless Options.Lone is set
-	server     atomic.Pointer[server] // nil unless the store is one of several servers
-	sole       atomic.Pointer[sole]   // set by OpenSpread, and nil again once server.admit has taken over
-	closed     atomic.Bool
+	options     Options
+	schema      string
+	sql         statements
+	pool        pool
+	probes      *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
+	info        storage.Info
+	source      Source
+	identified  atomic.Bool // set once info and source are known, so that new connections can be checked against them
+	claims      []claim     // indexed by shard
+	history     history
+	times       times
+	bare        atomic.Bool // the role may not use the tables of addedTables
+	skipped     skipped
+	role        string // quoted, for advice
+	checkFsync  bool
+	synchronous atomic.Pointer[string] // the synchronous_commit of new sessions at the last check
+	unwatch     func()                 // ends Store.watch and waits for it
+	guard       *guard                 // nil unless Options.Lone is set
+	server      atomic.Pointer[server] // nil unless the store is one of several servers
+	closed      atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
 	cancel  context.CancelFunc
@@ -70,18 +77,24 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 // that server of a [Spread], and is ready for use.
 func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	o = o.withDefaults()
-	cfg, schema, err := o.parse()
+	cfg, own, err := o.parse()
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{options: o, schema: schema, sql: newStatements(schema, o.hooks.rowLock)}
+	s := &Store{options: o, schema: own.schema, checkFsync: own.checkFsync, sql: newStatements(own.schema, o.hooks.rowLock)}
+	s.role = quote(cfg.ConnConfig.User)
+	s.unwatch = func() {}
+	s.skipped.byCheck = make(map[string]string)
+	s.history.admitting = make(turnstile, 1)
+	s.history.verdict.Store(new(verdict))
+	s.logIgnored(ctx, cfg.ConnConfig.RuntimeParams)
 	s.working.init()
 	s.quit, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	s.retries = o.Metrics.GetOrCreateCounter("quern_store_retries_total")
 	s.locked.Store(true)
 	if of != nil {
 		s.source = of.spread.source
-		s.identify(of.spread.info)
+		s.identify(of.spread.info, of.spread.claims)
 		s.server.Store(of)
 	}
 	cfg.ConnConfig.ValidateConnect, cfg.ConnConfig.OnNotice = s.validate, onNotice
@@ -108,14 +121,15 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 }
 
 // identify records which store the server belongs to.
-func (s *Store) identify(info storage.Info) {
-	s.info, s.claims = info, make([]claim, info.Shards)
+func (s *Store) identify(info storage.Info, claims []claim) {
+	s.info, s.claims = info, claims
+	s.history.void = make([]atomic.Uint64, info.Shards)
 	s.identified.Store(true)
 }
 
 // openness returns 1 if the store can be used, and otherwise 0.
 func (s *Store) openness() float64 {
-	if !s.locked.Load() {
+	if !s.locked.Load() || !s.history.verdict.Load().good() {
 		return 0
 	}
 	return float64(s.open.Load())
@@ -125,12 +139,28 @@ func (s *Store) start(ctx context.Context) error {
 	if err := s.do(ctx, s.setUp); err != nil {
 		return err
 	}
-	s.identify(s.info)
-	if !s.options.Lone {
+	s.identify(s.info, make([]claim, s.info.Shards))
+	if s.options.spread {
 		return nil
 	}
-	s.guard = newGuard(s)
-	return s.guard.start(ctx)
+	if s.options.Lone {
+		s.guard = newGuard(s)
+		if err := s.guard.start(ctx); err != nil {
+			return err
+		}
+	}
+	// Without a cluster, starting the node is how an operator accepts a loss.
+	if _, err := s.review(ctx, true); err != nil {
+		return err
+	}
+	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var watcher sync.WaitGroup
+	watcher.Go(func() { s.watch(watching) })
+	s.unwatch = func() {
+		cancel()
+		watcher.Wait()
+	}
+	return nil
 }
 
 // Info describes the store.
@@ -139,6 +169,11 @@ func (s *Store) Info() storage.Info { return s.info }
 // do runs f on a connection. After a transient error, the method retries on another connection for
 // up to Options.Patience, so f must be safe to run more than once.
 func (s *Store) do(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
+	return s.doUnchecked(ctx, s.checked(f))
+}
+
+// doUnchecked is like Store.do, but does not check whether the server has lost commits.
+func (s *Store) doUnchecked(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	if err := s.begin(ctx); err != nil {
 		return err
 	}
@@ -199,7 +234,6 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	if v := s.server.Load(); v != nil {
 		defer func() { v.suspect(err) }()
 	}
-	f = s.checked(f)
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
 	conn, err := from.Acquire(ctx)
@@ -209,6 +243,9 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	}
 	defer conn.Release()
 	err = f(ctx, conn.Conn())
+	if sqlState(err) == codeReadOnly {
+		s.reconnect() // another host in the URL may accept writes
+	}
 	if conn.Conn().IsClosed() && caller.Err() == nil && !errors.Is(err, errSlow) {
 		// The other connections were probably lost too.
 		s.pool.Reset()
@@ -219,16 +256,12 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	return err
 }
 
-// checked returns a function that runs f after a member's check that the server has all commits.
-func (s *Store) checked(f func(ctx context.Context, conn *pgx.Conn) error) func(context.Context, *pgx.Conn) error {
-	o := s.sole.Load() // before the server, which is set before the sole is cleared
-	if v := s.server.Load(); v != nil {
-		return v.admitted(s, f)
+// reconnect replaces the store's pooled connections.
+func (s *Store) reconnect() {
+	s.pool.Reset()
+	if s.probes != nil {
+		s.probes.Reset()
 	}
-	if o != nil {
-		return o.vetted(f)
-	}
-	return f
 }
 
 // settled reports whether an error is permanent, so that a retry cannot help. Once the store is
@@ -286,6 +319,7 @@ func (s *Store) Close(ctx context.Context) error {
 	if s.closed.Swap(true) {
 		return nil
 	}
+	s.unwatch()
 	err := s.working.wait(ctx)
 	s.end(ctx)
 	if err != nil {

@@ -18,11 +18,14 @@ import (
 func TestFailoverOfOneServer(t *testing.T) {
 	b := newBank(t, setting{postgres: true, rate: 300}, presentBank)
 	promote := func() { b.check(errors.Join(b.pg.Stop(), b.pg.StartAs(soon(b.t), "recovery.signal"))) }
+	t.Run("switchover", func(t *testing.T) {
+		b.run(t, event{"a promotion that loses nothing", 4 * takeover, func(*testCluster, *observed) { promote() }})
+	})
 	t.Run("accepted", func(t *testing.T) {
-		b.run(t, event{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
-			promote()
+		b.run(t, event{"a loss is accepted", 4 * takeover, func(*testCluster, *observed) {
+			b.recordLoss(b.pg, "history")
 			for _, reader := range b.readers {
-				poll.Within(b.t, patience, "the node rejects the promoted server", func() bool {
+				poll.Within(b.t, patience, "the node rejects the server", func() bool {
 					s, err := reader.StoreStatus(soon(b.t))
 					return err == nil && strings.Contains(s.GetServers()[0].GetProblem(), "quern store accept main")
 				})

@@ -56,9 +56,12 @@ func TestSeveralServers(t *testing.T) {
 			w.settle()
 			b.awaitServersPerNode(2, b.pg, pg2, pg3)
 		}},
-		{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
+		{"a promotion that loses nothing", 4 * takeover, func(*testCluster, *observed) {
 			b.check(errors.Join(pg2.Stop(), pg2.StartAs(soon(b.t), "recovery.signal")))
-			poll.Within(b.t, patience, "the nodes reject the promoted server", func() bool {
+		}},
+		{"a loss is accepted", 4 * takeover, func(*testCluster, *observed) {
+			b.recordLoss(pg2, "server")
+			poll.Within(b.t, patience, "the nodes reject the server", func() bool {
 				s, err := b.readers[0].StoreStatus(soon(b.t))
 				return err == nil && strings.Contains(s.GetServers()[1].GetProblem(), "quern store accept pg2")
 			})
@@ -80,6 +83,15 @@ func TestSeveralServers(t *testing.T) {
 	b.stopPayers()
 	t.Logf("payments: acked=%d retries=%d", b.total(), b.retries.Load())
 	b.audit()
+}
+
+// recordLoss marks a server in the given table, as a node does that misses a commit.
+func (b *bank) recordLoss(server *pgproc.Server, table string) {
+	b.t.Helper()
+	conn, err := pgx.Connect(soon(b.t), server.URL())
+	b.check(err)
+	_, err = conn.Exec(soon(b.t), `UPDATE quern.`+table+` SET lost = 'it lacks a commit'`)
+	b.check(errors.Join(err, conn.Close(soon(b.t))))
 }
 
 // storeCommand runs "quern store", and returns the number of shards on each server.

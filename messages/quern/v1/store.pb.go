@@ -125,7 +125,9 @@ type StoreServer struct {
 	Shards        uint32 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
 	ShardsPlanned uint32 `protobuf:"varint,6,opt,name=shards_planned,json=shardsPlanned,proto3" json:"shards_planned,omitempty"`
 	// The number of shards of which the server still has an obsolete or unfinished copy.
-	Copies        uint32 `protobuf:"varint,7,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,7,opt,name=copies,proto3" json:"copies,omitempty"`
+	// The checks that the node cannot make on the server, and how to turn them on.
+	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -207,6 +209,13 @@ func (x *StoreServer) GetCopies() uint32 {
 		return x.Copies
 	}
 	return 0
+}
+
+func (x *StoreServer) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type StoreServiceChangeRequest struct {
@@ -326,7 +335,7 @@ const file_quern_v1_store_proto_rawDesc = "" +
 	"\x19StoreServiceStatusRequest\"s\n" +
 	"\x1aStoreServiceStatusResponse\x12/\n" +
 	"\aservers\x18\x01 \x03(\v2\x15.quern.v1.StoreServerR\aservers\x12$\n" +
-	"\x0eshards_to_move\x18\x02 \x01(\rR\fshardsToMove\"\xc0\x01\n" +
+	"\x0eshards_to_move\x18\x02 \x01(\rR\fshardsToMove\"\xdc\x01\n" +
 	"\vStoreServer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +
@@ -334,7 +343,8 @@ const file_quern_v1_store_proto_rawDesc = "" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x16\n" +
 	"\x06shards\x18\x05 \x01(\rR\x06shards\x12%\n" +
 	"\x0eshards_planned\x18\x06 \x01(\rR\rshardsPlanned\x12\x16\n" +
-	"\x06copies\x18\a \x01(\rR\x06copies\"]\n" +
+	"\x06copies\x18\a \x01(\rR\x06copies\x12\x1a\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"]\n" +
 	"\x19StoreServiceChangeRequest\x12\x16\n" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x10\n" +

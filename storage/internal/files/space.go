@@ -74,6 +74,9 @@ func (s *Space) Check(n int64, part uint64) error {
 		s.read, s.since, s.free = now, n, usage.AvailBytes
 		// Keep going if the file system does not report its free space. The store also handles
 		// writes that fail on a full disk.
+		if err != nil && !s.unknown {
+			s.log.Warn("cannot measure the free disk space, so no reserve is kept", slog.String("dir", s.dir), slog.Any("err", err))
+		}
 		s.unknown = err != nil
 	}
 	refused := !s.unknown && s.free < uint64(s.want)/part+uint64(n)

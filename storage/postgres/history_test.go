@@ -95,7 +95,7 @@ func damagePromoted(t *testing.T, f farm, statement string) {
 	eventually(t, func() bool { return f.is(t, 0, `current_setting('synchronous_commit') = 'on'`) })
 }
 
-// testLossAccepted checks that all members stop by themselves, that a restarted member does not, and that
+// testLossAccepted checks that all members stop by themselves, that a restart changes nothing, and that
 // the restarted member can accept the loss for the others.
 func testLossAccepted(t *testing.T, o postgres.Options, members map[uint32]*postgres.Spread, says string) { //nolint:thelper // it is a test
 	for shard, s := range members {
@@ -108,10 +108,10 @@ func testLossAccepted(t *testing.T, o postgres.Options, members map[uint32]*post
 
 	restarted := openSpread(t, o)
 	wantError(t, problem(t, restarted, "main"), postgres.ErrBackwards, "quern store accept main")
-	own(t, restarted, 3)
+	refused(t, restarted, storage.Raise{Shard: 3, Epoch: 1}, postgres.ErrBackwards)
 	_, err := restarted.Accept(t.Context(), "main")
 	must(t, err)
-	wantCommit(t, restarted, batch(3, 5, "l", "v"), storage.Done, nil)
+	own(t, restarted, 3)
 	for shard, s := range members {
 		must(t, problem(t, s, "main"))
 		wantCommit(t, s, batch(shard, 5, "l", "based on a lost commit"), storage.Fenced, postgres.ErrBackwards)
@@ -158,10 +158,10 @@ func testAddAfterLoss(t *testing.T, all farm) { //nolint:thelper // it is a test
 	}
 }
 
-// testOpenClearsSole simulates a process that opens a store of several servers through a standby that was
+// testOpenOnWrongStandby simulates a process that opens a store of several servers through a standby that was
 // promoted by mistake, and then reaches the real primary. The process must not judge the primary by the
-// standby's timeline, as it would with one server, because it would mark the primary as having lost commits.
-func testOpenClearsSole(t *testing.T, f farm) { //nolint:thelper // it is a test
+// standby's timeline, because it would mark the primary as having lost commits.
+func testOpenOnWrongStandby(t *testing.T, f farm) { //nolint:thelper // it is a test
 	first := f.grow(t, f.options(nil))
 	own(t, first, 1)
 	must(t, first.Close(t.Context()))
@@ -184,7 +184,7 @@ func TestAddAfterAsynchronousFailover(t *testing.T) {
 	own(t, s, 1)
 	must(t, errors.Join(f.servers[0].Stop(), f.servers[0].StartAs(t.Context(), "recovery.signal")))
 	eventually(t, func() bool { return f.is(t, 0, `NOT pg_is_in_recovery()`) })
-	f.grow(t, f.options(nil))
+	wantError(t, openSpread(t, f.options(nil)).Add(t.Context(), "pg2", f.url(1), allow), postgres.ErrChange, "quern store accept main")
 	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "did not wait for a synchronous standby")
 }
 
@@ -205,7 +205,7 @@ func TestDoubtPrecedesFailover(t *testing.T) {
 	wantCommit(t, second, batch(2, 5, "l", "v"), storage.Fenced, postgres.ErrBackwards)
 }
 
-// TestAcceptWithoutLocks checks that an acceptance that cannot reach the members is not reported as done.
+// TestAcceptWithoutLocks checks that a role that may not read pg_locks can accept a loss, and gets a warning.
 func TestAcceptWithoutLocks(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, 1)
@@ -214,5 +214,9 @@ func TestAcceptWithoutLocks(t *testing.T) {
 	own(t, s, 1)
 	f.exec(t, 0, loseCommit)
 	_, err := s.Accept(t.Context(), "main")
-	wantError(t, err, postgres.ErrChange, "restart the nodes instead")
+	must(t, errors.Join(err, problem(t, s, "main")))
+	wantCommit(t, s, batch(1, 5, "k", "based on a lost commit"), storage.Fenced, postgres.ErrBackwards)
+	if got := grantIn(t, s); got != `GRANT SELECT ON pg_locks TO "plain"; ` {
+		t.Errorf("the advice is %q", got)
+	}
 }

@@ -1,0 +1,105 @@
+package postgres
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+)
+
+const (
+	// oldHorizon is the age, in transactions, beyond which a snapshot makes commits leave the shards' rows alone.
+	oldHorizon = 64
+	// sweepRows limits the rows that one sweep deletes.
+	sweepRows = 20_000
+)
+
+// times decides where commits record their shards' times; see "Times" in the package documentation.
+type times struct {
+	appending atomic.Bool  // every commit adds a row to the table of commits
+	horizon   atomic.Int64 // the oldest transaction whose row versions the server keeps
+	swept     atomic.Int64 // the horizon at the last sweep
+	clean     atomic.Bool  // this process has added no row since a sweep that left nothing to delete
+}
+
+// shardTime returns an SQL expression for the time of the row s of the table of shards.
+func (s *Store) shardTime() string {
+	if s.bare.Load() {
+		return `s.time`
+	}
+	return `coalesce((SELECT c.time FROM $commits c WHERE c.shard = s.shard AND c.time > s.time ORDER BY c.time DESC LIMIT 1), s.time)`
+}
+
+// queueTimes adds the statements that record the items' times, and sets the items' ids.
+func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
+	var updated, appended struct {
+		shards []int32
+		times  []int64
+	}
+	id := rand.Int64() | 1 //nolint:gosec // no secret
+	for _, it := range items {
+		to := &updated
+		it.id = 0
+		if !s.bare.Load() && (s.times.appending.Load() || it.batch.Time == s.claims[it.batch.Shard].progress().time) {
+			to, it.id = &appended, id
+		}
+		to.shards = append(to.shards, int32(it.batch.Shard))
+		to.times = append(to.times, it.batch.Time)
+	}
+	if len(updated.shards) > 0 {
+		b.Queue(s.sql.touch, updated.shards, updated.times)
+	}
+	if len(appended.shards) > 0 {
+		b.Queue(s.sql.appendTimes, appended.shards, appended.times, id)
+	}
+}
+
+// checkHorizon finds out whether a snapshot, an open transaction or a standby keeps the server from removing
+// old row versions.
+func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
+	const query = `SELECT x::text::bigint, age(x) > $1 FROM (
+	SELECT backend_xmin FROM pg_stat_activity WHERE coalesce(datname = current_database(), true)
+	UNION ALL SELECT xmin FROM pg_replication_slots) AS held(x) WHERE x IS NOT NULL ORDER BY age(x) DESC LIMIT 1`
+	var horizon int64
+	var old bool
+	rows, _ := conn.Query(ctx, query, oldHorizon) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, []any{&horizon, &old}, func() error { return nil })
+	err = s.optional(ctx, err, "commits slow down more than necessary during a backup", "SELECT ON pg_stat_activity, pg_replication_slots")
+	var others peers
+	if err == nil && old {
+		others, err = s.readPeers(ctx, conn)
+	}
+	s.times.horizon.Store(horizon)
+	s.times.appending.Store(old && !others.unequipped)
+	return err
+}
+
+// sweep copies the latest times from the table of commits to the shards' rows, and deletes earlier ones. It
+// does nothing while the same snapshot would keep the deleted rows.
+func (s *Store) sweep(ctx context.Context) {
+	t := &s.times
+	horizon := t.horizon.Load()
+	if s.bare.Load() || t.swept.Swap(horizon) == horizon && t.appending.Load() || t.clean.Swap(true) {
+		return
+	}
+	// A sweep must not wait for one shard's row while it holds another, so it may leave some shards behind.
+	behind := `SELECT shard FROM $shards s WHERE time < ` + s.shardTime()
+	update := `UPDATE $shards s SET time = ` + s.shardTime() + ` WHERE shard = ANY(ARRAY(` + behind + ` FOR NO KEY UPDATE SKIP LOCKED))`
+	const remove = `DELETE FROM $commits WHERE ctid = ANY(ARRAY(SELECT c.ctid FROM generate_series(0, $1::integer - 1) n, LATERAL (
+	SELECT ctid FROM $commits WHERE shard = n AND time < coalesce((SELECT time FROM $shards WHERE shard = n), 9223372036854775807) LIMIT $2) c LIMIT $2))`
+	var more bool
+	err := s.attempt(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
+		if _, err := conn.Exec(ctx, s.expand(update)); err != nil {
+			return err
+		}
+		tag, err := conn.Exec(ctx, s.expand(remove), s.info.Shards, sweepRows)
+		if more = tag.RowsAffected() > 0; more || err != nil {
+			return err
+		}
+		return conn.QueryRow(ctx, s.expand(`SELECT EXISTS (`+behind+`)`)).Scan(&more)
+	}))
+	if more || err != nil {
+		t.clean.Store(false)
+	}
+}
