@@ -98,9 +98,9 @@ const (
 	// CursorTrimmed means that the feed no longer has the entry that the follower needs next. Read
 	// the grain's current state, and follow the feed again from 0 or from its newest entry.
 	CursorTrimmed
-	// CursorAhead means that the feed has not reached the follower's position. The position belongs
-	// to another feed, or the store was restored from a backup. The remedy is the same as for
-	// CursorTrimmed.
+	// CursorAhead means that the feed has not reached the follower's position, or has another entry
+	// there. The position belongs to another feed, or a restore or an import has undone its entry.
+	// The remedy is the same as for CursorTrimmed.
 	CursorAhead
 	// TooManyFollowers means that a node or a connection has reached its limit of followers and
 	// watchers. Retry after [Error.RetryAfter].

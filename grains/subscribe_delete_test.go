@@ -2,8 +2,11 @@ package grains_test
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -139,5 +142,23 @@ func TestClearKeepsSubscriptions(t *testing.T) {
 		p.rig().resume()
 		pass(5 * time.Second)
 		p.wantGot("r", span(1, 4))
+	})
+}
+
+func TestImportWarnsOfUnsentEntries(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		k := newNoticeBoard(t, actors.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		k.post("a")
+		overwrite := k.export()
+		overwrite()
+		k.change(func(t grains.AnyTurn) { notices.Subscribe(t, receive, "r") })
+		k.post("unsent")
+		overwrite()
+		k.stop()
+		if n := strings.Count(log.String(), "a feed with unsent entries"); n != 1 {
+			t.Errorf("the log has %d warnings, want one for the second import:\n%s", n, &log)
+		}
 	})
 }

@@ -46,7 +46,7 @@ var reasons = []reasonText{
 	{failure.Deadlock, "The call would wait for a grain or a lock that is itself waiting for the call.", "Change one of the handlers to use `Send` instead."},
 	{failure.Slow, "The method has a slow handler, but was called with `GrainService.Write` on a stream.", "Call `WriteSlow` instead, as the Go client does automatically."},
 	{failure.CursorTrimmed, "The feed no longer has the entry that the follower needs next.", "Read the grain's current state, then follow the feed from 0 or from now."},
-	{failure.CursorAhead, "The feed has not reached the follower's cursor. The cursor belongs to another feed, or the store was restored.", "Read the grain's current state, then follow the feed from 0 or from now."},
+	{failure.CursorAhead, "The feed has not reached the follower's cursor, or has another entry there. The cursor belongs to another feed, or a restore or an import has undone its entry.", "Read the grain's current state, then follow the feed from 0 or from now."},
 	{failure.InvalidCursor, "The cursor from which to follow a feed is malformed.", "Pass the sequence number of the last entry that you have, or 0."},
 	{failure.NotPublic, "The feed is not declared as public.", "Declare the feed with `Public`, or watch a method that reads the feed."},
 	{failure.InvalidKey, "The key is empty, longer than 512 bytes, or not valid UTF-8.", "Correct the key."},
