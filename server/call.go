@@ -56,6 +56,8 @@ type core struct {
 	// intercept and isWatch are Config.Intercept and Config.Watches. Both may be nil.
 	intercept Interceptor
 	isWatch   func(kind, name string) bool
+	// timedCursors is Config.TimedCursors, and may be nil.
+	timedCursors func() bool
 }
 
 // caller runs the calls of one method on one transport.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/feedpage"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -54,6 +55,7 @@ func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	stream.fromNow = q.follow.GetFromNow()
+	stream.timedIDs, stream.timedCursors = q.timedIDs, c.timedCursors
 	on := *c
 	on.transport = stream
 	err := on.runWatch(ctx, r.RemoteAddr, q.grain(), func(ctx context.Context, b Backend) error {
@@ -73,6 +75,10 @@ type eventStream struct {
 	// id is the position from which the client would resume. Each block without an entry repeats
 	// it, because the standard lets a client forget the ID of an earlier connection.
 	id string
+	// Pages may read an event's ID as a number, so it has a time only if timedIDs is set. Otherwise a
+	// heartbeat after the events gives the client its timed cursor.
+	timedIDs, timedHeartbeats bool
+	timedCursors              func() bool // see Config.TimedCursors
 }
 
 func (s *eventStream) answered(_ context.Context, o handles.Origin) { setOrigin(s.w.Header(), o) }
@@ -90,17 +96,30 @@ func (s *eventStream) sendEntries(u *handles.Update) error {
 			return err
 		}
 		// The ID comes last, because some libraries resume from the ID of an incomplete event.
-		b = strconv.AppendUint(append(events.AvailableBuffer(), "}\nid: "...), e.Seq, 10)
-		events.Write(append(b, "\n\n"...))
+		events.WriteString("}\nid: " + s.eventID(e.Seq, e.Time) + "\n\n")
 	}
-	s.id = strconv.FormatUint(u.Cursor, 10)
+	s.id = s.eventID(u.Cursor, u.CursorTime)
 	if s.fromNow && events.Len() == 0 {
 		// Some libraries ignore the ID of a block without data. They would ask for the end of the feed
 		// again when they reconnect, and miss the entries in between.
 		events.WriteString("event: start\ndata:\n" + s.idField() + "\n")
 	}
 	s.fromNow = false
+	if !s.timedHeartbeats && s.timedCursors != nil {
+		s.timedHeartbeats = s.timedCursors()
+	}
+	if timed := feedpage.FormatCursor(u.Cursor, u.CursorTime); s.timedHeartbeats && timed != s.id {
+		s.id = timed
+		events.WriteString(s.heartbeat())
+	}
 	return s.send(u, &events)
+}
+
+func (s *eventStream) eventID(seq uint64, at time.Time) string {
+	if s.timedIDs {
+		return feedpage.FormatCursor(seq, at)
+	}
+	return strconv.FormatUint(seq, 10)
 }
 
 // sendReply sends the reply of a read as an event. The event has no ID, because a watch that is
@@ -129,7 +148,7 @@ func writeOneLine(to *bytes.Buffer, value []byte) error {
 // send sends the events of an update, or a heartbeat if there are none.
 func (s *eventStream) send(u *handles.Update, events *bytes.Buffer) error {
 	if events.Len() == 0 {
-		events.WriteString(": heartbeat\n" + s.idField() + "\n")
+		events.WriteString(s.heartbeat())
 	}
 	if !s.begun {
 		setOrigin(s.w.Header(), u.Origin)
@@ -141,6 +160,8 @@ func (s *eventStream) send(u *handles.Update, events *bytes.Buffer) error {
 	s.w.Flush()
 	return nil
 }
+
+func (s *eventStream) heartbeat() string { return ": heartbeat\n" + s.idField() + "\n" }
 
 func (s *eventStream) idField() string {
 	if s.id == "" {

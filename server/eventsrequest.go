@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/feedpage"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -70,6 +71,8 @@ func lastEventID(r *http.Request) string {
 type eventsRequest struct {
 	follow *quernv1.GrainServiceFollowRequest
 	watch  *quernv1.GrainServiceWatchRequest
+	// timedIDs is set if the client wants the time in the ID of each event.
+	timedIDs bool
 }
 
 // parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter "after" for a feed
@@ -85,7 +88,7 @@ func parseEventsRequest(r *http.Request, lastID string) (*eventsRequest, *failur
 	}
 	kind, name, _ := ownKind(to.procedure)
 	const encoding = quernv1.Encoding_ENCODING_JSON
-	q := new(eventsRequest)
+	q := &eventsRequest{timedIDs: query.Has("ids")}
 	if !query.Has("request") {
 		q.follow = &quernv1.GrainServiceFollowRequest{Key: to.key, Kind: kind, Feed: name, Encoding: encoding}
 		if wrong := q.setCursor(query, lastID); wrong != nil {
@@ -112,7 +115,9 @@ func eventsQuery(raw string) (url.Values, *failure.Error) {
 		case strings.Contains(strings.ToLower(name), "token"):
 			return nil, failure.New(failure.InvalidField, "a token is not accepted in the URL, because URLs get logged; send it in the Authorization header")
 		case lastIDParameter.MatchString(name), ignoredParameter.MatchString(name):
-		case name != "key" && name != "after" && name != "request":
+		case name == "ids" && query.Get(name) != "timed":
+			return nil, failure.New(failure.InvalidField, `the parameter "ids" is %.40q, but its only value is "timed"`, query.Get(name))
+		case name != "key" && name != "ids" && name != "after" && name != "request":
 			return nil, failure.New(failure.InvalidField, `unknown parameter %.40q in the URL: use "key", and either "after" (for a feed) or "request" (for a read method)`, name)
 		case name != "key" && len(query[name]) > 1:
 			return nil, failure.New(failure.InvalidField, "the URL has the parameter %s %d times; it must have it only once", name, len(query[name]))
@@ -131,14 +136,14 @@ func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure
 	switch after := query.Get("after"); {
 	case lastEventID != "":
 		q.follow.Resume = true
-		if q.follow.After, err = strconv.ParseUint(lastEventID, 10, 64); err != nil {
-			return failure.New(failure.InvalidCursor, "the Last-Event-ID is %.40q, which is not a sequence number", lastEventID)
+		if q.follow.After, q.follow.AfterTime, err = feedpage.ParseCursor(lastEventID); err != nil {
+			return failure.New(failure.InvalidCursor, "the Last-Event-ID is %.40q, which is not a sequence number or SEQ@TIME", lastEventID)
 		}
 	case after == "now":
 		q.follow.FromNow = true
 	case query.Has("after"):
-		if q.follow.After, err = strconv.ParseUint(after, 10, 64); err != nil {
-			return failure.New(failure.InvalidCursor, `the parameter "after" is %.40q, but must be a sequence number or "now"`, after)
+		if q.follow.After, q.follow.AfterTime, err = feedpage.ParseCursor(after); err != nil {
+			return failure.New(failure.InvalidCursor, `the parameter "after" is %.40q, but must be a sequence number, SEQ@TIME or "now"`, after)
 		}
 	}
 	return nil

@@ -75,7 +75,7 @@ func newCore(cfg Config) *core {
 		backend: cfg.Backend, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
 		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
 		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads, apis: cfg.APIs, tracer: cfg.Tracer,
-		intercept: cfg.Intercept, isWatch: cfg.Watches, writeTimeout: cfg.WriteTimeout,
+		intercept: cfg.Intercept, isWatch: cfg.Watches, timedCursors: cfg.TimedCursors, writeTimeout: cfg.WriteTimeout,
 	}
 	c.peers, _ = cfg.Backend.(Peer)
 	if cfg.TLS != nil {

@@ -45,6 +45,12 @@ func (ctl *Controller) UseFeature(name string) error {
 	return fmt.Errorf("%w: %s", ErrFeaturePending, name)
 }
 
+// Supports reports whether all known nodes support a feature now. Unless the feature is recorded, a
+// node that lacks it can still join.
+func (v *View) Supports(name string) bool {
+	return !slices.ContainsFunc(v.Nodes(), func(m cluster.Member) bool { return !m.Features.Has(name) })
+}
+
 // allHave returns nil if every node in the view supports the given features. It also checks nodes
 // whose health check is failing, because those nodes may be about to come back.
 func (v *View) allHave(features cluster.Features) error {

@@ -74,6 +74,9 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				w.settle(10*time.Second, a, b, old)
 				w.wantLacking(b, "c")
 				w.wantLacking(old, "c")
+				if b.controller.View().Supports(feeds) {
+					w.Error("the feature is supported although node c lacks it")
+				}
 				old.kill()
 				w.settle(10*time.Second, a, b)
 				w.wantLacking(b, "c") // Node c still blocks the feature, because c may come back without being upgraded.
@@ -82,6 +85,9 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				// downgrade still works.
 				c := w.startWith("c", feeds)
 				w.settle(10*time.Second, a, b, c)
+				if !b.controller.View().Supports(feeds) {
+					w.Error("the feature is not supported although all nodes have it")
+				}
 				w.wantRecorded("")
 				if err := w.startWith("d", "").leave(w.Context()); err != nil {
 					w.Fatal(err)

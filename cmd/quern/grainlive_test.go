@@ -63,6 +63,7 @@ func TestGrainWatchAndFollow(t *testing.T) {
 		{`follow Wall/notes e --after 3`, 1, "", "CURSOR_AHEAD"},
 		{`follow Wall/drafts f`, 1, "", "NOT_PUBLIC"},
 		{`watch Wall/Pin g`, 1, "", "INVALID_FIELD"},
+		{`follow Wall/notes restored --after 1@2001-02-03T04:05:06.789Z`, 1, "", "a restore or an import"},
 		{`follow Wall/notes h --after last`, 2, "", `--after "last": must be a sequence number`},
 		{`follow Wall i`, 2, "", `"Wall" is not KIND/FEED`},
 	} {

@@ -11,9 +11,22 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
+// featureTimedCursors covers the event IDs that have a time. Only clients keep them, so the feature
+// is never recorded, and does not prevent a rollback.
+const featureTimedCursors = "timed-cursors"
+
+// timedCursors implements server.Config.TimedCursors.
+func (n *Node) timedCursors() bool {
+	if n.member == nil {
+		return true
+	}
+	ctl := n.member.controller.Load()
+	return ctl != nil && ctl.View().Supports(featureTimedCursors)
+}
+
 // releaseFeatures returns the features of this release; see docs/adr/0037-features.md.
 func releaseFeatures() cluster.Features {
-	return cluster.NewFeatures(append(actors.Features(), featureServers)...)
+	return cluster.NewFeatures(append(actors.Features(), featureServers, featureTimedCursors)...)
 }
 
 // UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never

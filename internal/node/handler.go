@@ -17,7 +17,7 @@ func (n *Node) Handler(kinds []*grains.Kind) http.Handler {
 // HandlerThrough is like Handler, but uses the given interceptors instead of the node's own.
 func (n *Node) HandlerThrough(kinds []*grains.Kind, chain []grains.Interceptor) http.Handler {
 	cfg := server.Config{
-		Backend: backend{n}, Intercept: n.interceptor(chain), Watches: n.watches, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
+		Backend: backend{n}, Intercept: n.interceptor(chain), Watches: n.watches, TimedCursors: n.timedCursors, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
 		APIs: n.apis(),
 	}
 	if m := n.member; m != nil {

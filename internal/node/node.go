@@ -217,7 +217,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend) error {
 		Store: store, Backend: b, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
-		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, APIs: n.apis(),
+		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(),
 	})
 	return n.server.Start(ctx)
 }

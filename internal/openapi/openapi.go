@@ -114,7 +114,8 @@ func (b *builder) addFeed(kindName string, f kind.PublicFeed) {
 	})
 	b.paths["/"+kindName+"/"+f.Name] = object{
 		"get": operation(kindName, f.Name, ".follow", "Sends the entries of a feed, each once and in order.", events(entry),
-			parameter("after", "query", `The sequence number after which to start, or "now". By default, the stream starts at the oldest entry.`)),
+			parameter("after", "query", `The cursor after which to start, as SEQ or SEQ@TIME, or "now". By default, the stream starts at the oldest entry.`),
+			parameter("ids", "query", `If it is "timed", each event has the ID SEQ@TIME, with which a client that resumes notices a restore.`)),
 	}
 }
 

@@ -40,7 +40,9 @@ async function follow() {
   scrollDown();
   showMembers();
 
-  const events = new EventSource(`/api/Room/lines?key=${key}&after=${latest.at(-1)?.Seq ?? 0}`);
+  const last = latest.at(-1);
+  const cursor = last ? `${last.Seq}@${last.Time}` : 0; // the time lets the node detect a restore
+  const events = new EventSource(`/api/Room/lines?key=${key}&ids=timed&after=${encodeURIComponent(cursor)}`);
   events.onmessage = (event) => append(JSON.parse(event.data));
   events.onopen = () => showStatus("Live");
   events.onerror = () => showStatus(events.readyState === EventSource.CLOSED ? "Disconnected" : "Reconnecting…");

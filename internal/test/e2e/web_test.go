@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
@@ -87,6 +88,7 @@ type eventSource struct {
 	t      *testing.T
 	lines  *bufio.Reader
 	lastID string
+	cursor string // the timed cursor of the last note
 }
 
 // getEvents requests events. The argument headers holds alternating names and values.
@@ -154,6 +156,7 @@ func (s *eventSource) expectNote(seq uint64, note string) {
 	if err := json.Unmarshal([]byte(data), &entry); err != nil || name != "" || entry.Seq != seq || entry.Value != note || entry.Time.IsZero() || s.lastID != fmt.Sprint(seq) {
 		s.t.Fatalf("%s: got the event %q with the ID %s and %s, want note %d, %q", s.Request.URL, name, s.lastID, data, seq, note)
 	}
+	s.cursor = fmt.Sprint(seq, "@", entry.Time.Format(time.RFC3339Nano))
 }
 
 // expectFailure expects a final event whose data contains want.
@@ -341,7 +344,7 @@ func TestStreamsObeyTheAccessFile(t *testing.T) {
 	_, err := feed.Recv()
 
 	accessFile(t, path, []string{"two"}, "read Wall a")
-	revoked.expectFailure(`"reason":"UNAUTHENTICATED"`, "1") // the client can resume with a new token
+	revoked.expectFailure(`"reason":"UNAUTHENTICATED"`, revoked.cursor) // the client can resume with a new token
 	denied.expectFailure(`"reason":"DENIED"`, "")
 	for err == nil { // skip heartbeats
 		_, err = feed.Recv()
@@ -381,7 +384,7 @@ func TestEventsThroughAnyNode(t *testing.T) {
 			if err := owner.Close(ctx); err != nil {
 				t.Fatal(err)
 			}
-			direct.expectFailure(`"retry":true`, "1")
+			direct.expectFailure(`"retry":true`, direct.cursor)
 		}
 	}
 	getEvents(t, other, "/Wall/notes?key=k", "Last-Event-ID", direct.lastID).expectNote(2, "note")
