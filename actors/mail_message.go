@@ -122,12 +122,13 @@ func (msg *message) awaitsMethod() bool {
 // messages that failed together, as in a deadlock, do not collide again. The jitter is a hash of
 // the message's identity, which keeps tests repeatable.
 func (msg *message) retryDelay(first time.Duration) int64 {
-	return msg.delayAfter(msg.GetFailures(), first)
+	return msg.delayAfter(msg.GetFailures(), first.Milliseconds(), lastRetry)
 }
 
-// delayAfter is like retryDelay, for the given number of failures.
-func (msg *message) delayAfter(failures uint32, first time.Duration) int64 {
-	nominal := min(first.Milliseconds()<<min(failures-1, 20), lastRetry)
+// delayAfter is like retryDelay, for the given number of failures. The first and the longest delay are
+// in milliseconds, and must fit into 32 bits.
+func (msg *message) delayAfter(failures uint32, first, longest int64) int64 {
+	nominal := min(first<<min(failures-1, 31), longest)
 	var jitter rand.PCG
 	jitter.Seed(msg.GetOriginNumber()*golden, uint64(msg.GetOriginShard())<<32|uint64(failures))
 	return nominal - int64(jitter.Uint64()>>1)%(nominal/2+1)

@@ -1,10 +1,12 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -67,6 +69,7 @@ func (msg *message) replyBytes() int { return len(msg.GetTask().GetReply()) }
 func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message) {
 	now, store := ml.shard.now(), ml.shard.turnArg.Cluster()
 	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts, StoreId: store[:]}
+	msg.Task.FirstRetryMs, msg.Task.LastRetryMs = sent.FirstRetry, sent.LastRetry
 	msg.DueAtMs = max(sent.Due, now)
 	msg.NextAtMs = msg.GetDueAtMs()
 	if ml.keep(g, ib, msg); sent.Due <= now {
@@ -132,7 +135,7 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 		return false
 	}
 	msg.Failure = failureText(err)
-	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry))
+	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry.Milliseconds(), lastRetry))
 	return false
 }
 
@@ -169,16 +172,25 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 	default:
 		s.counts.attemptsFailed.Add(1)
 		msg.Failures++
+		log := ml.taskLog(g, msg).With(slog.Any("failures", msg.GetFailures()), slog.Any("err", err))
 		if limit := state.GetMaxAttempts(); limit != 0 && msg.GetFailures() >= limit {
+			log.Warn("task failed; it has no attempts left")
 			ml.endTask(g, msg, nil, e)
 			return
 		}
-		if n := msg.GetFailures(); n == 1 || n == orderedAttempts {
-			ml.taskLog(g, msg).Warn("task failed; retrying", slog.Any("failures", n), slog.Any("err", err))
-		}
+		delay := ml.taskRetryDelay(msg, e)
+		log.Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = failureText(e)
-		ml.delayTask(g, msg, s.now()+msg.retryDelay(s.rt.cfg.Mail.FirstRetry))
+		ml.delayTask(g, msg, s.now()+delay)
 	}
+}
+
+// taskRetryDelay returns the delay, in milliseconds, after an attempt has failed with e. The error can
+// only lengthen the delay, because it may come from a call whose advice ignores the earlier failures.
+func (ml *mail) taskRetryDelay(msg *message, e *failure.Error) int64 {
+	first := cmp.Or(int64(msg.GetTask().GetFirstRetryMs()), ml.shard.rt.cfg.Mail.FirstRetry.Milliseconds())
+	longest := cmp.Or(int64(msg.GetTask().GetLastRetryMs()), lastRetry)
+	return max(msg.delayAfter(msg.GetFailures(), first, longest), e.RetryAfter.Milliseconds())
 }
 
 // endTask replaces a task with a message that holds its result.

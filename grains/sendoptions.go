@@ -12,12 +12,13 @@ import (
 )
 
 // SendOption is an option for [WriteMethod.Send] or [Task.Start]. Create one with [After], [At],
-// [Named], [Every], [Cron], [Timeout] or [Attempts].
+// [Named], [Every], [Cron], [Timeout], [Attempts] or [Backoff].
 type SendOption struct {
 	_        [0]func() // prevents comparison, so that fields can be added later
 	is       option
 	text     string
 	duration time.Duration
+	longest  time.Duration
 	at       time.Time
 	zone     *time.Location
 	number   int
@@ -33,6 +34,7 @@ const (
 	optionCron
 	optionTimeout
 	optionAttempts
+	optionBackoff
 )
 
 // After delays a message by d. A grain can use After to set a reminder for itself:
@@ -122,6 +124,8 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			}
 		case optionTimeout, optionAttempts:
 			err = o.limitTask(to)
+		case optionBackoff:
+			err = o.setBackoff(to)
 		}
 		if err != nil {
 			return err
@@ -160,6 +164,19 @@ func (o SendOption) limitTask(to *kind.Message) error {
 	default:
 		to.Attempts = uint32(min(o.number, math.MaxInt32))
 	}
+	return nil
+}
+
+// setBackoff applies the option Backoff.
+func (o SendOption) setBackoff(to *kind.Message) error {
+	const limit = 30 * 24 * time.Hour
+	switch {
+	case to.Timeout == 0:
+		return errors.New("the option Backoff applies only to tasks")
+	case o.duration < time.Millisecond || o.longest < o.duration || o.longest > limit:
+		return fmt.Errorf("invalid back-off from %v to %v: the delays must be in order, and between 1ms and 30 days", o.duration, o.longest)
+	}
+	to.FirstRetry, to.LastRetry = uint32(o.duration.Milliseconds()), uint32(o.longest.Milliseconds())
 	return nil
 }
 

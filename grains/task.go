@@ -46,10 +46,10 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // failure.Refusal, or when the limit set by [Attempts] is reached. The grain then receives the
 // [Result], exactly once.
 //
-// The options are [Named], [Timeout], [Attempts], and either [After] or [At], which delay the first
-// attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or sending a
-// message under the same name. Canceling a task ends its context. The grain receives no result from
-// a canceled task.
+// The options are [Named], [Timeout], [Attempts], [Backoff], and either [After] or [At], which delay
+// the first attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or
+// sending a message under the same name. Canceling a task ends its context. The grain receives no
+// result from a canceled task.
 //
 // A task counts as one of the grain's pending messages. Start fails the turn under the same
 // conditions as [WriteMethod.Send].
@@ -77,6 +77,14 @@ func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, 
 // a task may run more than n times. However, if the node crashes during ten consecutive attempts,
 // the task may be the cause, so it ends with OUTCOME_UNKNOWN regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
+
+// Backoff sets the delay after a task's first failed attempt, and the longest delay. Both must be
+// between 1 ms and 30 days. The delay doubles with each failure, and jitter shortens it by up to half.
+// The default is Backoff(time.Second, 5*time.Minute). An attempt can ask for a longer delay by
+// returning an error made with [failure.Error.After].
+func Backoff(first, longest time.Duration) SendOption {
+	return SendOption{is: optionBackoff, duration: first, longest: longest}
+}
 
 // Result is the outcome of a task.
 type Result[Q, A any] struct {

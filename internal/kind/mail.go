@@ -38,6 +38,8 @@ type Message struct {
 	// milliseconds. Attempts limits the failed attempts, or is 0.
 	Timeout  int64
 	Attempts uint32
+	// FirstRetry and LastRetry are a task's first and longest delay in milliseconds, or 0.
+	FirstRetry, LastRetry uint32
 	// Schedule is set if the message is a periodic reminder; see schedule.Parse. Due is then the
 	// time of the first tick.
 	Schedule string

@@ -34,7 +34,7 @@ type Tasker interface {
 type Task interface {
 	// Run runs one attempt, and returns the encoded reply. The error is either ErrInterrupted or a
 	// *failure.Error. The reasons REFUSED and LIMIT end the task. Any other reason fails only the
-	// attempt. Run may be called concurrently.
+	// attempt, and its RetryAfter is the least delay before the next one. Run may be called concurrently.
 	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
 }
 
