@@ -282,9 +282,14 @@ func (o *operator) wipe() {
 
 // restore restores the cluster from its backup, following the steps in docs/backup.md.
 func (o *operator) restore() bool {
-	w, members := o.world, o.world.members()
+	w := o.world
 	w.log.Info("the operator restores the backup")
+	spare, checkForgotten := o.forgetNode()
 	o.wipe()
+	if spare != nil {
+		spare.member.Store(true)
+	}
+	members := w.members()
 	first := members[0]
 	files := first.disk.mount().fs
 	_, err := vfs.Clone(o.backup.files, files, backupDir, backupDir)
@@ -299,6 +304,6 @@ func (o *operator) restore() bool {
 		m.start()
 		pass(time.Second)
 	}
-	return w.eventually("the restored cluster is healthy", o.healthy) &&
+	return w.eventually("the restored cluster is healthy", o.healthy) && checkForgotten() &&
 		w.eventually("the restored grains are resumed", func(ctx context.Context) error { return first.running().ResumeGrains(ctx) })
 }
