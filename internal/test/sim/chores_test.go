@@ -167,6 +167,7 @@ func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreRepor
 func (l *choreList) repeat(t *grains.Turn, o choreOrder) {
 	now := t.Now()
 	l.Armed, l.Ticks, l.Tick = o.ID, 5, now.UnixMilli()
+	t.Cancel("repeat") // so that an overdue tick of the same schedule is not kept
 	choreTick.Send(t, t.Key(), o, grains.Named("repeat"), grains.Every(o.Takes), grains.At(now.Add(o.Takes)))
 }
 

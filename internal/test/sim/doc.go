@@ -31,6 +31,9 @@
 // and keep writing to their grain after a cancellation or a move. After the faults, a node is
 // restarted or drained during tasks, each of which must run once and deliver one result.
 //
+// One worker keeps setting the same schedules again, which must not skip or move a tick. Another sends
+// messages between the grains of a kind that the newer program has renamed.
+//
 // Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
 // value must be closed exactly once, and never while it is in use.
 //
