@@ -177,6 +177,9 @@ func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
 	var one [1]*message
 	for _, msg := range slices.Backward(ib.appendCancelled(one[:0], g, by)) {
 		ml.remove(g, ib, msg)
+		if msg.reminder && msg.GetTask() == nil { // an attempt may still refer to a task
+			ml.shard.rt.messagePool.put(msg)
+		}
 	}
 }
 

@@ -102,13 +102,15 @@ func (a *agenda) first() *message {
 	return a.slots[0].msg
 }
 
-// named returns the reminders and tasks that have a name. There is at most one, unless an import or an
-// operator has added another. The result is valid until the agenda changes.
-func (a *agenda) named(name string) []*message { return a.byName.find(a.slots, nameKey, name) }
+// appendNamed appends the reminders and tasks that have a name. There is at most one, unless an import
+// or an operator has added another.
+func (a *agenda) appendNamed(to []*message, name string) []*message {
+	return a.byName.find(to, a.slots, nameKey, name)
+}
 
 // queuedTask returns the task with the given ticket, or nil.
 func (ib *inbox) queuedTask(ticket uint64) *message {
-	if found := ib.agenda.byTicket.find(ib.agenda.slots, ticketKey, ticket); len(found) > 0 {
+	if found := ib.agenda.byTicket.find(make([]*message, 0, 1), ib.agenda.slots, ticketKey, ticket); len(found) > 0 {
 		return found[0]
 	}
 	return nil
@@ -130,41 +132,56 @@ func (s *messageSet) set(msg *message, member bool) {
 // unindexed is the size up to which an agenda is searched without an index.
 const unindexed = 8
 
-// agendaIndex finds the messages of an agenda by a key. It is nil until the first search of a large
-// agenda, so that other grains do not pay for it.
-type agendaIndex[K comparable] map[K][]*message
+// agendaIndex finds the messages of an agenda by a key. Its maps are nil until the first search of a
+// large agenda, so that other grains do not pay for them.
+type agendaIndex[K comparable] struct {
+	one  map[K]*message
+	more map[K][]*message // the messages whose key was already in the other map
+}
 
-func (x *agendaIndex[K]) find(slots agendaHeap, keyOf func(*message) K, key K) (found []*message) {
+// find appends the messages that have a key.
+func (x *agendaIndex[K]) find(to []*message, slots agendaHeap, keyOf func(*message) K, key K) []*message {
 	var none K
-	if *x == nil && len(slots) <= unindexed || key == none {
+	if x.one == nil && len(slots) <= unindexed || key == none {
 		for _, slot := range slots {
 			if keyOf(slot.msg) == key {
-				found = append(found, slot.msg)
+				to = append(to, slot.msg)
 			}
 		}
-		return found
+		return to
 	}
-	if *x == nil {
-		*x = make(agendaIndex[K])
+	if x.one == nil {
+		x.one, x.more = make(map[K]*message), make(map[K][]*message)
 		for _, slot := range slots {
 			x.add(keyOf(slot.msg), slot.msg)
 		}
 	}
-	return (*x)[key]
+	if msg := x.one[key]; msg != nil {
+		to = append(to, msg)
+	}
+	return append(to, x.more[key]...)
 }
 
 func (x *agendaIndex[K]) add(key K, msg *message) {
 	var none K
-	if *x != nil && key != none {
-		(*x)[key] = append((*x)[key], msg)
+	switch {
+	case x.one == nil, key == none:
+	case x.one[key] == nil:
+		x.one[key] = msg
+	default:
+		x.more[key] = append(x.more[key], msg)
 	}
 }
 
 func (x *agendaIndex[K]) remove(key K, msg *message) {
-	if all := (*x)[key]; len(all) > 1 {
-		(*x)[key] = slices.DeleteFunc(all, func(other *message) bool { return other == msg })
-	} else {
-		delete(*x, key)
+	more := x.more[key]
+	switch at := slices.Index(more, msg); {
+	case at < 0:
+		delete(x.one, key)
+	case len(more) == 1:
+		delete(x.more, key)
+	default:
+		x.more[key] = slices.Delete(more, at, at+1)
 	}
 }
 

@@ -152,7 +152,7 @@ func (ib *inbox) forgetChange(msg *message) {
 func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*message {
 	switch {
 	case by.Name != "":
-		to = append(to, ib.agenda.named(by.Name)...)
+		to = ib.agenda.appendNamed(to, by.Name)
 		if !by.Cancel || ib.own.n == 0 {
 			break
 		}

@@ -29,7 +29,7 @@ const scheduleRetry = 60_000
 // already have written.
 func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
 	s := ml.shard
-	named := ib.agenda.named(sent.Name)
+	named := ib.agenda.appendNamed(nil, sent.Name)
 	if len(named) != 1 || !named[0].hasTicksOf(sent, s.now()) {
 		return false
 	}

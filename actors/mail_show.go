@@ -75,7 +75,7 @@ func (ib *inbox) find(id string) *message {
 	if err != nil {
 		return nil
 	}
-	for _, messages := range [][]*message{ib.agenda.byOrigin.find(ib.agenda.slots, originKey, origin), ib.messages} {
+	for _, messages := range [][]*message{ib.agenda.byOrigin.find(nil, ib.agenda.slots, originKey, origin), ib.messages} {
 		for _, msg := range messages {
 			if msg.GetOriginNumber() == origin && (msg.id() == id || msg.id()+msg.tick() == id) {
 				return msg

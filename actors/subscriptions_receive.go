@@ -190,7 +190,7 @@ func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.
 func (sb *subscriptions) run(index int, g *grain, n int, by *call) {
 	s, ib := sb.shard, g.inbox()
-	if by == nil || len(ib.messages) > n || ib.called {
+	if by == nil || ib.size() > n || ib.called {
 		s.mail.scheduleTurn(index, g)
 		return
 	}

@@ -210,3 +210,30 @@ func TestManyRemindersStayInMemory(t *testing.T) {
 		})
 	}
 }
+
+// TestManyRefusedReminders checks that refused reminders are kept and reported. Retrying them gives the
+// grain several reminders with one name, all of which Cancel must remove.
+func TestManyRefusedReminders(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		e := newErrands(t, actors.Config{}, steps{
+			"set": sends("refuse", grains.After(0), grains.Named("x")), "refuse": func(*grains.Turn) error { return errClosedToday },
+		})
+		for range 20 {
+			e.run("k", "set")
+			synctest.Wait()
+		}
+		e.run("k", "cancel")
+		e.checkTroubles("when they are refused", 1, 0)
+		e.wantStuck("", 20, "")
+		e.pause()
+		for range 20 {
+			if err := e.command(handles.GrainRetry, "k"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		e.run("k", "cancel")
+		e.wantStatus()
+		e.checkTroubles("when they are canceled", 0, 0)
+	})
+}
