@@ -66,7 +66,7 @@ func conversations(m Model) *grains.Kind {
 		grains.OnWrite(Ask, (*Conversation).Ask),
 		grains.OnWrite(Stop, (*Conversation).Stop),
 		grains.OnRead(Status, (*Conversation).Status),
-		grains.OnWrite(Emit, (*Conversation).Emit),
+		grains.OnWrite(Emit, (*Conversation).Emit).Internal(),
 		grains.OnTask(Answer, m.answer, (*Conversation).finish),
 	).Keeps(Events, History)
 }

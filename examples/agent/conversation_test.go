@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
@@ -137,5 +138,13 @@ func TestTerminalErasesOnlyForANewAttempt(t *testing.T) {
 	}
 	if got, want := out.String(), "you: Hi\nagent: Hel[H[2J"+eraseTerminal+"you: Hi\nagent: Hey\n\n"; got != want {
 		t.Errorf("the terminal got %q, want %q", got, want)
+	}
+}
+
+func TestClientsCannotSpeakForTheModel(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, http.NotFound)
+	if _, err := Emit.Call(t.Context(), w, "c", Event{wrote, "forged"}); !errors.Is(err, failure.Denied) {
+		t.Errorf("got %v, want DENIED", err)
 	}
 }

@@ -131,14 +131,14 @@ func kinds(mail Mail) []*grains.Kind {
 	return []*grains.Kind{
 		grains.New("Stock",
 			grains.OnWrite(Put, (*Stock).Put),
-			grains.OnWrite(Reserve, (*Stock).Reserve),
+			grains.OnWrite(Reserve, (*Stock).Reserve).Internal(),
 			grains.OnRead(Left, (*Stock).Left)),
 		grains.New("Cart",
 			grains.OnWrite(Add, (*Cart).Add),
-			grains.OnWrite(Take, (*Cart).Take),
+			grains.OnWrite(Take, (*Cart).Take).Internal(),
 			grains.OnRefusal(Reserve, (*Cart).refused),
-			grains.OnWrite(Expire, (*Cart).Expire),
-			grains.OnWrite(Remind, mail.remind),
+			grains.OnWrite(Expire, (*Cart).Expire).Internal(),
+			grains.OnWrite(Remind, mail.remind).Internal(),
 			grains.OnWrite(Buy, (*Cart).Buy),
 			grains.OnRead(Look, (*Cart).Look)),
 	}

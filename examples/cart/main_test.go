@@ -105,3 +105,16 @@ func TestBuy(t *testing.T) {
 		t.Errorf("%v was mailed", s.mails)
 	}
 }
+
+func TestClientsCannotCallSteps(t *testing.T) {
+	s, errs := open(t), make(map[string]error)
+	_, errs["Reserve"] = Reserve.Call(t.Context(), s, "tea", Reservation{"alice", 1})
+	_, errs["Take"] = Take.Call(t.Context(), s, "alice", Pieces{"tea", 100})
+	_, errs["Expire"] = Expire.Call(t.Context(), s, "alice", struct{}{})
+	_, errs["Remind"] = Remind.Call(t.Context(), s, "alice", nil)
+	for method, err := range errs {
+		if !errors.Is(err, failure.Denied) {
+			t.Errorf("%s: got %v, want DENIED", method, err)
+		}
+	}
+}

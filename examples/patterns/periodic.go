@@ -73,6 +73,6 @@ func subscriptions(b Billing) *grains.Kind {
 	return grains.New("Subscription",
 		grains.OnWrite(Subscribe, (*Subscription).Subscribe),
 		grains.OnWrite(Unsubscribe, (*Subscription).Unsubscribe),
-		grains.OnWrite(Renew, (*Subscription).Renew),
+		grains.OnWrite(Renew, (*Subscription).Renew).Internal(),
 		grains.OnTask(SendInvoice, b.SendInvoice, (*Subscription).invoiced))
 }

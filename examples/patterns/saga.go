@@ -1,10 +1,12 @@
 package main
 
 import (
+	"context"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // Booking is the state of one saga. The grain's key is the booking's ID.
@@ -109,12 +111,26 @@ func stepRefused[Q any](b *Booking, t *grains.Turn, _ grains.Refused[Q]) error {
 
 var bookings = grains.New("Booking",
 	grains.OnWrite(Book, (*Booking).Book),
-	grains.OnWrite(Held, (*Booking).Held),
-	grains.OnWrite(Charged, (*Booking).Charged),
-	grains.OnWrite(Timeout, (*Booking).Timeout),
+	grains.OnWrite(Held, (*Booking).Held).Internal(),
+	grains.OnWrite(Charged, (*Booking).Charged).Internal(),
+	grains.OnWrite(Timeout, (*Booking).Timeout).Internal(),
 	grains.OnRefusal(Hold, stepRefused[string]),
 	grains.OnRefusal(Charge, stepRefused[Bill]),
 	grains.OnRead(Status, func(b *Booking, _ *grains.View, _ struct{}) (string, error) { return b.Status, nil }))
+
+// book starts a booking, and waits until it is confirmed or canceled. It may be
+// called again with the same id.
+func book(ctx context.Context, cluster handles.Invoker, id string, o Order) (status string, err error) {
+	if _, err := Book.IdempotencyKey(id).Call(ctx, cluster, id, o); err != nil {
+		return "", err
+	}
+	for status, err = range Status.Watch(ctx, cluster, id, struct{}{}) {
+		if err != nil || status == confirmed || status == canceled {
+			break
+		}
+	}
+	return status, err
+}
 
 // Seat is the state of one seat. Booking is empty while the seat is free.
 type Seat struct{ Booking string }
@@ -149,6 +165,6 @@ func (s *Seat) Release(_ *grains.Turn, booking string) (none struct{}, err error
 func (s *Seat) Holder(_ *grains.View, _ struct{}) (string, error) { return s.Booking, nil }
 
 var seats = grains.New("Seat",
-	grains.OnWrite(Hold, (*Seat).Hold),
-	grains.OnWrite(Release, (*Seat).Release),
+	grains.OnWrite(Hold, (*Seat).Hold).Internal(),
+	grains.OnWrite(Release, (*Seat).Release).Internal(),
 	grains.OnRead(Holder, (*Seat).Holder))

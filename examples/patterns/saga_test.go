@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 )
 
@@ -88,4 +89,32 @@ func TestSagaTimesOut(t *testing.T) {
 			expect(t, w, Balance, "alice", 100)
 		})
 	}
+}
+
+func TestBookWaitsForTheResult(t *testing.T) {
+	w := newBank(t, accounts, seats, bookings)
+	for _, test := range []struct{ id, want string }{{"first", confirmed}, {"same-seat", canceled}, {"first", confirmed}} {
+		if got, err := book(t.Context(), w, test.id, Order{"7A", "alice", 30}); got != test.want || err != nil {
+			t.Errorf("%s: got %q, %v; want %q", test.id, got, err, test.want)
+		}
+	}
+	expect(t, w, Balance, "alice", 70)
+}
+
+func expectDenied[Q any](t *testing.T, m grains.WriteMethod[Q, struct{}], in Q) {
+	t.Helper()
+	w := newBank(t, accounts, seats, bookings, subscriptions(Billing{}))
+	if _, err := m.Call(t.Context(), w, "alice", in); !errors.Is(err, failure.Denied) {
+		t.Errorf("got %v, want DENIED", err)
+	}
+}
+
+func TestClientsCannotCallSteps(t *testing.T) {
+	expectDenied(t, Held, struct{}{})
+	expectDenied(t, Charged, struct{}{})
+	expectDenied(t, Timeout, struct{}{})
+	expectDenied(t, Hold, "trip")
+	expectDenied(t, Release, "trip")
+	expectDenied(t, Charge, Bill{"trip", 1})
+	expectDenied(t, Renew, struct{}{})
 }
