@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/jsonvalue"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -26,7 +27,7 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 	}
 	next := h.newState()
 	if len(record) > 0 {
-		if next, err = h.decodeSupervised(t, record); isTooNew(err) {
+		if next, err = h.decodeImported(t, record); isTooNew(err) {
 			return false, err
 		} else if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "cannot decode the state: %s", excerpt(err))
@@ -39,7 +40,7 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 	absent, same := false, false // a state that cannot be decoded or encoded counts as present and different
 	if s.readable(t) {
 		have, err := s.Append(nil)
-		absent, same = err == nil && len(have) == 0, err == nil && bytes.Equal(have, want)
+		absent, same = err == nil && len(have) == 0, err == nil && kind.SameState(have, want)
 	}
 	if !q.Replaces(absent, same) {
 		return false, nil
@@ -48,6 +49,27 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 		q.Unknown = cmp.Or(h.unknownFieldOf(record), q.Unknown)
 	}
 	return true, s.replace(t, next)
+}
+
+// decodeImported is like decodeSupervised, but also accepts integers that are written as 3.0 or 1e3.
+func (m *machine) decodeImported(t *kind.Turn, record []byte) (*state, error) {
+	s, err := m.decodeSupervised(t, record)
+	if err == nil {
+		return s, nil
+	}
+	var e storev1.GrainState
+	if proto.Unmarshal(record, &e) != nil || e.GetType() != 0 {
+		return nil, err
+	}
+	plain, changed := jsonvalue.Integers(e.GetState())
+	if !changed {
+		return nil, err
+	}
+	e.State = plain
+	if record, err = proto.Marshal(&e); err != nil {
+		return nil, err
+	}
+	return m.decodeSupervised(t, record)
 }
 
 // unknownFieldOf returns a member of a record's JSON state for which the state type has no field, or

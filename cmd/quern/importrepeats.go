@@ -8,6 +8,8 @@ import (
 	"hash/maphash"
 	"slices"
 
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -41,11 +43,14 @@ func skipPiece(string, int, *quernv1.KeyRecord) error { return nil }
 
 // contentOf returns the bytes by which repeats of a key are compared. Collections may be too large
 // to compare, so a key that has collections counts as different from every repeat.
-func (i *importer) contentOf(record *quernv1.KeyRecord) []byte {
+func (i *importer) contentOf(of string, record *quernv1.KeyRecord) []byte {
 	if record.Collections != nil {
 		return fmt.Appendf(nil, "key %d of the file", i.number)
 	}
-	return record.GetState()
+	if of == handles.KindCounter || of == handles.KindMap || of == handles.KindLock {
+		return record.GetState()
+	}
+	return kind.CanonicalState(record.GetState())
 }
 
 // checkRepeats returns an error if two lines have different states for the same key. The check
@@ -56,7 +61,7 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 	seed := maphash.MakeSeed()
 	all := make([]hashes, 0, i.found.total())
 	err := i.each(ctx, "checked", skipPiece, func(kind string, _ int, record *quernv1.KeyRecord) error {
-		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, i.contentOf(record))})
+		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, i.contentOf(kind, record))})
 		return nil
 	})
 	if err != nil {
@@ -88,10 +93,10 @@ func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool
 		name := kindAndKey{kind, record.GetKey()}
 		switch earlier, ok := seen[name]; {
 		case !ok && suspect(name):
-			seen[name] = occurrence{line, i.contentOf(record)}
+			seen[name] = occurrence{line, i.contentOf(kind, record)}
 		case ok && record.Collections != nil:
 			return fmt.Errorf("lines %d and %d both hold %s %q, which has collections; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
-		case ok && !bytes.Equal(earlier.state, i.contentOf(record)):
+		case ok && !bytes.Equal(earlier.state, i.contentOf(kind, record)):
 			return fmt.Errorf("lines %d and %d have different contents for %s %q; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
 		}
 		return nil

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/jsonvalue"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -92,8 +93,8 @@ type messageLine struct {
 // taskLine is a quern.store.v1.TaskRecord, without the fields that are valid only in the task's shard.
 type taskLine struct {
 	TimeoutMs   number       `json:"timeout_ms,omitempty"`
-	MaxAttempts uint32       `json:"max_attempts,omitempty"`
-	Attempt     uint32       `json:"attempt,omitempty"`
+	MaxAttempts count        `json:"max_attempts,omitempty"`
+	Attempt     count        `json:"attempt,omitempty"`
 	Ended       bool         `json:"ended,omitempty"`
 	Reply       []byte       `json:"reply,omitempty"`
 	Error       *refusalLine `json:"error,omitempty"`
@@ -105,7 +106,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 		return nil
 	}
 	return &storev1.TaskRecord{
-		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: t.MaxAttempts, Attempt: t.Attempt, Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
+		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
 	}
 }
 
@@ -148,7 +149,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			one.Anonymous = info.IsAnonymous()
 		}
 		if t := m.GetTask(); t != nil {
-			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
+			one.Task = &taskLine{number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
 		}
 		if r := m.GetRepeat(); r != nil {
 			one.Repeat = &repeatLine{r.GetSchedule(), r.GetStarted()}
@@ -266,6 +267,16 @@ func (n *number) UnmarshalJSON(b []byte) error {
 	return err
 }
 
+// count is like number for an unsigned 32-bit integer.
+type count uint32
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *count) UnmarshalJSON(b []byte) error {
+	v, err := parseUint32("count", b)
+	*n = count(v)
+	return err
+}
+
 // long is an integer that can exceed 2^53, and is therefore written in quotes.
 type long uint64
 
@@ -317,8 +328,7 @@ func parseInt(value []byte) (int64, error) {
 		return 0, fmt.Errorf("%s is ambiguous: write the number without a decimal point or separator", excerpt(value))
 	}
 	// A program that treats all numbers as floating point may have written 5.0 or 1e3.
-	f, wrong := strconv.ParseFloat(bare(value), 64)
-	if n = int64(f); wrong != nil || float64(n) != f || n >= 1<<53 || n <= -1<<53 {
+	if n, err = strconv.ParseInt(jsonvalue.Integer(bare(value)), 10, 64); err != nil {
 		return 0, fmt.Errorf("%.40s: %w", value, errNumber)
 	}
 	return n, nil
@@ -347,7 +357,7 @@ func parseTime(value []byte) (int64, error) {
 	if text == "" {
 		return 0, nil
 	}
-	if ms, err := strconv.ParseInt(text, 10, 64); err == nil {
+	if ms, err := strconv.ParseInt(jsonvalue.Integer(text), 10, 64); err == nil {
 		return ms, nil
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05Z07:00", "2006-01-02T15:04:05Z0700"} {

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/quern-io/quern/internal/jsonvalue"
 )
 
 // The keys of entries are encoded so that comparing the bytes gives the same order as comparing
@@ -158,10 +160,10 @@ func (t KeyType) FromJSON(text []byte) (key []byte, err error) {
 func appendKeyJSON(b []byte, field string, value []byte, last bool) ([]byte, bool) {
 	switch field {
 	case KeyInt:
-		v, err := strconv.ParseInt(string(value), 10, 64)
+		v, err := strconv.ParseInt(jsonvalue.Integer(string(value)), 10, 64)
 		return AppendKeyInt(b, v), err == nil
 	case KeyUint:
-		v, err := strconv.ParseUint(string(value), 10, 64)
+		v, err := strconv.ParseUint(jsonvalue.Integer(string(value)), 10, 64)
 		return AppendKeyUint(b, v), err == nil
 	case KeyString:
 		var s *string

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/jsonvalue"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -72,7 +73,14 @@ func convertEntry(k Keeper, of Collection, e *quernv1.KeyEntry) (ImportedEntry, 
 	if e.GetAtMs() < 0 || e.GetAtMs() > MaxDue || e.GetAtMs() != 0 && of.KeyType != "" {
 		return ImportedEntry{}, fmt.Errorf("the time %d is invalid for an entry of %s", e.GetAtMs(), of.describe())
 	}
-	stored, err := k.EntryFromJSON(of.Name, Entry{Version: e.GetVersion(), Type: e.GetType(), Time: e.GetAtMs(), Value: e.GetValue()})
+	imported := Entry{Version: e.GetVersion(), Type: e.GetType(), Time: e.GetAtMs(), Value: e.GetValue()}
+	stored, err := k.EntryFromJSON(of.Name, imported)
+	if err != nil && imported.Type == 0 {
+		if plain, changed := jsonvalue.Integers(imported.Value); changed {
+			imported.Value = plain
+			stored, err = k.EntryFromJSON(of.Name, imported)
+		}
+	}
 	if err != nil {
 		return ImportedEntry{}, err
 	}

@@ -1,7 +1,6 @@
 package scan
 
 import (
-	"bytes"
 	"context"
 	"slices"
 
@@ -41,7 +40,7 @@ func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *
 			keys[n] = append(record.AppendEntryPrefix(nil, k.Name(), in.GetKey(), heads[at].Generation), e.Key...)
 		}
 		err := s.Records.Read(ctx, shard, keys, func(n int, value []byte) {
-			if bytes.Equal(value, entries[n].Record) {
+			if kind.SameEntry(value, entries[n].Record) {
 				same++
 			}
 		})
