@@ -99,6 +99,9 @@ type taskLine struct {
 	Reply       []byte       `json:"reply,omitempty"`
 	Error       *refusalLine `json:"error,omitempty"`
 	StoreID     []byte       `json:"store_id,omitempty"`
+	// Earlier readers ignore these members.
+	FirstRetryMs uint32 `json:"first_retry_ms,omitempty"`
+	LastRetryMs  uint32 `json:"last_retry_ms,omitempty"`
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
@@ -107,6 +110,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 	}
 	return &storev1.TaskRecord{
 		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
+		FirstRetryMs: t.FirstRetryMs, LastRetryMs: t.LastRetryMs,
 	}
 }
 
@@ -149,7 +153,10 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			one.Anonymous = info.IsAnonymous()
 		}
 		if t := m.GetTask(); t != nil {
-			one.Task = &taskLine{number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
+			one.Task = &taskLine{
+				number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId(),
+				t.GetFirstRetryMs(), t.GetLastRetryMs(),
+			}
 		}
 		if r := m.GetRepeat(); r != nil {
 			one.Repeat = &repeatLine{r.GetSchedule(), r.GetStarted()}
