@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/jsonvalue"
 	"github.com/quern-io/quern/internal/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -160,10 +162,25 @@ func (m *method) decode(q *command, t *Turn) (in unsafe.Pointer, as encoding, er
 		}
 		in, err = t.lent, m.request.decodeInto(q.GetRequest(), t.lent, as, q.GetStrict())
 	}
+	if err != nil && as == asJSON {
+		in, err = m.decodeAgain(q, err)
+	}
 	if err != nil {
 		return nil, as, failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(m.request.goType), err)
 	}
 	return in, as, nil
+}
+
+// decodeAgain handles a JSON request whose decoding has failed with the given error. It accepts
+// integers that are written as 3.0 or 1e3, and explains a request that is not JSON at all.
+func (m *method) decodeAgain(q *command, failed error) (unsafe.Pointer, error) {
+	if !json.Valid(q.GetRequest()) {
+		return nil, fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, failed)
+	}
+	if plain, changed := jsonvalue.Integers(q.GetRequest()); changed {
+		return m.request.decode(plain, asJSON, q.GetStrict())
+	}
+	return nil, failed
 }
 
 // describe returns a command's request as JSON.

@@ -35,20 +35,31 @@ func arrange(root *kong.Node, args []string) (out []string, named int) {
 			flags = append(flags, arg)
 		}
 	}
-	words := 0
-	for node := root; words < len(rest); words++ {
-		if node = child(node, rest[words]); node == nil {
+	words, command := 0, root
+	for ; words < len(rest); words++ {
+		next := child(command, rest[words])
+		if next == nil {
 			break
 		}
+		command = next
 	}
 	if named != noDashes {
 		named = max(0, named-words)
 	}
 	out = append(rest[:words:words], flags...)
 	if words < len(rest) {
-		out = append(append(out, "--"), rest[words:]...)
+		out = append(append(out, "--"), splitGrain(command, rest[words:])...)
 	}
 	return out, named
+}
+
+// splitGrain lets a command whose first arguments are a kind and a key take them as KIND/KEY, the form
+// in which Quern prints a grain. A key can contain a slash, but a kind cannot.
+func splitGrain(command *kong.Node, args []string) []string {
+	if p := command.Positional; len(p) < 2 || p[0].Name != "kind" || p[1].Name != "key" {
+		return args
+	}
+	return append(strings.SplitN(args[0], "/", 2), args[1:]...)
 }
 
 // noDashes means that a command line has no "--".

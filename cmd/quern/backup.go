@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -72,6 +73,9 @@ func (k *backupCommand) viaNode(ctx context.Context, a *app, made *madeBackup, l
 		call, cancel := context.WithTimeout(ctx, k.Timeout)
 		out, err := c.Backup(call, in)
 		cancel()
+		if e, ok := errors.AsType[*failure.Error](err); ok && e.Reason == failure.UnknownMethod {
+			return errors.New(e.Message) // the node is not set up for backups, and the user has named no method
+		}
 		if err != nil {
 			return a.explain(err)
 		}

@@ -287,7 +287,7 @@ func TestShowCollections(t *testing.T) {
 		`show Room k seats --after [-3,"a\tb"] --limit 1`:        "[-2,\"a\\tb\"]\t2\n",
 		`show Room k seats --after [-2,"a\tb"] --reverse --json`: `{"key":[-3,"a\tb"],"value":3}` + "\n",
 		"show Room k lines --reverse --after 2":                  "",
-		"show Room nobody lines":                                 "",
+		"show Room nobody lines":                                 "quern: nothing is stored for Room/nobody, so it has the zero state\n",
 	} {
 		if got := command(t, 0, n, strings.Fields("grain "+args)...); got != want {
 			t.Errorf("%s: got %q, want %q", args, got, want)

@@ -139,8 +139,27 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 		fmt.Fprintf(a.stdout, "%s\n", state)
 		printCollections(a, collections)
 		printMessages(a, messages)
+		if len(collections) == 0 && len(messages) == 0 {
+			k.noteIfAbsent(ctx, a, c)
+		}
 		return nil
 	})
+}
+
+// noteIfAbsent says so if the grain is not stored. Every key has a grain, so a mistyped key is no error.
+// The note is omitted if the user may not list keys.
+func (k *grainShowCommand) noteIfAbsent(ctx context.Context, a *app, c connection) {
+	ctx, cancel := context.WithTimeout(ctx, k.Timeout)
+	defer cancel()
+	for first, err := range handles.Keys(ctx, c, k.Kind, handles.KeyOptions{Prefix: k.Key, PageSize: 1}) {
+		if err != nil || first.GetKey() == k.Key {
+			return
+		}
+		if first.GetKey() > k.Key {
+			break
+		}
+	}
+	fmt.Fprintf(a.stderr, "quern: nothing is stored for %s, so it has the zero state\n", printable(k.Kind+"/"+k.Key))
 }
 
 // waitingMessage is a grain's pending message, as the node reports it.

@@ -224,6 +224,7 @@ func TestStuckMessages(t *testing.T) {
 	}{
 		{"list --stuck Account --prefix bo", 0, `^KIND +KEY +MESSAGE +STATUS +FROM +TO +METHOD +REQUEST +ERROR\n(Account +bob +\S+ +refused +Account/bob +Account/bank +Owe +5 +quern: NO_DEBTS: a\x{FFFD}b\n){3}$`},
 		{"list --stuck --prefix alice --json", 0, `^({"kind":"Account","key":"alice","id":"\S+","status":"refused",.*"request":5,.*}\n){2}$`},
+		{"list --stuck Account/bob --json --limit 2", 0, `^({"kind":"Account","key":"bob",.*}\n){2}$`},
 		{"list --stuck --status failed", 0, "^$"},
 		{"list --stuck --status stuck", 1, `must be "refused" or "failed"`},
 		{"list", 2, "expected <kind>, or --stuck"},

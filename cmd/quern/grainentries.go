@@ -54,6 +54,9 @@ func (k *grainShowCommand) showEntries(ctx context.Context, a *app) error {
 			}
 		}
 	}
+	if shown == 0 && !k.JSON {
+		k.noteIfAbsent(ctx, a, c)
+	}
 	return nil
 }
 

@@ -56,13 +56,14 @@ func (k *grainListCommand) listStuck(ctx context.Context, a *app) error {
 	if k.KeysOnly {
 		return cli.Usagef("--keys-only cannot be combined with --stuck")
 	}
-	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
+	c, err := k.connect(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer c.Close() //nolint:errcheck // nothing was written
 	t, header := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0), "KIND\tKEY\tMESSAGE\tSTATUS\tFROM\tTO\tMETHOD\tREQUEST\tERROR\n"
 	defer t.Flush() //nolint:errcheck // a.out records the error
+	shown := 0
 	for m, err := range k.messages(ctx, c, k.Timeout, valueOf(k.Kind), k.Prefix) {
 		switch ref := m.GetRef(); {
 		case err != nil:
@@ -75,6 +76,9 @@ func (k *grainListCommand) listStuck(ctx context.Context, a *app) error {
 			fmt.Fprintf(t, "%s%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", header, a.out.cell(ref.GetKind()), a.out.cell(ref.GetKey()), ref.GetId(), m.GetStatus(),
 				a.out.cell(m.GetFrom()), a.out.cell(m.GetTo()), a.out.cell(stuckHandler(m)), a.out.cell(shorten(m.GetRequest())), a.out.cell(m.GetError()))
 			header = ""
+		}
+		if shown++; shown == k.Limit {
+			break
 		}
 	}
 	return nil

@@ -21,7 +21,16 @@ type lister struct {
 	JSON     bool          `name:"json" help:"Print the result as one line of JSON."`
 	Prefix   string        `type:"name" placeholder:"P" help:"List only keys with the prefix P."`
 	KeysOnly bool          `help:"Print only the keys, one per line. Special characters in keys are not escaped unless the output is a terminal or JSON."`
+	Limit    int           `placeholder:"N" help:"Print at most N entries, or all entries if N is 0 (default: all)."`
 	identity
+}
+
+// connect checks the flags, and connects to a node.
+func (k *lister) connect(ctx context.Context, a *app) (connection, error) {
+	if k.Limit < 0 {
+		return nil, cli.Usagef("--limit %d: must not be negative", k.Limit)
+	}
+	return a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
 }
 
 type (
@@ -32,7 +41,7 @@ type (
 		lister
 		Stuck bool `help:"List the messages that were refused or keep failing, on all nodes."`
 		stuckFilter
-		Kind *string `arg:"" optional:"" help:"The kind, such as Account. With --stuck, the default is all kinds."`
+		Kind *string `arg:"" optional:"" help:"The kind, such as Account, or KIND/PREFIX. With --stuck, the default is all kinds."`
 	}
 )
 
@@ -76,6 +85,12 @@ func (k *lockListCommand) Run(ctx context.Context, a *app) error {
 
 // Run lists the grains of a user-defined kind, or the stuck messages.
 func (k *grainListCommand) Run(ctx context.Context, a *app) error {
+	if kind, prefix, ok := strings.Cut(valueOf(k.Kind), "/"); ok {
+		if k.Prefix != "" {
+			return cli.Usagef("--prefix cannot be combined with KIND/PREFIX")
+		}
+		k.Kind, k.Prefix = &kind, prefix
+	}
 	switch err := checkOptional(k.Kind); {
 	case err != nil:
 		return err
@@ -101,7 +116,7 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 // list prints one line for each key. The function "show" formats a key's value, both as text and as
 // a value for --json.
 func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quernv1.ListedKey) (string, any)) error {
-	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
+	c, err := k.connect(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -109,7 +124,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 	lines := bufio.NewWriterSize(a.stdout, 64<<10)
 	defer lines.Flush() //nolint:errcheck // a.out records the error
 	a.stdout = lines
-	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix, Values: !k.KeysOnly}) {
+	shown := 0
+	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix, Values: !k.KeysOnly, PageSize: min(k.Limit, entriesPage)}) {
 		if err != nil {
 			return err
 		}
@@ -129,8 +145,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 		default:
 			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
 		}
-		if a.out.err != nil {
-			return a.out.err // the output can no longer be written
+		if shown++; shown == k.Limit || a.out.err != nil {
+			return a.out.err
 		}
 	}
 	return nil
