@@ -209,6 +209,7 @@
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
 // timers; see timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
+// An inbox keeps its reminders apart from the messages that must stay in order; see mail_agenda.go.
 //
 // # Tasks and periodic reminders
 //

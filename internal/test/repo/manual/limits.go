@@ -32,6 +32,8 @@ var bounds = []struct {
 	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
 	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
+	{"[reminders and other scheduled messages](grains.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
+	{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
 	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
 	{"running tasks per node (`--task-limit`)", "actors", "defaultTaskLimit", count, "further tasks wait"},
 	{"entries on their way to one subscriber of a feed", "actors", "defaultWindow", count, "later entries wait in the feed"},
