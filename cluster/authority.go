@@ -95,8 +95,8 @@ type Registry interface {
 	// Establish returns the cluster record. If no record exists, Establish creates one from the
 	// argument "want". A field that is zero in that argument matches any value in an existing
 	// record, and gets its default in a new record. Establish returns ErrRecord if the existing
-	// record is incompatible with the argument; see Record.Fit. A record whose index is want.Index
-	// counts as missing, and is replaced.
+	// record is incompatible with the argument; see Record.Fit. A record whose index is
+	// want.Index counts as missing, and is replaced.
 	Establish(ctx context.Context, want Record) (Record, error)
 	// Table waits for a change as specified by w, and returns a consistent snapshot of the cluster
 	// record, the placement and all locks.

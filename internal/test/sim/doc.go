@@ -55,6 +55,9 @@
 // a backup, the cluster is then restored from that backup and runs a second schedule. In some of the
 // other plans, the nodes write scheduled backups, and a recent one must be intact in the end.
 //
+// During a restore, the operator forgets to stop one node, if a spare machine can take its place. That
+// node must neither disturb the restored cluster nor acknowledge a write afterwards.
+//
 // The faults stay within the assumptions of docs/guarantees.md. In particular, the operator
 // replaces a disk or removes a node only if the cluster's status shows that doing so is safe.
 //
