@@ -51,7 +51,7 @@ func (f *grainFeed) Decode(ctx *kong.DecodeContext) (err error) {
 
 type grainFollowCommand struct {
 	remote
-	After string    `placeholder:"SEQ" help:"Start after the entry with this sequence number, or after the newest entry if SEQ is 'now' (default: start with the oldest entry). Append @ and the entry's time to fail if a restore has replaced the entry."`
+	After string    `placeholder:"SEQ" help:"Start after the entry with this sequence number, or after the newest entry if SEQ is 'now'. Append @ and the entry's time to fail if a restore has replaced the entry (default: start with the oldest entry)."`
 	Feed  grainFeed `arg:"" help:"KIND/FEED of a public feed, such as Room/lines."`
 	Key   string    `arg:"" type:"name" help:"The grain's key."`
 }
