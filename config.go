@@ -125,6 +125,10 @@ type Config struct {
 	// TaskLimit is the maximum number of tasks that the node runs at the same time. Further tasks
 	// wait in the store. The default is 4,096.
 	TaskLimit int
+	// TaskGrace is how long running tasks may take to finish before a stop or a shard move interrupts
+	// them. By default, a move waits for 20 seconds, and a stop for as long as [Node.Close] allows. A
+	// negative value interrupts tasks at once, which suits tasks that never end.
+	TaskGrace time.Duration
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
 	// disables the check.

@@ -84,6 +84,9 @@ type Config struct {
 	// TaskLimit is the maximum number of task attempts that run at the same time, across all shards.
 	// Further tasks wait in the store. Zero means 4,096.
 	TaskLimit int
+	// TaskGrace is how long HoldTasks waits for attempts, unless the node is stopping. Zero means 20
+	// seconds, and a negative value means not at all.
+	TaskGrace time.Duration
 	// WatchersPerKey and WatchersPerShard limit the number of watchers. Further watches fail with
 	// OVERLOADED. Zero means 16,384 and 65,536, respectively.
 	WatchersPerKey, WatchersPerShard int

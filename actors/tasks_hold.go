@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"time"
 )
@@ -9,8 +10,7 @@ import (
 // they need not be repeated. The shard keeps serving in the meantime, but starts no attempts.
 
 const (
-	// moveTaskTime is how long a move waits for attempts, unless the node is stopping.
-	moveTaskTime = 20 * time.Second
+	defaultTaskGrace = 20 * time.Second
 	// holdLapse is how long a hold outlasts its deadline, or the latest call of HoldTasks.
 	holdLapse = 3 * time.Second
 	// finishPoll is how often FinishTasks looks at the shards.
@@ -28,11 +28,11 @@ type taskHold struct {
 // caller repeats it for as long as it intends to give up the shard. The hold lapses soon after the
 // last call or after the time is over, so a move that fails cannot keep tasks from running.
 func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
-	if !r.hasTasks() {
+	if !r.hasTasks() || r.cfg.TaskGrace < 0 {
 		return true
 	}
 	ts, now := &r.shards[shard].published.Load().tasks, time.Now()
-	h := &taskHold{deadline: now.Add(moveTaskTime), renewed: now}
+	h := &taskHold{deadline: now.Add(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace)), renewed: now}
 	if deadline := r.taskSlots.stopBy.Load(); deadline != nil {
 		h.deadline = *deadline
 	} else if last := ts.hold.Load(); last != nil {

@@ -26,14 +26,16 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 		count = grains.Write[int, int]("Test", "Count") // has a slow handler
 	)
 	for name, row := range map[string]struct {
-		takes, timeout, closes time.Duration
-		runs                   int32
+		takes, timeout, closes, grace time.Duration
+		runs                          int32
 	}{
-		"in time":                {5 * time.Second, 10 * time.Second, 5 * time.Second, 1},
-		"long timeout":           {50 * time.Second, time.Hour, 50 * time.Second, 1},
-		"too slow":               {9 * time.Second, 10 * time.Second, 8 * time.Second, 2},
-		"no timeout":             {5 * time.Second, 0, 5 * time.Second, 1},
-		"too slow, and no limit": {50 * time.Second, 0, grains.SlowLimit, 2},
+		"in time":                {5 * time.Second, 10 * time.Second, 5 * time.Second, 0, 1},
+		"long timeout":           {50 * time.Second, time.Hour, 50 * time.Second, 0, 1},
+		"too slow":               {9 * time.Second, 10 * time.Second, 8 * time.Second, 0, 2},
+		"short grace":            {5 * time.Second, time.Hour, 2 * time.Second, 2 * time.Second, 2},
+		"long grace":             {9 * time.Second, 10 * time.Second, 8 * time.Second, time.Hour, 2},
+		"no timeout":             {5 * time.Second, 0, 5 * time.Second, 0, 1},
+		"too slow, and no limit": {50 * time.Second, 0, grains.SlowLimit, 0, 2},
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			var runs atomic.Int32
@@ -54,7 +56,7 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 				}))
 			store := reopenable{&shaky{Store: newStore()}}
 			open := func() *node.Node {
-				n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{k}}, node.Environment{Store: store})
+				n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, TaskGrace: row.grace, Kinds: []*grains.Kind{k}}, node.Environment{Store: store})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -100,6 +102,14 @@ func TestHoldOnTasksEnds(t *testing.T) {
 		}
 		e.run("k", "start")
 		e.wantAttemptBetween(1, 3*time.Second, 3*time.Second)
+	})
+	inBubble(t, "no grace", func(t *testing.T) {
+		e := newErrands(t, actors.Config{TaskGrace: -1}, nil)
+		e.run("k", "start")
+		e.wantAttempt(1)
+		if !e.rt.HoldTasks(0) {
+			t.Error("the move waits for the task")
+		}
 	})
 	inBubble(t, "the move keeps failing", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)

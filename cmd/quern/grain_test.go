@@ -266,7 +266,7 @@ func TestShowBackgroundWork(t *testing.T) {
 		return 0, t.Err()
 	}, func(*int, *grains.Turn, grains.Result[string, int]) error { return nil }))
 	open := func() func(args ...string) string {
-		node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Shards: 1, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{kind}})
+		node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Shards: 1, Listen: "127.0.0.1:0", TaskGrace: -1, Kinds: []*grains.Kind{kind}})
 		if err != nil {
 			t.Fatal(err)
 		}

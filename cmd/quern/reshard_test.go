@@ -143,6 +143,7 @@ func (s *shop) open(t *testing.T, config quern.Config) *quern.Node {
 		}
 		return nil
 	}), rooms(), s.tills())
+	config.TaskGrace = -1 // one task runs until it is interrupted
 	return openPurses(t, config)
 }
 

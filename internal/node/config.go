@@ -60,6 +60,7 @@ type Config struct {
 	MaxFollowers            int
 	IdempotencyRetention    time.Duration
 	TaskLimit               int
+	TaskGrace               time.Duration
 	MinFreeBytes            int64
 	BackupDir               string
 	BackupEvery             time.Duration

@@ -176,6 +176,7 @@ func (n *Node) start(ctx context.Context) error {
 	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
 	cfg.FollowerLimit, cfg.RestrictsImport = n.cfg.MaxFollowers, n.access.Restricts
 	cfg.TaskLimit, cfg.Tracer = n.cfg.TaskLimit, n.tracer
+	cfg.TaskGrace = n.cfg.TaskGrace
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
@@ -264,19 +265,20 @@ func (n *Node) Close(ctx context.Context) error {
 // leaves time for the rest of the shutdown. A member of a cluster does not wait for tasks here, but
 // hands over each shard when the shard's tasks have finished.
 func (n *Node) finishWork(ctx context.Context) {
-	until := time.Now().Add(kind.SlowLimit)
+	now, grace := time.Now(), cmp.Or(n.cfg.TaskGrace, kind.SlowLimit)
 	deadline, limited := ctx.Deadline()
+	share := deadline.Sub(now) / 5 * 4
 	if limited {
-		until = deadline.Add(-time.Until(deadline) / 5)
+		grace = min(cmp.Or(n.cfg.TaskGrace, share), share)
 	}
-	n.runtime.EndTasksBy(until)
+	n.runtime.EndTasksBy(now.Add(grace))
 	if n.member == nil {
 		n.runtime.FinishTasks(ctx) // first, because FinishHandlers turns callers away
 	}
 	if limited {
 		// Handlers that started while the tasks used up the time get half of what is left.
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, max(time.Until(until), time.Until(deadline)/2))
+		ctx, cancel = context.WithTimeout(ctx, max(share-time.Since(now), time.Until(deadline)/2))
 		defer cancel()
 	}
 	n.runtime.FinishHandlers(ctx, n.member == nil)
