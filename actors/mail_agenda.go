@@ -11,8 +11,9 @@ import (
 // have very many of them, so no turn walks the agenda.
 type agenda struct {
 	slots agendaHeap
-	// These sets hold the messages that have failed, and the ones that are kept for an operator.
-	failed, kept messageSet
+	// troubled groups the failed and refused messages, so that one message of each group is enough to
+	// summarize them.
+	troubled map[severity]messageSet
 	// byName finds the messages that a name cancels, byOrigin finds a message by its ID, and byTicket
 	// finds a queued task.
 	byName             agendaIndex[string]
@@ -21,9 +22,10 @@ type agenda struct {
 
 // agendaPlace is the part of a message that belongs to the agenda.
 type agendaPlace struct {
-	slot   int    // one more than the message's index in agenda.slots, or 0 if it is not there
-	since  int64  // when the message joined the agenda
-	ticket uint64 // the message's key in agenda.byTicket
+	slot     int      // one more than the message's index in agenda.slots, or 0 if it is not there
+	since    int64    // when the message joined the agenda
+	ticket   uint64   // the message's key in agenda.byTicket
+	severity severity // the message's key in agenda.troubled
 }
 
 // The following functions return a message's key in an index. A zero key is not indexed.
@@ -71,8 +73,7 @@ func (a *agenda) remove(msg *message) {
 	a.byName.remove(nameKey(msg), msg)
 	a.byOrigin.remove(originKey(msg), msg)
 	a.byTicket.remove(ticketKey(msg), msg)
-	delete(a.failed, msg)
-	delete(a.kept, msg)
+	a.classify(msg, severity{})
 	msg.place = agendaPlace{}
 	if len(a.slots) == 0 && cap(a.slots) > unindexed {
 		*a = agenda{} // maps and slices do not shrink
@@ -90,8 +91,7 @@ func (a *agenda) update(msg *message) {
 		a.byTicket.add(ticket, msg)
 		msg.place.ticket = ticket
 	}
-	a.failed.set(msg, msg.GetFailure() != "" && !msg.kept())
-	a.kept.set(msg, msg.kept())
+	a.classify(msg, severity{msg.GetFailure() != "", msg.stuck(), msg.kept(), msg.awaitsKind()})
 }
 
 // first returns the next message that needs a turn, or nil.
@@ -118,14 +118,25 @@ func (ib *inbox) queuedTask(ticket uint64) *message {
 
 type messageSet map[*message]struct{}
 
-func (s *messageSet) set(msg *message, member bool) {
+// severity identifies the messages that have the same effect on an inboxFailure. It is zero for a
+// message that has no effect.
+type severity struct{ failed, stuck, kept, unserved bool }
+
+// classify moves a message to a group of agenda.troubled.
+func (a *agenda) classify(msg *message, to severity) {
+	if to == msg.place.severity {
+		return
+	}
+	delete(a.troubled[msg.place.severity], msg)
+	msg.place.severity = to
 	switch {
-	case !member:
-		delete(*s, msg)
-	case *s == nil:
-		*s = messageSet{msg: {}}
+	case to == severity{}:
+	case a.troubled == nil:
+		a.troubled = map[severity]messageSet{to: {msg: {}}}
+	case a.troubled[to] == nil:
+		a.troubled[to] = messageSet{msg: {}}
 	default:
-		(*s)[msg] = struct{}{}
+		a.troubled[to][msg] = struct{}{}
 	}
 }
 

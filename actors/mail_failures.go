@@ -77,12 +77,9 @@ func (ml *mail) noteFailures(g *grain, ib *inbox) {
 	for _, msg := range ib.messages {
 		change.add(msg, ml.shard.now())
 	}
-	for msg := range ib.agenda.kept {
-		change.add(msg, ml.shard.now())
-		break // further ones would not change the summary
-	}
-	for msg := range ib.agenda.failed {
-		if change.add(msg, ml.shard.now()); change.failing && !g.standsIn() {
+	for _, group := range ib.agenda.troubled {
+		for msg := range group {
+			change.add(msg, ml.shard.now())
 			break
 		}
 	}

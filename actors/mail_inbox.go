@@ -204,6 +204,7 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 	if n >= inboxMessages || bytes >= inboxBytes {
 		return true
 	}
+	n += len(ib.agenda.slots) - ib.scheduled.n // tasks and refused messages are part of a backlog
 	if n < backlog && bytes < mailBytes || g.is(busy) {
 		return false
 	}

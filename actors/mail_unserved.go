@@ -2,7 +2,7 @@ package actors
 
 import (
 	"log/slog"
-	"net/url"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -43,7 +43,7 @@ func (r *Runtime) inboxHolder(name, key string) (int, string) {
 	if index := r.kindOf(name); index >= 0 && r.kinds[index].userCode {
 		return index, key
 	}
-	return r.standInIndex(), url.PathEscape(name) + "/" + key
+	return r.standInIndex(), strconv.Itoa(len(name)) + " " + name + key // an operation can name any kind, so no separator would be safe
 }
 
 // address returns the kind and the key under which the grain's messages and timers are stored.
@@ -51,9 +51,9 @@ func (g *grain) address() keyID {
 	if !g.standsIn() {
 		return keyID{g.kind.kind.Name(), g.key}
 	}
-	escaped, key, _ := strings.Cut(g.key, "/")
-	name, _ := url.PathUnescape(escaped) // inboxHolder has escaped the name
-	return keyID{name, key}
+	length, both, _ := strings.Cut(g.key, " ")
+	n, _ := strconv.Atoi(length) // see inboxHolder
+	return keyID{both[:n], both[n:]}
 }
 
 // fillUnserved continues fillCall for a kind that the node does not serve. It fails with UNKNOWN_KIND
@@ -71,7 +71,11 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 	redirected := *op
 	redirected.Key = key
 	redirected.IdempotencyKey = "" // no node would ever remove the stored result
-	return r.fillRare(&redirected, index)
+	c, err := r.fillRare(&redirected, index)
+	if err == nil {
+		c.represents = 0 // keeps the stand-in out of the list of hot keys
+	}
+	return c, err
 }
 
 // awaitsKind reports whether a stand-in has marked the message.
