@@ -35,8 +35,7 @@ const (
 )
 
 // serviceConfig makes gRPC try the addresses in order and never retry a call.
-const serviceConfig = `{"loadBalancingConfig":[{"pick_first":{}}],` +
-	`"methodConfig":[{"name":[{}],"maxResponseMessageBytes":%d}]}`
+const serviceConfig = `{"loadBalancingConfig":[{"pick_first":{}}]}`
 
 // ErrUnreachable is wrapped by the error of a call that was not sent because no node could be
 // reached. The call changed nothing and can be retried.
@@ -221,7 +220,8 @@ func (c *Client) dialOptions(addrs []string, d *dialer) []grpc.DialOption {
 		grpc.WithTransportCredentials(c.credentials()),
 		grpc.WithContextDialer(d.dial),
 		grpc.WithNoProxy(),
-		grpc.WithDefaultServiceConfig(fmt.Sprintf(serviceConfig, o.MaxMessageBytes)),
+		grpc.WithDefaultServiceConfig(serviceConfig),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(o.MaxMessageBytes)), // a call could not raise a limit in the service config
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(),
 		grpc.WithIdleTimeout(0),
