@@ -21,7 +21,8 @@ const GrainDelete = "$delete"
 
 // These built-in methods manage a grain's pending messages. Every user-defined kind has these
 // methods. GrainMessages lists the messages; GrainRetry and GrainDrop take a message's id. The
-// requests and replies of all three methods are JSON.
+// requests and replies of all three methods are JSON. If a grain has too many reminders to list, the
+// last element of the list has the number of the missing ones in its member "omitted".
 const (
 	GrainMessages = "$messages"
 	GrainRetry    = "$retry"

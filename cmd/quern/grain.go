@@ -107,11 +107,13 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		state, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainState})
-		if err != nil {
+		if errors.Is(err, failure.UnknownKind) { // messages may wait for the kind; if none does, listing them fails too
+			state = json.RawMessage("null")
+		} else if err != nil {
 			return err
 		}
 		found, err := c.GetKeys(ctx, &quernv1.KeyServiceGetRequest{Kind: k.Kind, Keys: []string{k.Key}})
-		if err != nil && !errors.Is(err, failure.UnknownMethod) { // the node may not support the call
+		if err != nil && !errors.Is(err, failure.UnknownMethod) && !errors.Is(err, failure.UnknownKind) { // the node may not support the call
 			return err
 		}
 		var collections []shownCollection
@@ -167,6 +169,7 @@ type waitingMessage struct {
 	ID, Status, Method, From, To, Name, Why string
 	Request                                 json.RawMessage
 	DueAt                                   *time.Time `json:"due_at"`
+	Omitted                                 int
 	Schedule                                string
 	Task                                    *struct {
 		Attempt int
@@ -209,6 +212,9 @@ func printMessages(a *app, messages []waitingMessage) {
 			a.out.cell(shorten(string(m.Request))), when, a.out.cell(cmp.Or(m.Why, m.Name, "-")))
 	}
 	_ = t.Flush() // a.out records the error
+	if omitted := messages[len(messages)-1].Omitted; omitted > 0 {
+		fmt.Fprintf(a.stdout, "\n%d of %d messages are shown\n", len(messages), len(messages)+omitted)
+	}
 	if paused {
 		fmt.Fprintln(a.stdout, "\ngrains are paused: run quern grain resume to deliver their messages")
 	}

@@ -122,9 +122,12 @@ func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if at := slices.IndexFunc(record.GetAnswers(), func(a *quernv1.KeptAnswer) bool { return a.GetRecord().GetUser() != "" }); at >= 0 {
 		compared.Answers = record.GetAnswers()[at : at+1]
 	}
-	seen := make(map[[3]string]bool)
+	seen, size := make(map[[3]string]bool), 0
 	for _, m := range record.GetMessages() {
 		if to := [3]string{m.GetKind(), m.GetKey(), m.GetMethod()}; !seen[to] {
+			if size += len(m.GetKind()) + len(m.GetKey()) + len(m.GetMethod()) + 16; size > batchBytes/2 {
+				break // the node checks the remaining recipients when they are imported
+			}
 			seen[to] = true
 			compared.Messages = append(compared.Messages, &storev1.MessageRecord{Kind: m.GetKind(), Key: m.GetKey(), Method: m.GetMethod()})
 		}
