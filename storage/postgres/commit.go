@@ -161,6 +161,9 @@ func (s *Store) lock(ctx context.Context, conn *pgx.Conn, items []*item, query s
 	epochs := make(map[uint32]uint64, len(items))
 	var b pgx.Batch
 	b.Queue("begin")
+	if s.heating.Load() {
+		b.Queue(`SET LOCAL plan_cache_mode = force_generic_plan`) // planning writeHot takes longer than running it
+	}
 	b.Queue(query, shards).Query(func(rows pgx.Rows) error {
 		var shard int32
 		var epoch int64
@@ -204,7 +207,8 @@ func (s *Store) fence(it *item, epoch uint64, found bool, timeline string) {
 // write sends the items' records and the COMMIT in one round trip.
 func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error {
 	var b pgx.Batch
-	s.queueSets(&b, items)
+	cold, done := s.queueHot(&b, items)
+	s.queueSets(&b, cold)
 	s.queueRemoves(&b, items)
 	s.queueTimes(&b, items)
 	b.Queue("commit")
@@ -234,6 +238,7 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 		err = committed(tag)
 	}
 	if err == nil {
+		done()
 		err = s.acknowledge(items, timelineOf(conn))
 	}
 	for _, it := range items {

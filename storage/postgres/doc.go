@@ -57,6 +57,15 @@
 //
 // A sweep every second copies the times to the shards' rows, and deletes the rows with earlier times.
 //
+// # Hot records
+//
+// An old snapshot also keeps the versions of a record that is rewritten often, such as a client's session.
+// The owner then moves the record to the table hot, whose primary key includes a version, so that a write
+// finds the last version without a search. That table inherits from states, so every release reads and
+// deletes its rows without knowing of it. Only an upsert would miss them. Therefore a trigger moves a shard's
+// records back when its epoch is raised, and within an epoch the owner remembers which keys it has moved.
+// After the snapshot, the shard's next commits move them back too. The table is created when first needed.
+//
 // # Reads
 //
 // At most two read round trips are in flight, not counting slow round trips. Reads that arrive in

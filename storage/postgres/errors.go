@@ -152,7 +152,7 @@ var errNotMade = errors.New("postgres: the schema was not created")
 
 // settled reports whether an error is permanent, so that a retry cannot help.
 func settled(err error) bool {
-	for _, final := range []error{ErrUnfit, ErrTooOld, ErrUnsafe, ErrOtherCluster, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, ErrSpread, ErrChange, errOvertaken, errNotMade, errSlow} {
+	for _, final := range []error{ErrHalf, ErrUnfit, ErrTooOld, ErrUnsafe, ErrOtherCluster, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, ErrSpread, ErrChange, errOvertaken, errNotMade, errSlow} {
 		if errors.Is(err, final) {
 			return true
 		}
@@ -175,7 +175,7 @@ func (s *Store) explain(err error) error {
 	at := fmt.Sprintf("server %s, database %q, role %q", s.where(), s.pool.Config().ConnConfig.Database, s.pool.Config().ConnConfig.User)
 	var known interface{ Reason() failure.Reason }
 	switch code := sqlState(err); {
-	case err == nil, errors.Is(err, errNotMade), errors.Is(err, errSlow), errors.As(err, &known), errors.Is(err, ErrUnfit), errors.Is(err, ErrTooOld), errors.Is(err, ErrForeign), errors.Is(err, ErrNewer), errors.Is(err, ErrSpread), errors.Is(err, errOvertaken), errors.Is(err, ErrShards), errors.Is(err, ErrCluster), errors.Is(err, ErrTaken), blamesRecords(err):
+	case err == nil, errors.Is(err, errNotMade), errors.Is(err, errSlow), errors.As(err, &known), errors.Is(err, ErrHalf), errors.Is(err, ErrUnfit), errors.Is(err, ErrTooOld), errors.Is(err, ErrForeign), errors.Is(err, ErrNewer), errors.Is(err, ErrSpread), errors.Is(err, errOvertaken), errors.Is(err, ErrShards), errors.Is(err, ErrCluster), errors.Is(err, ErrTaken), blamesRecords(err):
 		return err
 	case code == codeBadPassword, code == codeBadAuthorization:
 		return fmt.Errorf("%w: %s: %s: %w", ErrDenied, at, loginAdvice(err), err)

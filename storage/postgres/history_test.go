@@ -21,7 +21,7 @@ func own(t *testing.T, s storage.Store, shard uint32) {
 // These statements simulate a server that lacks the last raise or the last commit of shard 1.
 const (
 	loseRaise  = `UPDATE SCHEMA.shards SET epoch = 4 WHERE shard = 1`
-	loseCommit = `UPDATE SCHEMA.shards SET time = 99 WHERE shard = 1`
+	loseCommit = `UPDATE SCHEMA.shards SET time = 99 WHERE shard = 1; DELETE FROM SCHEMA.commits WHERE shard = 1`
 )
 
 // withStandby starts a standby of the farm's first server, and returns it with a URL that lists both.

@@ -37,7 +37,7 @@ type statements struct {
 	insertMeta, insertShards string
 	lockShards, lockFree     string
 	upsert, remove, touch    string
-	appendTimes              string
+	appendTimes, writeHot    string
 	rows, raise              string
 	read, epochs             string
 	ascending, descending    scans
@@ -64,6 +64,7 @@ func newStatements(schema, rowLock string) statements {
 	witness := `SELECT shard, epoch FROM ` + shards + ` WHERE shard = ANY($1) ORDER BY shard FOR SHARE`
 	return statements{
 		witness:     witness,
+		writeHot:    tableNames.ReplaceAllString(writeHot, quoted+".$1"),
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,
@@ -126,6 +127,9 @@ func (s *Store) setUp(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 		if err := s.readMeta(ctx, tx); err != nil {
+			return err
+		}
+		if err := s.checkTrigger(ctx, tx); err != nil {
 			return err
 		}
 		return s.join(ctx, tx)

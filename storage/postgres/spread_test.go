@@ -201,7 +201,7 @@ func TestSpread(t *testing.T) {
 }
 
 // unchanged is an SQL condition that holds for a store of one server.
-const unchanged = `(SELECT format = 1 FROM SCHEMA.meta) AND (SELECT count(*) = 5 FROM pg_tables WHERE schemaname = 'SCHEMA')`
+const unchanged = `(SELECT format = 1 FROM SCHEMA.meta) AND (SELECT count(*) = 5 FROM pg_tables WHERE schemaname = 'SCHEMA' AND tablename <> 'hot')`
 
 // testOneServer checks that a store keeps its format until a server has been added, and that afterwards
 // only a Spread opens it.

@@ -31,6 +31,9 @@ type Store struct {
 	history     history
 	times       times
 	bare        atomic.Bool // the role may not use the tables of addedTables
+	hot         []hotSet    // indexed by shard
+	heating     atomic.Bool // records may become hot
+	heated      atomic.Bool // a commit has seen heating set
 	skipped     skipped
 	role        string // quoted, for advice
 	checkFsync  bool
@@ -123,6 +126,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 // identify records which store the server belongs to.
 func (s *Store) identify(info storage.Info, claims []claim) {
 	s.info, s.claims = info, claims
+	s.hot = make([]hotSet, info.Shards)
 	s.history.void = make([]atomic.Uint64, info.Shards)
 	s.identified.Store(true)
 }

@@ -72,6 +72,7 @@ func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
 	}
 	s.times.horizon.Store(horizon)
 	s.times.appending.Store(old && !others.unequipped)
+	s.heating.Store(s.times.appending.Load() && s.mayHeat(ctx, conn))
 	return err
 }
 

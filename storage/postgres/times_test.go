@@ -3,7 +3,6 @@ package postgres_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/storage"
@@ -19,8 +18,7 @@ func TestOpenSnapshot(t *testing.T) {
 	f := newFarm(t, 2)
 	s := openSpread(t, f.options(nil))
 	own(t, s, 1)
-	snapshot := f.session(t, openSnapshot)
-	f.exec(t, 0, strings.Repeat(`BEGIN; SELECT txid_current(); COMMIT;`, 100))
+	end := f.oldSnapshot(t, s)
 	commitAt := func(shard uint32, time int64) {
 		t.Helper()
 		must(t, problem(t, s, "main"))
@@ -57,7 +55,7 @@ func TestOpenSnapshot(t *testing.T) {
 
 	own(t, s, 2)
 	commitAt(2, 104)
-	must(t, snapshot.Close(t.Context()))
+	end()
 	eventually(t, func() bool {
 		return f.is(t, 0, `time = 104 AND NOT EXISTS (SELECT FROM SCHEMA.commits WHERE time < 104) FROM SCHEMA.shards WHERE shard = 2`)
 	})

@@ -1,0 +1,178 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// A record is hot after hotWrites writes during an old snapshot, unless it is larger than hotBytes.
+	hotWrites = 4
+	hotBytes  = 16 << 10
+	// hotKeys limits the hot keys of all shards together, and also the keys whose writes are counted.
+	hotKeys = 1 << 17
+	// A raise searches through the versions of its shard's hot records. So that it ends in time, no record is
+	// hot while the table has more than hotVersions old versions, or more than hotTableBytes.
+	hotVersions   = 4_000_000
+	hotTableBytes = 1 << 30
+)
+
+// hotTable creates the table of hot records; see "Hot records" in the package documentation. None of its
+// locks conflicts with pg_dump.
+const hotTable = `SET LOCAL lock_timeout = 200;
+CREATE TABLE $hot (version bigint, PRIMARY KEY (shard, key, version)) INHERITS ($states);
+CREATE FUNCTION $cool() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+	EXECUTE format('WITH h AS (DELETE FROM %I.hot WHERE shard = $1 RETURNING shard, key, value)
+		INSERT INTO %1$I.states (shard, key, value) TABLE h', TG_TABLE_SCHEMA) USING NEW.shard;
+	RETURN NULL;
+END $$;
+CREATE TRIGGER cool AFTER UPDATE OF epoch ON $shards FOR EACH ROW EXECUTE FUNCTION $cool()`
+
+// firesTriggers is an SQL condition that holds if the session runs ordinary triggers.
+const firesTriggers = `current_setting('session_replication_role', true) IS DISTINCT FROM 'replica'`
+
+// hasTrigger is an SQL condition that holds if a raise moves hot records back.
+const hasTrigger = firesTriggers + ` AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass('$shards') AND tgname = 'cool' AND tgenabled = 'O')`
+
+// writeHot replaces records. If the expected version of a record is not there, it searches both tables.
+const writeHot = `WITH w AS MATERIALIZED (SELECT shard, key, value,
+		(SELECT ctid FROM $hot h WHERE (h.shard, h.key, h.version) = (u.shard, u.key, u.version)) AS found
+		FROM unnest($1::integer[], $2::bytea[], $3::bytea[], $4::bigint[]) AS u(shard, key, value, version)),
+	expected AS (DELETE FROM $hot WHERE ctid = ANY(ARRAY(SELECT found FROM w))),
+	others AS (DELETE FROM $states s USING w WHERE w.found IS NULL AND s.shard = w.shard AND s.key = w.key
+		AND EXISTS (SELECT FROM w WHERE found IS NULL))
+INSERT INTO $hot (shard, key, value, version) SELECT shard, key, value, $5::bigint FROM w`
+
+// coolShard moves the hot records of a shard back, as the trigger does.
+const coolShard = `WITH h AS (DELETE FROM $hot WHERE shard = $1 RETURNING shard, key, value)
+INSERT INTO $states (shard, key, value) TABLE h`
+
+// A hotSet is what the owner of a shard knows about the shard's hot records on one server.
+type hotSet struct {
+	mu    sync.Mutex
+	epoch uint64 // in which the maps were filled
+	// versions has every key that may be in the table hot, with the version that it probably has there.
+	versions map[string]int64
+	writes   map[string]int // of other keys
+}
+
+// hotRows holds the arguments of writeHot.
+type hotRows struct {
+	shards       []int32
+	keys, values [][]byte
+	versions     []int64
+	size         int
+}
+
+// queueHot adds the statements that write the items' hot records, and returns the items without those records.
+// The caller must call done if the transaction has committed.
+func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, done func()) {
+	heating := s.heating.Load()
+	rest, done = items, func() {}
+	if !heating && !s.heated.Load() {
+		return rest, done
+	}
+	s.heated.Store(true)
+	rest = slices.Clone(items)
+	version := -time.Now().UnixNano() // decreases, so that a read finds the latest version first
+	cooling := false
+	var rows hotRows
+	for i, it := range items {
+		h := &s.hot[it.batch.Shard]
+		switch has := h.enter(it.batch.Epoch); {
+		case has && !heating && !cooling: // one shard per commit, because it can take a while
+			b.Queue(s.expand(coolShard), int32(it.batch.Shard))
+			cooling = true
+			done = func() { h.forget(it.batch.Epoch) }
+		case has || heating:
+			rest[i] = &item{batch: it.batch, sets: h.divert(it, &rows, version, hotKeys/len(s.hot))}
+		}
+		if len(rows.keys) > 0 && (rows.size >= statementBytes || i == len(items)-1) {
+			b.Queue(s.sql.writeHot, rows.shards, rows.keys, rows.values, rows.versions, version)
+			rows = hotRows{}
+		}
+	}
+	return rest, done
+}
+
+// enter reports whether the shard may have hot records in an epoch. The raise of a new epoch has left none.
+func (h *hotSet) enter(epoch uint64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if epoch > h.epoch {
+		h.epoch, h.versions, h.writes = epoch, nil, nil
+	}
+	return len(h.versions) > 0
+}
+
+// forget records that a commit in the given epoch has moved all hot records back.
+func (h *hotSet) forget(epoch uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if epoch == h.epoch {
+		h.versions, h.writes = nil, nil
+	}
+}
+
+// divert adds the item's hot records to rows, and returns the others. The shard may have up to limit hot keys.
+func (h *hotSet) divert(it *item, rows *hotRows, version int64, limit int) (cold []*storage.Record) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.versions == nil {
+		h.versions, h.writes = make(map[string]int64), make(map[string]int)
+	}
+	for _, r := range it.sets {
+		key := string(r.Key)
+		last, hot := h.versions[key]
+		if !hot && len(h.versions) < limit && len(r.Value) <= hotBytes {
+			if len(h.writes) >= limit {
+				clear(h.writes)
+			}
+			h.writes[key]++
+			hot = h.writes[key] >= hotWrites
+		}
+		if !hot {
+			cold = append(cold, r)
+			continue
+		}
+		h.versions[key] = version
+		rows.shards = append(rows.shards, int32(it.batch.Shard))
+		rows.keys = append(rows.keys, notNil(r.Key))
+		rows.values = append(rows.values, notNil(r.Value))
+		rows.versions = append(rows.versions, last)
+		rows.size += len(r.Key) + len(r.Value)
+	}
+	return cold
+}
+
+// mayHeat reports whether records may become hot, and creates their table when it is first needed. They may
+// not if the database uses logical replication, whose subscribers would lack the table.
+func (s *Store) mayHeat(ctx context.Context, conn *pgx.Conn) bool {
+	const query = `SELECT hot IS NOT NULL,
+	NOT EXISTS (SELECT FROM pg_publication) AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
+	AND CASE WHEN hot IS NULL THEN ` + firesTriggers + ` AND pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
+	ELSE ` + hasTrigger + ` AND has_table_privilege(hot, 'INSERT') AND pg_stat_get_dead_tuples(hot) < $1 AND pg_relation_size(hot) < $2 END
+	FROM pg_class, to_regclass('$hot') hot WHERE oid = '$states'::regclass`
+	var exists, allowed bool
+	err := conn.QueryRow(ctx, s.expand(query), hotVersions, hotTableBytes).Scan(&exists, &allowed)
+	if err == nil && allowed && !exists {
+		_ = s.addTables(ctx, conn, hotTable, "hot") // commits are only slower without it, and the next check tries again
+	}
+	return err == nil && allowed && exists
+}
+
+// checkTrigger returns an error if hot records would not be moved back.
+func (s *Store) checkTrigger(ctx context.Context, tx pgx.Tx) error {
+	var ok bool
+	if err := tx.QueryRow(ctx, s.expand(`SELECT to_regclass('$hot') IS NULL OR `+hasTrigger)).Scan(&ok); err != nil || ok {
+		return err
+	}
+	return fmt.Errorf("%w: the trigger cool on %s.shards is missing or does not fire: enable it, and leave session_replication_role at origin, or restore the whole schema", ErrHalf, s.schema)
+}
