@@ -140,7 +140,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		o.Lone = n.member == nil
 		o.OnLost, o.OnProof, o.Clock = n.lost, n.leaseExtended, n.env.SinceBoot
 		if n.member != nil {
-			o.Grown = n.member.storeHasGrown
+			o.Grown, o.Owns = n.member.storeHasGrown, n.hasLease
 			return postgres.OpenSpread(ctx, o)
 		}
 		return postgres.Open(ctx, o)
