@@ -3,6 +3,7 @@ package actors
 import (
 	"bytes"
 	"log/slog"
+	"slices"
 	"strconv"
 	"time"
 
@@ -25,8 +26,7 @@ const scheduleRetry = 60_000
 
 // continueSchedule reports whether a periodic reminder that g has sent has the name and the ticks of
 // one that g already has. If so, the existing reminder takes over the method, the request and the
-// caller. Its current tick keeps its time, its failures and its ID, under which a slow handler may
-// already have written.
+// caller. Its current tick keeps its time, its failures and its ID.
 func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
 	s := ml.shard
 	named := ib.agenda.appendNamed(nil, sent.Name)
@@ -34,11 +34,16 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 		return false
 	}
 	msg, method := named[0], kind.TickPrefix+sent.Method
+	started := msg.GetRepeat().GetStarted()
+	same := msg.GetMethod() == method && bytes.Equal(msg.GetRequest(), sent.Request)
+	if started && !same && g.hasSlowHandler(sent.Method) {
+		return false // different writes would fail forever under the tick's ID, and would apply the tick twice under a new ID
+	}
 	if sent.Start == kind.StartAnyTime && sent.Due > msg.GetDueAtMs() && s.rt.notices.first(notice{sent.Kind, sent.Method}) {
 		s.rt.log.Info("periodic reminder was set again and keeps its next tick; to restart the period, as a watchdog must, add the option After",
 			slog.String("kind", sent.Kind), slog.String("key", g.key), slog.String("method", sent.Method))
 	}
-	if msg.GetRepeat().GetStarted() && msg.GetMethod() == method && bytes.Equal(msg.GetRequest(), sent.Request) {
+	if started && same {
 		return true // the retry needs the same user to get the stored results of its calls
 	}
 	before := msg.bytes
@@ -50,6 +55,12 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 	s.gate.charge(max(0, msg.bytes-before))
 	ml.markChanged(g, msg)
 	return true
+}
+
+// hasSlowHandler reports whether a method of the grain has a slow handler.
+func (g *grain) hasSlowHandler(method string) bool {
+	k, ok := g.kind.kind.(kind.Measured)
+	return ok && slices.ContainsFunc(k.Handlers(), func(h kind.Handler) bool { return h.Slow && h.Name == method })
 }
 
 // hasTicksOf reports whether the message is a periodic reminder that has the same future ticks as a

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -79,5 +80,36 @@ func TestScheduleIsSetAgain(t *testing.T) {
 		e.run("k", "second")
 		pass(time.Minute)
 		log.want(t, 60, 60, 120)
+	})
+}
+
+// TestSlowTickGetsAnotherRequest changes the request of a tick whose slow handler has written and then
+// failed. Under the same ID, a different write would fail forever.
+func TestSlowTickGetsAnotherRequest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		set := func(request string) func(*grains.Turn) error {
+			return func(t *grains.Turn) error {
+				linger.Send(t, t.Key(), request, grains.Named("x"), grains.Every(time.Minute))
+				return nil
+			}
+		}
+		s := &stepper{steps: steps{"first": set("old"), "second": set("new")}}
+		slow := grains.OnWrite(linger, func(_ *int, t *grains.SlowTurn, request string) (int, error) {
+			n, err := act.Call(t, t, "other", request)
+			if request == "old" {
+				return 0, errBroken
+			}
+			return n, err
+		})
+		r := new(rig)
+		*r = *newRigWith(t, actors.Config{Store: newStore(), Invoker: r}, s.kind(slow))
+		r.run("k", "first")
+		pass(70 * time.Second)
+		r.run("k", "second")
+		pass(130 * time.Second)
+		if before, after := s.count("old"), s.count("new"); before != 1 || after != 2 {
+			t.Errorf("%d ticks have written with the old request and %d with the new one, want 1 and 2", before, after)
+		}
 	})
 }

@@ -63,7 +63,8 @@ func Named(name string) SendOption { return SendOption{is: optionName, text: nam
 //
 // A reminder that is set again with the same name and schedule keeps its next tick, even an overdue
 // one, and takes the new method and request. To restart the period instead, as a watchdog does, add
-// After(d), or call [Turn.Cancel] first.
+// After(d), or call [Turn.Cancel] first. Another method or request also restarts it if a slow handler
+// has begun the tick but not succeeded.
 //
 // Ticks never overlap. If several ticks are due, for example after an outage, only the latest one
 // runs. A tick whose handler fails is retried like any message, and later ticks wait for it. A tick
