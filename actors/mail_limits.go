@@ -29,7 +29,7 @@ type MailLimits struct {
 	// The default is 1,000,000.
 	Lag int
 	// Entries is the number of messages of subscriptions that may wait in one inbox. Beyond that
-	// number, an entry whose handler keeps failing ends its subscription. The default is 1,000,000.
+	// number, an entry whose handler keeps failing ends its subscription. The default is 100,000.
 	Entries int
 }
 

@@ -16,9 +16,7 @@ const (
 	// These are the defaults of MailLimits.Window, MailLimits.Lag and MailLimits.Entries.
 	defaultWindow  = 256
 	defaultLag     = 1_000_000
-	defaultEntries = 1_000_000
-	// fedBytesLimit is like MailLimits.Entries, for the size of the messages.
-	fedBytesLimit = 1 << 30
+	defaultEntries = inboxMessages
 	// publisherRetry is how many milliseconds a publisher waits at most before it checks again
 	// whether the outbox has room.
 	publisherRetry = int64(time.Second / time.Millisecond)

@@ -22,6 +22,10 @@ const (
 	subscriberLoads = 2
 	// receiptsPerMessage limits the number of subscriptions that one turn of a publisher updates.
 	receiptsPerMessage = 256
+	// A failing subscriber asks for no more entries once its inbox has more than stuckWindows windows of
+	// them, or more than stuckBytes.
+	stuckWindows = 4
+	stuckBytes   = 4 << 20
 )
 
 type receipt = storev1.FeedReceipt
@@ -145,7 +149,11 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 			msg.bytes, msg.chain, msg.NextAtMs = msg.measure(), envelope.chain, max(s.now(), 1)
 			switch {
 			case grains[i] != nil:
-				s.mail.keep(grains[i], grains[i].ownInbox(), msg)
+				ib := grains[i].ownInbox()
+				s.mail.keep(grains[i], ib, msg)
+				if n == 0 && sb.stuck(ib) && msg.isEntry() {
+					sb.addReceipt(msg).Seq = fanout.Hold
+				}
 			case owned:
 				s.mail.deliver(msg, nil)
 			default: // the envelope was imported
@@ -163,9 +171,18 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 	}
 }
 
+// stuck reports whether many messages of subscriptions wait in an inbox, and the oldest has failed.
+func (sb *subscriptions) stuck(ib *inbox) bool {
+	if ib.fed <= stuckWindows*sb.shard.rt.cfg.Mail.Window && ib.fedBytes <= stuckBytes {
+		return false
+	}
+	oldest := slices.IndexFunc(ib.messages, (*message).ofFeed)
+	return ib.messages[oldest].GetFailures() > 0
+}
+
 // overflows reports whether the messages of subscriptions exceed their limits in an inbox.
 func (sb *subscriptions) overflows(ib *inbox) bool {
-	return ib.fed > sb.shard.rt.cfg.Mail.Entries || ib.fedBytes > fedBytesLimit
+	return ib.fed > sb.shard.rt.cfg.Mail.Entries || ib.fedBytes > inboxBytes
 }
 
 // retryEarly makes the failed entry due that holds back the newest message of an inbox, if there is
@@ -184,7 +201,7 @@ func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
 func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause error) {
 	sb.refused(g, msg, failure.New(failure.Overloaded,
 		"the subscriber keeps failing, and too many entries are waiting for it: %d entries (limit %d) with %d bytes (limit %d); the last failure was %s",
-		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, fedBytesLimit, shortReason(failureText(cause))))
+		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, inboxBytes, shortReason(failureText(cause))))
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.
@@ -245,15 +262,21 @@ func (msg *message) header() *storev1.FeedMessage {
 // confirm makes the next commit send a receipt for a message that has left its inbox, if the
 // message is a checkpoint.
 func (sb *subscriptions) confirm(msg *message) {
-	if msg.GetMethod() != fanout.MethodCheckpoint {
-		return
+	if msg.GetMethod() == fanout.MethodCheckpoint {
+		sb.addReceipt(msg)
 	}
+}
+
+// addReceipt makes the next commit send a receipt for a message, and returns the receipt.
+func (sb *subscriptions) addReceipt(msg *message) *receipt {
 	if sb.receipts == nil {
 		sb.receipts = make(map[keyID][]*receipt)
 	}
 	h, publisher := msg.header(), keyID{msg.GetFromKind(), msg.GetFromKey()}
-	sb.receipts[publisher] = append(sb.receipts[publisher], &receipt{Feed: h.GetFeed(), Kind: msg.GetKind(), Key: msg.GetKey(), Method: h.GetMethod(), Seq: h.GetSeq()})
+	r := &receipt{Feed: h.GetFeed(), Kind: msg.GetKind(), Key: msg.GetKey(), Method: h.GetMethod(), Seq: h.GetSeq()}
+	sb.receipts[publisher] = append(sb.receipts[publisher], r)
 	sb.shard.gate.requireAll() // the receipt must be committed together with the removal of its checkpoint
+	return r
 }
 
 // sendReceipts sends the collected receipts to their publishers. It must be called before a commit

@@ -18,7 +18,7 @@ import (
 //
 // Deleting the feed's grain ends the subscription like [Feed.Unsubscribe]. The subscription also
 // ends if the subscriber refuses an entry, or falls more than 1,000,000 entries behind. A subscriber
-// that keeps failing while more than 1,000,000 entries or 1 GiB from all its subscriptions wait in
+// that keeps failing while more than 100,000 entries or 64 MiB from all its subscriptions wait in
 // its inbox refuses the entry with OVERLOADED. A refusal also runs the
 // [OnRefusal] handler for m, if the feed's kind has one.
 //

@@ -33,6 +33,9 @@
 // position once it has caught up. The end of each pass tells the feed which trimmed entries are
 // still needed.
 //
+// The windows of many subscriptions would not fit into one inbox. A failing subscriber with a backlog
+// therefore answers each envelope with a [Hold] receipt, which makes it fall behind at once.
+//
 // # Entries that cannot be converted
 //
 // If the program cannot turn an entry into a request, the subscribers that need the entry fall

@@ -171,7 +171,7 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	if waiting(s) {
 		st.pass.Lowest = min(st.pass.GetLowest(), from)
 		b.to, b.checkpoint = from, from
-		st.add(b, to.Key, st.lagDoubles(from))
+		st.add(b, to.Key, deleted || st.lagDoubles(from))
 		if deleted {
 			return put(st.subscribers, key, s)
 		}

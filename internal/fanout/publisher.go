@@ -19,6 +19,9 @@ const (
 	MaxGaps = 100
 	// KeptEnds is the number of entries that FEED.ended keeps.
 	KeptEnds = 1000
+	// Hold is the sequence number in a receipt that asks for no more entries until the subscriber has
+	// processed those that it has been sent. Version 0.3.0 ignores such a receipt.
+	Hold = 0
 )
 
 // Publisher manages the subscriptions to one feed during one run of a handler. Its errors are like
@@ -84,11 +87,7 @@ func (p *Publisher) Unsubscribe(to Subscriber) error {
 	if err != nil || s == nil || openGap(s) != nil {
 		return err
 	}
-	shared := progress.GetSent()
-	if bytes.Compare(key, progress.GetNext()) < 0 {
-		shared = progress.GetTarget()
-	}
-	if position(s, shared) >= p.feed.Last() {
+	if position(s, sharedPosition(key, progress)) >= p.feed.Last() {
 		return p.remove(key)
 	}
 	endAfter(s, p.feed.Last())
@@ -110,8 +109,11 @@ func (p *Publisher) Subscribed(to Subscriber) (bool, error) {
 	return s != nil && openGap(s) == nil, err
 }
 
-// Confirm records that a subscriber has processed all entries up to seq.
+// Confirm records that a subscriber has processed all entries up to seq, unless seq is [Hold].
 func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
+	if seq == Hold {
+		return p.hold(from)
+	}
 	key, s, err := p.find(from)
 	if err != nil || s == nil || seq <= s.GetConfirmed() {
 		return err
@@ -129,6 +131,25 @@ func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 		return nil
 	}
 	return p.passAgain(progress)
+}
+
+// hold makes a subscriber wait as if its window were full. The first pass that has another entry or a
+// deletion for it sends the checkpoint that ends the wait; see step.lagDoubles.
+func (p *Publisher) hold(of Subscriber) error {
+	key, s, err := p.find(of)
+	if err != nil || s == nil || s.GetBehind() {
+		return err
+	}
+	progress, err := p.readProgress()
+	if err != nil {
+		return err
+	}
+	sent := position(s, sharedPosition(key, progress))
+	if s.GetConfirmed() >= sent {
+		return nil
+	}
+	s.Behind, s.Sent = true, sent
+	return put(p.subscribers, key, s)
 }
 
 // passAgain stores the progress, and makes sure that a whole pass follows.
@@ -272,6 +293,15 @@ func position(s *storev1.Subscription, shared uint64) uint64 {
 		return s.GetSent()
 	}
 	return max(s.GetAfter(), shared)
+}
+
+// sharedPosition returns the shared position for the subscriber with the given key, which a pass in
+// progress may have visited already.
+func sharedPosition(key []byte, progress *storev1.SubscriptionProgress) uint64 {
+	if bytes.Compare(key, progress.GetNext()) < 0 {
+		return progress.GetTarget()
+	}
+	return progress.GetSent()
 }
 
 // waiting reports whether a subscriber gets no entries until it has confirmed its last checkpoint.
