@@ -114,6 +114,23 @@ func TestArchivedObjects(t *testing.T) {
 			if blind := c.suffix == "" && !c.readable; (err != nil) != blind || (n == 0) != blind {
 				t.Errorf("%d backups were pruned: %v", n, err)
 			}
+
+			// An archived manifest keeps only the files that it can list.
+			third, _, err := backup.Write(t.Context(), s, o)
+			must(err)
+			before, err := b.List(t.Context(), "files/", true)
+			must(err)
+			_, pruneErr := backup.Prune(t.Context(), s.Info(), o, 1)
+			after, err := b.List(t.Context(), "files/", true)
+			must(err)
+			if len(after) >= len(before) {
+				t.Errorf("no file was deleted: %v", pruneErr)
+			}
+			must(third.Check(t.Context(), func(backup.Progress) {}))
+			if pruneErr != nil {
+				tiers.move("", "")
+				must(first.Check(t.Context(), func(backup.Progress) {}))
+			}
 		})
 	}
 }

@@ -206,12 +206,20 @@ func (s *bucketShelf) sweep(ctx context.Context) error {
 			unused = append(unused, name+doneSuffix)
 		}
 	}
+	var blocked error
 	for _, name := range now.names {
 		l := s.lists[name]
 		if l == nil {
-			if l, err = getList(ctx, s.Bucket, name); errors.Is(err, ErrNone) {
+			switch l, err = getList(ctx, s.Bucket, name); {
+			case errors.Is(err, ErrNone):
 				return nil // a newer upload may have relied on this manifest, so leave the work to the next call
-			} else if err != nil {
+			case err != nil && now.archived[name]:
+				// A manifest lists only its own files and those of earlier backups; see writer.follow.
+				dir := filesDir + name + "/"
+				maps.DeleteFunc(s.sizes, func(key string, _ int64) bool { return key[:len(dir)] <= dir })
+				blocked = fmt.Errorf("the files of %s and of all earlier backups are kept until you retrieve or delete the archived manifests: %w", name, err)
+				continue
+			case err != nil:
 				return fmt.Errorf("cannot tell which files are still needed: %w", err)
 			}
 		}
@@ -224,5 +232,5 @@ func (s *bucketShelf) sweep(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return blocked
 }
