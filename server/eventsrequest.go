@@ -33,7 +33,10 @@ func (c *core) wantsEvents(r *http.Request) bool {
 	if strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType) {
 		return true
 	}
-	kindName, name, _ := ownKind(r.URL.Path)
+	kindName, name, own := ownKind(r.URL.Path)
+	if c.access != nil {
+		return own // the caller is not authorized yet, and must not learn which names exist
+	}
 	for _, api := range c.apis {
 		if api.Name == kindName {
 			return slices.ContainsFunc(api.Feeds, func(f kind.PublicFeed) bool { return f.Name == name }) ||
