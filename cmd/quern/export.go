@@ -153,10 +153,29 @@ type exportLines struct {
 	// This field counts the keys that were written while they were read.
 	changed      int
 	firstChanged string
+	// These fields identify the store of the earlier pages, as far as the nodes have reported it.
+	storeID, storeCopy string
+}
+
+var errStoreChanged = errors.New("the store was restored or replaced during the export, so the keys do not belong together: export them again")
+
+// checkStore returns an error if a page comes from another store than the earlier pages.
+func (f *exportLines) checkStore(page *quernv1.TransferServiceExportResponse) error {
+	differ := func(a, b string) bool { return a != b && a != "" && b != "" }
+	id := string(page.GetStoreId())
+	if differ(f.storeID, id) || differ(f.storeCopy, page.GetStoreCopy()) {
+		return errStoreChanged
+	}
+	f.storeID = cmp.Or(f.storeID, id)
+	f.storeCopy = cmp.Or(f.storeCopy, page.GetStoreCopy())
+	return nil
 }
 
 // add writes the lines of a page, preceded by a header if the lines need a header.
 func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResponse) (err error) {
+	if err := f.checkStore(page); err != nil {
+		return err
+	}
 	f.lines = f.lines[:0]
 	if f.head.Version == 0 {
 		f.head = keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId()), Version: 1}

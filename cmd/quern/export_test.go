@@ -63,3 +63,25 @@ func TestExportWarnsIfMessagesMoved(t *testing.T) {
 		}
 	}
 }
+
+func TestExportStopsIfTheStoreChanges(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		id, storeCopy string
+		fails         bool
+	}{
+		"the same store":   {"a", "1", false},
+		"a restored store": {"a", "2", true},
+		"another store":    {"b", "1", true},
+	} {
+		c := &paged{pages: []*quernv1.TransferServiceExportResponse{
+			{StoreId: []byte("a"), StoreCopy: "1", Next: "lock/"},
+			{Next: "map/"}, // from a node of an earlier release
+			{StoreId: []byte(test.id), StoreCopy: test.storeCopy},
+		}}
+		_, err := new(exportCommand).write(t.Context(), &app{stderr: io.Discard}, c, io.Discard)
+		if (err != nil) != test.fails {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}

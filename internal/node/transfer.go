@@ -31,6 +31,7 @@ func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExport
 	if err == nil {
 		out.BeganAtMs, out.EndedAtMs = began, n.grainTime().UnixMilli()
 		out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
+		out.StoreCopy, _ = n.backupSource() // an export must also work on a full disk
 	}
 	return out, err
 }

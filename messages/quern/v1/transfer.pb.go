@@ -579,8 +579,11 @@ type TransferServiceExportResponse struct {
 	// The id of the store.
 	StoreId []byte `protobuf:"bytes,7,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	// The node's time before and after it read the page, in Unix milliseconds.
-	BeganAtMs     int64 `protobuf:"varint,8,opt,name=began_at_ms,json=beganAtMs,proto3" json:"began_at_ms,omitempty"`
-	EndedAtMs     int64 `protobuf:"varint,9,opt,name=ended_at_ms,json=endedAtMs,proto3" json:"ended_at_ms,omitempty"`
+	BeganAtMs int64 `protobuf:"varint,8,opt,name=began_at_ms,json=beganAtMs,proto3" json:"began_at_ms,omitempty"`
+	EndedAtMs int64 `protobuf:"varint,9,opt,name=ended_at_ms,json=endedAtMs,proto3" json:"ended_at_ms,omitempty"`
+	// An opaque text that changes when the store is restored, or empty if it is unknown. Pages with
+	// different texts do not belong together.
+	StoreCopy     string `protobuf:"bytes,10,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -676,6 +679,13 @@ func (x *TransferServiceExportResponse) GetEndedAtMs() int64 {
 		return x.EndedAtMs
 	}
 	return 0
+}
+
+func (x *TransferServiceExportResponse) GetStoreCopy() string {
+	if x != nil {
+		return x.StoreCopy
+	}
+	return ""
 }
 
 type TransferServiceCompareRequest struct {
@@ -1113,7 +1123,7 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\bR\x05count\x12\x14\n" +
-	"\x05parts\x18\x06 \x01(\bR\x05parts\"\x97\x02\n" +
+	"\x05parts\x18\x06 \x01(\bR\x05parts\"\xb6\x02\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
@@ -1125,7 +1135,10 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x05count\x18\x06 \x01(\x04R\x05count\x12\x19\n" +
 	"\bstore_id\x18\a \x01(\fR\astoreId\x12\x1e\n" +
 	"\vbegan_at_ms\x18\b \x01(\x03R\tbeganAtMs\x12\x1e\n" +
-	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\"\xc9\x01\n" +
+	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\x12\x1d\n" +
+	"\n" +
+	"store_copy\x18\n" +
+	" \x01(\tR\tstoreCopy\"\xc9\x01\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +
