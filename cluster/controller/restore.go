@@ -60,8 +60,14 @@ func (c *core) ownRecord() cluster.Record {
 // then replaces an outdated record as it would write a missing one.
 func (c *core) dropOutdated(t *cluster.Table) {
 	c.placement.outdated = 0
-	if t.Record != nil && outdates(c.ownRecord(), *t.Record) {
-		c.placement.outdated, t.Record = t.Record.Index, nil
+	if r, own := t.Record, c.ownRecord(); r != nil && outdates(own, *r) {
+		if r.Restored == 0 && r.Founders == own.Founders {
+			// A member of release 0.3.0 may have dropped the time while it added a feature or raised
+			// the protocol. It repeats that write until the change stays.
+			c.learnFeatures(r.Features)
+			c.record.Protocol = max(c.record.Protocol, min(r.Protocol, own.Protocol))
+		}
+		c.placement.outdated, t.Record = r.Index, nil
 	}
 	all, founder := t.Replicas, c.record.Founders[0]
 	t.Replicas = nil

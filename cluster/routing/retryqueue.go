@@ -124,8 +124,18 @@ func (r *Router) requeue(t *task) {
 // reject fails a task with MOVING because no node served its shard in time.
 func (r *Router) reject(t *task) {
 	r.counts.rejected.Inc()
-	t.finish(0, r.explain(t.shard, t.localError(
-		failure.New(failure.Moving, "no node is serving shard %d; try again", t.shard).After(movingRetry))))
+	t.finish(0, r.explain(t.shard, t.localError(r.noOwner(t.shard))))
+}
+
+// noOwner returns the error for a shard to which this node has no route. The reason is always MOVING,
+// because another node may have a route.
+func (r *Router) noOwner(shard uint32) *failure.Error {
+	if r.cfg.Excluded != nil {
+		if why := r.cfg.Excluded(); why != nil {
+			return failure.New(failure.Moving, "node %s neither serves nor forwards calls: %v", r.self, why).After(movingRetry)
+		}
+	}
+	return failure.New(failure.Moving, "no node is serving shard %d; try again", shard).After(movingRetry)
 }
 
 // runRetries routes queued tasks as soon as a node serves their shard.

@@ -50,6 +50,8 @@ type Config struct {
 	StoreCopy string
 	// View returns the current view of the cluster.
 	View func() View
+	// Excluded, if not nil, returns the reason why this node may not take part in the cluster, or nil.
+	Excluded func() error
 	// TLS provides the certificates for connections to other nodes, each of which must present a
 	// certificate for NodeName. If TLS is nil, connections are plaintext. If AllowPlaintext is
 	// set, the router falls back to plaintext when TLS fails.

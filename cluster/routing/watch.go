@@ -41,7 +41,7 @@ func (r *Router) Watch(ctx context.Context, w *handles.Watch) error {
 	to := r.table.at(shard)
 	switch {
 	case to.peer == nil:
-		return failure.New(failure.Moving, "no node is serving shard %d; try again", shard).After(movingRetry)
+		return r.noOwner(shard)
 	case w.Hops >= MaxHops:
 		return r.notOwner(shard)
 	}

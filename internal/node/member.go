@@ -145,7 +145,7 @@ func (m *member) start(ctx context.Context) error {
 	m.router, err = routing.New(routing.Config{
 		Local: localShards{n}, ClusterID: n.info.ClusterID, View: m.view, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		TLS: n.certs, NodeName: certs.NodeName(n.cfg.Cluster), AllowPlaintext: n.cfg.AllowPlaintext, Connect: n.env.Connect,
-		StoreCopy: m.storeCopy(),
+		StoreCopy: m.storeCopy(), Excluded: func() error { return m.seen().Err },
 	})
 	if err != nil {
 		return err

@@ -121,11 +121,14 @@ func (n *Node) Replica() *replicated.Store {
 // Consul, so that the node uses the same ID after a crash.
 func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	m, cfg := r.member, &r.member.node.cfg
-	if r.file.ID == 0 || r.file.Made {
+	if r.file.Made {
+		r.file = replicaFile{}
+	}
+	if r.file.ID == 0 {
 		if err := replicated.MakeDir(r.fs, r.dir); err != nil {
 			return fmt.Errorf("quern: %w", err)
 		}
-		r.file = replicaFile{ID: newReplicaID()}
+		r.file = replicaFile{ID: newReplicaID(), Restored: r.file.Restored}
 		if err := r.file.write(r.fs, r.dir); err != nil {
 			return err
 		}

@@ -146,13 +146,14 @@ func sameDir(a, b string) bool {
 }
 
 // reviveIn returns a function like revive that also records the time of the restore in a data directory,
-// in case the directory becomes the first replica of a cluster.
+// in case the directory becomes the first replica of a cluster. It chooses no replica ID, because an
+// operator may copy the directory to several nodes.
 func reviveIn(fsys vfs.FS, data string) func(context.Context, storage.Store) error {
 	return func(ctx context.Context, s storage.Store) error {
 		if err := revive(ctx, s); err != nil {
 			return err
 		}
-		file := replicaFile{ID: newReplicaID(), Restored: time.Now().UnixMilli()}
+		file := replicaFile{Restored: time.Now().UnixMilli()}
 		return file.write(fsys, data)
 	}
 }

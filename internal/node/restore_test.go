@@ -12,9 +12,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 	"github.com/quern-io/quern/storage/postgres"
@@ -256,6 +260,88 @@ func TestRestoredClusterKeepsItsRecord(t *testing.T) {
 				w.Fatalf("the start on the original returned %v", err)
 			}
 			w.wantCount(restored, int64(i+1))
+		}
+	})
+}
+
+// TestClonesOfARestoredDirectory checks that two copies of one restored directory do not both become
+// the first replica.
+func TestClonesOfARestoredDirectory(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		old := w.openInOrder(1, 2, 3)
+		if _, err := old[0].Backup(w.Context(), "/backups"); err != nil {
+			w.Fatal(err)
+		}
+		for _, p := range old {
+			p.kill()
+		}
+		w.pass(10 * time.Second)
+		w.deleteKeys()
+		if _, err := vfs.Clone(w.disks[1], w.disks[4], "/backups", "/backups"); err != nil {
+			w.Fatal(err)
+		}
+		if _, err := node.RestoreDataIn(w.Context(), w.disks[4], "/backups", "data", node.RestoreOptions{}); err != nil {
+			w.Fatal(err)
+		}
+		if _, err := vfs.Clone(w.disks[4], w.disks[5], "data", "data"); err != nil {
+			w.Fatal(err)
+		}
+		w.disks[2], w.disks[3] = vfs.NewMem(), vfs.NewMem()
+		restored := w.openInOrder(4, 2, 3)[0]
+		w.wantCount(restored, 1)
+		if _, err := w.open(5, ""); !errors.Is(err, controller.ErrTwoStores) {
+			w.Fatalf("the start on the clone returned %v", err)
+		}
+		w.wantCount(restored, 2)
+	})
+}
+
+// TestEarlierReleaseWritesARestoredRecord adds a feature as release 0.3.0 does, which drops the time of
+// the restore. That release would repeat its write for as long as the feature is missing.
+func TestEarlierReleaseWritesARestoredRecord(t *testing.T) {
+	t.Parallel()
+	inMembers(t, databaseURL, func(w *members) {
+		w.shared = restoredDatabase(1)
+		p := w.openInOrder(1)[0]
+		before, err := p.client.Table(w.Context(), cluster.Watch{})
+		if err != nil {
+			w.Fatal(err)
+		}
+		written := *before.Record
+		written.Restored, written.Features = 0, cluster.NewFeatures("several-servers")
+		if err := p.client.PutRecord(w.Context(), before.Leader, written); err != nil {
+			w.Fatal(err)
+		}
+		w.pass(15 * time.Second)
+		after, err := p.client.Table(w.Context(), cluster.Watch{})
+		if err != nil || after.Record.Features != written.Features || after.Record.Restored != before.Record.Restored {
+			w.Errorf("the record is %+v: %v", after.Record, err)
+		}
+		w.wantCount(p, 1)
+	})
+}
+
+func TestCallersLearnOfARestore(t *testing.T) {
+	t.Parallel()
+	inMembers(t, databaseURL, func(w *members) {
+		storeCopy := func(p *process) string {
+			page, err := p.ExportKeys(w.Context(), new(quernv1.TransferServiceExportRequest))
+			if err != nil {
+				w.Fatal(err)
+			}
+			return page.GetStoreCopy()
+		}
+		w.shared = newDatabase()
+		old := w.openInOrder(1)[0]
+		before := storeCopy(old)
+		w.shared = restoredDatabase(0)
+		if after := storeCopy(w.openInOrder(2)[0]); !wire.OtherCopy(before, after) {
+			w.Errorf("the exports name the copies %q and %q", before, after)
+		}
+		_, err := handles.NewCounter(old, "key").Add(w.Context(), 1)
+		if !errors.Is(err, failure.Moving) || !strings.Contains(err.Error(), "restored from a backup") {
+			w.Errorf("a call to the forgotten node returned %v", err)
 		}
 	})
 }
