@@ -355,7 +355,7 @@ func TestLagEndsSubscription(t *testing.T) {
 }
 
 func TestDeleteEndsSubscriptions(t *testing.T) {
-	inPress(t, actors.MailLimits{Window: 2}, func(t *testing.T, p *press) {
+	inPress(t, actors.MailLimits{Window: 2}, func(_ *testing.T, p *press) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(5)

@@ -41,7 +41,7 @@ var eventsMethod = &handles.Method{Kind: "grain", Name: "Events", Procedure: que
 
 // sendEvents serves a request for server-sent events.
 func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
-	response, ctx := c.streamResponse(w, r, c.writeTimeout)
+	ctx, response := c.streamResponse(r.Context(), w, r.Body, c.writeTimeout)
 	defer response.finish()
 	stream := &eventStream{w: response, id: lastEventID(r)}
 	if stream.id == endID {

@@ -48,17 +48,17 @@ type responseStream struct {
 // responseStreamKey is the context key for the responseStream of a request.
 type responseStreamKey struct{}
 
-// streamResponse returns the writer and the context with which to serve a watch. A timeout of 0 means
+// streamResponse returns the context and the writer with which to serve a watch. A timeout of 0 means
 // no limit. The caller must call finish before its handler returns.
-func (c *core) streamResponse(w http.ResponseWriter, r *http.Request, timeout time.Duration) (*responseStream, context.Context) {
+func (c *core) streamResponse(ctx context.Context, w http.ResponseWriter, body io.ReadCloser, timeout time.Duration) (context.Context, *responseStream) {
 	h := w.Header()
 	h.Set("Cache-Control", "no-store")
 	h.Add("Cache-Control", "no-transform") // a proxy that compresses would hold events back
 	h.Set("X-Accel-Buffering", "no")       // and so would nginx
-	ctx, cancel := context.WithCancelCause(r.Context())
-	s := &responseStream{ResponseWriter: w, core: c, body: r.Body, cancel: cancel, timeout: timeout}
+	ctx, cancel := context.WithCancelCause(ctx)
+	s := &responseStream{ResponseWriter: w, core: c, body: body, cancel: cancel, timeout: timeout}
 	s.timer = time.AfterFunc(math.MaxInt64, s.interrupt)
-	return s, context.WithValue(ctx, responseStreamKey{}, s)
+	return context.WithValue(ctx, responseStreamKey{}, s), s
 }
 
 // begin is called after the request has been decoded. The context ends with the watch.

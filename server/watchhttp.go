@@ -38,7 +38,7 @@ func (c *watchCaller) orLines(next http.Handler) http.Handler {
 		if c.method == handles.LockHolding {
 			timeout = 0 // a holder that ignores its heartbeats may still be working
 		}
-		stream, ctx := c.streamResponse(w, r, timeout)
+		ctx, stream := c.streamResponse(r.Context(), w, r.Body, timeout)
 		defer stream.finish()
 		if !isPlainJSON(r) {
 			next.ServeHTTP(stream, r.WithContext(ctx))
