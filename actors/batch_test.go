@@ -177,7 +177,11 @@ func (b *batcher) run(in handles.Session, all ...*command) error {
 // single runs a command as a single operation.
 func (b *batcher) single(in handles.Session, one *command) error {
 	proto.Reset(one.reply)
-	op := &actors.Operation{Kind: one.method.Kind, Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write, Command: one.request, Reply: one.reply}
+	of := handles.Operation{Method: one.method, Request: one.request}
+	op := &actors.Operation{
+		Kind: of.Kind(), Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write,
+		Guard: of.Guard(), Command: one.request, Reply: one.reply,
+	}
 	if one.method.Write && in.ID != "" {
 		op.Session, op.Memo = in, &b.session(in.ID).Memo
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
@@ -56,6 +57,33 @@ func BenchmarkAdd(b *testing.B) {
 			})
 		})
 	}
+}
+
+var tallyAdd = grains.Write[int, int]("Tally", "Add")
+
+// withTallies adds a user's kind that does as little as a counter.
+func withTallies(b *testing.B) func(*actors.Config) {
+	b.Helper()
+	add := func(s *struct{ Sum int }, _ *grains.Turn, n int) (int, error) {
+		s.Sum += n
+		return s.Sum, nil
+	}
+	kinds, err := grains.Engines([]*grains.Kind{grains.New("Tally", grains.OnWrite(tallyAdd, add))})
+	if err != nil {
+		b.Fatal(err)
+	}
+	return func(c *actors.Config) { c.Kinds = append(c.Kinds, kinds...) }
+}
+
+// BenchmarkKind measures a single write to a user's kind.
+func BenchmarkKind(b *testing.B) {
+	r := newRig(b, memory.New(256), withTallies(b))
+	ctx := b.Context()
+	spread(b, 1, func(int, int) {
+		if _, err := tallyAdd.Call(ctx, r, "key", 1); err != nil {
+			b.Error(err)
+		}
+	})
 }
 
 // BenchmarkMutexMap is the baseline for BenchmarkAdd. It does the same work on a map with sharded
@@ -128,9 +156,13 @@ func BenchmarkCommands(b *testing.B) {
 	for name, of := range map[string]func(key string) *command{
 		"add": func(key string) *command { return commandAdd(key, 1) },
 		"put": func(key string) *command { return commandPut(key, string(make([]byte, 100))) },
+		"kind": func(key string) *command {
+			c, _ := commandGrain("Tally", "Add", key, 1)
+			return c
+		},
 	} {
 		b.Run(name, func(b *testing.B) {
-			to := &batcher{rig: newRig(b, memory.New(256), withMap)}
+			to := &batcher{rig: newRig(b, memory.New(256), withMap, withTallies(b))}
 			sessions := make(map[uint32]*handles.Session)
 			var all []op.Command
 			for i := range keys {

@@ -1,0 +1,231 @@
+package actors_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// A till is a user's grain whose handler has every kind of effect before it succeeds or fails.
+type till struct{ Sum int }
+
+// A sale is a request to a till.
+type sale struct {
+	Key    string
+	Amount int
+	Sends  bool
+	Ending string // "refuse", "panic", or empty
+}
+
+var (
+	tillSell  = grains.Write[sale, int]("Till", "Sell")
+	tillRelay = grains.Write[sale, int]("Till", "Relay")
+	tillSum   = grains.Read[sale, int]("Till", "Sum")
+	tillSales = grains.NewTable[int, int]("Till", "sales")
+)
+
+func (s *till) sell(t *grains.Turn, in sale) (int, error) {
+	s.Sum += in.Amount
+	tillSales.Put(t, in.Amount, in.Amount)
+	if in.Sends {
+		tillSell.Send(t, "{x}total", sale{Amount: in.Amount})
+	}
+	switch in.Ending {
+	case "refuse":
+		return 0, failure.Refusal("CLOSED").Refuse("refused at %d", s.Sum)
+	case "panic":
+		panic("a defect")
+	}
+	return s.Sum, nil
+}
+
+func withTills(tb testing.TB) func(*actors.Config) {
+	tb.Helper()
+	kinds, err := grains.Engines([]*grains.Kind{grains.New("Till",
+		grains.OnWrite(tillSell, (*till).sell),
+		grains.OnRead(tillSum, func(s *till, _ *grains.View, _ sale) (int, error) { return s.Sum, nil }),
+		grains.OnWrite(tillRelay, func(_ *till, t *grains.Turn, in sale) (int, error) {
+			tillSell.Send(t, in.Key, in)
+			return 0, nil
+		}),
+		grains.OnRefusal(tillSell, func(*till, *grains.Turn, grains.Refused[sale]) error { return nil }),
+	).Keeps(tillSales)})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return func(c *actors.Config) {
+		c.Kinds = append(c.Kinds, kinds...)
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+}
+
+// commandGrain returns a write to a user's grain, and the write's envelope.
+func commandGrain(kind, method, key string, in any) (*command, *quernv1.GrainCommand) {
+	request, err := json.Marshal(in)
+	if err != nil {
+		panic(err)
+	}
+	q := &quernv1.GrainCommand{Kind: kind, Method: method, Key: key, Request: request, Encoding: quernv1.Encoding_ENCODING_JSON}
+	return &command{method: handles.GrainWrite, key: key, request: q, reply: new(quernv1.GrainReply)}, q
+}
+
+func randomSale(random *rand.Rand, key string, endings ...string) sale {
+	return sale{Key: key, Amount: random.IntN(9), Sends: random.IntN(3) == 0, Ending: endings[random.IntN(len(endings))]}
+}
+
+// randomCommand returns a command for a key. The idempotency key id may be empty.
+func randomCommand(random *rand.Rand, key, id string) *command {
+	var guard *quernv1.Guard
+	if random.IntN(6) == 0 {
+		guard = &quernv1.Guard{Lock: "lock", Token: 1 + random.Uint64N(3)}
+	}
+	switch random.IntN(9) {
+	case 0:
+		return commandGet(key)
+	case 1:
+		q := &quernv1.CounterServiceExpireRequest{Key: key, IdempotencyKey: id, Ttl: durationpb.New(time.Millisecond)}
+		return &command{method: handles.CounterExpire, key: key, request: q, reply: new(quernv1.CounterServiceExpireResponse)}
+	case 2, 3:
+		c := commandAdd(key, 0)
+		c.request = &quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: id, Guard: guard, Delta: new(random.Int64N(9)), Max: new(int64(12))}
+		return c
+	case 4:
+		return commandRogue(key, []int64{0, 1, deltaPanics, deltaRefused}[random.IntN(4)])
+	case 5:
+		c, _ := commandGrain("Till", []string{"Sum", "Sell"}[random.IntN(2)], key, sale{Amount: 1})
+		c.method = handles.GrainRead // which must refuse Sell
+		return c
+	default:
+		c, q := commandGrain("Till", "Sell", key, randomSale(random, key, "", "", "refuse", "panic"))
+		q.IdempotencyKey = id
+		q.Guard = guard
+		if id != "" && random.IntN(4) == 0 { // from a superseded attempt of a task
+			q.Callers = []*quernv1.GrainCaller{{Kind: "Till", Key: key, Task: 1, Attempt: 1}, {Id: "slow"}}
+		}
+		return c
+	}
+}
+
+// recordLines returns the records of the shard of {x} that begin with prefix, once the shard is idle.
+// It leaves the session's ID out of the keys, because the ID is random.
+func recordLines(t *testing.T, r *rig, prefix, session string) (lines []string) {
+	t.Helper()
+	pass(time.Minute)
+	err := r.store.Scan(t.Context(), r.shardOf("{x}"), []byte(prefix), []byte(prefix+"\xff"), func(key, value []byte) bool {
+		lines = append(lines, fmt.Sprintf("record %q: %q", strings.ReplaceAll(string(key), session, ""), value))
+		return true
+	})
+	if err != nil || len(lines) == 0 {
+		t.Fatalf("%d records: %v", len(lines), err)
+	}
+	return lines
+}
+
+func wantSameLines(t *testing.T, got, want []string) {
+	t.Helper()
+	for i := range min(len(got), len(want)) {
+		if got[i] != want[i] {
+			t.Fatalf("line %d:\n got %s\nwant %s", i, got[i], want[i])
+		}
+	}
+	if len(got) != len(want) {
+		t.Fatalf("got %d lines, want %d", len(got), len(want))
+	}
+}
+
+// driveCommands runs random commands, and returns their results followed by the stored records.
+// The commands of a round have different keys, because a command that leaves its batch runs later.
+func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines []string) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		b := &batcher{rig: newRig(t, ways[way](), withRogue, withTills(t)), queued: isQueued(way)}
+		random := rand.New(rand.NewPCG(seed, 0))
+		session := b.mustOpen(t, "{x}")
+		const keys = 4
+		stayed := false
+		for round := range uint64(150) {
+			var in handles.Session
+			var id string
+			switch random.IntN(3) {
+			case 0:
+				in = handles.Session{ID: session, Number: 1 + round*keys}
+			case 1:
+				id = strconv.Itoa(random.IntN(100))
+			}
+			var all []*command
+			for _, key := range random.Perm(keys) {
+				all = append(all, randomCommand(random, "{x}"+strconv.Itoa(key), id))
+			}
+			for range 1 + random.IntN(2) { // the second time is a retry
+				if !batched {
+					b.singles(in, all...)
+				} else if err := b.run(in, all...); err != nil {
+					t.Fatal(err)
+				}
+				for _, c := range all {
+					lines = append(lines, fmt.Sprintf("%s {%v}: {%v}, %v", c.method.Procedure, c.request, c.reply, c.err))
+				}
+				stayed = stayed || slices.ContainsFunc(all, func(c *command) bool { return !c.left })
+				pass(time.Millisecond)
+			}
+		}
+		if stayed != batched {
+			t.Errorf("commands ran in batches: %t, want %t", stayed, batched)
+		}
+		lines = append(lines, recordLines(t, b.rig, "", session)...)
+	})
+	return lines
+}
+
+// TestBatchesEqualSingleCalls checks that the same operations give the same replies and the same
+// records, whether they run in batches or alone.
+func TestBatchesEqualSingleCalls(t *testing.T) {
+	t.Parallel()
+	for way := range ways {
+		for seed := range uint64(3) {
+			t.Run(fmt.Sprintf("%s/%d", way, seed), func(t *testing.T) {
+				t.Parallel()
+				wantSameLines(t, driveCommands(t, way, seed, true), driveCommands(t, way, seed, false))
+			})
+		}
+	}
+}
+
+// TestMessagesEqualSingleCalls checks that the same writes give the same states, whether they
+// arrive as messages or as calls. No handler panics, because only a message would be retried.
+func TestMessagesEqualSingleCalls(t *testing.T) {
+	t.Parallel()
+	drive := func(method grains.WriteMethod[sale, int]) (lines []string) {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, newFaultStore(), withTills(t))
+			random := rand.New(rand.NewPCG(1, 0))
+			for range 200 {
+				in := randomSale(random, "{x}"+strconv.Itoa(random.IntN(4)), "", "", "refuse")
+				if _, err := method.Call(t.Context(), r, in.Key, in); err != nil && reasonOf(err) != failure.Refused {
+					t.Fatal(err)
+				}
+				pass(time.Millisecond)
+				sum, err := tillSum.Call(t.Context(), r, in.Key, in)
+				lines = append(lines, fmt.Sprint(in, sum, err))
+			}
+			lines = append(lines, recordLines(t, r, string(actors.StateKey("Till", "")), "")...)
+		})
+		return lines
+	}
+	wantSameLines(t, drive(tillRelay), drive(tillSell))
+}
