@@ -2,7 +2,6 @@ package actors
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -38,16 +37,4 @@ func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 		return kind.Hash{}
 	}
 	return hash
-}
-
-// identifyByKey tells the turn that its command is identified by the idempotency key id, which
-// aliases the request, and returns a copy of id. It returns "" if the command must run as a single
-// operation, for example because it may be a retry.
-func (s *shard) identifyByKey(b *commandBatch, place uint32, g *grain, id string) string {
-	if len(b.hashes) == 0 || b.hashes[place] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
-		return ""
-	}
-	id = strings.Clone(id)
-	s.turnArg.Identity, s.needsFlush = kind.Identity{Of: id, Grain: true}, true
-	return id
 }

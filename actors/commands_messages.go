@@ -16,9 +16,9 @@ import (
 // command.
 type methodMessages struct {
 	method  *handles.Method
-	kind    int                           // index of the kind; -1 if its commands cannot run in a batch
+	kind    int                           // index of the built-in kind, or -1
 	named   interface{ GetKind() string } // the request, if it names the kind
-	request *codec.Request
+	request *codec.Request                // nil if the method never runs in a batch
 	reply   proto.Message
 	blank   codec.Blank // resets reply
 }
@@ -42,23 +42,20 @@ func (m *methodMessages) reset() {
 // methodCache is not safe for concurrent use.
 type methodCache struct{ methods []*methodMessages }
 
-// This method returns the messages of a method.
+// of returns the messages of a method.
 func (w *methodCache) of(r *Runtime, m *handles.Method) *methodMessages {
 	for _, known := range w.methods {
 		if known.method == m {
 			return known
 		}
 	}
-	made := &methodMessages{method: m, kind: r.kindOf(m.Kind)}
-	if made.kind >= 0 && (m.Many || r.kinds[made.kind].userCode || !r.runsTogether(made.kind)) {
-		made.kind = -1
-	}
-	if request, reply := messagesOf(m.Procedure); reply == nil || m.Waits && m.Kind == handles.KindGrain {
-		made.kind = -1
-	} else {
+	made := &methodMessages{method: m, kind: -1}
+	if request, reply := messagesOf(m.Procedure); reply != nil && !m.Many && hasOnlyBatchFields(request) {
 		made.request, made.reply, made.blank = codec.NewRequest(request), reply, codec.NewBlank(reply)
 		if m.Kind == handles.KindGrain {
 			made.named, _ = request.(interface{ GetKind() string })
+		} else if index := r.kindOf(m.Kind); index >= 0 && !r.kinds[index].userCode {
+			made.kind = index
 		}
 	}
 	w.methods = append(w.methods, made)
@@ -84,32 +81,4 @@ func messagesOf(procedure string) (request, reply proto.Message) {
 		return nil, nil
 	}
 	return in.New().Interface(), out.New().Interface()
-}
-
-// runsTogether reports whether commands of a kind can run in a batch.
-func (r *Runtime) runsTogether(kind int) bool { return r.kinds[kind].composer == nil }
-
-// mayWait reports whether the decoded request may wait. Such a request belongs to the other window
-// of its session, so it must not run in a batch, even if it would not have to wait.
-func (m *methodMessages) mayWait() bool {
-	return (&handles.Operation{Method: m.method, Request: m.request.Message}).MayWait()
-}
-
-// decode decodes a request, and returns the index of the request's kind, and the request's key. The
-// index is -1 if the command must run as an operation.
-func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key string) {
-	if m.kind < 0 && m.named == nil {
-		return -1, ""
-	}
-	key, plain := m.request.Decode(request)
-	if !plain || m.method.Waits && m.mayWait() {
-		return -1, ""
-	}
-	if m.named == nil {
-		return m.kind, key
-	}
-	if index := r.kindOf(m.named.GetKind()); index >= 0 && r.runsTogether(index) {
-		return index, key
-	}
-	return -1, ""
 }

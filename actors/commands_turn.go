@@ -1,8 +1,6 @@
 package actors
 
 import (
-	"runtime/debug"
-
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
@@ -11,11 +9,8 @@ import (
 )
 
 // This file runs the commands of one part in a turn of their shard. It decodes, runs and encodes
-// each command without allocating a call or protobuf messages. It covers the common case: the shard
-// is serving, the grain and the session are resident, and the command's number or idempotency key
-// is known to be new. All other commands are left to the caller, which submits them as single
-// operations. Only the code for single operations handles loads, retries, guards and waits. Batches
-// and single operations store the same results.
+// each command without allocating a call or protobuf messages. The commands that admitCommand
+// rejects are left to the caller, which submits them as single operations.
 
 // commandRunner is the working memory of a goroutine that runs commands. A runner whose handler
 // does not return is never used again.
@@ -25,12 +20,11 @@ type commandRunner struct {
 	// call stands for the running part in shard.current if the part has no call of its own.
 	call *call
 
-	part     *commandPart
-	next     int        // the position of the running command in commandBatch.places
-	grain    *grain     // the grain whose handler is running, or nil
-	handlers uint64     // the result of Outside.Last before that handler; see shard.apply
-	flags    grainFlags // the flags of all grains that the part has read or changed
-	turns    uint64     // the number of commands that have run and have not been counted yet
+	part  *commandPart
+	next  int        // the position of the running command in commandBatch.places
+	grain *grain     // the grain of the latest handler
+	flags grainFlags // the flags of all grains that the part has read or changed
+	turns uint64     // the number of commands that have run and have not been counted yet
 }
 
 const (
@@ -57,7 +51,9 @@ func (r *Runtime) takeRunner() *commandRunner {
 // sum, so any shard will do.
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
-	r.part, r.call.parts[0], r.turns = nil, nil, 0
+	r.part, r.call.parts[0] = nil, nil
+	r.grain = nil
+	r.turns = 0
 	s.rt.commandRunners.Put(r)
 }
 
@@ -93,27 +89,12 @@ func (s *shard) free() bool {
 func (r *commandRunner) turn(s *shard, p *commandPart) grainFlags {
 	r.part, r.next, r.flags = p, int(p.from), 0
 	s.turnArg.Ended, s.turnArg.Info = nil, p.batch.info
-	for r.next < int(p.to) {
-		r.commands(s)
-	}
-	return r.flags
-}
-
-// commands runs commands until the part ends or a handler panics. A panic fails only the command
-// whose handler panicked. If a handler ends the goroutine, commands does not return.
-func (r *commandRunner) commands(s *shard) {
-	returned := false
-	defer func() {
-		if !returned && r.grain != nil {
-			r.handlerFailed(s, recover())
-		}
-	}()
-	for b := r.part.batch; r.next < int(r.part.to); r.next++ {
+	for b := p.batch; r.next < int(p.to); r.next++ {
 		if place := b.places[r.next]; !r.command(s, b, place) {
 			b.leave(place)
 		}
 	}
-	returned = true
+	return r.flags
 }
 
 // command runs one command and stores its result. It returns false, and changes nothing, if the
@@ -124,45 +105,24 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		m = r.messages.of(s.rt, cmd.Method)
 		r.last = m
 	}
-	g := s.residentGrain(m, cmd.Request)
-	if g == nil || b.replyBytes.Load() > batchReplies {
+	g, client, id := r.admitCommand(s, cmd, place)
+	if g == nil {
 		return false
-	}
-	var client *grain
-	id := m.request.IdempotencyKey()
-	switch {
-	case id != "":
-		if id = s.identifyByKey(b, place, g, id); id == "" {
-			return false
-		}
-		if s.turnArg.Info = b.info; g.kind.detaches {
-			s.turnArg.Info = b.info.Observable()
-		}
-	case cmd.Session != nil:
-		if client = s.sessions.findForCommand(cmd); client == nil {
-			r.leaveRest() // so that a later read does not overtake the first write of every session
-			return false
-		}
-		if !client.session().Default.Accepts(cmd.Number) {
-			return false
-		}
-		s.turnArg.Identity = kind.Identity{Of: cmd.Session.ID, Number: cmd.Number << 1}
-	default:
-		s.turnArg.Identity = kind.Identity{}
 	}
 	if r.next == b.measured {
 		s.rt.activity.ran(g, b.represents*float64(len(b.places)), m.method.Write)
 	}
 	before := g.size()
-	changed, err := r.apply(s, g, m)
+	r.grain = g
+	changed, err := s.apply(g, s.current, m.request.Message, m.reply)
 	if err == nil {
 		if cmd.Reply, err = codec.Append(cmd.Reply, m.reply); err != nil {
+			s.undo(g)
 			err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply; the change was undone")
 		}
 	}
 	m.reset()
 	if err != nil {
-		s.undo(g)
 		if needsOperation(err) {
 			return false
 		}
@@ -170,6 +130,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		b.fail(cmd, err)
 	}
 	r.keepResult(s, place, g, client, id)
+	if len(s.turnArg.Sent) > 0 {
+		s.needsFlush = true
+	}
 	s.finishTurn(g, changed, before)
 	if s.rt.gated && g.is(dirty) {
 		b.changes[place] = commandChange{g, client}
@@ -191,7 +154,7 @@ func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id 
 	switch cmd := &b.list[place]; {
 	case cmd.Err != nil && isNoAnswer(cmd.Err):
 	case client != nil:
-		s.sessions.keepCommand(client, cmd)
+		s.sessions.keep(client, &client.session().Default, cmd.Number, cmd.Reply, cmd.Err)
 		r.flags |= client.flags
 	case id != "":
 		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: s.turnArg.Info.Owner()}
@@ -208,29 +171,6 @@ func (r *commandRunner) leaveRest() {
 	r.next = int(r.part.to) - 1
 }
 
-// apply runs the handler of the decoded request. If it returns an error, the caller must undo the
-// turn.
-func (r *commandRunner) apply(s *shard, g *grain, m *methodMessages) (changed bool, err error) {
-	g.begin()
-	if g.kind.detaches {
-		s.collections.begin(g, s.current)
-		s.meter.begin(g, s.current)
-		r.handlers = s.turnArg.Outside.Last()
-		s.current.command = m.request.Message // names the method in the watchdog's messages
-	}
-	s.turnArg.Enter(g.key)
-	s.turnArg.ReadOnly = !m.method.Write
-	r.grain = g
-	changed, err = g.state.Apply(&s.turnArg, m.request.Message, m.reply)
-	r.grain = nil
-	if err == nil && len(s.turnArg.Sent) > 0 {
-		s.needsFlush = true
-		err = s.mail.refuseSend(g, nil)
-	}
-	s.meter.end(err)
-	return changed, err
-}
-
 // needsOperation reports whether the error of a handler means that the command has to wait, which
 // only a single operation can do.
 func needsOperation(err error) bool {
@@ -240,29 +180,6 @@ func needsOperation(err error) bool {
 	default:
 		return err == errInboxUnread || err == kind.ErrMail //nolint:errorlint // as above
 	}
-}
-
-// handlerFailed undoes and fails the running command, whose handler has panicked. The argument
-// reason is nil if the handler has ended the goroutine instead.
-func (r *commandRunner) handlerFailed(s *shard, reason any) {
-	g := r.grain
-	if g.kind.detaches && !s.turnArg.Outside.Ended(r.handlers) {
-		panic(kind.Lost{}) //nolint:forbidigo // as in shard.apply
-	}
-	r.grain = nil
-	s.undo(g)
-	r.last.reset()
-	c := s.current
-	c.method, c.command = r.last.method.Procedure, r.last.request.Message
-	err := s.panicked(g, c, reason, debug.Stack())
-	if reason == nil {
-		s.current = nil
-		s.abandonCommands(c, err)
-		return
-	}
-	b := r.part.batch
-	b.fail(&b.list[b.places[r.next]], err)
-	r.next++
 }
 
 // abandonCommands ends the turn of a part whose handler will not return to it. The running command
@@ -283,33 +200,6 @@ func asFailure(err error) *failure.Error {
 		return e
 	}
 	return failure.Wrap(err, failure.HandlerFailed, "the handler failed: %v", err)
-}
-
-// isDue reports whether the state's due time has passed, in which case the state must expire before
-// a command uses it.
-func (g *grain) isDue(s *shard) bool {
-	due := g.state.Due()
-	return due != 0 && due <= s.now()
-}
-
-// residentGrain decodes a request and returns its grain. It returns nil if the grain is
-// not resident, or if the command must run as an operation.
-func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
-	index, key := m.decode(s.rt, request)
-	if index < 0 {
-		return nil
-	}
-	g := s.residents.lookup(index, key)
-	if g == nil || g.is(loading|quarantined) || g.is(busy) && m.method.Write || g.isDue(s) {
-		return nil
-	}
-	if g.is(keeps) && s.gate.full() { // each command can add megabytes to the commit
-		return nil
-	}
-	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
-		g.set(touched)
-	}
-	return g
 }
 
 // commandChange records that a command has read or changed a state that is not durable yet. The

@@ -11,9 +11,23 @@
 // posted to the mailbox as events.
 //
 // In memory, a grain consists of its state and a set of flags. The handler of the grain's kind is a
-// pure function that runs within the turn, and finishTurn then applies the handler's effects. If a
-// handler returns an error or panics, its changes are undone. A panic anywhere else restarts the
-// shard, which then reloads its states from the store.
+// pure function that runs within the turn. If a handler returns an error or panics, its changes are
+// undone. A panic anywhere else restarts the shard, which then reloads its states from the store.
+//
+// # The stages of a turn
+//
+// Four drivers run turns: shard.turn for a single call, commandRunner.command for a command of a
+// batch, mail.take for a message, and transactions.go for the steps of a call. They use these stages:
+//
+//	admit   The driver decides whether the handler may run now. shard.dispatch and shard.turn know
+//	        all rules for operations. admitCommand knows only the common case, and rejects any
+//	        grain flag or request field that is not on its lists.
+//	apply   shard.apply runs the handler, recovers from its panic, and undoes it if it fails. No other
+//	        function of this package calls State.Apply.
+//	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
+//	        from its inbox instead.
+//	finish  shard.finishTurn applies the handler's effects. A transaction marks its grains dirty only
+//	        after its last step, in acceptSteps.
 //
 // # Activations and parts
 //

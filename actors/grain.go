@@ -52,6 +52,10 @@ const (
 	mayHaveLocals
 )
 
+// readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
+// shard.dispatch, instead of a batch or the fast path.
+const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals
+
 // extra holds the fields that few grains use.
 type extra struct {
 	// loadWaiters are the calls that wait for the grain to be loaded. The field "holds" counts the

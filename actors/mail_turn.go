@@ -126,7 +126,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	}
 	before := g.size()
 	t.Message, t.From, t.Result = true, msg.from(), msg.taskResult()
-	changed, err := s.apply(g, c, c.command)
+	changed, err := s.apply(g, c, c.command, c.reply)
 	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler

@@ -72,7 +72,7 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 	c, err := r.fillCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
 		Info:  read.Info,
-		Short: true, // keeps the call off the fast path, which ignores its task
+		Short: true, // keeps the call from being plain; the task of a plain call is ignored
 	})
 	if err != nil {
 		read.Completed(0, err)

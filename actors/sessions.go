@@ -315,20 +315,17 @@ func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool
 	if isNoAnswer(err) {
 		return changed, err
 	}
-	ses := c.client.session()
-	window, weight, bytes := ses.Window(&c.session), c.client.weight(), ses.Bytes()
-	if refusal, ok := err.(*failure.Error); ok { //nolint:errorlint // isNoAnswer has checked the type
-		window.KeepRefusal(c.session.Number, refusal)
-	} else {
+	refusal, refused := err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
+	if !refused {
 		encoded, broken := codec.Append(ss.scratch[:0], c.reply)
 		if broken != nil {
 			ss.shard.undoTurn(g, c)
 			return false, failure.Wrap(broken, failure.HandlerFailed, "cannot encode the reply; the change was undone")
 		}
 		ss.scratch = encoded
-		window.KeepReply(c.session.Number, encoded)
 	}
-	ss.resultKept(c, weight, bytes)
+	ss.keep(c.client, c.client.session().Window(&c.session), c.session.Number, ss.scratch, refusal)
+	c.numbered = true
 	return changed, err
 }
 
@@ -344,14 +341,19 @@ func (c *call) replay(r *session.Result) error {
 	return nil
 }
 
-// resultKept accounts for a result that a call has added to its session. The arguments weight and
-// bytes are the session's weight and size before the result was added.
-func (ss *sessions) resultKept(c *call, weight, bytes int) {
-	s := ss.shard
-	s.residents.charge(c.client.weight() - weight)
-	s.gate.charge(c.client.session().Bytes() - bytes)
-	s.gate.markDirty(c.client)
-	c.numbered = true
+// keep stores a result in a window of the session g, which must accept the number. The result is
+// the refusal, or the encoded reply if the refusal is nil.
+func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply []byte, refusal *failure.Error) {
+	s, ses := ss.shard, g.session()
+	weight, bytes := ses.Weight(), ses.Bytes()
+	if refusal != nil {
+		window.KeepRefusal(number, refusal)
+	} else {
+		window.KeepReply(number, reply)
+	}
+	s.residents.charge(ses.Weight() - weight)
+	s.gate.charge(ses.Bytes() - bytes)
+	s.gate.markDirty(g)
 }
 
 // forgetResult removes the result of a call whose turn is undone.
@@ -392,20 +394,6 @@ func (ss *sessions) findForCommand(cmd *op.Command) *grain {
 	return g
 }
 
-// keepCommand stores the reply or the refusal of a command in its session, whose window must accept it.
-func (ss *sessions) keepCommand(g *grain, cmd *op.Command) {
-	s, ses := ss.shard, g.session()
-	weight, bytes := ses.Weight(), ses.Bytes()
-	if cmd.Err != nil {
-		ses.Default.KeepRefusal(cmd.Number, cmd.Err)
-	} else {
-		ses.Default.KeepReply(cmd.Number, cmd.Reply)
-	}
-	s.residents.charge(ses.Weight() - weight)
-	s.gate.charge(ses.Bytes() - bytes)
-	s.gate.markDirty(g)
-}
-
 // forgetCommand removes the result of a command whose turn is undone.
 func (ss *sessions) forgetCommand(g *grain, cmd *op.Command) {
 	weight := g.weight()
@@ -426,9 +414,8 @@ func (ss *sessions) giveUpNumber(c *call, err *failure.Error) {
 	}
 	if g := c.client; final && g.session().IsOpen() && c.kept() == nil {
 		if l := g.session().Window(&c.session); c.session.Number > l.Settled() {
-			weight, bytes := g.weight(), g.session().Bytes()
-			l.KeepRefusal(c.session.Number, err)
-			ss.resultKept(c, weight, bytes)
+			ss.keep(g, l, c.session.Number, nil, err)
+			c.numbered = true
 		}
 	}
 	c.complete(err)

@@ -219,7 +219,7 @@ func (s *shard) handle(c *call) {
 	s.current = c
 	if c.plain {
 		if g := s.fastPath(c); g != nil {
-			s.plainTurn(g, c)
+			s.turn(g, c)
 			s.current = nil
 			return
 		}
@@ -266,7 +266,7 @@ func (s *shard) fastPath(c *call) *grain {
 		return nil
 	}
 	g := s.residents.lookup(c.kindIndex, c.key)
-	if g == nil || g.is(loading|quarantined|busy) {
+	if g == nil || g.is(^readyFlags) {
 		return nil
 	}
 	g.set(touched)

@@ -217,10 +217,7 @@ func (tx *transactions) stepAlone(c *call, st *Step) error {
 		return tx.importStep(g, c, st)
 	}
 	size := g.size()
-	reply, guard := c.reply, c.guard
-	c.reply, c.guard = st.Reply, st.Guard
-	changed, err := s.applyGuarded(g, c, st.Command)
-	c.reply, c.guard = reply, guard
+	changed, err := s.applyStep(g, c, st)
 	if err != nil {
 		return err
 	}
@@ -229,6 +226,16 @@ func (tx *transactions) stepAlone(c *call, st *Step) error {
 	}
 	s.finishTurn(g, changed, size)
 	return nil
+}
+
+// applyStep checks the step's guard, if it has one, and then runs the handler.
+func (s *shard) applyStep(g *grain, c *call, st *Step) (changed bool, err error) {
+	if st.Guard != nil {
+		if err := s.guards.check(g, st.Guard); err != nil {
+			return false, err
+		}
+	}
+	return s.apply(g, c, st.Command, st.Reply)
 }
 
 // stepsTurn runs the turn of a transaction. The argument "own" is the grain that stores the call's
@@ -247,12 +254,7 @@ func (tx *transactions) stepsTurn(own *grain, c *call) {
 		}
 	}
 	err := tx.runSteps(c)
-	switch {
-	case c.client != nil:
-		_, err = s.sessions.keepResult(nil, c, false, err)
-	case own != nil:
-		err = s.dedup.keepAnswer(own, c, err)
-	}
+	_, err = s.keepResult(own, c, false, err)
 	c.wrote = c.idempotencyKey != "" || c.client != nil || len(tx.undone.steps) > 0
 	flags := tx.acceptSteps(c)
 	s.gate.answer(own, flags, c, err)
@@ -287,12 +289,7 @@ func (tx *transactions) step(c *call, st *Step) error {
 		return failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", st.Kind)
 	}
 	size := g.size()
-	// The handler reads the reply and the guard from the call, so temporarily replace the call's
-	// reply and guard with the step's.
-	reply, guard := c.reply, c.guard
-	c.reply, c.guard = st.Reply, st.Guard
-	changed, err := s.applyGuarded(g, c, st.Command)
-	c.reply, c.guard = reply, guard
+	changed, err := s.applyStep(g, c, st)
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 		q, _ := c.command.(*quernv1.TransferServiceImportRequest)
 		err = s.collections.replace(g, st, in, q.GetAtMs(), func() error {
 			size := g.size()
-			changed, err := s.apply(g, c, in)
+			changed, err := s.apply(g, c, in, c.reply)
 			if changed && err == nil {
 				s.gate.markChanged(g, size)
 			}

@@ -14,7 +14,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// turn runs one call on a loaded grain.
+// turn runs one call on a loaded grain. The package comment describes the stages.
 func (s *shard) turn(g *grain, c *call) {
 	c.epoch = s.ownership.epoch()
 	err := s.expire(g, c)
@@ -22,73 +22,83 @@ func (s *shard) turn(g *grain, c *call) {
 		c.complete(err)
 		return
 	}
-	resumed, last := false, false
-	if c.parking != nil {
+	var resumed, last, changed bool
+	if !c.plain {
 		var ended bool
-		if resumed, last, ended = s.waits.resumeWaiter(g, c); ended {
+		if c.parking != nil {
+			resumed, last, ended = s.waits.resumeWaiter(g, c)
+		}
+		if ended || !s.admitOperation(g, c) {
 			return
 		}
-	}
-	if c.task != taskOperation {
-		s.taskTurn(g, c)
-		return
-	}
-	if c.idempotencyKey != "" {
-		if answered := s.dedup.answerRepeat(g, c); answered {
-			return
-		}
-		if err := s.tasks.checkCallers(g, c); err != nil { // not kept under the idempotency key, which a later attempt may use
-			s.gate.answer(g, 0, c, err)
-			return
+		if c.guard != nil {
+			err = s.guards.check(g, c.guard) // a stale token is a result, like a handler's refusal
 		}
 	}
 	before := g.size()
-	s.turnArg.Resume(resumed)
-	changed, err := s.applyGuarded(g, c, c.command)
-	s.turnArg.Resume(false)
+	if err == nil {
+		s.turnArg.Resume(resumed)
+		changed, err = s.apply(g, c, c.command, c.reply)
+		s.turnArg.Resume(false)
+	}
 	if err != nil && s.hasToWait(g, c, err, before, changed, resumed) {
 		return
 	}
-	if c.finished {
-		s.waits.leaveSlow(c.slow)
+	var flags grainFlags
+	identified := false
+	if !c.plain {
+		if c.finished {
+			s.waits.leaveSlow(c.slow)
+		}
+		if last && err != nil {
+			s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
+		}
+		changed, err = s.keepResult(g, c, changed, err)
+		if c.client != nil {
+			flags = c.client.flags
+		}
+		if c.guard != nil && err == nil {
+			changed = s.guards.note(g, c.guard) || changed
+		}
+		identified = c.client != nil || c.idempotencyKey != ""
 	}
-	if last && err != nil {
-		s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
+	c.wrote = changed || identified || len(s.turnArg.Sent) > 0 || s.collections.written(g)
+	behind := s.finishTurn(g, changed, before)
+	if behind != nil && c.plain && !c.admitted && s.rt.dispatcher.hold(behind, c) {
+		return // a sender that has waited for nothing else waits for its receivers
 	}
-	flags := grainFlags(0)
-	switch {
-	case c.client != nil:
-		changed, err = s.sessions.keepResult(g, c, changed, err)
-		flags = c.client.flags
-	case c.idempotencyKey != "":
-		err = s.dedup.keepAnswer(g, c, err)
-	}
-	if c.guard != nil && err == nil {
-		changed = s.guards.note(g, c.guard) || changed
-	}
-	c.wrote = changed || c.idempotencyKey != "" || c.client != nil || len(s.turnArg.Sent) > 0 || s.collections.written(g)
-	s.finishTurn(g, changed, before)
 	s.gate.answer(g, flags, c, err)
 }
 
-// plainTurn is a faster version of turn for plain calls.
-func (s *shard) plainTurn(g *grain, c *call) {
-	c.epoch = s.ownership.epoch()
-	if err := s.expire(g, c); err != nil {
-		c.complete(err)
-		return
+// admitOperation reports whether c is an operation that has no result yet and may run. It deals
+// with all other calls itself.
+func (s *shard) admitOperation(g *grain, c *call) bool {
+	switch {
+	case c.task != taskOperation:
+		s.taskTurn(g, c)
+		return false
+	case c.idempotencyKey == "":
+		return true
+	case s.dedup.answerRepeat(g, c):
+		return false
 	}
-	before := g.size()
-	s.turnArg.Resume(false)
-	changed, err := s.apply(g, c, c.command)
-	if err != nil && s.hasToWait(g, c, err, before, changed, false) {
-		return
-	}
-	c.wrote = changed || len(s.turnArg.Sent) > 0 || s.collections.written(g)
-	behind := s.finishTurn(g, changed, before)
-	if behind == nil || !s.rt.dispatcher.hold(behind, c) {
+	err := s.tasks.checkCallers(g, c)
+	if err != nil { // not kept under the idempotency key, which a later attempt may use
 		s.gate.answer(g, 0, c, err)
 	}
+	return err == nil
+}
+
+// keepResult stores the result of a call in its session, or in g under its idempotency key. It
+// returns changed and err as they are, unless the result cannot be stored.
+func (s *shard) keepResult(g *grain, c *call, changed bool, err error) (bool, error) {
+	if c.client != nil {
+		return s.sessions.keepResult(g, c, changed, err)
+	}
+	if c.idempotencyKey != "" {
+		err = s.dedup.keepAnswer(g, c, err)
+	}
+	return changed, err
 }
 
 // finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
@@ -163,20 +173,10 @@ func (s *shard) dueTurn(g *grain, c *call) {
 	c.complete(nil)
 }
 
-// applyGuarded checks the call's guard, if it has one, and then runs the handler.
-func (s *shard) applyGuarded(g *grain, c *call, command proto.Message) (changed bool, err error) {
-	if c.guard != nil {
-		if err := s.guards.check(g, c.guard); err != nil {
-			return false, err
-		}
-	}
-	return s.apply(g, c, command)
-}
-
 // apply runs the handler, and undoes the handler's changes if the handler fails. A nil command
 // tells the state that its due time has passed. The turn with the nil command precedes the call's
-// own turn.
-func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, err error) {
+// own turn. In a batch, c stands for the whole part, and admitCommand has described the caller.
+func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
 	g.begin()
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
@@ -195,17 +195,20 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 		}
 	}()
 	s.turnArg.Enter(g.key)
-	s.turnArg.ReadOnly, s.turnArg.Info = c.readOnly, c.info
-	if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
-		if s.introduce(c); c.finished && c.slow.broken != nil {
+	if c.runner == nil {
+		s.turnArg.ReadOnly, s.turnArg.Info = c.readOnly, c.info
+		if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
+			s.introduce(c)
+		}
+		if c.finished && c.slow.broken != nil {
 			returned = true
 			s.collections.undo()
 			return false, s.waits.slowFailed(g, c)
 		}
 	}
-	changed, err = g.state.Apply(&s.turnArg, command, c.reply)
+	changed, err = g.state.Apply(&s.turnArg, command, reply)
 	returned = true
-	if err == kind.ErrMail { //nolint:errorlint // kinds return it bare
+	if err == kind.ErrMail && c.runner == nil { //nolint:errorlint // kinds return it bare
 		return s.aboutGrain(g, c)
 	}
 	if err == nil && len(s.turnArg.Sent) > 0 {
@@ -276,7 +279,7 @@ func (s *shard) expire(g *grain, c *call) error {
 		return nil
 	}
 	before := g.size()
-	changed, err := s.apply(g, c, nil)
+	changed, err := s.apply(g, c, nil, c.reply)
 	s.finishTurn(g, changed, before)
 	if err != nil && !isNoAnswer(err) {
 		err = failure.Wrap(err, failure.HandlerFailed, "cannot expire the grain's state: %v", err)
@@ -361,7 +364,7 @@ func (s *shard) undoTurn(g *grain, c *call) {
 // the handler ended its goroutine instead; in that case this function also completes the call.
 func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	s.counts.panics.Add(1)
-	method := methodName(c.method, c.command)
+	method := c.runningMethod()
 	s.rt.log.Error("handler panicked",
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
@@ -371,7 +374,10 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	}
 	s.meter.end(err)
 	switch {
-	case reason != nil, c.runner != nil: // see commandRunner.handlerFailed
+	case reason != nil:
+	case c.runner != nil:
+		s.current = nil
+		s.abandonCommands(c, err)
 	case c.steps != nil && s.rt.gathers(c.kindIndex):
 		s.current = nil
 		broken := failure.New(failure.OutcomeUnknown, "the handler of %s failed partway through a batch; some operations may have been applied", method)

@@ -115,7 +115,7 @@ func (wt *waits) giveUp(t *Ticket) {
 func (wt *waits) mayPark(g *grain, c *call, command proto.Message, err error) bool {
 	_, parks := err.(*Parked) //nolint:errorlint // handlers return it bare
 	_, cancels := g.state.(Canceler)
-	return parks && cancels && command != nil && c.steps == nil
+	return parks && cancels && command != nil && c.steps == nil && c.runner == nil
 }
 
 var errWaitTimeout = failure.New(failure.DeadlineExceeded, "deadline exceeded while the operation was waiting; its request was withdrawn")

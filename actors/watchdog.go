@@ -81,7 +81,15 @@ func (wd *watchdog) running() (method, key string) {
 	if c == nil {
 		return "", s.turnArg.Key()
 	}
-	return methodName(c.method, c.command), s.turnArg.Key()
+	return c.runningMethod(), s.turnArg.Key()
+}
+
+// runningMethod returns the name of the method whose handler runs for the call.
+func (c *call) runningMethod() string {
+	if r := c.runner; r != nil {
+		return methodName(r.last.method.Procedure, r.last.request.Message)
+	}
+	return methodName(c.method, c.command)
 }
 
 // loseHandler detaches the running handler and hands the shard to another goroutine.
@@ -90,13 +98,9 @@ func (wd *watchdog) loseHandler() {
 	method, key := wd.running()
 	c := s.current
 	s.current = nil
-	var runner *commandRunner
-	if c != nil {
-		runner = c.runner
-	}
 	s.rt.log.Error(fmt.Sprintf("%s has been blocked in its turn for %v, possibly by a call to its own shard; use Send instead of such a call", method, lostAfter), //nolint:sloglint // as above
 		slog.String("method", method), slog.String("key", key),
-		slog.Duration("after", lostAfter), slog.String("stack", wd.stack(runner)))
+		slog.Duration("after", lostAfter), slog.String("stack", wd.stack()))
 	s.counts.panics.Add(1)
 	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
 	s.mail.endTurn()
@@ -104,15 +108,15 @@ func (wd *watchdog) loseHandler() {
 	s.dropWoken()
 	if c != nil {
 		g := s.residents.lookup(c.kindIndex, c.key)
-		if runner != nil {
-			g = runner.grain
+		if c.runner != nil {
+			g = c.runner.grain
 		}
 		if g != nil {
 			wd.detach(g, method)
 		}
 		why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, lostAfter, key)
 		s.meter.end(why)
-		if runner != nil {
+		if c.runner != nil {
 			s.abandonCommands(c, why)
 		} else {
 			c.complete(why)
@@ -159,9 +163,8 @@ func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
 // maxStacks limits the size of the goroutine dump that watchdog.stack searches.
 const maxStacks = 64 << 20
 
-// stack returns the stack of the goroutine that runs a turn of this shard. The argument is the
-// runner of that turn if the turn belongs to a batch, and nil otherwise.
-func (wd *watchdog) stack(r *commandRunner) string {
+// stack returns the stack of the goroutine that runs a turn of this shard.
+func (wd *watchdog) stack() string {
 	all := make([]byte, 1<<20)
 	for {
 		n := runtime.Stack(all, true)
@@ -172,9 +175,6 @@ func (wd *watchdog) stack(r *commandRunner) string {
 		all = make([]byte, 2*len(all))
 	}
 	turn := fmt.Appendf(nil, ".(*shard).apply(%p", wd.shard)
-	if r != nil {
-		turn = fmt.Appendf(nil, ".(*commandRunner).apply(%p", r)
-	}
 	for one := range bytes.SplitSeq(all, []byte("\n\n")) {
 		if bytes.Contains(one, turn) {
 			return string(one)

@@ -56,8 +56,7 @@ func TestIsProto(t *testing.T) {
 	}
 }
 
-// TestPlain checks that Request.Decode does not report a request as plain if the request has an
-// idempotency key, a guard or several keys.
+// TestPlain checks that a Request recognizes the requests that have one key and no guard.
 func TestPlain(t *testing.T) {
 	t.Parallel()
 	for m, want := range map[proto.Message]bool{
@@ -73,7 +72,9 @@ func TestPlain(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		key, plain := codec.NewRequest(m.ProtoReflect().New().Interface()).Decode(b)
+		r := codec.NewRequest(m.ProtoReflect().New().Interface())
+		key, ok := r.Decode(b)
+		plain := ok && !r.Guarded()
 		if plain != want || plain && key != "k" {
 			t.Errorf("%T{%v}: %q, %v", m, m, key, plain)
 		}
@@ -81,7 +82,7 @@ func TestPlain(t *testing.T) {
 }
 
 // FuzzRequest checks that Request.Decode and package proto decode a request to the same message,
-// if Decode reports the request as plain. The test skips inputs that package proto rejects,
+// if Decode accepts the request. The test skips inputs that package proto rejects,
 // because package proto is stricter: it also rejects invalid UTF-8 and numbers of more than 64
 // bits. All inputs share one decoder, to check that nothing remains from the previous request.
 func FuzzRequest(f *testing.F) {
@@ -97,8 +98,8 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, m := range messages() {
 			r := codec.NewRequest(m)
-			key, plain := r.Decode(b)
-			if !plain {
+			key, ok := r.Decode(b)
+			if !ok {
 				continue
 			}
 			want, got := m.ProtoReflect().New().Interface(), m.ProtoReflect().New().Interface()

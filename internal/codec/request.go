@@ -39,22 +39,23 @@ func (r *Request) Read(b []byte) error {
 	return r.generated.UnmarshalVTUnsafe(b)
 }
 
-// Decode decodes a request into Message and returns the request's key. The result named plain is
-// false if the request cannot be decoded, has no key field, has a guard, or comes from a task.
+// Decode decodes a request into Message and returns the request's key. It reports false if
+// the request cannot be decoded or has no key field.
 //
 // The key and the message's strings and bytes may alias b, so a caller that retains them must copy
 // them. Strings may be invalid UTF-8.
-func (r *Request) Decode(b []byte) (key string, plain bool) {
-	if r.Read(b) != nil || r.keyed == nil || r.guarded != nil && r.guarded.GetGuard() != nil {
+func (r *Request) Decode(b []byte) (key string, ok bool) {
+	if r.Read(b) != nil || r.keyed == nil {
 		return "", false
-	}
-	for _, by := range r.command.GetCallers() {
-		if by.GetAttempt() != 0 {
-			return "", false
-		}
 	}
 	return r.keyed.GetKey(), true
 }
+
+// Guarded reports whether the decoded request has a guard.
+func (r *Request) Guarded() bool { return r.guarded != nil && r.guarded.GetGuard() != nil }
+
+// Callers returns the handlers that wait for the decoded request, if it is a GrainCommand.
+func (r *Request) Callers() []*quernv1.GrainCaller { return r.command.GetCallers() }
 
 // IdempotencyKey returns the idempotency key of the decoded request, or "" if the request has none.
 // The result may alias the encoded request.

@@ -24,6 +24,28 @@ func TestParts(t *testing.T) {
 	p := loadActors(t)
 	checkFields(t, p)
 	checkPosts(t, p)
+	checkApply(t, p)
+}
+
+// checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
+// looks for calls of any method named Apply that takes three arguments.
+func checkApply(t *testing.T, p *actorsPackage) {
+	t.Helper()
+	var sites []token.Position
+	for _, file := range p.files {
+		for n := range ast.Preorder(file) {
+			call, ok := n.(*ast.CallExpr)
+			if !ok || len(call.Args) != 3 {
+				continue
+			}
+			if method, ok := call.Fun.(*ast.SelectorExpr); ok && method.Sel.Name == "Apply" {
+				sites = append(sites, p.fset.Position(call.Pos()))
+			}
+		}
+	}
+	if len(sites) != 1 {
+		t.Errorf("State.Apply is called at %v; want one call, in shard.apply", sites)
+	}
 }
 
 // checkFields checks that only the files of a part access that part's fields.
