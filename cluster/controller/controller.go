@@ -48,6 +48,8 @@ type Controller struct {
 	filling atomic.Bool
 	// expelled is set once the cluster record has shown that this process must never serve again.
 	expelled atomic.Bool
+	// storeReplaced is closed if the reason is that the record names another store.
+	storeReplaced chan struct{}
 	// severalAgents is set once several agents have responded at the authority's address.
 	severalAgents atomic.Bool
 	refusals      refusals
@@ -75,7 +77,7 @@ func New(cfg Config) (*Controller, error) {
 	ctl := &Controller{
 		cfg: cfg, events: newEventQueue(), rereadTableNow: make(chan struct{}, 1), rereadMembersNow: make(chan struct{}, 1),
 		lostSessions: make(chan cluster.Session, 1), closed: make(chan struct{}), focusUpdated: make(chan struct{}, 1), largeFrom: largeFrom,
-		jitter: newJitter(cfg.Seed),
+		jitter: newJitter(cfg.Seed), storeReplaced: make(chan struct{}),
 	}
 	ctl.state.Store(cluster.Joining)
 	ctl.filling.Store(cfg.Filling)

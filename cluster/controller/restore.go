@@ -14,6 +14,10 @@ import (
 // replaceWithin is how long a starting node may replace a record that a running node has rewritten.
 const replaceWithin = time.Hour
 
+// StoreReplaced returns a channel that is closed when this node leaves the cluster for good, because the
+// cluster record names another store or another copy of this node's store.
+func (ctl *Controller) StoreReplaced() <-chan struct{} { return ctl.storeReplaced }
+
 // outdates reports whether a node's store is a copy of the store in r, and was restored later.
 func outdates(own, r cluster.Record) bool {
 	return own.Restored > r.Restored && own.Format == r.Format && own.Shards == r.Shards &&

@@ -100,6 +100,9 @@ func (c *core) readRecord(r *cluster.Record) {
 	default:
 		own := c.ownRecord()
 		final = r.FitStore(own)
+		if final != nil {
+			close(c.ctl.storeReplaced)
+		}
 		if wrong = r.Fit(own); wrong == nil && r.LockDelay != own.LockDelay {
 			wrong = errDelay(own.LockDelay, r.LockDelay)
 		}

@@ -36,7 +36,7 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 		return contextError(ctx)
 	}
 	if r.noWaits.Load() && op.MayWait() {
-		return errStopping
+		return r.stopping()
 	}
 	i := &invocation{op: *op, over: make(chan struct{})}
 	i.op.Placed, i.op.Origin, i.op.Passage = true, handles.Origin{Shard: shard}, nil

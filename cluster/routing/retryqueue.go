@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -111,11 +112,11 @@ func (r *Router) requeue(t *task) {
 	case t.canceled():
 		t.finish(0, t.localError(errCanceled))
 	case r.ctx.Err() != nil || r.noWaits.Load():
-		t.finish(0, t.localError(errStopping))
+		t.finish(0, t.localError(r.stopping()))
 	case !now.Before(t.retryUntil) || !r.retryQueue.add(t):
 		r.reject(t)
 	case r.noWaits.Load() && r.retryQueue.remove(t): // EndWaits was called in the meantime
-		t.finish(0, t.localError(errStopping))
+		t.finish(0, t.localError(r.stopping()))
 	case w != nil && w.requested.Load() != cancelNone && r.retryQueue.remove(t): // the task was canceled in the meantime
 		t.finish(0, t.localError(errCanceled))
 	}
@@ -130,12 +131,25 @@ func (r *Router) reject(t *task) {
 // noOwner returns the error for a shard to which this node has no route. The reason is always MOVING,
 // because another node may have a route.
 func (r *Router) noOwner(shard uint32) *failure.Error {
-	if r.cfg.Excluded != nil {
-		if why := r.cfg.Excluded(); why != nil {
-			return failure.New(failure.Moving, "node %s neither serves nor forwards calls: %v", r.self, why).After(movingRetry)
-		}
+	if err := r.excluded(failure.Moving); err != nil {
+		return err
 	}
 	return failure.New(failure.Moving, "no node is serving shard %d; try again", shard).After(movingRetry)
+}
+
+// stopping returns the error for an operation that would have to wait after EndWaits or Stop.
+func (r *Router) stopping() *failure.Error { return cmp.Or(r.excluded(failure.Stopping), errStopping) }
+
+// excluded returns an error that says why this node may not take part in the cluster, or nil if it may.
+func (r *Router) excluded(reason failure.Reason) *failure.Error {
+	if r.cfg.Excluded == nil {
+		return nil
+	}
+	why := r.cfg.Excluded()
+	if why == nil {
+		return nil
+	}
+	return failure.New(reason, "node %s neither serves nor forwards calls: %v", r.self, why).After(movingRetry)
 }
 
 // runRetries routes queued tasks as soon as a node serves their shard.
@@ -148,7 +162,7 @@ func (r *Router) runRetries() {
 		case <-timer.C:
 		case <-r.ctx.Done():
 			for _, t := range r.retryQueue.drain() {
-				t.finish(0, t.localError(errStopping))
+				t.finish(0, t.localError(r.stopping()))
 			}
 			return
 		}

@@ -172,7 +172,7 @@ func (r *Router) Stop(ctx context.Context) error {
 		return ctx.Err()
 	}
 	for _, t := range r.retryQueue.drain() {
-		t.finish(0, t.localError(errStopping))
+		t.finish(0, t.localError(r.stopping()))
 	}
 	r.counts.unregister()
 	return nil
@@ -388,7 +388,7 @@ func (r *Router) SubmitWait(op *handles.Operation, deadline time.Time, done op.C
 	case here && !may:
 		return r.local.SubmitWait(op, deadline, done)
 	case may && r.noWaits.Load():
-		done.Completed(0, errStopping)
+		done.Completed(0, r.stopping())
 		return nil
 	}
 	t := r.newTask(op, shard, deadline, done)
@@ -419,7 +419,7 @@ func (r *Router) EndWaits() {
 		}
 	}
 	for _, t := range r.retryQueue.take(func(*task) bool { return true }) {
-		t.finish(0, t.localError(errStopping))
+		t.finish(0, t.localError(r.stopping()))
 	}
 }
 

@@ -54,12 +54,12 @@ func (r *Router) forwardWatch(ctx context.Context, w *handles.Watch, shard uint3
 	defer cancel(nil)
 	p := &forwardedWatch{shard: shard, epoch: to.owner.Epoch, end: cancel}
 	if !r.addWatch(p) {
-		return errStopping
+		return r.stopping()
 	}
 	defer r.removeWatch(p)
 	conn, done, err := r.conn(to.owner.Addr, true)
 	if err != nil {
-		return errStopping
+		return r.stopping()
 	}
 	defer done()
 	w.Origin = handles.Origin{Shard: shard}

@@ -54,8 +54,8 @@ type member struct {
 	// controller is nil until the listeners are open, because the controller announces the
 	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
-	watching   sync.WaitGroup // tracks the goroutine that watches Consul's certificates
-	unwatch    func()         // stops the goroutine that watches Consul's certificates; nil until that goroutine has started
+	watching   sync.WaitGroup // tracks the goroutines that watch Consul's certificates and the store's replacement
+	unwatch    func()         // stops those goroutines; nil until they have started
 }
 
 // newMember creates a member and the member's client for the authority (Consul). newMember does no
@@ -200,8 +200,23 @@ func (m *member) start(ctx context.Context) error {
 	}
 	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	m.watching.Go(func() { m.authority.Watch(watching) })
+	m.watching.Go(func() { m.closeIfReplaced(watching, ctl) })
 	m.unwatch = cancel
 	return nil
+}
+
+// closeIfReplaced closes the listeners once the cluster uses another store. Clients would otherwise stay
+// connected to a node that will never serve again.
+func (m *member) closeIfReplaced(ctx context.Context, ctl *controller.Controller) {
+	select {
+	case <-ctx.Done():
+		return
+	case <-ctl.StoreReplaced():
+	}
+	m.node.cfg.Logger.ErrorContext(ctx, "closing the listeners, because the cluster uses another store; stop this node")
+	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
+	defer cancel()
+	_ = m.node.server.Stop(ctx) // Node.stop gets the same error
 }
 
 // clocked is a store that has a clock.

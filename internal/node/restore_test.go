@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
@@ -340,8 +341,33 @@ func TestCallersLearnOfARestore(t *testing.T) {
 			w.Errorf("the exports name the copies %q and %q", before, after)
 		}
 		_, err := handles.NewCounter(old, "key").Add(w.Context(), 1)
-		if !errors.Is(err, failure.Moving) || !strings.Contains(err.Error(), "restored from a backup") {
+		if !errors.Is(err, failure.Stopping) || !strings.Contains(err.Error(), "restored from a backup") {
 			w.Errorf("a call to the forgotten node returned %v", err)
+		}
+	})
+}
+
+// TestClientsLeaveAForgottenNode checks that a client that is connected to a forgotten node goes on
+// with its other address.
+func TestClientsLeaveAForgottenNode(t *testing.T) {
+	t.Parallel()
+	inMembers(t, databaseURL, func(w *members) {
+		w.shared = newDatabase()
+		old := w.openInOrder(1, 2)
+		addrs := old[0].GRPCAddr() + "," + old[1].GRPCAddr()
+		if err := old[1].Close(w.Context()); err != nil {
+			w.Fatal(err)
+		}
+		c, err := client.DialWith(w.Context(), addrs, client.Options{Dial: w.network.Host("10.0.0.9").Dial})
+		if err != nil {
+			w.Fatal(err)
+		}
+		defer c.Close()
+
+		w.shared = restoredDatabase(0)
+		w.wantCount(w.openInOrder(2)[0], 1)
+		if got, err := c.Counter("key0").Add(w.Context(), 1); got != 2 || err != nil {
+			w.Errorf("the client got %d, %v; want 2 from the restored store", got, err)
 		}
 	})
 }
