@@ -100,8 +100,8 @@ type taskLine struct {
 	Error       *refusalLine `json:"error,omitempty"`
 	StoreID     []byte       `json:"store_id,omitempty"`
 	// Earlier readers ignore these members.
-	FirstRetryMs uint32 `json:"first_retry_ms,omitempty"`
-	LastRetryMs  uint32 `json:"last_retry_ms,omitempty"`
+	FirstRetryMs count `json:"first_retry_ms,omitempty"`
+	LastRetryMs  count `json:"last_retry_ms,omitempty"`
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
@@ -110,7 +110,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 	}
 	return &storev1.TaskRecord{
 		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
-		FirstRetryMs: t.FirstRetryMs, LastRetryMs: t.LastRetryMs,
+		FirstRetryMs: uint32(t.FirstRetryMs), LastRetryMs: uint32(t.LastRetryMs),
 	}
 }
 
@@ -155,7 +155,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 		if t := m.GetTask(); t != nil {
 			one.Task = &taskLine{
 				number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId(),
-				t.GetFirstRetryMs(), t.GetLastRetryMs(),
+				count(t.GetFirstRetryMs()), count(t.GetLastRetryMs()),
 			}
 		}
 		if r := m.GetRepeat(); r != nil {
