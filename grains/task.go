@@ -2,7 +2,6 @@ package grains
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -245,11 +244,24 @@ func attemptError(m *method, err error) error {
 	if e := refusalIn(err); e != nil {
 		return checkRefusal(m, e, failure.Limit)
 	}
-	failed := failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err))
-	if e, _ := errors.AsType[*failure.Error](err); e != nil {
-		failed.RetryAfter = e.RetryAfter
+	return failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err))
+}
+
+// longestDelay returns the longest RetryAfter in the errors' trees.
+func longestDelay(errs ...error) (d time.Duration) {
+	for _, err := range errs {
+		switch e := err.(type) { //nolint:errorlint // this function unwraps
+		case *failure.Error:
+			if e != nil {
+				d = max(d, e.RetryAfter, longestDelay(e.Cause))
+			}
+		case interface{ Unwrap() error }:
+			d = max(d, longestDelay(e.Unwrap()))
+		case interface{ Unwrap() []error }:
+			d = max(d, longestDelay(e.Unwrap()...))
+		}
 	}
-	return failed
+	return d
 }
 
 func (m *machine) addTask(task *boundTask, site string, report func(site, format string, args ...any)) {

@@ -73,6 +73,24 @@ func TestTaskRetriesAfterTheDelayOfItsError(t *testing.T) {
 	})
 }
 
+func TestTaskFindsTheLongestDelayInItsError(t *testing.T) {
+	t.Parallel()
+	busy := failure.New(failure.Overloaded, "busy")
+	long := busy.After(time.Minute)
+	for name, err := range map[string]error{
+		"cause":  failure.Wrap(long, failure.Internal, "ask"),
+		"joined": errors.Join(busy, long),
+		"nested": fmt.Errorf("%w, %w", busy.After(time.Second), failure.Wrap(errors.Join(long, errBroken), failure.Internal, "ask")),
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			e := newErrands(t, actors.Config{}, nil)
+			e.run("k", "start")
+			e.wantAttempt(1).returns("", err)
+			e.wantAttemptBetween(2, time.Minute, time.Minute)
+		})
+	}
+}
+
 func TestTaskBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
