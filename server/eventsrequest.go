@@ -33,17 +33,30 @@ func (c *core) wantsEvents(r *http.Request) bool {
 	if strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType) {
 		return true
 	}
-	kindName, name, own := ownKind(r.URL.Path)
-	if c.access != nil {
-		return own // the caller is not authorized yet, and must not learn which names exist
+	return strings.Contains(c.allowedMethods(r.URL.Path), http.MethodGet)
+}
+
+// allowedMethods returns the Allow header for the path of a method or a feed.
+func (c *core) allowedMethods(path string) string {
+	const both = http.MethodGet + ", " + http.MethodPost
+	kindName, name, own := ownKind(path)
+	if own && c.access != nil {
+		return both // the caller is not authorized yet, and must not learn which names exist
 	}
 	for _, api := range c.apis {
-		if api.Name == kindName {
-			return slices.ContainsFunc(api.Feeds, func(f kind.PublicFeed) bool { return f.Name == name }) ||
-				slices.ContainsFunc(api.Methods, func(m kind.Signature) bool { return m.Name == name && !m.Write && !m.Internal })
+		if api.Name != kindName {
+			continue
+		}
+		feed := slices.ContainsFunc(api.Feeds, func(f kind.PublicFeed) bool { return f.Name == name })
+		method := slices.IndexFunc(api.Methods, func(m kind.Signature) bool { return m.Name == name && !m.Internal })
+		if method >= 0 && (feed || !api.Methods[method].Write) {
+			return both
+		}
+		if feed {
+			return http.MethodGet
 		}
 	}
-	return false
+	return http.MethodPost
 }
 
 var (
@@ -51,6 +64,8 @@ var (
 	lastIDParameter = regexp.MustCompile(`(?i)^(evs_)?last[-_]?event[-_]?id$`)
 	// ignoredParameter matches the parameters that only get a request past caches and buffers.
 	ignoredParameter = regexp.MustCompile(`(?i)^(_.*|evs_.*|r|t|v|ts|cb|rnd|rand|random|timestamp|no[-_]?cache|cache[-_]?bust(er)?|padding)$`)
+	// bareCacheBuster matches a Unix time or a random fraction. A shorter number may be the rest of a key.
+	bareCacheBuster = regexp.MustCompile(`^(\d{10,}(\.\d+)?|0\.\d{4,})$`)
 )
 
 // lastEventID returns the ID of the last event that the client has received, or "". The header takes
@@ -117,7 +132,7 @@ func eventsQuery(raw string) (url.Values, *failure.Error) {
 		switch {
 		case strings.Contains(strings.ToLower(name), "token"):
 			return nil, failure.New(failure.InvalidField, "a token is not accepted in the URL, because URLs get logged; send it in the Authorization header")
-		case lastIDParameter.MatchString(name), ignoredParameter.MatchString(name):
+		case lastIDParameter.MatchString(name), ignoredParameter.MatchString(name), bareCacheBuster.MatchString(name):
 		case name == "ids" && query.Get(name) != "timed":
 			return nil, failure.New(failure.InvalidField, `the parameter "ids" is %.40q, but its only value is "timed"`, query.Get(name))
 		case name != "key" && name != "ids" && name != "after" && name != "request":

@@ -76,6 +76,14 @@ func pathPrefix(r *http.Request) string {
 	if sent, err := url.ParseRequestURI(r.RequestURI); err == nil {
 		mount = path.Dir(sent.Path)
 	}
-	prefix := url.URL{Path: path.Join("/", r.Header.Get("X-Forwarded-Prefix"), mount)}
+	parts := []string{"/"} // each proxy appends its prefix to the header's list
+	for part := range strings.SplitSeq(strings.Join(r.Header.Values("X-Forwarded-Prefix"), ","), ",") {
+		part = strings.TrimSpace(part)
+		if decoded, err := url.PathUnescape(part); err == nil {
+			part = decoded
+		}
+		parts = append(parts, part)
+	}
+	prefix := url.URL{Path: path.Join(append(parts, mount)...)}
 	return strings.TrimSuffix(prefix.EscapedPath(), "/")
 }

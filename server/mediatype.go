@@ -25,7 +25,9 @@ func typed(service http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method != http.MethodPost:
-			w.Header().Set("Allow", http.MethodPost)
+			if w.Header().Get("Allow") == "" {
+				w.Header().Set("Allow", http.MethodPost)
+			}
 			_ = errorWriter.Write(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
 		case !served(r.Header):
 			w.Header().Set("Accept-Post", jsonType)

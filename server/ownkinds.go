@@ -130,6 +130,9 @@ func (s ownKinds) before(next http.Handler, events *caller, options ...connect.H
 			next.ServeHTTP(w, r)
 		case events.wantsEvents(r):
 			events.sendEvents(w, r)
+		case r.Method != http.MethodPost:
+			w.Header().Set("Allow", events.allowedMethods(r.URL.Path))
+			handler.ServeHTTP(w, r) // refuses the request
 		default:
 			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))
 		}
@@ -154,7 +157,7 @@ func grainOf(r *http.Request) *calledGrain {
 		encoded[i] = string(b)
 	}
 	inHeaders := slices.Concat(r.Header.Values(wire.HeaderKey), encoded)
-	inQuery, wrong := keysInQuery(r.URL.RawQuery)
+	inQuery, wrong := keysInQuery(r.Method, r.URL.RawQuery)
 	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
 		to.err = failure.New(failure.InvalidKey, "the URL's query is malformed: %v; percent-encode the grain's key (write '&' as %%26, '%%' as %%25 and ';' as %%3B)", wrong)
 		return to
@@ -164,9 +167,12 @@ func grainOf(r *http.Request) *calledGrain {
 }
 
 // keysInQuery returns the values of the parameter "key". It rejects a parameter without "=", which
-// is usually the rest of a key whose "&" was not escaped.
-func keysInQuery(query string) ([]string, error) {
+// is usually the rest of a key whose "&" was not escaped. Only a GET may have a cache buster.
+func keysInQuery(method, query string) ([]string, error) {
 	for parameter := range strings.SplitSeq(query, "&") {
+		if method == http.MethodGet && bareCacheBuster.MatchString(parameter) {
+			continue
+		}
 		if parameter != "" && !strings.Contains(parameter, "=") {
 			return nil, fmt.Errorf("parameter %.40q has no value", parameter)
 		}

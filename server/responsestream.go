@@ -36,6 +36,7 @@ type responseStream struct {
 	core    *core
 	body    io.Reader               // the request's body
 	cancel  context.CancelCauseFunc // ends the watch
+	gaps    []http.ResponseWriter   // see flushGaps
 	flushed bool
 
 	mu          sync.Mutex    // guards the fields below
@@ -56,7 +57,7 @@ func (c *core) streamResponse(ctx context.Context, w http.ResponseWriter, body i
 	h.Add("Cache-Control", "no-transform") // a proxy that compresses would hold events back
 	h.Set("X-Accel-Buffering", "no")       // and so would nginx
 	ctx, cancel := context.WithCancelCause(ctx)
-	s := &responseStream{ResponseWriter: w, core: c, body: body, cancel: cancel, timeout: timeout}
+	s := &responseStream{ResponseWriter: w, core: c, body: body, cancel: cancel, gaps: flushGaps(w), timeout: timeout}
 	s.timer = time.AfterFunc(math.MaxInt64, s.interrupt)
 	return context.WithValue(ctx, responseStreamKey{}, s), s
 }
@@ -93,6 +94,7 @@ func (s *responseStream) Flush() {
 	defer s.endWrite()
 	switch err := http.NewResponseController(s.ResponseWriter).Flush(); {
 	case err == nil:
+		s.flushPastGaps()
 		s.flushed = true
 	case errors.Is(err, http.ErrNotSupported):
 		s.warn(errNoFlush.Message)
@@ -100,6 +102,31 @@ func (s *responseStream) Flush() {
 	default:
 		s.cancel(nil) // the client has disconnected
 	}
+}
+
+// flushPastGaps continues a flush from each writer at which it may have stopped. If that is impossible,
+// the stream goes on, because the middleware may have another way to the server's writer.
+func (s *responseStream) flushPastGaps() {
+	for _, w := range s.gaps {
+		if err := http.NewResponseController(w).Flush(); errors.Is(err, http.ErrNotSupported) {
+			s.warn(fmt.Sprintf("the stream may stall, because %T cannot be flushed; give the writer of each middleware an Unwrap method", w))
+			s.gaps = nil
+			return
+		}
+	}
+}
+
+// flushGaps returns the writers in a chain of wrappers that have no Flush, although their wrapper has.
+// Such a wrapper usually tests for http.Flusher, and silently does nothing if the test fails.
+func flushGaps(w http.ResponseWriter) (gaps []http.ResponseWriter) {
+	for wrapperFlushes := false; w != nil; w = unwrap(w) {
+		_, flushes := w.(http.Flusher)
+		if wrapperFlushes && !flushes {
+			gaps = append(gaps, w)
+		}
+		wrapperFlushes = flushes
+	}
+	return gaps
 }
 
 // finish sends the rest of the response. It also limits the time for the few bytes that net/http writes
@@ -187,7 +214,7 @@ func innermost(w http.ResponseWriter) http.ResponseWriter {
 }
 
 // unwrap returns the writer that w wraps, or nil. Many middlewares have no Unwrap method, but nearly all
-// of them embed the writer. The result must not be written to or flushed, because w may buffer.
+// of them embed the writer. The result must not be written to, or flushed before w, because w may buffer.
 func unwrap(w http.ResponseWriter) http.ResponseWriter {
 	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
 		return wrapper.Unwrap()

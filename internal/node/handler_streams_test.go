@@ -53,6 +53,8 @@ type (
 	hiding struct{ http.ResponseWriter }
 	// flushing has Flush but no Unwrap.
 	flushing struct{ http.ResponseWriter }
+	// asserting has a Flush that does nothing unless the writer that it wraps has Flush.
+	asserting struct{ http.ResponseWriter }
 	// unwrapping has Unwrap but no Flush.
 	unwrapping struct{ http.ResponseWriter }
 	// opaque has Flush, and gives no access to the writer that it wraps.
@@ -65,6 +67,12 @@ type (
 
 func (w *flushing) Flush()                       { _ = http.NewResponseController(w.ResponseWriter).Flush() }
 func (w unwrapping) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w asserting) Flush() {
+	if f, ok := w.ResponseWriter.(http.Flusher); ok {
+		f.Flush()
+	}
+}
 
 func openSite(t *testing.T, http2 bool, wrap middleware) *site {
 	t.Helper()
@@ -263,6 +271,52 @@ func TestHandlerExplainsMiddleware(t *testing.T) {
 	})
 }
 
+func TestHandlerFlushesThroughMixedMiddleware(t *testing.T) {
+	t.Parallel()
+	mixed := func(w http.ResponseWriter) http.ResponseWriter { return asserting{unwrapping{w}} }
+	for _, wrap := range []middleware{
+		mixed,
+		func(w http.ResponseWriter) http.ResponseWriter { return unwrapping{mixed(mixed(w))} },
+		func(w http.ResponseWriter) http.ResponseWriter { // its Flush bypasses the writer that it wraps
+			return struct {
+				http.ResponseWriter
+				http.Flusher
+			}{hiding{w}, asserting{w}}
+		},
+	} {
+		onEachStream(t, wrap, func(s *site, mediaType string) {
+			start := time.Now()
+			_, err := io.CopyN(io.Discard, s.follow(mediaType, "short").Body, 1)
+			if waited := time.Since(start); err != nil || waited > time.Second {
+				s.Errorf("the first byte took %v: %v", waited, err)
+			}
+			s.expectRunning(time.Minute, 1)
+		})
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s := openSite(t, false, func(w http.ResponseWriter) http.ResponseWriter { return asserting{hiding{w}} })
+		s.add("medium", 1, 8<<10) // overflows the server's buffer, so that the headers arrive
+		s.follow("text/event-stream", "medium")
+		synctest.Wait()
+		s.expectLog("node_test.hiding")
+	})
+}
+
+func TestHandlerNamesAllowedMethods(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := openSite(t, false, noMiddleware)
+		for name, want := range map[string]string{"lines": "GET", "Last": "GET, POST", "Add": "POST"} {
+			for _, method := range []string{http.MethodHead, http.MethodPut} {
+				r := s.request(method, "/Scroll/"+name+"?key=short", "")
+				if got := r.Header.Get("Allow"); r.StatusCode != http.StatusMethodNotAllowed || got != want {
+					t.Errorf("%s %s: %s allows %q, want %q", method, name, r.Status, got, want)
+				}
+			}
+		}
+	})
+}
+
 // TestHandlerServesEventLibraries sends the requests of widely used clients.
 func TestHandlerServesEventLibraries(t *testing.T) {
 	t.Parallel()
@@ -278,6 +332,8 @@ func TestHandlerServesEventLibraries(t *testing.T) {
 		{"reconnecting-eventsource", "lines?lastEventId=0", events, "1", second},
 		{"eventsource-polyfill", "lines?evs_buffer_size_limit=262144&evs_preamble=2056&evs_last_event_id=1", events, "", second},
 		{"a cache buster", "Last?_=1700000000&t=5", events, "", "data: 2"},
+		{"cache busters without names", "Last?1712345678&0.8152", events, "", "data: 2"},
+		{"a number that may be the rest of a key", "Last?42", events, "", "400 "},
 		{"generated for fetch", "lines?", "*/*", "1", second},
 		{"generated with a preference for JSON", "Last?", "application/json", "", "data: 2"},
 		{"generated without Accept", "lines?", "", "", first},
@@ -298,7 +354,13 @@ func TestHandlerNamesItsPrefix(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := openSite(t, false, noMiddleware)
-		for forwarded, want := range map[string]string{"": "/api", "/shop/": "/shop/api", "//other.example": "/other.example/api"} {
+		for forwarded, want := range map[string]string{
+			"":                "/api",
+			"/shop/":          "/shop/api",
+			"//other.example": "/other.example/api",
+			"/a, /b/,c":       "/a/b/c/api",
+			"/my%20shop":      "/my%20shop/api",
+		} {
 			var document struct{ Servers []struct{ URL string } }
 			r := s.request(http.MethodGet, "/openapi.json?v=1", "", "X-Forwarded-Prefix", forwarded)
 			if err := json.NewDecoder(r.Body).Decode(&document); err != nil || len(document.Servers) != 1 || document.Servers[0].URL != want {
