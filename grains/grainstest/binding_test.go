@@ -109,6 +109,12 @@ func TestUnfinishedCallBelongsToItsUser(t *testing.T) {
 		s.want(s.t.Context(), "who", "alice", nil)
 		s.want(s.named("bob"), "who", "", failure.IDReused)
 	})
+	inShop(t, "a guest logs in and retries", func(s *shop) {
+		guest := callinfo.With(s.t.Context(), callinfo.Anonymous)
+		s.fail(guest, "who")
+		s.want(s.named("alice"), "who", "", nil) // the inner write is not applied again
+		s.want(guest, "who", "", failure.IDReused)
+	})
 	inShop(t, "expired", func(s *shop) {
 		s.fail(s.named("alice"), "who")
 		s.Advance(25 * time.Hour)
