@@ -53,6 +53,8 @@ type Controller struct {
 	// severalAgents is set once several agents have responded at the authority's address.
 	severalAgents atomic.Bool
 	refusals      refusals
+	// quietUntil is the time, on Config.Clock, before which no further rejected epoch is logged.
+	quietUntil atomic.Int64
 	// lastFailure is the error of the last call if it got no response, and nil otherwise.
 	lastFailure atomic.Pointer[error]
 	// lostSessions tells keepSession that, according to a response from the authority, a session

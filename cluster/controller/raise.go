@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"
@@ -40,7 +41,7 @@ func (ctl *Controller) raiseEpochs(ctx context.Context, raises []lease.Raise) fu
 				continue
 			}
 			answers[at[n]] = raiseOutcome(requests[n], result, known[at[n]])
-			if result.Err != nil {
+			if result.Err != nil && ctl.mayLogRejection() {
 				ctl.cfg.Logger.ErrorContext(ctx, "the store rejected an epoch", slog.Any("shard", requests[n].Shard), slog.Any("epoch", requests[n].Epoch), slog.Any("err", result.Err))
 			}
 		}
@@ -50,6 +51,14 @@ func (ctl *Controller) raiseEpochs(ctx context.Context, raises []lease.Raise) fu
 			c.raised(r, answers[i])
 		}
 	}
+}
+
+// mayLogRejection limits the log of rejected epochs. A store that has lost commits rejects every retry for
+// every shard until an operator acts.
+func (ctl *Controller) mayLogRejection() bool {
+	const every = 10 * time.Second
+	now, until := ctl.cfg.Clock(), ctl.quietUntil.Load()
+	return int64(now) >= until && ctl.quietUntil.CompareAndSwap(until, int64(now+every))
 }
 
 type raiseResult struct {
