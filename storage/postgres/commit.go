@@ -207,9 +207,12 @@ func (s *Store) fence(it *item, epoch uint64, found bool, timeline string) {
 // write sends the items' records and the COMMIT in one round trip.
 func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error {
 	var b pgx.Batch
-	cold, done := s.queueHot(&b, items)
+	cold, changed, done := s.queueHot(&b, items)
 	s.queueSets(&b, cold)
 	s.queueRemoves(&b, items)
+	if len(changed) > 0 {
+		b.Queue(s.sql.markHot, changed)
+	}
 	s.queueTimes(&b, items)
 	b.Queue("commit")
 	warned := warnings(conn)

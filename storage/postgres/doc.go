@@ -66,6 +66,10 @@
 // records back when its epoch is raised, and within an epoch the owner remembers which keys it has moved.
 // After the snapshot, the shard's next commits move them back too. The table is created when first needed.
 //
+// A dump of states alone lacks the hot records. So while a shard has any, its incarnation is followed by a mark:
+// the byte 1 and the key of one of them. A store that lacks a marked record does not open. In every release, a raise
+// compares only the first 16 bytes, and overwrites the mark.
+//
 // # Reads
 //
 // At most two read round trips are in flight, not counting slow round trips. Reads that arrive in

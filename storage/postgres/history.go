@@ -113,6 +113,11 @@ func (s *Store) admit(ctx context.Context, conn *pgx.Conn, accept bool) (_ *verd
 			return nil, err
 		}
 	}
+	if h.table == "" && t.table == serverTable { // Store.setUp sees only one of the servers
+		if err := s.checkHot(ctx, conn); err != nil {
+			return nil, err
+		}
+	}
 	if h.table == historyTable && t.table == serverTable {
 		// The process that added the second server may not have known of a loss.
 		earlier := t

@@ -295,6 +295,10 @@ func (t *trial) record(ctx context.Context, lost string) error {
 		return err
 	}
 	t.row.beat = next.beat
+	if accepted && !s.options.spread {
+		s.warn(ctx, "loss", "a node without Consul accepts any loss when it starts, and the server may have lost commits: "+lost+
+			"; check your data, then restart the node to clear this warning")
+	}
 	if accepted {
 		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server that may have lost commits", slog.String("reason", lost))
 	} else if promoted {

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -72,12 +71,13 @@ type hotRows struct {
 }
 
 // queueHot adds the statements that write the items' hot records, and returns the items without those records.
+// It also returns the shards whose hot records may change, for which the caller must queue markHot after all writes.
 // The caller must call done if the transaction has committed.
-func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, done func()) {
+func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, changed []int32, done func()) {
 	heating := s.heating.Load()
 	rest, done = items, func() {}
 	if !heating && !s.heated.Load() {
-		return rest, done
+		return rest, nil, done
 	}
 	s.heated.Store(true)
 	rest = slices.Clone(items)
@@ -90,16 +90,20 @@ func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, done func()
 		case has && !heating && !cooling: // one shard per commit, because it can take a while
 			b.Queue(s.expand(coolShard), int32(it.batch.Shard))
 			cooling = true
+			changed = append(changed, int32(it.batch.Shard))
 			done = func() { h.forget(it.batch.Epoch) }
 		case has || heating:
 			rest[i] = &item{batch: it.batch, sets: h.divert(it, &rows, version, hotKeys/len(s.hot))}
+			if len(rest[i].sets) < len(it.sets) || h.hasAny(it.removes) {
+				changed = append(changed, int32(it.batch.Shard))
+			}
 		}
 		if len(rows.keys) > 0 && (rows.size >= statementBytes || i == len(items)-1) {
 			b.Queue(s.sql.writeHot, rows.shards, rows.keys, rows.values, rows.versions, version)
 			rows = hotRows{}
 		}
 	}
-	return rest, done
+	return rest, changed, done
 }
 
 // enter reports whether the shard may have hot records in an epoch. The raise of a new epoch has left none.
@@ -110,6 +114,16 @@ func (h *hotSet) enter(epoch uint64) bool {
 		h.epoch, h.versions, h.writes = epoch, nil, nil
 	}
 	return len(h.versions) > 0
+}
+
+// hasAny reports whether one of the records may be hot.
+func (h *hotSet) hasAny(records []*storage.Record) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(records, func(r *storage.Record) bool {
+		_, hot := h.versions[string(r.Key)]
+		return hot
+	})
 }
 
 // forget records that a commit in the given epoch has moved all hot records back.
@@ -155,6 +169,9 @@ func (h *hotSet) divert(it *item, rows *hotRows, version int64, limit int) (cold
 // mayHeat reports whether records may become hot, and creates their table when it is first needed. They may
 // not if the database uses logical replication, whose subscribers would lack the table.
 func (s *Store) mayHeat(ctx context.Context, conn *pgx.Conn) bool {
+	if s.options.cold {
+		return false
+	}
 	const query = `SELECT hot IS NOT NULL,
 	NOT EXISTS (SELECT FROM pg_publication) AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
 	AND CASE WHEN hot IS NULL THEN ` + firesTriggers + ` AND pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
@@ -166,13 +183,4 @@ func (s *Store) mayHeat(ctx context.Context, conn *pgx.Conn) bool {
 		_ = s.addTables(ctx, conn, hotTable, "hot") // commits are only slower without it, and the next check tries again
 	}
 	return err == nil && allowed && exists
-}
-
-// checkTrigger returns an error if hot records would not be moved back.
-func (s *Store) checkTrigger(ctx context.Context, tx pgx.Tx) error {
-	var ok bool
-	if err := tx.QueryRow(ctx, s.expand(`SELECT to_regclass('$hot') IS NULL OR `+hasTrigger)).Scan(&ok); err != nil || ok {
-		return err
-	}
-	return fmt.Errorf("%w: the trigger cool on %s.shards is missing or does not fire: enable it, and leave session_replication_role at origin, or restore the whole schema", ErrHalf, s.schema)
 }

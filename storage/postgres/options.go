@@ -45,6 +45,7 @@ type Options struct {
 	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the hosts
 	// are tried in turn to find the primary. A pooler between the node and the server must use
 	// session pooling. The parameter check_fsync=off allows a server that is durable without fsync.
+	// With hot_table=off, this process puts no records in the table hot of any server.
 	// OpenSpread also accepts several URLs, separated by spaces.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
@@ -101,6 +102,7 @@ type Options struct {
 	Secure bool
 
 	spread bool // the store is opened by OpenSpread
+	cold   bool // one of the URLs has hot_table=off
 	hooks  hooks
 }
 
@@ -146,6 +148,7 @@ func (o Options) withDefaults() Options {
 	if o.hooks.rowLock == "" {
 		o.hooks.rowLock = rowLock
 	}
+	o.cold = o.cold || slices.ContainsFunc(splitURLs(o.URL), turnsHotOff)
 	orDefault(&o.hooks.probeTimeout, probeTimeout)
 	orDefault(&o.hooks.confirmTimeout, confirmTimeout)
 	orDefault(&o.Patience, defaultPatience)
@@ -193,13 +196,21 @@ func decodeQuery(u *url.URL) url.Values {
 
 func encodeQuery(query url.Values) string { return strings.ReplaceAll(query.Encode(), "%00", "%20") }
 
+// hotParameter names a setting of the process, not of one server, so the list of servers never has it.
+const hotParameter = "hot_table"
+
+func turnsHotOff(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && decodeQuery(u).Get(hotParameter) == "off"
+}
+
 // sameURL reports whether a URL without a password is the one in the list of servers, where release 0.3.0
 // wrote a space as +.
 func sameURL(public, listed string) bool {
 	return strings.ReplaceAll(public, "%20", "+") == strings.ReplaceAll(listed, "%20", "+")
 }
 
-// withoutPassword removes the passwords from a valid URL, and reports whether there were any.
+// withoutPassword removes the passwords and hotParameter from a valid URL, and reports whether it had a password.
 func withoutPassword(text string) (public string, had bool) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -209,6 +220,7 @@ func withoutPassword(text string) (public string, had bool) {
 		u.User = url.User(u.User.Username())
 	}
 	query := decodeQuery(u)
+	query.Del(hotParameter)
 	for key := range query {
 		if strings.Contains(strings.ToLower(key), "password") {
 			query.Del(key)
@@ -278,10 +290,12 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	}
 	query.Del("target_session_attrs") // Store.validate checks every connection instead
 	fsync := query.Get("check_fsync")
-	if fsync != "" && fsync != "on" && fsync != "off" {
-		return nil, nil, fmt.Errorf("%w: check_fsync=%s: must be on or off", ErrURL, fsync)
+	for _, name := range []string{"check_fsync", hotParameter} {
+		if value := query.Get(name); value != "" && value != "on" && value != "off" {
+			return nil, nil, fmt.Errorf("%w: %s=%s: must be on or off", ErrURL, name, value)
+		}
+		query.Del(name)
 	}
-	query.Del("check_fsync")
 	conns := query.Has("pool_max_conns")
 	u.RawQuery = encodeQuery(query)
 	cfg, err := pgxpool.ParseConfig(u.String())

@@ -38,6 +38,7 @@ type statements struct {
 	lockShards, lockFree     string
 	upsert, remove, touch    string
 	appendTimes, writeHot    string
+	markHot                  string
 	rows, raise              string
 	read, epochs             string
 	ascending, descending    scans
@@ -65,6 +66,7 @@ func newStatements(schema, rowLock string) statements {
 	return statements{
 		witness:     witness,
 		writeHot:    tableNames.ReplaceAllString(writeHot, quoted+".$1"),
+		markHot:     tableNames.ReplaceAllString(markHot, quoted+".$1"),
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,
@@ -129,7 +131,7 @@ func (s *Store) setUp(ctx context.Context, conn *pgx.Conn) error {
 		if err := s.readMeta(ctx, tx); err != nil {
 			return err
 		}
-		if err := s.checkTrigger(ctx, tx); err != nil {
+		if err := s.checkHot(ctx, conn); err != nil {
 			return err
 		}
 		return s.join(ctx, tx)

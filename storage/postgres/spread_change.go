@@ -144,7 +144,7 @@ func (s *Spread) owners(ctx context.Context, w *view) []string {
 			return store.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
 				var shard int
 				var owner []byte
-				rows, _ := conn.Query(ctx, store.expand(`SELECT shard, incarnation FROM $shards WHERE shard >= 0 AND shard < $1`), len(owners)) // ForEachRow returns the error
+				rows, _ := conn.Query(ctx, store.expand(`SELECT shard, `+unmarked+` FROM $shards WHERE shard >= 0 AND shard < $1`), len(owners)) // ForEachRow returns the error
 				_, err := pgx.ForEachRow(rows, []any{&shard, &owner}, func() error {
 					owners[shard] = string(owner)
 					return nil

@@ -350,7 +350,7 @@ func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) 
 // leave decides the move. In one transaction on the source, it deletes the shard's row and records the
 // next home. It fails if the source has a newer list, in which the target may be draining.
 func (m *move) leave(ctx context.Context) (left homeRow, err error) {
-	const statement = `WITH gone AS (DELETE FROM $shards s WHERE shard = $1 AND epoch = $2 RETURNING epoch, incarnation, %s AS time)
+	const statement = `WITH gone AS (DELETE FROM $shards s WHERE shard = $1 AND epoch = $2 RETURNING epoch, ` + unmarked + ` AS incarnation, %s AS time)
 UPDATE $homes h SET generation = generation + 1, home = $4, copy = true, epoch = gone.epoch, incarnation = gone.incarnation, time = gone.time
 	FROM gone WHERE shard = $1 AND generation = $3 AND EXISTS (SELECT FROM $list WHERE version <= $5 FOR SHARE)
 	RETURNING h.incarnation, h.time`
