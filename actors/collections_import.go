@@ -118,12 +118,19 @@ func (cs *collections) watchUpload(at uploadKey, u *upload) {
 	})
 }
 
+// release stops the upload's timer and frees its data. A stopped timer still refers to u until the Go
+// runtime removes it from its heap.
+func (u *upload) release() {
+	u.idle.Stop()
+	*u = upload{}
+}
+
 // abandonUpload ends the upload to a grain, if there is one.
 func (cs *collections) abandonUpload(at uploadKey) {
 	if u := cs.uploads[at]; u != nil {
 		delete(cs.uploads, at)
-		u.idle.Stop()
 		cs.shard.gate.charge(u.Abandon())
+		u.release()
 		cs.shard.needsFlush = true
 	}
 }
@@ -181,7 +188,7 @@ func (cs *collections) rollbackUploads() {
 // dropUploads forgets all uploads and stops their timers.
 func (cs *collections) dropUploads() {
 	for _, u := range cs.uploads {
-		u.idle.Stop()
+		u.release()
 	}
 	cs.uploads = nil
 }
