@@ -143,6 +143,22 @@ func TestReplyThatDoesNotEncode(t *testing.T) {
 	}
 }
 
+// TestKeyedReplyThatDoesNotEncode checks the same for a call with an idempotency key, whose retry
+// would otherwise apply the change twice.
+func TestKeyedReplyThatDoesNotEncode(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, newFaultStore(), withBlob)
+	_, err := r.Runtime.Invoke(t.Context(), r.shardOf("a"), &actors.Operation{
+		Kind: "blob", Key: "a", Method: "swap", IdempotencyKey: "k", Command: wrapperspb.String("garble"), Reply: new(wrapperspb.StringValue),
+	})
+	if !errors.Is(err, failure.HandlerFailed) {
+		t.Errorf("got %v", err)
+	}
+	if got, err := r.swap("a", "fine", handles.Session{}); err != nil || got != "" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
 // TestResultsOfASessionAreBounded checks that writes are rejected once a session holds
 // SessionBytes of results that its client has not settled.
 func TestResultsOfASessionAreBounded(t *testing.T) {

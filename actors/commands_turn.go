@@ -118,7 +118,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	if err == nil {
 		if cmd.Reply, err = codec.Append(cmd.Reply, m.reply); err != nil {
 			s.undo(g)
-			err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply; the change was undone")
+			err = unencodedReply(err)
 		}
 	}
 	m.reset()

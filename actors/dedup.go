@@ -204,23 +204,25 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 }
 
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
-// does not keep failures that are independent of the state, so that a retry runs again.
-func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
+// does not keep failures that are independent of the state, so that a retry runs again. If the reply
+// cannot be encoded, it undoes the turn.
+func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, error) {
 	e := g.dedup().entries[c.idempotencyKey]
 	if isNoAnswer(err) {
 		d.share(e, c)
-		return err
+		return changed, err
 	}
 	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot encode the reply, so it was not stored for retries")
+		d.shard.undoTurn(g, c)
+		return false, unencodedReply(err)
 	}
 	if broken := d.keep(e, &r); broken != nil {
-		return broken
+		return changed, broken
 	}
-	return err
+	return changed, err
 }
 
 // keep makes r the result of an entry's key.

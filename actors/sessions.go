@@ -320,7 +320,7 @@ func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool
 		encoded, broken := codec.Append(ss.scratch[:0], c.reply)
 		if broken != nil {
 			ss.shard.undoTurn(g, c)
-			return false, failure.Wrap(broken, failure.HandlerFailed, "cannot encode the reply; the change was undone")
+			return false, unencodedReply(broken)
 		}
 		ss.scratch = encoded
 	}

@@ -96,9 +96,14 @@ func (s *shard) keepResult(g *grain, c *call, changed bool, err error) (bool, er
 		return s.sessions.keepResult(g, c, changed, err)
 	}
 	if c.idempotencyKey != "" {
-		err = s.dedup.keepAnswer(g, c, err)
+		return s.dedup.keepAnswer(g, c, changed, err)
 	}
 	return changed, err
+}
+
+// unencodedReply returns the error for a turn that was undone because its reply cannot be encoded.
+func unencodedReply(cause error) error {
+	return failure.Wrap(cause, failure.HandlerFailed, "cannot encode the reply; the change was undone")
 }
 
 // finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
