@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -69,6 +70,11 @@ func TestEpochRisesForAnImport(t *testing.T) {
 // results that the key has kept.
 func TestExportedKeyIsOfOneMoment(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, exportWhileAdding)
+}
+
+func exportWhileAdding(t *testing.T) {
+	t.Helper()
 	store := newFaultStore()
 	r := newRig(t, store)
 	adds, inside := 0, false
@@ -79,6 +85,7 @@ func TestExportedKeyIsOfOneMoment(t *testing.T) {
 		}
 	}
 	add()
+	synctest.Wait() // the scans that follow an activation must not take the place of the export's
 	var mu sync.Mutex
 	store.set(func(s *faultStore) {
 		s.scan = func(shard uint32) {
