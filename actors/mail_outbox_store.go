@@ -89,6 +89,7 @@ func (o *outbox) install(found storedOutbox, err error) {
 	o.imposePause()
 	if o.skippedTimer {
 		s.timers.again()
+		s.mail.scheduleResidents()
 	}
 	arrived := make(map[uint64]bool, len(o.posted)+len(o.committing))
 	for _, queue := range o.queues {

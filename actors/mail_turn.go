@@ -89,6 +89,18 @@ func (ml *mail) turn(g *grain, c *call) {
 	c.complete(nil)
 }
 
+// scheduleResidents queues a call for each resident grain that has a message ready. The timers would
+// find those messages only after a commit and a sweep.
+func (ml *mail) scheduleResidents() {
+	s := ml.shard
+	for g := range s.residents.all() {
+		ib := g.inbox()
+		if ib != nil && ib.read && !g.standsIn() && ib.next(s.now()) != nil {
+			ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+		}
+	}
+}
+
 // scheduleNext queues another call if another message is ready.
 func (ml *mail) scheduleNext(g *grain, ib *inbox, c *call) {
 	if ib.next(ml.shard.now()) != nil {

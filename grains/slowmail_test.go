@@ -1,6 +1,7 @@
 package grains_test
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -229,5 +230,35 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 		if _, err := arrive.Once(id).Call(t.Context(), d, "shop", 1); err != nil {
 			t.Errorf("the key is still in use: %v", err)
 		}
+	})
+}
+
+// lateOutbox is a store whose reads of the outbox wait until the channel is closed.
+type lateOutbox struct {
+	storage.Store
+
+	readable chan struct{}
+}
+
+func (s lateOutbox) Scan(ctx context.Context, shard uint32, from, to []byte, found func(key, value []byte) bool) error {
+	if string(from) == "x" { // record.TableOutbox
+		<-s.readable
+	}
+	return s.Store.Scan(ctx, shard, from, to, found)
+}
+
+// TestMessageBeforeTheOutboxIsRead checks that a message that is sent right after an activation does
+// not wait for a sweep of the timers.
+func TestMessageBeforeTheOutboxIsRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := lateOutbox{newStore(), make(chan struct{})}
+		r := newRig(t, store, diaries(func(*grains.SlowTurn, string) error { return nil }))
+		r.write(prompt, "bob", "early")
+		synctest.Wait()
+		r.wantEntries()
+		close(store.readable)
+		synctest.Wait()
+		r.wantEntries("early")
 	})
 }
