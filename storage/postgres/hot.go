@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,19 +18,21 @@ const (
 	hotBytes  = 16 << 10
 	// hotKeys limits the hot keys of all shards together, and also the keys whose writes are counted.
 	hotKeys = 1 << 17
-	// A raise searches through the versions of its shard's hot records. So that it ends in time, no record is
-	// hot while the table has more than hotVersions old versions, or more than hotTableBytes.
-	hotVersions   = 4_000_000
-	hotTableBytes = 1 << 30
+	// A raise searches through the versions of records that have left the table. So that it ends in time, no
+	// record is hot while the table has more than hotVersions old versions, or more than hotTableBytes.
+	hotVersions   = 10_000_000
+	hotTableBytes = 2 << 30
+	// While the table has more than hotRaiseBytes, a raise of all shards takes hotRaises transactions.
+	hotRaiseBytes = 64 << 20
+	hotRaises     = 32
 )
 
 // hotTable creates the table of hot records; see "Hot records" in the package documentation. None of its
 // locks conflicts with pg_dump.
-const hotTable = `SET LOCAL lock_timeout = 200;
+var hotTable = `SET LOCAL lock_timeout = 200;
 CREATE TABLE $hot (version bigint, PRIMARY KEY (shard, key, version)) INHERITS ($states);
 CREATE FUNCTION $cool() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-	EXECUTE format('WITH h AS (DELETE FROM %I.hot WHERE shard = $1 RETURNING shard, key, value)
-		INSERT INTO %1$I.states (shard, key, value) TABLE h', TG_TABLE_SCHEMA) USING NEW.shard;
+	EXECUTE format('` + strings.NewReplacer("$hot", "%1$I.hot", "$states", "%1$I.states").Replace(coolShard) + `', TG_TABLE_SCHEMA) USING NEW.shard;
 	RETURN NULL;
 END $$;
 CREATE TRIGGER cool AFTER UPDATE OF epoch ON $shards FOR EACH ROW EXECUTE FUNCTION $cool()`
@@ -49,8 +52,13 @@ const writeHot = `WITH w AS MATERIALIZED (SELECT shard, key, value,
 		AND EXISTS (SELECT FROM w WHERE found IS NULL))
 INSERT INTO $hot (shard, key, value, version) SELECT shard, key, value, $5::bigint FROM w`
 
-// coolShard moves the hot records of a shard back, as the trigger does.
-const coolShard = `WITH h AS (DELETE FROM $hot WHERE shard = $1 RETURNING shard, key, value)
+// coolShard moves the hot records of a shard back. It jumps from each key to the next, because a scan would
+// visit every old version.
+const coolShard = `WITH RECURSIVE live AS (
+		(SELECT ctid AS id, key FROM $hot WHERE shard = $1 ORDER BY key, version LIMIT 1)
+		UNION ALL SELECT n.* FROM live, LATERAL (
+			SELECT ctid, key FROM $hot WHERE shard = $1 AND key > live.key ORDER BY key, version LIMIT 1) n),
+	h AS (DELETE FROM $hot WHERE ctid = ANY(ARRAY(SELECT id FROM live)) RETURNING shard, key, value)
 INSERT INTO $states (shard, key, value) TABLE h`
 
 // A hotSet is what the owner of a shard knows about the shard's hot records on one server.
@@ -60,6 +68,8 @@ type hotSet struct {
 	// versions has every key that may be in the table hot, with the version that it probably has there.
 	versions map[string]int64
 	writes   map[string]int // of other keys
+	// marked is true if the shard is known to have a valid mark.
+	marked bool
 }
 
 // hotRows holds the arguments of writeHot.
@@ -71,31 +81,36 @@ type hotRows struct {
 }
 
 // queueHot adds the statements that write the items' hot records, and returns the items without those records.
-// It also returns the shards whose hot records may change, for which the caller must queue markHot after all writes.
+// It also returns the shards whose marks may be wrong, for which the caller must queue markHot after all writes.
 // The caller must call done if the transaction has committed.
 func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, changed []int32, done func()) {
 	heating := s.heating.Load()
-	rest, done = items, func() {}
 	if !heating && !s.heated.Load() {
-		return rest, nil, done
+		return items, nil, func() {}
 	}
 	s.heated.Store(true)
 	rest = slices.Clone(items)
 	version := -time.Now().UnixNano() // decreases, so that a read finds the latest version first
-	cooling := false
+	var cooled *item
+	var marked []*item
 	var rows hotRows
 	for i, it := range items {
-		h := &s.hot[it.batch.Shard]
+		shard := int32(it.batch.Shard)
+		h := &s.hot[shard]
 		switch has := h.enter(it.batch.Epoch); {
-		case has && !heating && !cooling: // one shard per commit, because it can take a while
-			b.Queue(s.expand(coolShard), int32(it.batch.Shard))
-			cooling = true
-			changed = append(changed, int32(it.batch.Shard))
-			done = func() { h.forget(it.batch.Epoch) }
+		case has && !heating && cooled == nil: // one shard per commit, because it can take a while
+			b.Queue(s.expand(coolShard), shard)
+			b.Queue(s.expand(unmarkHot), shard)
+			h.setMarked(it.batch.Epoch, false)
+			cooled = it
 		case has || heating:
 			rest[i] = &item{batch: it.batch, sets: h.divert(it, &rows, version, hotKeys/len(s.hot))}
-			if len(rest[i].sets) < len(it.sets) || h.hasAny(it.removes) {
-				changed = append(changed, int32(it.batch.Shard))
+			if h.hasAny(it.removes) {
+				h.setMarked(it.batch.Epoch, false)
+				changed = append(changed, shard)
+			} else if len(rest[i].sets) < len(it.sets) && !h.hasMark() {
+				changed = append(changed, shard)
+				marked = append(marked, it)
 			}
 		}
 		if len(rows.keys) > 0 && (rows.size >= statementBytes || i == len(items)-1) {
@@ -103,7 +118,31 @@ func (s *Store) queueHot(b *pgx.Batch, items []*item) (rest []*item, changed []i
 			rows = hotRows{}
 		}
 	}
-	return rest, changed, done
+	return rest, changed, func() {
+		if cooled != nil {
+			s.hot[cooled.batch.Shard].forget(cooled.batch.Epoch)
+		}
+		for _, it := range marked {
+			s.hot[it.batch.Shard].setMarked(it.batch.Epoch, true)
+		}
+	}
+}
+
+// raisesAtOnce returns how many of n raises one transaction may make.
+func (s *Store) raisesAtOnce(ctx context.Context, conn *pgx.Conn, n int) (int, error) {
+	few := max(1, len(s.hot)/hotRaises)
+	if n <= few {
+		return n, nil
+	}
+	var bytes int64
+	err := conn.QueryRow(ctx, s.expand(`SELECT coalesce(sum(pg_relation_size(oid)), 0)::bigint FROM pg_class WHERE oid = to_regclass('$hot')`)).Scan(&bytes)
+	if refusedFor(err, classBadStatement, classNotSupported) { // mayHeat fails too, so no record is hot
+		return n, nil
+	}
+	if bytes > hotRaiseBytes {
+		return few, err
+	}
+	return n, err
 }
 
 // enter reports whether the shard may have hot records in an epoch. The raise of a new epoch has left none.
@@ -112,6 +151,7 @@ func (h *hotSet) enter(epoch uint64) bool {
 	defer h.mu.Unlock()
 	if epoch > h.epoch {
 		h.epoch, h.versions, h.writes = epoch, nil, nil
+		h.marked = false
 	}
 	return len(h.versions) > 0
 }

@@ -20,6 +20,25 @@ const markHot = `UPDATE $shards s SET incarnation = ` + unmarked + ` ||
 	coalesce((SELECT decode('01', 'hex') || key FROM $hot h WHERE h.shard = s.shard LIMIT 1), '')
 WHERE shard = ANY($1) AND (SELECT true FROM $hot h WHERE ` + isMarked + ` AND h.shard = s.shard AND h.key = ` + markedKey + ` LIMIT 1) IS NULL`
 
+// unmarkHot removes the mark of a shard that has no hot records.
+const unmarkHot = `UPDATE $shards SET incarnation = ` + unmarked + ` WHERE shard = $1`
+
+// setMarked sets h.marked, unless a later epoch has begun.
+func (h *hotSet) setMarked(epoch uint64, marked bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if epoch == h.epoch {
+		h.marked = marked
+	}
+}
+
+// hasMark reports whether a commit that removes no hot record can omit markHot.
+func (h *hotSet) hasMark() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.marked
+}
+
 // checkHot returns an error if hot records are missing or would not be moved back.
 func (s *Store) checkHot(ctx context.Context, conn *pgx.Conn) error {
 	const query = `SELECT to_regclass('$hot') IS NULL OR ` + hasTrigger + `, count(*) FROM $shards s

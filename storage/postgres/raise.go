@@ -27,7 +27,7 @@ func (r *row) raise(q *storage.Raise) storage.Raised {
 	return storage.Raised{OK: granted, Epoch: r.epoch, Time: r.time}
 }
 
-// Raise raises epochs in one transaction. The transaction's row locks wait for commits in
+// Raise raises epochs in one transaction, unless the table hot is large. Its row locks wait for commits in
 // progress, so a commit from an earlier epoch takes effect either before the raise or not at all.
 // If a single node has lost its lock, Raise waits up to Options.Patience for the node to reacquire
 // the lock.
@@ -48,11 +48,23 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 		}
 	}
 	var raised []storage.Raised
-	err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) (err error) {
-		raised, err = s.raise(ctx, conn, requests)
-		return err
-	})
-	return raised, err
+	for len(raised) < len(requests) {
+		rest := requests[len(raised):]
+		var more []storage.Raised
+		err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+			n, err := s.raisesAtOnce(ctx, conn, len(rest))
+			if err != nil {
+				return err
+			}
+			more, err = s.raise(ctx, conn, rest[:n])
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		raised = append(raised, more...)
+	}
+	return raised, nil
 }
 
 // raise needs only two round trips, which matters because a shard's takeover waits for the raise.

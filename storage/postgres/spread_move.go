@@ -360,6 +360,7 @@ UPDATE $homes h SET generation = generation + 1, home = $4, copy = true, epoch =
 	}
 	left = homeRow{Shard: m.shard, Generation: m.generation + 1, Home: m.target.name, Epoch: int64(m.epoch)}
 	err = m.source.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) error {
+		store.hot[m.shard].setMarked(m.epoch, false) // the mark is deleted with the row
 		query := store.expand(fmt.Sprintf(statement, store.shardTime()))
 		return required(tx.QueryRow(ctx, query, m.shard, left.Epoch, m.generation, left.Home, l.Version), &left.Incarnation, &left.Time)
 	})
