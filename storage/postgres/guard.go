@@ -263,7 +263,8 @@ func (g *guard) retake(ctx context.Context) bool {
 
 // prove asks the server whether the session still holds the lock.
 func (g *guard) prove(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
+	// Canceling the query would close the connection, which release needs.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proofTimeout)
 	defer cancel()
 	if v := g.store.history.verdict.Load(); v.good() && succession(v.timeline, timelineOf(g.conn), true) == lostTimeline {
 		return fmt.Errorf("%w: the lock is on the former primary", ErrTimeline)
