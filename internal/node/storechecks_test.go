@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -39,6 +41,13 @@ func TestStoreChecksAreReported(t *testing.T) {
 
 	n, err = w.open(2, "")
 	check(err)
+	poll.Within(t, time.Minute, "the node is among the members, whose findings are reported", func() bool {
+		status, err := n.Status(t.Context())
+		check(err)
+		return slices.ContainsFunc(status.GetNodes(), func(of *quernv1.ClusterNode) bool {
+			return of.GetNode() == "n2" && of.GetState() == "ready"
+		})
+	})
 	status, err := n.StoreStatus(t.Context(), nil)
 	check(err)
 	activity, err := n.Activity(t.Context(), nil)
