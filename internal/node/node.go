@@ -276,7 +276,7 @@ func (n *Node) finishWork(ctx context.Context) {
 		n.runtime.FinishTasks(ctx) // first, because FinishHandlers turns callers away
 	}
 	if limited {
-		// Handlers that started while the tasks used up the time get half of what is left.
+		// Handlers that started while the tasks used up the time get half of the remaining time.
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, max(share-time.Since(now), time.Until(deadline)/2))
 		defer cancel()

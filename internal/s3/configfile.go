@@ -26,7 +26,7 @@ var (
 	inlineComment = regexp.MustCompile(`\s+[#;].*`)
 )
 
-// parseSections parses the dialect of the AWS CLI, which is that of Python's configparser. Like the AWS
+// parseSections parses the dialect of the AWS CLI, which uses Python's configparser. Like the AWS
 // SDKs, it also accepts quotes around values, comments after them, uneven indentation and repeated
 // sections. The error quotes nothing, because any line may hold a key.
 func parseSections(content []byte) ([]section, error) {

@@ -51,7 +51,7 @@
 // A commit normally updates the time in its shard's row. In two cases it adds a row to the table commits
 // instead, and the shard's time is the latest one in either table:
 //
-//   - The time equals that of the previous commit. The row's id then shows that a server has the commit.
+//   - The previous commit has the same time. The row's id then shows that a server has the commit.
 //   - An old snapshot keeps the server from removing row versions, through all of which each commit would
 //     have to search. This case waits until every connected member reads the table.
 //
