@@ -2,16 +2,16 @@
 version: "2"
 run:
   timeout: 0 # a busy machine is no finding
+  build-tags: [system, long]
 linters:
   default: none
+  # Three common linters do not fit. contextcheck and containedctx reject every stream, store and
+  # turn that has a lifetime of its own. errname rejects refusals, which are named after their cause.
   enable:
     - bodyclose
-    - containedctx
-    - contextcheck
     - copyloopvar
     - durationcheck
     - errcheck
-    - errname
     - errorlint
     - exhaustive
     - fatcontext
@@ -60,9 +60,15 @@ linters:
         - pattern: ^panic$
           msg: return an error; panic only on a defect of Quern, with a nolint that says which
     funlen:
-      lines: 80
-      statements: 50
+      lines: 120
+      statements: -1 # a limit would reward packed lines
       ignore-comments: true
+    gosec:
+      excludes:
+        - G204 # Operators choose the commands that Quern runs,
+        - G304 # and the files that it reads.
+        - G702
+        - G703
     importas:
       no-unaliased: true
       alias:
@@ -90,20 +96,34 @@ linters:
     generated: lax
     rules:
       - path: _test\.go
-        linters: [funlen, gosec, contextcheck, unparam, forbidigo]
+        linters: [funlen, unparam, forbidigo]
+      # Tests talk only to their own processes, and end them with signals.
+      - path: _test\.go|^(internal/test|bench/peers|cluster/clustertest|storage/storagetest)/
+        linters: [gosec, noctx]
       - path: _test\.go
         linters: [modernize]
         text: stringsbuilder
-      # The functions that these helpers take are subtests, not helpers.
+      # These functions are the bodies of tests, not helpers.
       - path: _test\.go
         linters: [thelper]
-        source: (inBubble|inPress|withDevices)\(
-      # Integer conversions are checked only where the numbers come from outside the process.
-      - path-except: ^(internal/(wire|keyfile)/|grains/lock/record\.go)
+        source: (inBubble|inPress|withDevices)\(|^func test[A-Z]
+      # A loop may do all of its work in its header.
+      - linters: [revive]
+        text: empty-block
+      # The engine passes signals, such as "park this call", as errors that it never wraps. The same
+      # value inside a user's error must not be taken for the signal.
+      - path: _test\.go|^(actors|grains)/
+        linters: [errorlint]
+        text: type (assertion|switch) on error
+      # Randomness is for jitter and load, except in the packages that handle secrets.
+      - path-except: ^(internal/(access|certs|secret)|server)/
+        linters: [gosec]
+        text: G404
+      # Integer conversions are checked only where people write the numbers. The wire codecs wrap
+      # integers as protobuf does, and are fuzzed against it.
+      - path-except: ^internal/keyfile/
         linters: [gosec]
         text: G115
-      - path: ^storage/storagetest/
-        linters: [gosec]
       # Values are copied, compared and encoded through the addresses that a plan has computed.
       - path: ^(internal/plan|grains)/
         linters: [gosec]
@@ -111,15 +131,16 @@ linters:
       # The simulation logs its own steps only for the reader of a failure.
       - path: ^internal/test/sim/
         linters: [sloglint]
-      # Reasons are an enumeration that errors.Is takes, not sentinels.
-      - path: ^(failure/reason|errors)\.go$
-        linters: [errname]
       # The manual quotes this code, which is written like a user's program, not like the engine.
       - path: ^examples/patterns/
-        linters: [errname, forbidigo, nilerr, sloglint, unparam]
+        linters: [forbidigo, nilerr, sloglint, unparam]
+      # A failed type assertion fails the test.
       - path: _test\.go
         linters: [errcheck]
-        text: \.(Close|RemoveAll)\b
+        text: \.(Close|RemoveAll)\b|^Error return value is not checked
+      # Code that writes checks the result of Close or Sync on its way to success.
+      - linters: [errcheck]
+        source: ^\s*defer .*\.Close\(\)$
 formatters:
   enable:
     - gofumpt

@@ -136,7 +136,7 @@ func (a *activity) count(id keyID, write bool, operations float64, now time.Dura
 
 // fail counts a failed operation, unless the failure was the caller's fault.
 func (a *activity) fail(err error) {
-	e, ok := err.(*failure.Error) //nolint:errorlint // handlers return it bare
+	e, ok := err.(*failure.Error)
 	if !ok {
 		return
 	}

@@ -228,7 +228,7 @@ func eachWay(t *testing.T, run func(t *testing.T, start starter)) {
 }
 
 func reasonOf(err error) failure.Reason {
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // the runtime returns it bare
+	if e, ok := err.(*failure.Error); ok {
 		return e.Reason
 	}
 	return 0

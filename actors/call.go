@@ -144,7 +144,7 @@ func (p *callPool) get() *call {
 		c.state.Store(slotWaiting)
 		return c
 	}
-	return &call{pool: p, wake: make(chan struct{}, 1), sample: sample{random: rand.Uint64()}} //nolint:gosec // no secret
+	return &call{pool: p, wake: make(chan struct{}, 1), sample: sample{random: rand.Uint64()}}
 }
 
 func (c *call) recycle() {
@@ -245,7 +245,7 @@ func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
 		case <-c.wake:
 		case <-ended:
 			if c.state.CompareAndSwap(slotBlocked, slotAbandoned) {
-				ticket.Cancel(true) //nolint:contextcheck // it runs a turn, which has no context
+				ticket.Cancel(true)
 				return 0, gaveUp(ctx)
 			}
 			<-c.wake

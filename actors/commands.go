@@ -66,7 +66,7 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 	b := r.takeBatch()
 	b.list, b.done, b.info, b.deadline, b.measured = c.List, c.Done, c.Info, moment(c.Deadline), -1
 	if b.draw(&r.activity); b.began != 0 {
-		b.measured = rand.IntN(len(places)) //nolint:gosec // no secret
+		b.measured = rand.IntN(len(places))
 	}
 	userCode, unnumbered := b.divide(places)
 	if userCode {
@@ -91,7 +91,7 @@ func (r *Runtime) takeBatch() *commandBatch {
 	if b, ok := r.commandBatches.Get().(*commandBatch); ok {
 		return b
 	}
-	return &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}} //nolint:gosec // no secret
+	return &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}}
 }
 
 // divide groups the places by shard, and keeps their order within each shard. It reports whether

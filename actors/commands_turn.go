@@ -174,7 +174,7 @@ func (r *commandRunner) leaveRest() {
 // needsOperation reports whether the error of a handler means that the command has to wait, which
 // only a single operation can do.
 func needsOperation(err error) bool {
-	switch err.(type) { //nolint:errorlint // handlers return it bare
+	switch err.(type) {
 	case kind.Rerun, *Parked:
 		return true
 	default:
@@ -196,7 +196,7 @@ func (s *shard) abandonCommands(c *call, err error) {
 
 // asFailure converts a handler's error to a *failure.Error, unless it already is one.
 func asFailure(err error) *failure.Error {
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // handlers return it bare
+	if e, ok := err.(*failure.Error); ok {
 		return e
 	}
 	return failure.Wrap(err, failure.HandlerFailed, "the handler failed: %v", err)
@@ -228,7 +228,7 @@ func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resul
 
 // fail makes err the result of a command.
 func (b *commandBatch) fail(cmd *op.Command, err error) {
-	if _, slow := err.(kind.Slow); slow { //nolint:errorlint // handlers return it bare
+	if _, slow := err.(kind.Slow); slow {
 		err = errSlow
 	}
 	cmd.Reply, cmd.Err = cmd.Reply[:0], asFailure(err)

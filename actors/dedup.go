@@ -214,7 +214,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, er
 	}
 	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
 	if err != nil {
-		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
+		r.Refusal, _ = err.(*failure.Error)
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
 		d.shard.undoTurn(g, c)
 		return false, unencodedReply(err)

@@ -32,7 +32,7 @@ type (
 	// Turn is passed to a handler.
 	Turn = kind.Turn
 	// Parked is returned by Apply if the command has no reply yet.
-	Parked = kind.Parked //nolint:errname // it is returned as an error but is not a failure
+	Parked = kind.Parked
 	// TestTurn describes a turn for testing a kind without a runtime.
 	TestTurn = kind.TestTurn
 )

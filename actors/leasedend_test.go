@@ -60,7 +60,7 @@ func newBegun(t *testing.T) *begun {
 	b.mustOpen(t, "{x}") // makes the shard count its sessions
 	b.watch = b.observe(t, "{x}a", 0)
 	b.watch.until(t, 0)
-	for !b.CleanAt(b.shard) { //nolint:revive // each look is a turn of the shard itself
+	for !b.CleanAt(b.shard) {
 	}
 	store.set(func(f *faultStore) { f.hold = b.commit })
 	drainSignals(store.began)

@@ -137,7 +137,7 @@ func scanError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if _, ok := err.(*failure.Error); ok || err == nil { //nolint:errorlint // a failure that a store has wrapped is a store error
+	if _, ok := err.(*failure.Error); ok || err == nil {
 		return err
 	}
 	return unreadable(err)

@@ -14,7 +14,7 @@ import (
 // a handler does not return, another worker takes over.
 type dispatcher struct {
 	rt     *Runtime
-	ctx    context.Context //nolint:containedctx // for calls to other nodes
+	ctx    context.Context // for calls to other nodes
 	remote sync.WaitGroup
 
 	local localQueues

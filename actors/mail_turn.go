@@ -140,7 +140,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	t.Message, t.From, t.Result = true, msg.from(), msg.taskResult()
 	changed, err := s.apply(g, c, c.command, c.reply)
 	ml.endTurn()
-	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
+	if waits, ok := err.(kind.Slow); ok {
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
 		if c.task == taskDeliver { // c has more messages to deliver, so the handler needs its own call
@@ -214,7 +214,7 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 	s := ml.shard
 	var refused *failure.Error
-	if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused && msg.GetRefusal() == nil { //nolint:errorlint // handlers return it bare
+	if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused && msg.GetRefusal() == nil {
 		refused = e
 	}
 	switch {
@@ -257,7 +257,7 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 // handler was not allowed to send its messages, or if the handler failed after one of its own calls
 // returned a retryable error.
 func isTemporary(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // as above
+	e, ok := err.(*failure.Error)
 	return ok && e.Retryable()
 }
 
@@ -274,12 +274,12 @@ func (ml *mail) countDelivered(msg *message) {
 
 // isUnhandled reports whether err means that a kind has no OnRefusal for a message that came back.
 func isUnhandled(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // handlers return it bare
+	e, ok := err.(*failure.Error)
 	return ok && e.Reason == failure.UnknownMethod
 }
 
 func failureText(err error) string {
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // as above
+	if e, ok := err.(*failure.Error); ok {
 		return e.Reason.String() + ": " + e.Message
 	}
 	return err.Error()

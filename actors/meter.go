@@ -41,7 +41,7 @@ type handlerRun struct {
 }
 
 func (m *meter) init(s *shard) {
-	m.shard, m.random = s, rand.Uint64() //nolint:gosec // no secret
+	m.shard, m.random = s, rand.Uint64()
 	s.turnArg.Observer = m
 }
 
@@ -134,17 +134,17 @@ func continues(err error) bool {
 	if err == errInboxUnread { //nolint:errorlint // it is returned bare
 		return true
 	}
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // as above
+	if e, ok := err.(*failure.Error); ok {
 		return e.Reason == failure.Moving
 	}
-	_, slow := err.(kind.Slow) //nolint:errorlint // as above
+	_, slow := err.(kind.Slow)
 	return slow
 }
 
 // outcomeOf classifies the error of a run. An invalid request counts as refused, because the fault
 // is the caller's.
 func outcomeOf(err error) int {
-	switch e, _ := err.(*failure.Error); { //nolint:errorlint // handlers return it bare
+	switch e, _ := err.(*failure.Error); {
 	case err == nil:
 		return outcomeOK
 	case e != nil && (e.Reason == failure.Refused || e.Reason == failure.InvalidField):

@@ -70,7 +70,7 @@ func (m *meter) traceCommit(c *call, result error) {
 	if tracing.Unsampled(c.info) {
 		return
 	}
-	if _, slow := result.(*slowCall); !slow && c.task == taskOperation && !c.commitSpan.Started() { //nolint:errorlint // it takes an error's place
+	if _, slow := result.(*slowCall); !slow && c.task == taskOperation && !c.commitSpan.Started() {
 		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
 	}
 }

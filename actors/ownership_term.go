@@ -47,7 +47,7 @@ func (t *leaseTerm) extend(until time.Duration) {
 
 // lapse makes the lease expire now. A later extension makes the lease valid again.
 func (t *leaseTerm) lapse() {
-	for old := t.until.Load(); old != revoked && !t.until.CompareAndSwap(old, 0); old = t.until.Load() { //nolint:revive // the loop only retries the swap
+	for old := t.until.Load(); old != revoked && !t.until.CompareAndSwap(old, 0); old = t.until.Load() {
 	}
 }
 

@@ -30,7 +30,7 @@ func (r *rig) lock(key string) handles.Lock { return handles.NewLock(r, key) }
 func (r *rig) Parked(key string) int { return r.ParkedAt(r.shardOf(key)) }
 
 func (r *rig) awaitParked(key string, n int) {
-	for r.Parked(key) != n { //nolint:revive // each check runs a turn of the shard
+	for r.Parked(key) != n {
 	}
 }
 

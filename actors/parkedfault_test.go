@@ -395,7 +395,7 @@ func TestCopyOfAGivenUpWait(t *testing.T) {
 
 // awaitDurable waits until the key's shard has no uncommitted changes.
 func (r *rig) awaitDurable(key string) {
-	for !r.CleanAt(r.shardOf(key)) { //nolint:revive // each check runs a turn of the shard
+	for !r.CleanAt(r.shardOf(key)) {
 	}
 }
 
@@ -408,7 +408,7 @@ func TestEndWaitsWhileRaising(t *testing.T) {
 	r.awaitParked("l", 1)
 	store.set(func(f *faultStore) { f.raise = func() error { return errBroken } })
 	r.Crash(r.shardOf("l"))
-	for !r.Raising(r.shardOf("l")) { //nolint:revive // each check runs a turn of the shard
+	for !r.Raising(r.shardOf("l")) {
 	}
 	r.EndWaits()
 	if g := <-w; !errors.Is(g.err, failure.Stopping) {

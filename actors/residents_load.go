@@ -149,7 +149,7 @@ func unreadable(err error) error {
 // until the record is repaired. If the kind returned a failure of its own, that failure is passed
 // on with the grain's name added.
 func undecodable(g *grain, err error) error {
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // kinds return it bare
+	if e, ok := err.(*failure.Error); ok {
 		return failure.New(e.Reason, "%s/%s %s", g.kind.kind.Name(), g.key, e.Message).After(e.RetryAfter)
 	}
 	return failure.Wrap(err, failure.Internal, "cannot decode a record of this grain; nothing was done")

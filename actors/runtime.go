@@ -436,7 +436,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.methods.tick(r.shards, now.Sub(clockOrigin))
 		r.note(now)
 		for _, s := range r.shards {
-			s.tick(now) //nolint:contextcheck // a span that ends here belongs to its own call
+			s.tick(now)
 		}
 	}
 }

@@ -315,7 +315,7 @@ func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool
 	if isNoAnswer(err) {
 		return changed, err
 	}
-	refusal, refused := err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
+	refusal, refused := err.(*failure.Error)
 	if !refused {
 		encoded, broken := codec.Append(ss.scratch[:0], c.reply)
 		if broken != nil {

@@ -108,7 +108,7 @@ func blame(steps []Step, i int, err error) error {
 			first++
 		}
 	}
-	e, ok := err.(*failure.Error) //nolint:errorlint // handlers return it bare
+	e, ok := err.(*failure.Error)
 	if !ok {
 		return failure.Wrap(err, failure.HandlerFailed, "%s[%d] cannot be part of a transaction; nothing was done", list, i-first)
 	}

@@ -155,7 +155,7 @@ func (s *shard) taskTurn(g *grain, c *call) {
 // hasToWait reports whether err means that the call has no result yet. If so, hasToWait arranges
 // for the call to get another turn.
 func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, resumed bool) bool {
-	switch waits := err.(type) { //nolint:errorlint // handlers return it bare
+	switch waits := err.(type) {
 	case *Parked:
 		s.waits.parkedTurn(g, c, waits.Waiter, before, changed, resumed)
 	case kind.Slow:
@@ -306,9 +306,9 @@ func (g *grain) size() int {
 // isNoAnswer reports whether err is a failure of the runtime rather than a result of the handler.
 // Such an error reveals nothing about the state, and is not kept for retries.
 func isNoAnswer(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // handlers return it bare
+	e, ok := err.(*failure.Error)
 	if !ok {
-		_, begins := err.(*slowCall) //nolint:errorlint // it takes an error's place
+		_, begins := err.(*slowCall)
 		return err != nil && !begins
 	}
 	switch e.Reason {

@@ -18,7 +18,7 @@ import (
 // outcome returns the error to report for a call that fails with err after its slow handler may
 // have run.
 func (c *call) outcome(err error) error {
-	e, ok := err.(*failure.Error) //nolint:errorlint // the runtime passes it on bare
+	e, ok := err.(*failure.Error)
 	if !ok || e == errInboxUnread || e.Outcome() == failure.Unknown {
 		return err
 	}

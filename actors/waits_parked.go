@@ -113,7 +113,7 @@ func (wt *waits) giveUp(t *Ticket) {
 // mayPark reports whether err asks to park the call, and the call may be parked. A call may be
 // parked only if it is a single operation and its kind can cancel the wait.
 func (wt *waits) mayPark(g *grain, c *call, command proto.Message, err error) bool {
-	_, parks := err.(*Parked) //nolint:errorlint // handlers return it bare
+	_, parks := err.(*Parked)
 	_, cancels := g.state.(Canceler)
 	return parks && cancels && command != nil && c.steps == nil && c.runner == nil
 }

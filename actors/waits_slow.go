@@ -51,7 +51,7 @@ type slowCalls struct {
 // slowCall is one run of a slow handler, from the turn that returns the handler to the turn that
 // adopts its changes. slowCall implements error so that it can wait at the gate in place of the
 // call's result. When the gate releases the call, call.complete starts the handler.
-type slowCall struct { //nolint:errname // it stands in for an error, but is not one
+type slowCall struct {
 	slowContext
 
 	shard      *shard
@@ -99,7 +99,7 @@ type slowContext struct {
 	tellsCause bool
 
 	mu     sync.Mutex
-	made   context.Context         //nolint:containedctx // this is a context
+	made   context.Context
 	cancel context.CancelCauseFunc // nil unless tellsCause is set
 	stop   context.CancelFunc
 	cause  error // nil until the context is canceled

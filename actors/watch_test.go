@@ -28,7 +28,7 @@ type seen struct {
 }
 
 func seenOf(e *handles.Event) seen {
-	m := e.Message().(*quernv1.CounterServiceWatchResponse) //nolint:errcheck // counters are watched
+	m := e.Message().(*quernv1.CounterServiceWatchResponse)
 	return seen{
 		handles.Place{Epoch: m.GetEpoch(), Sequence: m.GetSequence()},
 		m.GetEvent().GetValue(), m.GetEvent().GetFound(), m.GetEvent() == nil,
@@ -516,7 +516,7 @@ func slowReader(t *testing.T, name string, store storage.Store) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := begin(func() (int64, error) {
 		return 0, r.Watch(ctx, r.shardOf("a"), "map", "a", 0, func(e *handles.Event) error {
-			reading <- e.Message().(*quernv1.MapServiceWatchResponse).GetEvent().GetVersion() //nolint:errcheck // entries are watched
+			reading <- e.Message().(*quernv1.MapServiceWatchResponse).GetEvent().GetVersion()
 			<-goOn
 			return nil
 		})

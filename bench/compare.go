@@ -19,11 +19,11 @@ func ReadResult(path string) (*Result, error) {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		path = filepath.Join(path, ResultFile)
 	}
-	f, err := os.Open(path) //nolint:gosec // the caller's file
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("bench: %w", err)
 	}
-	defer f.Close() //nolint:errcheck // the file is only read
+	defer f.Close()
 	r := new(Result)
 	err = json.NewDecoder(io.LimitReader(f, maxResultFile)).Decode(r)
 	if err == nil && (r.Workload == "" || r.DurationS <= 0) {

@@ -147,7 +147,7 @@ func (c *Config) complete() error {
 	setDefault(&c.Run, strings.ToLower(crypto.Text()[:8]))
 	setDefault(&c.Prefix, "bench:"+c.Run+":")
 	if c.Seed == 0 {
-		c.Seed = rand.Uint64() //nolint:gosec // the choice of keys need not be secret
+		c.Seed = rand.Uint64()
 	}
 	if c.pace == nil {
 		c.pace = pause

@@ -120,7 +120,7 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 		for _, made := range []bool{false, true} {
 			f := newFake()
 			lost := func(n int, op *handles.Operation) error {
-				if op.Method == handles.MapPut && n%3 != 0 && op.Request.(*quernv1.MapServicePutRequest).GetTtl() == nil { //nolint:errcheck // the method determines the type
+				if op.Method == handles.MapPut && n%3 != 0 && op.Request.(*quernv1.MapServicePutRequest).GetTtl() == nil {
 					return failure.New(failure.OutcomeUnknown, "the connection broke")
 				}
 				return nil

@@ -63,7 +63,7 @@ func (r *Result) WriteDir(dir string, about About) error {
 }
 
 func writeFile(path string, write func(io.Writer) error) (err error) {
-	f, err := os.Create(path) //nolint:gosec // the caller's directory
+	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}

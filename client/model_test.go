@@ -180,7 +180,7 @@ func roundsUnderFaults(t *testing.T, seed uint64) {
 	serving.Wait()
 	ops, succeeded := slices.Concat(all...), 0
 	for _, op := range ops {
-		delta, value := op.Request.(*quernv1.CounterServiceAddRequest).GetDelta(), op.Reply.(*quernv1.CounterServiceAddResponse).GetValue() //nolint:errcheck // made above
+		delta, value := op.Request.(*quernv1.CounterServiceAddRequest).GetDelta(), op.Reply.(*quernv1.CounterServiceAddResponse).GetValue()
 		applied := n.applied[delta]
 		if op.Err == nil {
 			succeeded++

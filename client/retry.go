@@ -124,5 +124,5 @@ func (e *engine) after(pause time.Duration, c *call, f func()) {
 // jittered returns an exponential backoff for the given number of attempts, randomized by ±50%.
 func jittered(attempts int) time.Duration {
 	pause := min(minRetryPause<<min(attempts-1, 16), maxRetryPause)
-	return pause/2 + rand.N(pause) //nolint:gosec // jitter need not be secure
+	return pause/2 + rand.N(pause)
 }

@@ -147,7 +147,7 @@ func (c *Client) fetchRoutes(ctx context.Context) bool {
 
 // newOwner is an owner to which a stream must be opened.
 type newOwner struct {
-	ctx   context.Context //nolint:containedctx // for the goroutine that maintains the stream
+	ctx   context.Context // for the goroutine that maintains the stream
 	owner *ownerNode
 }
 

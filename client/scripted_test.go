@@ -36,7 +36,7 @@ func newFakeNode(t *testing.T) *fakeNode {
 // fakeStream is one stream to a fakeNode.
 type fakeStream struct {
 	t      *testing.T
-	ctx    context.Context //nolint:containedctx // the stream's context
+	ctx    context.Context
 	cancel context.CancelFunc
 	in     chan *quernv1.GrainServiceStreamRequest
 	out    chan []byte

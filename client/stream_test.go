@@ -479,7 +479,7 @@ func TestBatchIsOneFrame(t *testing.T) {
 		}
 		<-done
 		for i, op := range ops {
-			if (op.Err != nil) != (i == 7) || i != 7 && (op.Origin.Epoch != 7 || op.Reply.(*quernv1.CounterServiceAddResponse).GetValue() != int64(i)) { //nolint:errcheck // made above
+			if (op.Err != nil) != (i == 7) || i != 7 && (op.Origin.Epoch != 7 || op.Reply.(*quernv1.CounterServiceAddResponse).GetValue() != int64(i)) {
 				t.Errorf("operation %d: %+v", i, op)
 			}
 		}

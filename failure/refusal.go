@@ -17,7 +17,7 @@ import (
 //
 // A handler may wrap its own refusal, as with %w. But if it wraps the refusal that a call to another
 // grain has returned, the handler fails.
-type Refusal string //nolint:errname // a refusal is an expected result
+type Refusal string
 
 // Error implements error.
 func (r Refusal) Error() string { return "quern: " + string(r) }

@@ -187,7 +187,7 @@ func (v *View) errUnreadable(c *collection, key []byte, err error) error {
 	if wrong != nil {
 		name = hexKey(key)
 	}
-	if e, ok := err.(*failure.Error); ok && isTooNew(e) { //nolint:errorlint // a wrapped error comes from an upgrade
+	if e, ok := err.(*failure.Error); ok && isTooNew(e) {
 		return failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message)
 	}
 	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err))

@@ -51,7 +51,7 @@ func (c *call) invoke(ctx context.Context, to handles.Invoker, in unsafe.Pointer
 		return nil, failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
 	}
 	if err := to.Invoke(ctx, &c.op); err != nil {
-		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused { //nolint:errorlint // invokers do not wrap it
+		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused {
 			m.calls.put(c)
 		}
 		return nil, err

@@ -565,7 +565,7 @@ func TestChangedKeyType(t *testing.T) {
 	k.change(func(t grains.AnyTurn) { wide.Put(t, 300, 1) })
 	k.restart(small)
 	wantFailure(t, k.try(doWrite, func(t grains.AnyTurn) {
-		for range small.All(t) { //nolint:revive // only the decoding matters
+		for range small.All(t) {
 		}
 	}), failure.Internal, "entry 300 of a in Library/main cannot be read: field 1 of the key does not fit into 8 bits")
 	k.restart(text)

@@ -20,7 +20,7 @@ var (
 )
 
 // NoFunds is returned if the balance is too low.
-const NoFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is named after its cause
+const NoFunds = failure.Refusal("NO_FUNDS")
 
 func (a *Account) Deposit(_ *grains.Turn, cents int64) (int64, error) {
 	a.Cents += cents

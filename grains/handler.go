@@ -262,7 +262,7 @@ func refused(m fmt.Stringer, err error) error {
 // A handler that wraps the error of a call to another grain has not decided to refuse its own call,
 // so only the handler's own refusals count if they are wrapped.
 func refusalIn(err error) *failure.Error {
-	switch e := err.(type) { //nolint:errorlint // ownRefusal looks at wrapped errors
+	switch e := err.(type) {
 	case failure.Refusal:
 		return e.Refuse("")
 	case *failure.Error:
@@ -281,7 +281,7 @@ func refusalIn(err error) *failure.Error {
 // ignores the cause of a *failure.Error.
 func ownRefusal(errs ...error) (found *failure.Error) {
 	for _, err := range errs {
-		switch e := err.(type) { //nolint:errorlint // this function unwraps
+		switch e := err.(type) {
 		case failure.Refusal:
 			found = e.Refuse("")
 		case *failure.Error:
@@ -302,7 +302,7 @@ func ownRefusal(errs ...error) (found *failure.Error) {
 
 // isNil reports whether a handler's error is nil or a nil *failure.Error.
 func isNil(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // only a bare nil pointer is a mistake for nil
+	e, ok := err.(*failure.Error)
 	return err == nil || ok && e == nil
 }
 

@@ -85,7 +85,7 @@ func (m *machine) unknownFieldOf(record []byte) *quernv1.UnknownField {
 
 // isTooNew reports whether err means that a record was stored by a later version of the kind.
 func isTooNew(err error) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // decode does not wrap it
+	e, ok := err.(*failure.Error)
 	return ok && e.Reason == failure.StateTooNew
 }
 

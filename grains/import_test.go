@@ -71,7 +71,7 @@ func TestMessagesComeAsJSON(t *testing.T) {
 	if err != nil || proto.Unmarshal(first, &stored) != nil || !bytes.Equal(stored.GetState(), state) {
 		t.Fatalf("%x, %v; want a record of %x", first, err, state)
 	}
-	text, ok := k.(kind.Transcriber).ToJSON(first) //nolint:errcheck // fails the test
+	text, ok := k.(kind.Transcriber).ToJSON(first)
 	if !ok || !strings.Contains(string(text), `"node":"n7"`) {
 		t.Fatalf("%q, %t", text, ok)
 	}
@@ -80,7 +80,7 @@ func TestMessagesComeAsJSON(t *testing.T) {
 	}
 	stored.State = protowire.AppendVarint(protowire.AppendTag(stored.GetState(), 99, protowire.VarintType), 5) // add a field from a later version
 	more := encoded(t, &stored)
-	if text, ok := k.(kind.Transcriber).ToJSON(more); ok { //nolint:errcheck // as above
+	if text, ok := k.(kind.Transcriber).ToJSON(more); ok {
 		t.Errorf("%q lacks a field", text)
 	}
 	if again, _, err := imported(t, newGrain(t, k), more, false); !bytes.Equal(again, more) || err != nil {
@@ -96,7 +96,7 @@ func TestImportOverUnreadableState(t *testing.T) {
 	good := encoded(t, &storev1.GrainState{Version: 1, State: []byte(`{"Balance":7}`)})
 	for _, state := range []string{`{"Balance":"x"}`, strings.Repeat("[", 10_001) + strings.Repeat("]", 10_001)} {
 		s, bad := newGrain(t, k), encoded(t, &storev1.GrainState{Version: 1, State: []byte(state)})
-		if exported, _ := k.(kind.Transcriber).ToJSON(bad); !bytes.Equal(exported, bad) { //nolint:errcheck // fails the test
+		if exported, _ := k.(kind.Transcriber).ToJSON(bad); !bytes.Equal(exported, bad) {
 			t.Errorf("%.20s is exported as %.40q", state, exported)
 		}
 		if err := s.Decode(bad); err != nil {

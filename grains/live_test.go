@@ -114,7 +114,7 @@ func TestFollowerCursors(t *testing.T) {
 		k.follower(1).wantEnd(t, failure.CursorTrimmed, `cannot follow Library/notices of "main" after entry 1: the entries up to 2 have been removed`)
 		k.follower(4).wantEnd(t, failure.CursorAhead, "after entry 4: the feed has only reached entry 3")
 
-		k.change(func(t grains.AnyTurn) { t.(*grains.Turn).Delete() }) //nolint:errcheck // change runs an ordinary handler
+		k.change(func(t grains.AnyTurn) { t.(*grains.Turn).Delete() })
 		k.follower(2).wantEnd(t, failure.CursorTrimmed, "the entries up to 3")
 		k.post("d")
 		for _, l := range []*listener{early, oldest, resumed, fresh} {
@@ -226,7 +226,7 @@ func TestWatcherSeesEveryKindOfChange(t *testing.T) {
 		w.want(t, "reminder/table")
 		k.rt.LosePower()
 		w.want(t, "")
-		k.change(func(t grains.AnyTurn) { t.(*grains.Turn).Delete() }) //nolint:errcheck // change runs an ordinary handler
+		k.change(func(t grains.AnyTurn) { t.(*grains.Turn).Delete() })
 		w.want(t, "/")
 		k.stop()
 		w.wantEnd(t, failure.Stopping, "")

@@ -33,7 +33,7 @@ var (
 // A link is a local value.
 type link struct {
 	name string
-	ctx  context.Context //nolint:containedctx // the tests check when it ends
+	ctx  context.Context
 }
 
 // devices runs a kind whose slow handler and task pass their turns to the test. It records when

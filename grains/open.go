@@ -82,7 +82,7 @@ func (s *state) unseal(t *kind.Turn) error {
 		attrs = append(attrs, slog.String("stack", p.stack))
 	}
 	t.Log().Error("a grain's state cannot be read", attrs...)
-	if e, bare := err.(*failure.Error); bare { //nolint:errorlint // a wrapped error comes from an Upgrade
+	if e, bare := err.(*failure.Error); bare {
 		return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s %s", m.stored, t.Key(), e.Message)
 	}
 	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s cannot be read: %s", m.stored, t.Key(), excerpt(err))

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-const noFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is named after its cause
+const noFunds = failure.Refusal("NO_FUNDS")
 
 // A cart is a state that is not flat.
 type cart struct {

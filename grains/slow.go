@@ -31,7 +31,7 @@ type SlowTurn struct {
 	Turn
 	innerCalls
 
-	ctx     context.Context //nolint:containedctx // a SlowTurn is the handler's context
+	ctx     context.Context
 	sharing slowAccess
 	mu      sync.Mutex // guards Turn's effects
 }
@@ -50,7 +50,7 @@ func (t *SlowTurn) Value(key any) any { return t.ctx.Value(key) }
 
 // slowCall is one run of a slow handler, with its own copies of the state and the request.
 // slowCall implements kind.Slow.
-type slowCall struct { //nolint:errname // it is returned as an error but is not a failure
+type slowCall struct {
 	of      *handler
 	turn    SlowTurn
 	state   *state

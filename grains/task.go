@@ -107,7 +107,7 @@ type Result[Q, A any] struct {
 // is over. After failure.Stopping or failure.Moving, it will run again. In these three cases, the
 // attempt's result is dropped. After a timeout, the cause is context.DeadlineExceeded.
 type TaskTurn struct {
-	context.Context //nolint:containedctx // a TaskTurn is the attempt's context
+	context.Context
 	innerCalls
 
 	of      Name
@@ -250,7 +250,7 @@ func attemptError(m *method, err error) error {
 // longestDelay returns the longest RetryAfter in the errors' trees.
 func longestDelay(errs ...error) (d time.Duration) {
 	for _, err := range errs {
-		switch e := err.(type) { //nolint:errorlint // this function unwraps
+		switch e := err.(type) {
 		case *failure.Error:
 			if e != nil {
 				d = max(d, e.RetryAfter, longestDelay(e.Cause))

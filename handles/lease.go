@@ -249,5 +249,5 @@ func jitter(d time.Duration) time.Duration {
 	if d < 10 {
 		return d
 	}
-	return d - rand.N(d/10) //nolint:gosec // jitter need not be secure
+	return d - rand.N(d/10)
 }

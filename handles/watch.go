@@ -197,7 +197,7 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
 	}
-	timer := time.NewTimer(pause/2 + rand.N(pause)) //nolint:gosec // jitter need not be secure
+	timer := time.NewTimer(pause/2 + rand.N(pause))
 	defer timer.Stop()
 	select {
 	case <-timer.C:

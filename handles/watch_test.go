@@ -70,7 +70,7 @@ func TestRewatch(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var received []int64
 				w := &handles.Watch{Method: handles.CounterWatch, Each: func(e *handles.Event) error {
-					m := e.Message().(*quernv1.CounterServiceWatchResponse) //nolint:errcheck // they are made so
+					m := e.Message().(*quernv1.CounterServiceWatchResponse)
 					received = append(received, m.GetEvent().GetValue())
 					if m.GetEvent().GetValue() < 0 {
 						return stop
@@ -144,7 +144,7 @@ func TestEventIsEncodedOnce(t *testing.T) {
 	if first := e.Heartbeat(); first != e.Heartbeat() {
 		t.Error("heartbeats are made again and again")
 	}
-	beat := e.Heartbeat().Message().(*quernv1.CounterServiceWatchResponse) //nolint:errcheck // of the same type
+	beat := e.Heartbeat().Message().(*quernv1.CounterServiceWatchResponse)
 	if beat.GetEpoch() != 1 || beat.GetSequence() != 2 || beat.GetEvent() != nil || e.Heartbeat().After(e) {
 		t.Errorf("%v", beat)
 	}

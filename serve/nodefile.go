@@ -43,7 +43,7 @@ func (f nodeFile) write(dir string) error {
 // version.
 func (f nodeFile) remove(dir string) error {
 	path := filepath.Join(dir, nodeFileName)
-	text, err := os.ReadFile(path) //nolint:gosec // the operator's directory
+	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {

@@ -26,7 +26,7 @@ const arrival = time.Minute
 // implements net.Listener.
 type pipes struct {
 	conns chan net.Conn
-	ctx   context.Context //nolint:containedctx // its own life
+	ctx   context.Context
 	close context.CancelFunc
 }
 

@@ -84,15 +84,15 @@ func (f *fake) Invoke(ctx context.Context, op *handles.Operation) error {
 			f.values = make(map[string]int64)
 		}
 		f.values[op.Key] += delta
-		out := op.Reply.(*quernv1.CounterServiceAddResponse) //nolint:errcheck // a panic is what the test wants
+		out := op.Reply.(*quernv1.CounterServiceAddResponse)
 		out.Value, out.Applied = f.values[op.Key], delta
 	case *quernv1.CounterServiceGetRequest:
-		op.Reply.(*quernv1.CounterServiceGetResponse).Value = f.values[op.Key] //nolint:errcheck // as above
+		op.Reply.(*quernv1.CounterServiceGetResponse).Value = f.values[op.Key]
 	case *quernv1.MapServiceGetRequest:
-		out := op.Reply.(*quernv1.MapServiceGetResponse) //nolint:errcheck // as above
+		out := op.Reply.(*quernv1.MapServiceGetResponse)
 		out.Value, out.Version, out.Found = []byte{0xff, 0}, math.MaxUint64, true
 	case *quernv1.MapServicePutRequest:
-		out := op.Reply.(*quernv1.MapServicePutResponse) //nolint:errcheck // as above
+		out := op.Reply.(*quernv1.MapServicePutResponse)
 		out.Version, out.Found = in.GetIfVersion()+1, in.IfVersion != nil
 	}
 	return nil

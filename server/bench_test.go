@@ -30,7 +30,7 @@ func (echo) Add(_ context.Context, in *quernv1.CounterServiceAddRequest) (*quern
 type answering struct{ fake }
 
 func (*answering) Invoke(_ context.Context, op *handles.Operation) error {
-	out := op.Reply.(*quernv1.CounterServiceAddResponse) //nolint:errcheck // only Add is sent
+	out := op.Reply.(*quernv1.CounterServiceAddResponse)
 	out.Value, out.Applied = 1, 1
 	op.Origin = origin
 	op.Origin.Shard = uint32(op.Key[len(op.Key)-1])

@@ -112,7 +112,7 @@ var incomingKey = func() any {
 
 // keyRecorder is a context that records the key of the last lookup.
 type keyRecorder struct {
-	context.Context //nolint:containedctx // a keyRecorder is a context
+	context.Context
 
 	key any
 }

@@ -26,12 +26,12 @@ const watchPath = "/Board/Top?key=k&request=10"
 func replying(replies ...string) *fake {
 	b := &fake{}
 	b.answer = func(ctx context.Context, op *handles.Operation) error {
-		n := op.Request.(*quernv1.GrainServicePollRequest).GetVersion() //nolint:errcheck // a panic fails the test
+		n := op.Request.(*quernv1.GrainServicePollRequest).GetVersion()
 		if n >= uint64(len(replies)) {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		out := op.Reply.(*quernv1.GrainServicePollResponse) //nolint:errcheck // as above
+		out := op.Reply.(*quernv1.GrainServicePollResponse)
 		if out.Version = n + 1; replies[n] != "" {
 			out.Reply, out.Digest = []byte(replies[n]), []byte("new")
 		}
@@ -227,5 +227,5 @@ func TestEventsAndRebinding(t *testing.T) {
 type public struct{ net.Listener }
 
 func (p *public) Addr() net.Addr {
-	return &net.TCPAddr{IP: net.IPv4zero, Port: p.Listener.Addr().(*net.TCPAddr).Port} //nolint:errcheck // a panic fails the test
+	return &net.TCPAddr{IP: net.IPv4zero, Port: p.Listener.Addr().(*net.TCPAddr).Port}
 }

@@ -27,7 +27,7 @@ type lastRequest struct {
 }
 
 func (l *lastRequest) Invoke(_ context.Context, op *handles.Operation) error {
-	l.got = op.Request.(*quernv1.CounterServiceAddRequest) //nolint:errcheck // only Add is sent
+	l.got = op.Request.(*quernv1.CounterServiceAddRequest)
 	return nil
 }
 
@@ -136,5 +136,5 @@ type raw struct{}
 var _ encoding.Codec = raw{}
 
 func (raw) Name() string                       { return "proto" }
-func (raw) Marshal(v any) ([]byte, error)      { return *v.(*[]byte), nil }        //nolint:errcheck // bytes only
-func (raw) Unmarshal(data []byte, v any) error { *v.(*[]byte) = data; return nil } //nolint:errcheck // bytes only
+func (raw) Marshal(v any) ([]byte, error)      { return *v.(*[]byte), nil }
+func (raw) Unmarshal(data []byte, v any) error { *v.(*[]byte) = data; return nil }

@@ -110,8 +110,8 @@ func TestGarbage(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				_, _ = raw.Write(bytes)             // the server may have closed the connection already
-				_ = raw.(*net.TCPConn).CloseWrite() //nolint:errcheck // as above
+				_, _ = raw.Write(bytes) // the server may have closed the connection already
+				_ = raw.(*net.TCPConn).CloseWrite()
 				readToEnd(t, raw)
 				_ = raw.Close()
 			})

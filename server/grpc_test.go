@@ -125,7 +125,7 @@ func TestGRPCRefusals(t *testing.T) {
 	defer cancel()
 	for _, test := range []struct {
 		name, method string
-		ctx          context.Context //nolint:containedctx // a table
+		ctx          context.Context
 		in           any
 		code         codes.Code
 		reason       string

@@ -141,7 +141,7 @@ func TestReset(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(raw.(*net.TCPConn).SetLinger(0), raw.Close()); err != nil { //nolint:errcheck // it is one
+		if err := errors.Join(raw.(*net.TCPConn).SetLinger(0), raw.Close()); err != nil {
 			t.Fatal(err)
 		}
 	}

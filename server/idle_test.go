@@ -201,7 +201,7 @@ func holdIdle(tb testing.TB, addr string, n int, env ...string) {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	cmd := exec.Command(self, "-test.run=^TestIdleClients$", "-test.v") //nolint:noctx // this test binary; it ends with its input
+	cmd := exec.Command(self, "-test.run=^TestIdleClients$", "-test.v")
 	cmd.Env = append(append(os.Environ(), idleAddr+"="+addr, idleConns+"="+strconv.Itoa(n)), env...)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()

@@ -108,7 +108,7 @@ func TestStopCutsOffAtItsDeadline(t *testing.T) {
 		}
 	})
 	running.Go(func() {
-		if resp, err := http.Post("http://"+s.HTTPAddr()+addPath, "application/json", strings.NewReader(`{"key":"k"}`)); err == nil { //nolint:noctx // ends with the server
+		if resp, err := http.Post("http://"+s.HTTPAddr()+addPath, "application/json", strings.NewReader(`{"key":"k"}`)); err == nil {
 			_ = resp.Body.Close()
 			t.Errorf("got %v", resp.Status)
 		}

@@ -62,7 +62,7 @@ func CanListen(ctx context.Context, cfg Config) error {
 		if err != nil {
 			return err
 		}
-		defer lis.Close() //nolint:errcheck // nothing was accepted
+		defer lis.Close()
 	}
 	return nil
 }

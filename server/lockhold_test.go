@@ -30,7 +30,7 @@ func (l *oneLock) Invoke(_ context.Context, op *handles.Operation) error {
 	op.Origin.Node = "n1"
 	switch q := op.Request.(type) {
 	case *quernv1.LockServiceAcquireRequest:
-		a := op.Reply.(*quernv1.LockServiceAcquireResponse) //nolint:errcheck // a panic is what the test wants
+		a := op.Reply.(*quernv1.LockServiceAcquireResponse)
 		a.Held, a.Token, a.Ttl = true, 7, q.GetTtl()
 		l.until = time.Now().Add(q.GetTtl().AsDuration())
 	case *quernv1.LockServiceRenewRequest:

@@ -166,7 +166,7 @@ func (s *Server) listen(ctx context.Context) (grpcLis, httpLis *listener, err er
 
 // serveGRPC starts serving gRPC on lis. s.mu must be held.
 func (s *Server) serveGRPC(ctx context.Context, lis *listener) {
-	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(), lis, lis.Addr().String() //nolint:contextcheck // streams have contexts of their own
+	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(), lis, lis.Addr().String()
 	s.countConns("grpc", func() int64 { return lis.open.Load() - lis.framed.Load() })
 	s.countConns("frames", lis.framed.Load)
 	g := s.life.grpc

@@ -469,7 +469,7 @@ func readsOf(t *testing.T, n int) *quernv1.GrainServiceStreamRequest {
 func answerLarge(value []byte) func(context.Context, *handles.Operation) error {
 	return func(_ context.Context, op *handles.Operation) error {
 		op.Origin = origin
-		op.Reply.(*quernv1.MapServiceGetResponse).Value = value //nolint:errcheck // a panic is what the test wants
+		op.Reply.(*quernv1.MapServiceGetResponse).Value = value
 		return nil
 	}
 }

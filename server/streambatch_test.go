@@ -69,7 +69,7 @@ func (b *together) run(cmd *op.Command) {
 		op.Request, op.Reply = new(quernv1.CounterServiceAddRequest), new(quernv1.CounterServiceAddResponse)
 	}
 	err := proto.Unmarshal(cmd.Request, op.Request)
-	op.Key = op.Request.(interface{ GetKey() string }).GetKey() //nolint:errcheck // it has one
+	op.Key = op.Request.(interface{ GetKey() string }).GetKey()
 	switch {
 	case b.whole != nil:
 		cmd.Err = b.whole
@@ -172,7 +172,7 @@ func receiveAll(t *testing.T, receive func() *quernv1.GrainServiceStreamResponse
 
 // frames is a stream backed by channels.
 type frames struct {
-	ctx      context.Context //nolint:containedctx // as wire.Stream has it
+	ctx      context.Context
 	end      context.CancelFunc
 	up, down chan []byte
 }

@@ -23,7 +23,7 @@ func TestLongFrame(t *testing.T) {
 		case 1:
 			began = time.Now()
 		case 100:
-			for time.Since(began) < 200*time.Millisecond { //nolint:revive // a slow one
+			for time.Since(began) < 200*time.Millisecond {
 			}
 		case 400:
 			select {

@@ -25,7 +25,7 @@ type interceptingBackend struct {
 	peers     Peer // nil for a standalone node
 	// The contexts of all interceptors derive from the field "life", which the function "end"
 	// cancels.
-	life context.Context //nolint:containedctx // operations on a stream have no context of their own
+	life context.Context // operations on a stream have no context of their own
 	end  context.CancelFunc
 	// running counts the goroutines of the interceptors.
 	running sync.WaitGroup

@@ -36,7 +36,7 @@ func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
 	}}, func(c *server.Config) { c.WriteTimeout = writeTimeout })
 	k := openStream(t, s)
 	k.send(readsOf(t, asked))
-	for k.trySend(&quernv1.GrainServiceStreamRequest{}) == nil && time.Since(started) < testTimeout { //nolint:revive // until it is cut off
+	for k.trySend(&quernv1.GrainServiceStreamRequest{}) == nil && time.Since(started) < testTimeout {
 	}
 	if n := begun.Load(); before.Load() == 0 {
 		before.Store(n)

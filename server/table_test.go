@@ -121,7 +121,7 @@ func TestFailuresOverGRPC(t *testing.T) {
 			}
 			var details []proto.Message
 			for _, d := range st.Details() {
-				details = append(details, d.(proto.Message)) //nolint:errcheck // fails the test
+				details = append(details, d.(proto.Message))
 			}
 			checkDetails(t, details, row.name, row.outcome, row.retry)
 			for name, want := range map[string]string{"quern-node": "node-1", "quern-shard": "7", "quern-epoch": "1152921504606846976"} {

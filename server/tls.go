@@ -56,7 +56,7 @@ func (s *Server) handshake(c *conn, config *tls.Config) (*tls.Conn, error) {
 	if err == nil {
 		return over, nil
 	}
-	defer c.Close() //nolint:errcheck // nothing can follow
+	defer c.Close()
 	level := slog.LevelDebug
 	if !errors.Is(err, io.EOF) && !errors.Is(err, os.ErrDeadlineExceeded) && s.warnings.allow() {
 		level = slog.LevelWarn

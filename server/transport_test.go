@@ -78,7 +78,7 @@ func (l framesLink) send(b []byte) error { return l.conn.Send(b) }
 func (l framesLink) recv() ([]byte, error) { return l.conn.Recv() }
 
 func (l framesLink) closeSend() error {
-	return l.raw.(*net.TCPConn).CloseWrite() //nolint:errcheck // it is one
+	return l.raw.(*net.TCPConn).CloseWrite()
 }
 
 func (framesLink) ended(err error) (*failure.Error, bool) { return errors.AsType[*failure.Error](err) }
@@ -150,7 +150,7 @@ func TestClientThatLeavesWaitsForNothing(t *testing.T) {
 	wait.Methods[0].Ref, wait.Operations[0].Method = 2, 2
 	k.send(wait)
 	<-b.begun
-	k.link.(framesLink).conn.Close() //nolint:errcheck // it is one
+	k.link.(framesLink).conn.Close()
 	<-b.canceled
 }
 

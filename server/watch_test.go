@@ -216,7 +216,7 @@ func TestWatchesAreBounded(t *testing.T) {
 	}
 	ctx, leave := context.WithCancel(t.Context())
 	for i, c := range []struct {
-		ctx  context.Context //nolint:containedctx // of a table
+		ctx  context.Context
 		conn int
 		want string
 	}{
@@ -235,7 +235,7 @@ func TestWatchesAreBounded(t *testing.T) {
 		t.Errorf("over HTTP: %q, %v", reason, header)
 	}
 	leave()
-	for watch(t.Context(), 1) != nil { //nolint:revive // until the node has seen it leave
+	for watch(t.Context(), 1) != nil {
 	}
 }
 

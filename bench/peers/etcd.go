@@ -40,7 +40,7 @@ func StartEtcd(ctx context.Context, members int) (*Etcd, error) {
 	if err != nil {
 		return nil, ErrNoEtcd
 	}
-	out, err := exec.CommandContext(ctx, binary, "--version").Output() //nolint:gosec // the program is trusted
+	out, err := exec.CommandContext(ctx, binary, "--version").Output()
 	if err != nil {
 		return nil, fmt.Errorf("peers: etcd --version: %w", err)
 	}

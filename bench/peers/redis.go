@@ -286,7 +286,7 @@ func findRedis() (redisTools, error) {
 }
 
 func (t redisTools) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, args...) //nolint:gosec // the program is trusted
+	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = t.env
 	return cmd
 }

@@ -157,7 +157,7 @@ func loop(callers int, d time.Duration, caller func(chance *rand.Rand, caller in
 	start := time.Now()
 	for n := range callers {
 		all.Go(func() {
-			step := caller(rand.New(rand.NewPCG(uint64(start.UnixNano()), uint64(n))), n) //nolint:gosec // not used for security
+			step := caller(rand.New(rand.NewPCG(uint64(start.UnixNano()), uint64(n))), n)
 			count := 0
 			for !stop.Load() {
 				did, err := step()

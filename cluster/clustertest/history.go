@@ -28,7 +28,7 @@ const (
 func History(tb testing.TB, server Server, seed uint64, steps int) []string {
 	tb.Helper()
 	h := &history{
-		TB: tb, server: server, draw: rand.New(rand.NewPCG(seed, 0)), //nolint:gosec // must be reproducible from the seed
+		TB: tb, server: server, draw: rand.New(rand.NewPCG(seed, 0)),
 		sessions: map[cluster.Session]string{"": "-"}, owners: map[cluster.Incarnation]string{{}: "-"},
 	}
 	var cancel context.CancelFunc
@@ -51,7 +51,7 @@ func History(tb testing.TB, server Server, seed uint64, steps int) []string {
 type history struct {
 	testing.TB
 
-	ctx      context.Context //nolint:containedctx // the test's context, which lives as long as the history
+	ctx      context.Context
 	server   Server
 	draw     *rand.Rand
 	nodes    []*historian

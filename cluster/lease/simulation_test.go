@@ -68,7 +68,7 @@ func (e *events) Less(i, j int) bool {
 
 func (e *events) Swap(i, j int) { (*e)[i], (*e)[j] = (*e)[j], (*e)[i] }
 
-func (e *events) Push(x any) { *e = append(*e, x.(event)) } //nolint:errcheck // nothing else is pushed
+func (e *events) Push(x any) { *e = append(*e, x.(event)) }
 
 func (e *events) Pop() any {
 	last := (*e)[len(*e)-1]
@@ -103,7 +103,7 @@ func (w *simulation) after(d time.Duration, do func()) {
 // run processes events for the duration d, and checks for a violation after each event.
 func (w *simulation) run(d time.Duration) {
 	for end := w.now + d; w.wrong == "" && len(w.queue) > 0 && w.queue[0].at <= end; {
-		e := heap.Pop(&w.queue).(event) //nolint:errcheck // nothing else was pushed
+		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
 		e.do()
 		w.look()

@@ -76,7 +76,7 @@ func TestBatch(t *testing.T) {
 			<-over
 			var got [3]int64
 			for i, o := range ops {
-				got[i] = o.Reply.(*quernv1.CounterServiceAddResponse).GetValue() //nolint:errcheck // as addOf makes it
+				got[i] = o.Reply.(*quernv1.CounterServiceAddResponse).GetValue()
 				if o.Err != nil || o.Origin.Node != test.owner {
 					t.Errorf("%d: by %s, %v", i, o.Origin.Node, o.Err)
 				}

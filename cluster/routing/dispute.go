@@ -39,7 +39,7 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 		}
 		probes.Go(func() {
 			if !r.mayServe(ctx, shard, known) && r.table.overrule(shard, known, viewed, r.peerOf) {
-				r.tableChanged() //nolint:contextcheck // streams outlive this round
+				r.tableChanged()
 			}
 		})
 	}

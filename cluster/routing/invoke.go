@@ -47,7 +47,7 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 		t.noteRefusal(r, r.self, refused)
 		r.requeue(t)
 	} else {
-		r.forward(t) //nolint:contextcheck // streams outlive their first operation
+		r.forward(t)
 	}
 	select {
 	case <-i.over:
@@ -87,7 +87,7 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 			continue
 		}
 		item.op.Placed = true
-		r.begin(r.newTask(&item.op, keyspace.Shard(o.Key, r.shards), deadline, item)) //nolint:contextcheck // streams outlive their first operation
+		r.begin(r.newTask(&item.op, keyspace.Shard(o.Key, r.shards), deadline, item))
 	}
 	g.itemDone()
 	select {

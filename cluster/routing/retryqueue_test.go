@@ -159,7 +159,7 @@ func TestGivenUpWhileHeld(t *testing.T) {
 
 // silentStream sends a hello and nothing else.
 type silentStream struct {
-	ctx    context.Context //nolint:containedctx // as wire.Stream has it
+	ctx    context.Context
 	cancel context.CancelFunc
 	hello  chan []byte
 	sent   chan []byte

@@ -585,12 +585,12 @@ func (w *testCluster) apply(n *node, op *handles.Operation) error {
 			delta = in.GetDelta()
 		}
 		w.add(in.GetKey(), delta)
-		out := op.Reply.(*quernv1.CounterServiceAddResponse) //nolint:errcheck // a panic is what the test wants
+		out := op.Reply.(*quernv1.CounterServiceAddResponse)
 		out.Value, out.Applied = w.counters[in.GetKey()], delta
 	case *quernv1.CounterServiceGetRequest:
-		op.Reply.(*quernv1.CounterServiceGetResponse).Value = w.counters[in.GetKey()] //nolint:errcheck // a panic is what the test wants
+		op.Reply.(*quernv1.CounterServiceGetResponse).Value = w.counters[in.GetKey()]
 	case *quernv1.CounterServiceAddManyRequest:
-		out := op.Reply.(*quernv1.CounterServiceAddManyResponse) //nolint:errcheck // a panic is what the test wants
+		out := op.Reply.(*quernv1.CounterServiceAddManyResponse)
 		for i, key := range in.GetKeys() {
 			delta := int64(1)
 			if in.GetDeltas() != nil {
@@ -611,11 +611,11 @@ func (w *testCluster) apply(n *node, op *handles.Operation) error {
 			return failure.New(failure.ConditionFailed, "held")
 		}
 		k.held = true
-		op.Reply.(*quernv1.LockServiceAcquireResponse).Token = 7 //nolint:errcheck // a panic is what the test wants
+		op.Reply.(*quernv1.LockServiceAcquireResponse).Token = 7
 	case *quernv1.LockServiceReleaseRequest:
 		w.lock(in.GetKey()).held = false
 	case *quernv1.MapServicePutRequest:
-		op.Reply.(*quernv1.MapServicePutResponse).Version = uint64(len(in.GetValue())) //nolint:errcheck // a panic is what the test wants
+		op.Reply.(*quernv1.MapServicePutResponse).Version = uint64(len(in.GetValue()))
 	case *quernv1.TransactionServiceCommitRequest:
 		w.add(in.GetKey(), 100)
 	default:

@@ -84,7 +84,7 @@ type Router struct {
 	log        *slog.Logger
 	dialer     *nodeDialer
 
-	ctx          context.Context //nolint:containedctx // the lifetime of the background goroutines
+	ctx          context.Context // the lifetime of the background goroutines
 	cancel       context.CancelFunc
 	group        sync.WaitGroup
 	noWaits      atomic.Bool

@@ -154,7 +154,7 @@ func (r *Router) ask(members []Member, versions map[string]uint64) {
 			if err != nil || out.GetUnchanged() {
 				return
 			}
-			r.applyRoutes(out) //nolint:contextcheck // streams outlive this round
+			r.applyRoutes(out)
 			mu.Lock()
 			versions[m.Addr] = out.GetVersion()
 			mu.Unlock()

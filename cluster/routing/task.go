@@ -188,7 +188,7 @@ func (t *task) noteRefusal(r *Router, who string, err error) {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxRetryDelay))
 	}
-	t.retryAt = time.Now().Add(pause/2 + rand.N(pause)) //nolint:gosec // jitter needs no secure randomness
+	t.retryAt = time.Now().Add(pause/2 + rand.N(pause))
 }
 
 // renewRetryTime resets the task's time budget in the retry queue if the task has been out of the

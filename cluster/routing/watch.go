@@ -73,7 +73,7 @@ func (r *Router) forwardWatch(ctx context.Context, w *handles.Watch, shard uint3
 	}
 	err = callFailure(to.owner.Addr, err)
 	if e, ok := errors.AsType[*failure.Error](err); ok {
-		r.learn(e.Owner) //nolint:contextcheck // streams outlive the watch
+		r.learn(e.Owner)
 	}
 	return err
 }

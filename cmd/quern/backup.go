@@ -67,7 +67,7 @@ func (k *backupCommand) viaNode(ctx context.Context, a *app, made *madeBackup, l
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	in := &quernv1.MaintenanceServiceBackupRequest{Folder: k.Dir}
 	for {
 		call, cancel := context.WithTimeout(ctx, k.Timeout)

@@ -116,7 +116,7 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 
 // profileCPU starts to write a CPU profile of this process. The caller must call finish.
 func profileCPU(path string) (finish func() error, err error) {
-	f, err := os.Create(path) //nolint:gosec // the user chose the path
+	f, err := os.Create(path)
 	if err != nil {
 		return nil, err
 	}

@@ -57,7 +57,7 @@ func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(k
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	n, err := k.remove(ctx, a, c, kind, remove)
 	switch {
 	case err != nil && n > 0 && !k.DryRun:

@@ -58,7 +58,7 @@ func (k *exportCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // nothing was written
+	defer c.Close()
 	ctx, release := untilSignal(ctx)
 	defer release()
 	if k.File == "-" {

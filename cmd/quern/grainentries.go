@@ -36,7 +36,7 @@ func (k *grainShowCommand) showEntries(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // nothing was written
+	defer c.Close()
 	lines := bufio.NewWriterSize(a.stdout, 64<<10)
 	defer lines.Flush() //nolint:errcheck // a.out records the error
 	a.stdout = lines

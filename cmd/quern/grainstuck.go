@@ -60,7 +60,7 @@ func (k *grainListCommand) listStuck(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // nothing was written
+	defer c.Close()
 	t, header := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0), "KIND\tKEY\tMESSAGE\tSTATUS\tFROM\tTO\tMETHOD\tREQUEST\tERROR\n"
 	defer t.Flush() //nolint:errcheck // a.out records the error
 	shown := 0
@@ -219,7 +219,7 @@ func (k *messageSelection) changeAll(ctx context.Context, a *app, verb string, a
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	found, err := k.find(ctx, c)
 	if err == nil {
 		err = approve(found)

@@ -45,12 +45,12 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	defer in.Close() //nolint:errcheck // the file was only read
+	defer in.Close()
 	c, err := k.connect(ctx, a, client.Options{Patience: importRetryTimeout})
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	ctx, release := untilSignal(ctx)
 	defer release()
 	i := &importer{importCommand: k, connection: c, app: a, in: in, shown: newProgress(a.stderr)}
@@ -96,7 +96,7 @@ func (k *importCommand) open(a *app) (*os.File, error) {
 	if fileType(f) != fs.ModeNamedPipe {
 		return f, nil
 	}
-	defer f.Close() //nolint:errcheck // the file was only read
+	defer f.Close()
 	return spool(f, k.File)
 }
 

@@ -120,7 +120,7 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // nothing was written
+	defer c.Close()
 	lines := bufio.NewWriterSize(a.stdout, 64<<10)
 	defer lines.Flush() //nolint:errcheck // a.out records the error
 	a.stdout = lines

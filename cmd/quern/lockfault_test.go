@@ -51,7 +51,7 @@ func newWire(t *testing.T, to string) *wire {
 
 func (w *wire) serve(near net.Conn, to string) {
 	defer near.Close()
-	far, err := net.Dial("tcp", to) //nolint:noctx // a loopback dial does not block
+	far, err := net.Dial("tcp", to)
 	if err != nil {
 		return
 	}

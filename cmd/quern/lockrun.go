@@ -154,7 +154,7 @@ func (k *lockRunCommand) runLocked(ctx context.Context, a *app, path string, o h
 		}
 	})
 	if c != nil {
-		defer c.Close() //nolint:errcheck // closing cannot change the result
+		defer c.Close()
 	}
 	switch {
 	case ended != nil:

@@ -75,7 +75,7 @@ func stamp(files []string) int {
 		return 96
 	}
 	if len(files) > 1 {
-		c := exec.Command(os.Args[0], files[1:]...) //nolint:noctx // it must outlive its parent
+		c := exec.Command(os.Args[0], files[1:]...)
 		c.Env, c.Stdout = os.Environ(), os.Stdout
 		if err := c.Start(); err != nil {
 			return 98

@@ -42,7 +42,7 @@ func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o clien
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	return a.explain(f(ctx, writeTracker{c, &a.writes}))
 }
 

@@ -283,7 +283,7 @@ func goesOn(t *testing.T, n *quern.Node) {
 }
 
 func isReason(err error, r failure.Reason) bool {
-	e, ok := err.(*failure.Error) //nolint:errorlint // handles return it unwrapped
+	e, ok := err.(*failure.Error)
 	return ok && e.Reason == r
 }
 

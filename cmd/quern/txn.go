@@ -143,7 +143,7 @@ func (k *txnCommand) read(a *app) ([]txnLine, error) {
 		if err != nil {
 			return nil, fmt.Errorf("reading the commands: %w", err)
 		}
-		defer f.Close() //nolint:errcheck // the file was only read
+		defer f.Close()
 		in, name = f, k.File
 	}
 	text, err := io.ReadAll(io.LimitReader(in, maxTxnFile+1))

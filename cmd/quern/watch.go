@@ -77,7 +77,7 @@ func (r *remote) untilInterrupted(ctx context.Context, a *app, f func(ctx contex
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // closing cannot change the result
+	defer c.Close()
 	return f(ctx, func() { late.Stop() }, c)
 }
 

@@ -20,8 +20,8 @@ var (
 
 // The refusals of an account.
 const (
-	BadAmount = failure.Refusal("BAD_AMOUNT") //nolint:errname // a refusal is named after its cause
-	NoFunds   = failure.Refusal("NO_FUNDS")   //nolint:errname // as above
+	BadAmount = failure.Refusal("BAD_AMOUNT")
+	NoFunds   = failure.Refusal("NO_FUNDS")
 )
 
 func (a *Account) Deposit(_ *grains.Turn, cents int64) (int64, error) {

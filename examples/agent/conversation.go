@@ -17,9 +17,9 @@ const (
 	keptMessages     = 100
 	keptEvents       = 10_000
 
-	Busy        = failure.Refusal("BUSY")         //nolint:errname // a refusal is named after its cause
-	BadQuestion = failure.Refusal("BAD_QUESTION") //nolint:errname // as above
-	TooLong     = failure.Refusal("TOO_LONG")     //nolint:errname // as above
+	Busy        = failure.Refusal("BUSY")
+	BadQuestion = failure.Refusal("BAD_QUESTION")
+	TooLong     = failure.Refusal("TOO_LONG")
 )
 
 // Conversation is the state of one conversation. The grain's key is the conversation's name.

@@ -61,7 +61,7 @@ func run(cfg quern.Config, model Model, name string) error {
 		}
 		service := &http.Server{Handler: standIn(150 * time.Millisecond), ReadHeaderTimeout: timeout}
 		go service.Serve(listener) //nolint:errcheck // if the service fails, so do the task's attempts
-		defer service.Close()      //nolint:errcheck // the program is about to exit
+		defer service.Close()
 		model = Model{URL: "http://" + listener.Addr().String()}
 	}
 	cfg.Kinds = []*grains.Kind{conversations(model)}

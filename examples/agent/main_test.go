@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 // start runs the example as a process with the given input.
 func start(t *testing.T, input string, args ...string) *nodeproc.Process {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], args...) //nolint:noctx // the cleanup kills it
+	cmd := exec.Command(os.Args[0], args...)
 	cmd.Env, cmd.Stdin = append(os.Environ(), asProgram+"=1", "AGENT_API_KEY="), strings.NewReader(input)
 	p, err := nodeproc.Run(cmd, "")
 	must(t, err)

@@ -15,7 +15,7 @@ import (
 )
 
 // Rejected means that the model's service will never accept the request, so a retry is pointless.
-const Rejected = failure.Refusal("REJECTED") //nolint:errname // a refusal is named after its cause
+const Rejected = failure.Refusal("REJECTED")
 
 // maxLineBytes limits the lines of the service's response.
 const maxLineBytes = 64 << 10
@@ -66,7 +66,7 @@ func (m Model) Stream(ctx context.Context, messages []Message, write func(text s
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close() //nolint:errcheck // the body is only read
+	defer response.Body.Close()
 	switch code := response.StatusCode; {
 	case code == http.StatusOK:
 		return readTokens(response.Body, write)

@@ -22,7 +22,7 @@ func standIn(interval time.Duration) http.HandlerFunc {
 		answer := fmt.Sprintf("%s You wrote %.60q, but I only stand in for a language model, so I cannot help with that. "+
 			"While I am writing, you can type /stop to cancel my answer. You can also kill this program and start it again. "+
 			"Your question will not be lost, and a new answer will replace this one.",
-			openings[rand.N(len(openings))], in.Messages[len(in.Messages)-1].Content) //nolint:gosec // the choice need not be unpredictable
+			openings[rand.N(len(openings))], in.Messages[len(in.Messages)-1].Content)
 		ticker := time.NewTicker(interval)
 		defer ticker.Stop()
 		w.Header().Set("Content-Type", "text/event-stream")

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	noFunds  = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is named after its cause
+	noFunds  = failure.Refusal("NO_FUNDS")
 	closed   = failure.Refusal("CLOSED")
 	declined = failure.Refusal("DECLINED")
 )

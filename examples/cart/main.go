@@ -18,8 +18,8 @@ const (
 	reservedFor   = 15 * time.Minute
 	remindedAfter = 24 * time.Hour
 
-	SoldOut = failure.Refusal("SOLD_OUT") //nolint:errname // a refusal is named after its cause
-	Empty   = failure.Refusal("EMPTY")    //nolint:errname // as above
+	SoldOut = failure.Refusal("SOLD_OUT")
+	Empty   = failure.Refusal("EMPTY")
 )
 
 // Pieces is a quantity of one article.

@@ -26,7 +26,7 @@ const (
 	maxSessions = 10 // per user
 	cookieName  = "chat_session"
 
-	WrongPassword = failure.Refusal("WRONG_PASSWORD") //nolint:errname // a refusal is named after its cause
+	WrongPassword = failure.Refusal("WRONG_PASSWORD")
 )
 
 // hashRounds makes it slow to guess a password from its hash.

@@ -53,7 +53,7 @@ func run(addr string, cfg quern.Config) error {
 	if err != nil {
 		return fmt.Errorf("%w; choose another address with -page", err)
 	}
-	defer listener.Close() //nolint:errcheck // the program is about to exit
+	defer listener.Close()
 
 	node, err := quern.Open(ctx, cfg)
 	if err != nil {

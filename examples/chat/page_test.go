@@ -37,7 +37,7 @@ type program struct {
 
 func (p *program) start(t *testing.T) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], "-page", p.page, "-data", p.data) //nolint:noctx // the cleanup kills it
+	cmd := exec.Command(os.Args[0], "-page", p.page, "-data", p.data)
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	process, err := nodeproc.Run(cmd, "")
 	must(t, err)

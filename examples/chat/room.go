@@ -15,9 +15,9 @@ const (
 	historyPage   = 50
 	historyLength = 10_000
 
-	BadText    = failure.Refusal("BAD_TEXT")     //nolint:errname // a refusal is named after its cause
-	RoomFull   = failure.Refusal("ROOM_FULL")    //nolint:errname // as above
-	NotAMember = failure.Refusal("NOT_A_MEMBER") //nolint:errname // as above
+	BadText    = failure.Refusal("BAD_TEXT")
+	RoomFull   = failure.Refusal("ROOM_FULL")
+	NotAMember = failure.Refusal("NOT_A_MEMBER")
 )
 
 // Room is the state of a chat room. It is empty, because the room's data is in its collections.

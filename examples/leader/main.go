@@ -74,7 +74,7 @@ func run(ctx context.Context, out io.Writer, addr, name string) error {
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // the lease was released or will expire
+	defer c.Close()
 	return campaign(ctx, c.Lock("example:leader"), 3*time.Second, func(ctx context.Context, token uint64) {
 		fmt.Fprintf(out, "%s leads, token %d\n", name, token)
 		<-ctx.Done() // the leader's work goes here

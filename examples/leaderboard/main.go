@@ -25,8 +25,8 @@ const (
 	maxNameBytes  = 64
 	maxPoints     = 1_000_000 // per game
 
-	BadResult = failure.Refusal("BAD_RESULT") //nolint:errname // a refusal is named after its cause
-	NoPlayer  = failure.Refusal("NO_PLAYER")  //nolint:errname // as above
+	BadResult = failure.Refusal("BAD_RESULT")
+	NoPlayer  = failure.Refusal("NO_PLAYER")
 )
 
 // Board is the state of a leaderboard. It holds only the data that does not grow. The grain's key

@@ -168,9 +168,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	}
 	t.Cold = true
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
-	if first, ok := err.(failing); ok { //nolint:errorlint // Apply does not wrap it
+	if first, ok := err.(failing); ok {
 		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
-		if last, ok := err.(kind.Slow); ok { //nolint:errorlint // as above
+		if last, ok := err.(kind.Slow); ok {
 			err = &twice{last, first}
 		}
 		return false, err
@@ -180,7 +180,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
-	if again, ok := err.(kind.Rerun); ok && t.ReadOnly { //nolint:errorlint // as above
+	if again, ok := err.(kind.Rerun); ok && t.ReadOnly {
 		err = &watchedRead{again, show(again.State())}
 	}
 	if err != nil {
@@ -191,7 +191,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 
 // watchedRead is a read that runs again, on a copy of the state, after a miss. The field "before"
 // is the JSON that the copy had before the run.
-type watchedRead struct { //nolint:errname // it is returned as an error but is not a failure
+type watchedRead struct {
 	kind.Rerun
 
 	before []byte

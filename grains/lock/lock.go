@@ -93,7 +93,7 @@ func (Kind) New() kind.State { return &lock{} }
 func (l *lock) Apply(t *kind.Turn, command, reply proto.Message) (bool, error) {
 	l.start(t.Now())
 	changed, err := l.command(t, command, reply)
-	if _, parked := err.(*kind.Parked); err != nil && !parked { //nolint:errorlint // Turn.Park returns it unwrapped
+	if _, parked := err.(*kind.Parked); err != nil && !parked {
 		return false, err
 	}
 	return l.arm(t.Now()) || changed, err

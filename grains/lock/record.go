@@ -148,26 +148,26 @@ func (l *lock) Append(b []byte) ([]byte, error) {
 	b = kind.AppendUint(b, lockPermits, uint64(l.permits))
 	for e := l.holders.first; e != nil; e = e.next {
 		b = protowire.AppendTag(b, lockHolders, protowire.BytesType)
-		b = protowire.AppendVarint(b, uint64(e.recordSize())) //nolint:gosec // not negative
+		b = protowire.AppendVarint(b, uint64(e.recordSize()))
 		b = e.appendTo(b)
 		b = kind.AppendUint(b, holderToken, e.token)
 		b = appendBool(b, holderShared, e.shared)
 		b = appendBool(b, holderUnconfirmed, e.state == granted)
-		b = kind.AppendUint(b, holderSince, uint64(e.since)) //nolint:gosec // protobuf stores an int64 as a uint64
+		b = kind.AppendUint(b, holderSince, uint64(e.since))
 	}
 	for e := l.queue.first; e != nil; e = e.next {
 		b = protowire.AppendTag(b, lockQueue, protowire.BytesType)
-		b = protowire.AppendVarint(b, uint64(e.recordSize())) //nolint:gosec // not negative
+		b = protowire.AppendVarint(b, uint64(e.recordSize()))
 		b = e.appendTo(b)
 		b = appendBool(b, waiterShared, e.shared)
 	}
-	return kind.AppendUint(b, lockDue, uint64(l.armed)), nil //nolint:gosec // protobuf stores an int64 as a uint64
+	return kind.AppendUint(b, lockDue, uint64(l.armed)), nil
 }
 
 // recordSize returns the size of the entry's encoded message. Each field tag in that message takes
 // one byte.
 func (e *lockEntry) recordSize() int {
-	n := 1 + protowire.SizeBytes(len(e.owner)) + 1 + protowire.SizeVarint(uint64(e.ttl)) //nolint:gosec // protobuf stores an int64 as a uint64
+	n := 1 + protowire.SizeBytes(len(e.owner)) + 1 + protowire.SizeVarint(uint64(e.ttl))
 	if e.shared {
 		n += 2
 	}
@@ -178,7 +178,7 @@ func (e *lockEntry) recordSize() int {
 		n += 2
 	}
 	if e.since != 0 {
-		n += 1 + protowire.SizeVarint(uint64(e.since)) //nolint:gosec // protobuf stores an int64 as a uint64
+		n += 1 + protowire.SizeVarint(uint64(e.since))
 	}
 	return n
 }
@@ -186,7 +186,7 @@ func (e *lockEntry) recordSize() int {
 func (e *lockEntry) appendTo(b []byte) []byte {
 	b = protowire.AppendTag(b, entryOwner, protowire.BytesType)
 	b = protowire.AppendString(b, e.owner)
-	return kind.AppendUint(b, entryTTL, uint64(e.ttl)) //nolint:gosec // protobuf stores an int64 as a uint64
+	return kind.AppendUint(b, entryTTL, uint64(e.ttl))
 }
 
 func appendBool(b []byte, field protowire.Number, v bool) []byte {
@@ -203,7 +203,7 @@ func (l *lock) Decode(record []byte) error {
 		case field == lockPermits && b == nil && v <= grains.MaxLockHolders:
 			next.permits = uint32(v)
 		case field == lockDue && b == nil:
-			next.armed = int64(v) //nolint:gosec // protobuf stores an int64 as a uint64
+			next.armed = int64(v)
 		case field == lockHolders && b != nil:
 			return next.decodeEntry(&next.holders, b)
 		case field == lockQueue && b != nil:
@@ -233,7 +233,7 @@ func (l *lock) decodeEntry(to *entryList, record []byte) bool {
 		case field == entryOwner && b != nil:
 			e.owner = string(b)
 		case field == entryTTL && b == nil:
-			e.ttl = int64(v) //nolint:gosec // protobuf stores an int64 as a uint64
+			e.ttl = int64(v)
 		case !holder && field == waiterShared && b == nil, holder && field == holderShared && b == nil:
 			e.shared = v != 0
 		case holder && field == holderToken && b == nil:
@@ -244,7 +244,7 @@ func (l *lock) decodeEntry(to *entryList, record []byte) bool {
 				e.state = granted
 			}
 		case holder && field == holderSince && b == nil:
-			e.since = int64(v) //nolint:gosec // protobuf stores an int64 as a uint64
+			e.since = int64(v)
 		default:
 			return field > holderSince || !holder && field > waiterShared
 		}

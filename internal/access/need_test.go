@@ -45,7 +45,7 @@ func TestEveryKeyIsLookedAt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		in := d.(protoreflect.ServiceDescriptor).Methods().ByName(protoreflect.Name(method)).Input() //nolint:errcheck // a panic fails the test
+		in := d.(protoreflect.ServiceDescriptor).Methods().ByName(protoreflect.Name(method)).Input()
 		if n.verb == anything || n.verb == operate {
 			continue
 		}

@@ -190,7 +190,7 @@ func (t *Turn) Warn(what, reason string) {
 // If the shard reloads its states, a parked call runs again as a new call, with Resumed false. If
 // the store rejects the call's change, the call fails with the store's error. Only a [Canceler]
 // may park a command, and it must never park a command that is part of a batch or a transaction.
-type Parked struct { //nolint:errname // it is returned as an error but is not a failure
+type Parked struct {
 	// Waiter is the name under which the call can be woken. Several calls to a grain may be parked
 	// under the same name, and are woken together.
 	Waiter string

@@ -46,7 +46,7 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 	case u.over():
 		return nil, errEnded
 	}
-	v := s.acquire(u.grain, d) //nolint:contextcheck // the value outlives the call that opens it
+	v := s.acquire(u.grain, d)
 	if v.idleFor = 0; idleFor > 0 {
 		v.idleFor = max(1, idleFor.Milliseconds())
 	}

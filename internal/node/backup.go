@@ -252,7 +252,7 @@ func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBac
 	if err != nil {
 		return nil, err
 	}
-	job, err := n.backups.find(in.GetId(), target.String(), func() *backupJob { return n.beginBackup(context.Background(), store, target, false) }) //nolint:contextcheck // the backup outlives the call
+	job, err := n.backups.find(in.GetId(), target.String(), func() *backupJob { return n.beginBackup(context.Background(), store, target, false) })
 	if err != nil {
 		return nil, err
 	}

@@ -79,7 +79,7 @@ func TestMessagesBetweenShards(t *testing.T) {
 					o := order{To: key(i + c), Number: c}
 					once := tell.Once(fmt.Sprint(key(i), "-", c))
 					for _, err := once.Call(t.Context(), n, key(i), o); err != nil; _, err = once.Call(t.Context(), n, key(i), o) {
-						if e, ok := err.(*failure.Error); !ok || e.Reason != failure.OutcomeUnknown && !e.Retryable() { //nolint:errorlint // handles return it bare
+						if e, ok := err.(*failure.Error); !ok || e.Reason != failure.OutcomeUnknown && !e.Retryable() {
 							t.Errorf("seed %d: %v", seed, err)
 							return
 						}

@@ -99,7 +99,7 @@ type moveNode struct {
 	raises     controller.Store
 	receive    func(*quernv1.PeerServiceCopyRequest) error
 	frozen     atomic.Pointer[chan struct{}] // closed when the node resumes; see freeze
-	life       context.Context               //nolint:containedctx // ends with the crash
+	life       context.Context
 	crash      context.CancelFunc
 }
 

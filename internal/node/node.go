@@ -80,7 +80,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	n.tracer = n.newTracer()
-	if n.certs, err = cfg.openCertificates(); err != nil { //nolint:contextcheck // they last until Close
+	if n.certs, err = cfg.openCertificates(); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -89,7 +89,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		}
 	}()
 	if cfg.Access != "" {
-		if n.access, err = access.Open(cfg.Access, cfg.Secure, cfg.Logger, cfg.Metrics); err != nil { //nolint:contextcheck // it lasts until Close
+		if n.access, err = access.Open(cfg.Access, cfg.Secure, cfg.Logger, cfg.Metrics); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 		n.access.Restrict(n.restrictedKinds(), len(cfg.Interceptors) > 0)

@@ -100,7 +100,7 @@ func (b memberBackend) Offer(_ context.Context, in *quernv1.PeerServiceOfferRequ
 	offers := make([]controller.Offer, 0, len(in.GetOffers()))
 	for _, of := range in.GetOffers() {
 		if of.GetServed() {
-			b.member.heard(from, of) //nolint:contextcheck // streams outlive the call
+			b.member.heard(from, of)
 			offers = append(offers, controller.Offer{Shard: of.GetShard(), Epoch: of.GetEpoch(), Served: true})
 			continue
 		}

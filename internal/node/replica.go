@@ -85,7 +85,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	r.peers.Store(new(r.file.Peers))
 	r.mu.Lock() // the store starts dialing immediately, and dialing reads r.file
 	defer r.mu.Unlock()
-	s, err := replicated.Open(r.options()) //nolint:contextcheck // it lasts until Close
+	s, err := replicated.Open(r.options())
 	if err != nil {
 		return nil, err
 	}

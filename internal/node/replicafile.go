@@ -65,7 +65,7 @@ func (id *replicaID) UnmarshalText(text []byte) error {
 func (id replicaID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 
 // newReplicaID returns a random, nonzero replica ID.
-func newReplicaID() replicaID { return replicaID(rand.Uint64()>>1 + 1) } //nolint:gosec // the ID is not a secret
+func newReplicaID() replicaID { return replicaID(rand.Uint64()>>1 + 1) }
 
 // readReplicaFile reads the replicaFile in dir. It returns the zero value if the file does not
 // exist.

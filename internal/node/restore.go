@@ -131,7 +131,7 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former 
 	if err := file.write(fsys, from); err != nil {
 		return found, err
 	}
-	s, err := replicated.Open(options) //nolint:contextcheck // it is closed here
+	s, err := replicated.Open(options)
 	if err != nil {
 		return found, err
 	}

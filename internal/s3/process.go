@@ -24,8 +24,8 @@ const (
 func runProcess(ctx context.Context, command []string) (credentials.Value, error) {
 	ctx, cancel := context.WithTimeout(ctx, processTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, command[0], command[1:]...) //nolint:gosec // the operator chose the command
-	cmd.WaitDelay = time.Second                                 // the program may leave an agent running, which keeps the output open
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.WaitDelay = time.Second // the program may leave an agent running, which keeps the output open
 	output, err := cmd.Output()
 	if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return credentials.Value{}, fmt.Errorf("%s %s failed: %w", processSetting, command[0], errors.Join(err, ctx.Err()))

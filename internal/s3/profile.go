@@ -56,7 +56,7 @@ func readSections(override, file string) (_ []section, path string, _ error) {
 	if home, err := os.UserHomeDir(); err == nil && strings.HasPrefix(path, "~/") {
 		path = filepath.Join(home, path[1:])
 	}
-	content, err := os.ReadFile(path) //nolint:gosec // the operator chose the path
+	content, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Sprintf("%s (%v)", path, errors.Unwrap(err)), nil
 	}

@@ -41,7 +41,7 @@ func newTransport(dial DialFunc, caBundle string) (*http.Transport, error) {
 		return impatientConn{c}, nil
 	}
 	if caBundle != "" {
-		pem, err := os.ReadFile(caBundle) //nolint:gosec // the operator chose the path
+		pem, err := os.ReadFile(caBundle)
 		if err != nil {
 			return nil, fmt.Errorf("ca_bundle or AWS_CA_BUNDLE: %w", err)
 		}

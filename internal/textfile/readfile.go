@@ -18,11 +18,11 @@ func tooLarge(path string) error {
 // endless device. ReadFile fails if there are more than [MaxFileBytes] bytes, and does not convert
 // the encoding.
 func ReadFile(path string) ([]byte, error) {
-	f, err := os.Open(path) //nolint:gosec // the user's own file
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() //nolint:errcheck // the file was only read
+	defer f.Close()
 	text, err := io.ReadAll(io.LimitReader(f, MaxFileBytes+1))
 	if len(text) > MaxFileBytes {
 		return nil, tooLarge(path)

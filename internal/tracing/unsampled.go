@@ -51,6 +51,6 @@ func JoinUnsampled(ctx context.Context, info *callinfo.Info) context.Context {
 func withOwnID(ctx context.Context) context.Context {
 	span := trace.SpanContextFromContext(ctx)
 	id := span.TraceID()
-	binary.BigEndian.PutUint64(id[:], rand.Uint64()) //nolint:gosec // a trace ID is no secret
+	binary.BigEndian.PutUint64(id[:], rand.Uint64())
 	return trace.ContextWithSpanContext(ctx, span.WithTraceID(id))
 }

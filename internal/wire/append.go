@@ -9,7 +9,7 @@ import (
 
 // appendTag appends a one-byte tag.
 func appendTag(b []byte, field protowire.Number, typ protowire.Type) []byte {
-	return append(b, byte(field)<<3|byte(typ)) //nolint:gosec // fields are below 16
+	return append(b, byte(field)<<3|byte(typ))
 }
 
 // appendUint appends a varint field. A zero value is omitted, as protobuf does for fields with
@@ -18,12 +18,12 @@ func appendUint(b []byte, field protowire.Number, v uint64) []byte {
 	if v == 0 {
 		return b
 	}
-	tag := byte(field)<<3 | byte(protowire.VarintType) //nolint:gosec // fields are below 16
-	switch {                                           // most numbers are small
+	tag := byte(field)<<3 | byte(protowire.VarintType)
+	switch { // most numbers are small
 	case v < 1<<7:
 		return append(b, tag, byte(v))
 	case v < 1<<14:
-		return append(b, tag, byte(v)|1<<7, byte(v>>7)) //nolint:gosec // the low bits
+		return append(b, tag, byte(v)|1<<7, byte(v>>7))
 	}
 	return protowire.AppendVarint(append(b, tag), v)
 }
@@ -48,7 +48,7 @@ func begin(b []byte, field protowire.Number) (_ []byte, start int) {
 func end(b []byte, start int) []byte {
 	n := len(b) - start
 	if n < 1<<7 {
-		b[start-1] = byte(n) //nolint:gosec // below 1<<7
+		b[start-1] = byte(n)
 		return b
 	}
 	return endAhead(b, start, 0)
@@ -56,7 +56,7 @@ func end(b []byte, start int) []byte {
 
 func endAhead(b []byte, start, more int) []byte {
 	n := len(b) - start
-	size := uint64(n + more) //nolint:gosec // not negative
+	size := uint64(n + more)
 	if width := protowire.SizeVarint(size); width > 1 {
 		b = append(b, make([]byte, width-1)...)
 		copy(b[start+width-1:], b[start:start+n])

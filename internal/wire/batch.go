@@ -104,7 +104,7 @@ func ReadBatch(b []byte, into *Batch) error {
 		case batchID<<3 | varint:
 			into.ID = c.number
 		case batchShard<<3 | varint:
-			into.Shard = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			into.Shard = uint32(c.number)
 		case batchNumber<<3 | varint:
 			into.Number = c.number
 		case batchSettled<<3 | varint:
@@ -112,16 +112,16 @@ func ReadBatch(b []byte, into *Batch) error {
 		case batchOther<<3 | varint:
 			into.SettledOther = c.number
 		case batchTimeout<<3 | varint:
-			into.TimeoutMS = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			into.TimeoutMS = uint32(c.number)
 		case batchSession<<3 | varint:
-			into.Session = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			into.Session = uint32(c.number)
 		case batchHops<<3 | varint:
-			into.Hops = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			into.Hops = uint32(c.number)
 		case batchMethods<<3 | varint:
-			into.Methods = append(into.Methods, uint32(c.number)) //nolint:gosec // converts as proto.Unmarshal does
+			into.Methods = append(into.Methods, uint32(c.number))
 		case batchMethods<<3 | message:
 			err := eachVarint(c.value, "batch method list", func(ref uint64) error {
-				into.Methods = append(into.Methods, uint32(ref)) //nolint:gosec // converts as proto.Unmarshal does
+				into.Methods = append(into.Methods, uint32(ref))
 				return nil
 			})
 			if err != nil {

@@ -31,7 +31,7 @@ func BeginReply(b []byte) (_ []byte, start int) { return begin(b, batchReplyRepl
 // AppendBatchError appends the error of the operation at the given index.
 func AppendBatchError(b []byte, index int, e *failure.Error) []byte {
 	b, start := begin(b, batchReplyErrors)
-	b = appendUint(b, partErrorPart, uint64(index)) //nolint:gosec // not negative
+	b = appendUint(b, partErrorPart, uint64(index))
 	return end(appendError(b, partErrorError, e), start)
 }
 
@@ -105,10 +105,10 @@ func ReadBatchReply(b []byte, into *BatchReply) error {
 // appendIndexes appends the value of the current field, which is a number or a packed list.
 func (c *cursor) appendIndexes(list []uint32) ([]uint32, error) {
 	if c.tag&7 == varint {
-		return append(list, uint32(c.number)), nil //nolint:gosec // converts as proto.Unmarshal does
+		return append(list, uint32(c.number)), nil
 	}
 	err := eachVarint(c.value, "batch index list", func(index uint64) error {
-		list = append(list, uint32(index)) //nolint:gosec // converts as proto.Unmarshal does
+		list = append(list, uint32(index))
 		return nil
 	})
 	return list, err
@@ -134,7 +134,7 @@ func (r *BatchReply) consistent() bool {
 		return index >= MaxBatch || listed[index/64]&(1<<(index%64)) == 0
 	}
 	return !slices.ContainsFunc(r.Later, missing) &&
-		!slices.ContainsFunc(r.Errors, func(e PartError) bool { return missing(uint32(e.Part)) }) //nolint:gosec // decoded from 32 bits
+		!slices.ContainsFunc(r.Errors, func(e PartError) bool { return missing(uint32(e.Part)) })
 }
 
 // Each calls answer for each entry of the reply, with the index of the operation in the batch. The
@@ -149,7 +149,7 @@ func (r *BatchReply) Each(answer func(index int, reply []byte, e *failure.Error,
 		if at, failed := slices.BinarySearchFunc(r.Errors, index, func(e PartError, index int) int { return e.Part - index }); failed {
 			e = r.Errors[at].Err
 		}
-		_, later := slices.BinarySearch(r.Later, uint32(index)) //nolint:gosec // below MaxBatch
+		_, later := slices.BinarySearch(r.Later, uint32(index))
 		if err := answer(index, reply, e, later); err != nil {
 			return err
 		}

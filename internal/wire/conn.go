@@ -31,7 +31,7 @@ const lingerTime = time.Second
 type ConnConfig struct {
 	// Context supplies the values of the stream's context, and may be nil. Canceling this context
 	// has no effect on the stream.
-	Context context.Context //nolint:containedctx // returned by Stream.Context
+	Context context.Context // returned by Stream.Context
 	// MaxFrame is the size of the largest accepted frame, in bytes. This field is required.
 	MaxFrame int
 	// WriteTimeout is how long the peer may take to accept each 64 KiB chunk of a write before the
@@ -54,7 +54,7 @@ type Conn struct {
 	conn      net.Conn
 	keepAlive time.Duration
 	node      bool            // true at the node's end of the connection
-	ctx       context.Context //nolint:containedctx // returned by Stream.Context
+	ctx       context.Context // returned by Stream.Context
 	cancel    context.CancelFunc
 	ending    atomic.Bool
 	idle      func() // may be nil

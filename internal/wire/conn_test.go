@@ -44,7 +44,7 @@ func pair(tb testing.TB) (client, node *net.TCPConn) {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { _, _ = dialled.Close(), accepted.Close() })
-	return dialled.(*net.TCPConn), accepted.(*net.TCPConn) //nolint:errcheck // they are
+	return dialled.(*net.TCPConn), accepted.(*net.TCPConn)
 }
 
 // begin opens a stream on a connection.

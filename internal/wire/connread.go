@@ -63,7 +63,7 @@ func (r *reader) whole() (bool, error) {
 		return false, nil
 	}
 	size := binary.BigEndian.Uint32((*r.buf)[r.begin+1:])
-	if uint64(size) > uint64(min(r.limit, math.MaxInt32-headerSize)) { //nolint:gosec // not negative
+	if uint64(size) > uint64(min(r.limit, math.MaxInt32-headerSize)) {
 		return false, failure.New(failure.Limit, "frame too large: %d bytes, limit %d", size, r.limit)
 	}
 	r.need = headerSize + int(size)

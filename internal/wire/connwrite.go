@@ -52,7 +52,7 @@ func (w *writer) record(kind byte, b []byte) error {
 	}
 	chunk := getBuffer(min(headerSize+len(b), size))
 	(*chunk)[0] = kind
-	binary.BigEndian.PutUint32((*chunk)[1:], uint32(len(b))) //nolint:gosec // the callers' frames are below that
+	binary.BigEndian.PutUint32((*chunk)[1:], uint32(len(b)))
 	n := copy((*chunk)[headerSize:min(len(*chunk), size)], b)
 	err := w.chunk((*chunk)[:headerSize+n])
 	putBuffer(chunk)

@@ -19,7 +19,7 @@ const (
 // empty for a standalone node.
 func Identity(cluster []byte, node string) string {
 	b := make([]byte, 0, 1+len(cluster)+len(node))
-	b = append(append(b, byte(len(cluster))), cluster...) //nolint:gosec // as above
+	b = append(append(b, byte(len(cluster))), cluster...)
 	return string(append(b, node...))
 }
 

@@ -285,10 +285,10 @@ func readPart(c *cursor, v RequestVisitor) error {
 		}
 		return v.Session(s.GetShard(), s.GetRef(), s.GetId(), s.GetClose())
 	case requestOpen<<3 | varint:
-		return v.Open(uint32(c.number)) //nolint:gosec // converts as proto.Unmarshal does
+		return v.Open(uint32(c.number))
 	case requestOpen<<3 | message: // packed
 		return eachVarint(c.value, "shard list", func(shard uint64) error {
-			return v.Open(uint32(shard)) //nolint:gosec // converts as proto.Unmarshal does
+			return v.Open(uint32(shard))
 		})
 	case requestPing<<3 | varint:
 		return v.Ping(c.number)
@@ -313,7 +313,7 @@ func (o *Operation) readCommon(b []byte) []byte {
 	if n == 0 {
 		return b
 	}
-	o.Method = uint32(method) //nolint:gosec // converts as proto.Unmarshal does
+	o.Method = uint32(method)
 	b = b[n:]
 	if len(b) < 2 || b[0] != operationRequest<<3|byte(message) || b[1] >= 1<<7 || len(b) < 2+int(b[1]) {
 		return b
@@ -356,7 +356,7 @@ func readOperation(b []byte, o *Operation) error {
 		case operationID<<3 | varint:
 			o.ID = c.number
 		case operationMethod<<3 | varint:
-			o.Method = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			o.Method = uint32(c.number)
 		case operationRequest<<3 | message:
 			o.Request = c.value
 		case operationNumber<<3 | varint:
@@ -364,13 +364,13 @@ func readOperation(b []byte, o *Operation) error {
 		case operationSettled<<3 | varint:
 			o.Settled = c.number
 		case operationTimeout<<3 | varint:
-			o.TimeoutMS = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			o.TimeoutMS = uint32(c.number)
 		case operationOther<<3 | varint:
 			o.SettledOther = c.number
 		case operationSession<<3 | varint:
-			o.Session = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			o.Session = uint32(c.number)
 		case operationHops<<3 | varint:
-			o.Hops = uint32(c.number) //nolint:gosec // converts as proto.Unmarshal does
+			o.Hops = uint32(c.number)
 		case operationKeptFor<<3 | message:
 			if !utf8.Valid(c.value) {
 				return errKeptFor

@@ -118,7 +118,7 @@ func streamError(e *failure.Error) *quernv1.StreamError {
 	m := &quernv1.StreamError{
 		Reason:       e.Reason.String(),
 		Message:      e.Message,
-		RetryAfterMs: uint32(min(e.RetryAfter, time.Hour).Milliseconds()), //nolint:gosec // below 2^32
+		RetryAfterMs: uint32(min(e.RetryAfter, time.Hour).Milliseconds()),
 		Code:         e.Reason.Code(),
 		Unknown:      e.Outcome() == failure.Unknown,
 	}
@@ -258,7 +258,7 @@ func readPartError(b []byte) (PartError, error) {
 	for c.next() {
 		switch c.tag {
 		case partErrorPart<<3 | varint:
-			e.Part = int(uint32(c.number)) //nolint:gosec // converts as proto.Unmarshal does
+			e.Part = int(uint32(c.number))
 		case partErrorError<<3 | message:
 			if err := proto.Unmarshal(c.value, m); err != nil {
 				return e, malformed("error", err)

@@ -85,7 +85,7 @@ func Status(e *failure.Error) *status.Status { return StatusWithCode(e, Code(e))
 
 // StatusWithCode is like Status, but uses the given code.
 func StatusWithCode(e *failure.Error, code codes.Code) *status.Status {
-	p := &spb.Status{Code: int32(code), Message: e.Message} //nolint:gosec // codes are small
+	p := &spb.Status{Code: int32(code), Message: e.Message}
 	for _, d := range Details(e) {
 		packed, err := anypb.New(d)
 		if err != nil {

@@ -54,7 +54,7 @@ func (in *Batch) Widen(isWrite func(ref uint32) bool) {
 	}
 }
 
-func narrow(n uint32) uint16 { return uint16(min(n, math.MaxUint16)) } //nolint:gosec // limited to 16 bits
+func narrow(n uint32) uint16 { return uint16(min(n, math.MaxUint16)) }
 
 var errSettled = errors.New("a command's settled number is negative")
 
@@ -73,7 +73,7 @@ func (in *Batch) readCommands(b []byte, others []uint64) error {
 		}
 		c := &in.Commands[i]
 		c.Number, c.Settled, c.SettledOther = number, number-head>>48, 0
-		c.Hash, c.Method, c.Session = uint16(head), uint16(head>>16), uint16(head>>32) //nolint:gosec // 16 bits each
+		c.Hash, c.Method, c.Session = uint16(head), uint16(head>>16), uint16(head>>32)
 		b = b[CommandBytes:]
 	}
 	for ; len(others) > 0; others = others[2:] {
@@ -102,7 +102,7 @@ func (w *WideBatch) Add(c *Command) {
 		head |= (c.Number - c.Settled) << 48
 	}
 	if c.SettledOther != 0 {
-		w.others = protowire.AppendVarint(protowire.AppendVarint(w.others, uint64(w.Len())), c.SettledOther) //nolint:gosec // not negative
+		w.others = protowire.AppendVarint(protowire.AppendVarint(w.others, uint64(w.Len())), c.SettledOther)
 	}
 	w.commands = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(w.commands, head), c.Number)
 }

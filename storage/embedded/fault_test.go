@@ -325,7 +325,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	r.wantValue("a", "1")
 	r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: 1 << 30})
-	for v = r.commit("a", "3"); errors.Is(v.Err, embedded.ErrDiskFull); v = r.commit("a", "3") { //nolint:revive // the loop header does the work
+	for v = r.commit("a", "3"); errors.Is(v.Err, embedded.ErrDiskFull); v = r.commit("a", "3") {
 	}
 	if v.Status != storage.Done {
 		t.Errorf("commit when there is room again: %+v", v)

@@ -175,7 +175,7 @@ const salvageBatch = 512 << 10
 // salvager writes records into a store. The records arrive in Pebble's key order: first the rows
 // of all shards, then the shards' records.
 type salvager struct {
-	ctx    context.Context //nolint:containedctx // the salvager lives for one call
+	ctx    context.Context // the salvager lives for one call
 	into   storage.Store
 	rows   []payload.Row
 	raised bool

@@ -61,7 +61,7 @@ func readAll(ctx context.Context, s storage.Cutter) (map[uint32]map[string]strin
 // testCutIsOneMoment writes 1, 2, 3 and so on to three shards in rotation, each write after the previous one
 // was acknowledged, while another process takes cuts and the shards move. At any one moment, the shards hold
 // three consecutive numbers.
-func testCutIsOneMoment(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCutIsOneMoment(t *testing.T, f farm) {
 	owner := f.grow(t, f.options(nil))
 	var acked atomic.Int64
 	write := func(ctx context.Context) {
@@ -112,7 +112,7 @@ func testCutIsOneMoment(t *testing.T, f farm) { //nolint:thelper // it is a test
 }
 
 // testCutBetweenHomes takes cuts after each step at which a move can be interrupted.
-func testCutBetweenHomes(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCutBetweenHomes(t *testing.T, f farm) {
 	var crashAt string
 	errCrash := errors.New("crash")
 	s := f.grow(t, f.options(func(step string) error {
@@ -138,7 +138,7 @@ func testCutBetweenHomes(t *testing.T, f farm) { //nolint:thelper // it is a tes
 
 // testCutIgnoresOlderCopy takes a cut while a shard is between two servers, and the third server has an
 // older copy from an interrupted move. The cut must read the server that the shard has left last.
-func testCutIgnoresOlderCopy(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCutIgnoresOlderCopy(t *testing.T, f farm) {
 	var at string
 	s := f.grow(t, f.options(func(step string) error { return crashAt(at)(step) }))
 	for i, c := range []struct {
@@ -169,7 +169,7 @@ func testCutIgnoresOlderCopy(t *testing.T, f farm) { //nolint:thelper // it is a
 }
 
 // testBlockedCut keeps a transaction open on one server. A cut must then release the other servers, and try again.
-func testBlockedCut(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testBlockedCut(t *testing.T, f farm) {
 	s := f.grow(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	blocker, err := pgx.Connect(t.Context(), f.servers[2].URL())
@@ -190,7 +190,7 @@ func testBlockedCut(t *testing.T, f farm) { //nolint:thelper // it is a test
 	must(t, errors.Join(err, <-done))
 }
 
-func testCutOfLostCommits(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCutOfLostCommits(t *testing.T, f farm) {
 	s := openSpread(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 7})
 	_, err := readAll(t.Context(), s)
@@ -201,7 +201,7 @@ func testCutOfLostCommits(t *testing.T, f farm) { //nolint:thelper // it is a te
 }
 
 // testCloseEndsCut closes the store while a cut is being read.
-func testCloseEndsCut(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCloseEndsCut(t *testing.T, f farm) {
 	s := open(t, postgres.Options{URL: f.url(0)})
 	err := s.Cut(t.Context(), func(ctx context.Context, frozen storage.Frozen) error {
 		return errors.Join(s.Close(ctx), frozen.Scan(func(_, _ []byte) bool { return true }))
@@ -209,7 +209,7 @@ func testCloseEndsCut(t *testing.T, f farm) { //nolint:thelper // it is a test
 	wantError(t, err, postgres.ErrClosed, "")
 }
 
-func testCutWhileDown(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCutWhileDown(t *testing.T, f farm) {
 	s := f.grow(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
@@ -251,7 +251,7 @@ func (f farm) restore(ctx context.Context, from storage.Store, servers int, prog
 	return r.Load(ctx, from, progress)
 }
 
-func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testRestore(t *testing.T, f farm) {
 	from, sources := original(t), map[postgres.Source]bool{openSpread(t, f.options(nil)).Source(): true}
 	for servers := 1; servers <= 2; servers++ {
 		f = f.fresh()
@@ -286,7 +286,7 @@ func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testCopiesStayApart restores a backup twice. The two stores have the same ID, and their servers have the
 // same names, but neither store may use a server of the other.
-func testCopiesStayApart(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testCopiesStayApart(t *testing.T, f farm) {
 	from, other := memory.New(storagetest.Shards), f.fresh()
 	must(t, f.restore(t.Context(), from, 1, func(uint32) {}))
 	must(t, other.restore(t.Context(), from, 2, func(uint32) {}))
@@ -309,7 +309,7 @@ func testCopiesStayApart(t *testing.T, f farm) { //nolint:thelper // it is a tes
 
 // testRenew checks that each Renew gives the store a new source with the same origin, whether a node or a
 // restore has created the store.
-func testRenew(t *testing.T, created farm) { //nolint:thelper // it is a test
+func testRenew(t *testing.T, created farm) {
 	restored := created.fresh()
 	must(t, restored.restore(t.Context(), memory.New(storagetest.Shards), 1, func(uint32) {}))
 	for _, f := range []farm{created, restored} {
@@ -329,7 +329,7 @@ func testRenew(t *testing.T, created farm) { //nolint:thelper // it is a test
 	}
 }
 
-func testBadRestores(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testBadRestores(t *testing.T, f farm) {
 	refuse := func(kind error, says string, others ...postgres.Server) {
 		t.Helper()
 		_, err := postgres.NewRestorer(t.Context(), f.url(0), others)

@@ -97,7 +97,7 @@ func damagePromoted(t *testing.T, f farm, statement string) {
 
 // testLossAccepted checks that all members stop by themselves, that a restart changes nothing, and that
 // the restarted member can accept the loss for the others.
-func testLossAccepted(t *testing.T, o postgres.Options, members map[uint32]*postgres.Spread, says string) { //nolint:thelper // it is a test
+func testLossAccepted(t *testing.T, o postgres.Options, members map[uint32]*postgres.Spread, says string) {
 	for shard, s := range members {
 		eventually(t, func() bool { return errors.Is(s.Read(t.Context(), shard, nil, nil), postgres.ErrBackwards) })
 		wantCommit(t, s, batch(shard, 5, "l", "v"), storage.Fenced, postgres.ErrBackwards)
@@ -126,7 +126,7 @@ func testLossAccepted(t *testing.T, o postgres.Options, members map[uint32]*post
 
 // testAddAfterLoss checks that the first Add does not hide a loss that no call has noticed yet, whichever
 // process adds the server.
-func testAddAfterLoss(t *testing.T, all farm) { //nolint:thelper // it is a test
+func testAddAfterLoss(t *testing.T, all farm) {
 	const says = "lacks an acknowledged commit of shard 1"
 	for _, damage := range []string{loseRaise, loseCommit} {
 		f := all.fresh()
@@ -161,7 +161,7 @@ func testAddAfterLoss(t *testing.T, all farm) { //nolint:thelper // it is a test
 // testOpenOnWrongStandby simulates a process that opens a store of several servers through a standby that was
 // promoted by mistake, and then reaches the real primary. The process must not judge the primary by the
 // standby's timeline, because it would mark the primary as having lost commits.
-func testOpenOnWrongStandby(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testOpenOnWrongStandby(t *testing.T, f farm) {
 	first := f.grow(t, f.options(nil))
 	own(t, first, 1)
 	must(t, first.Close(t.Context()))

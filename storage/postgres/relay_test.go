@@ -50,7 +50,7 @@ type relay struct {
 // startRelay starts a relay and returns the URL that reaches the server through the relay.
 func startRelay(t *testing.T, server *pgproc.Server, each func(said []answer) (instead []answer, end bool)) string {
 	t.Helper()
-	lis, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // loopback
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func startRelay(t *testing.T, server *pgproc.Server, each func(said []answer) (i
 
 func (r *relay) carry(near net.Conn) {
 	defer near.Close()
-	far, err := net.Dial("unix", r.to) //nolint:noctx // dialing a local socket does not block
+	far, err := net.Dial("unix", r.to)
 	if err != nil {
 		return
 	}

@@ -72,7 +72,7 @@ func lateToEnd(t *testing.T, server *pgproc.Server, late time.Duration) string {
 // pathTo is like lateToEnd, but also returns the proxy.
 func pathTo(t *testing.T, server *pgproc.Server, late time.Duration) (string, *latePath) {
 	t.Helper()
-	lis, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // loopback
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,17 +108,17 @@ func (p *latePath) accept(lis net.Listener) {
 			return
 		}
 		life := p.lives.Load()
-		p.running.Go(func() { p.carry(near.(*net.TCPConn), life) }) //nolint:errcheck // the type is known
+		p.running.Go(func() { p.carry(near.(*net.TCPConn), life) })
 	}
 }
 
 func (p *latePath) carry(near *net.TCPConn, life int32) {
 	defer near.Close()
-	conn, err := net.Dial("unix", p.to) //nolint:noctx // dialing a local socket does not block
+	conn, err := net.Dial("unix", p.to)
 	if err != nil {
 		return
 	}
-	far := conn.(*net.UnixConn) //nolint:errcheck // the type is known
+	far := conn.(*net.UnixConn)
 	defer far.Close()
 	p.running.Go(func() {
 		_, _ = io.Copy(near, far)

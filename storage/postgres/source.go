@@ -21,7 +21,7 @@ type Source string
 const sourceColumn = `coalesce(to_jsonb(m) ->> 'source', '')`
 
 func newSource() Source {
-	return Source(strconv.FormatUint(mathrand.Uint64()|1, 16)).renewed() //nolint:gosec // no secret
+	return Source(strconv.FormatUint(mathrand.Uint64()|1, 16)).renewed()
 }
 
 // renewed returns a source with the same origin and a later time.

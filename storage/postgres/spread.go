@@ -26,7 +26,7 @@ type Spread struct {
 	claims  []claim       // indexed by shard
 	replan  chan struct{} // see Spread.wake
 	// The context quit ends the mover and the goroutines that watch the servers.
-	quit    context.Context //nolint:containedctx // it lasts as long as the store
+	quit    context.Context // it lasts as long as the store
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 

@@ -42,13 +42,13 @@ func (w gatedWriter) Write(p []byte) (int, error) {
 
 func startHangingProxy(t *testing.T, server *pgproc.Server) *hangingProxy {
 	t.Helper()
-	lis, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // loopback
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	s := &hangingProxy{url: "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable"}
 	var running sync.WaitGroup
 	carry := func(near net.Conn) {
 		defer near.Close()
-		far, err := net.Dial("unix", server.Socket()) //nolint:noctx // dialing a local socket does not block
+		far, err := net.Dial("unix", server.Socket())
 		if err != nil {
 			return
 		}
@@ -98,7 +98,7 @@ func TestServerHangs(t *testing.T) {
 }
 
 // testHang makes the second server hang. If busy is set, calls reach that server before it counts as down.
-func testHang(t *testing.T, f farm, url string, busy bool, hang func() (resume func())) { //nolint:thelper // it is a test
+func testHang(t *testing.T, f farm, url string, busy bool, hang func() (resume func())) {
 	const spared, hung = 1, 2
 	// With these limits, a call that waited for the server would outlast the test. On a busy machine, the
 	// other server may count as down for a moment too, so the calls that must succeed are repeated.

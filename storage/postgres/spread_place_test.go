@@ -12,7 +12,7 @@ import (
 
 // testFewConnections counts a process's connections on the servers. It keeps several to a store's only
 // server, but only one to each of several servers that it does not use.
-func testFewConnections(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testFewConnections(t *testing.T, f farm) {
 	url := func(server int) string {
 		return f.url(server) + "&pool_max_conn_idle_time=300ms&pool_health_check_period=50ms&application_name=" + f.schema
 	}
@@ -40,7 +40,7 @@ func testFewConnections(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testServersOfShards checks that a process reports the shards' servers only once all shards are at their
 // planned homes, even if another process moves them.
-func testServersOfShards(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testServersOfShards(t *testing.T, f farm) {
 	if got := openSpread(t, f.options(nil)).Servers(); got != nil {
 		t.Errorf("a store of one server reports %v", got)
 	}
@@ -67,7 +67,7 @@ func testServersOfShards(t *testing.T, f farm) { //nolint:thelper // it is a tes
 }
 
 // testRemovedHome starts a process while the only row that it can read for a shard names a removed server.
-func testRemovedHome(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testRemovedHome(t *testing.T, f farm) {
 	owner := f.grow(t, f.options(nil))
 	for shard := range uint32(storagetest.Shards) {
 		raise(t, owner, storage.Raise{Shard: shard, Epoch: 1})
@@ -109,7 +109,7 @@ func testRemovedHome(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testAddAfterRestore checks that the table of a server that is added to a restored store does not
 // contradict the others, and that a restored server is known to belong to a cluster.
-func testAddAfterRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testAddAfterRestore(t *testing.T, f farm) {
 	from := original(t)
 	must(t, f.restore(t.Context(), from, 2, func(uint32) {}))
 	err := openSpread(t, f.fresh().options(nil)).Add(t.Context(), "other", f.url(1), allow)

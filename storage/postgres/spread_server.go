@@ -44,7 +44,7 @@ type server struct {
 	probed  chan struct{} // closed after the first probe
 	failing chan struct{} // tells the watcher that a call has failed
 	// The context life ends when the server is removed or the Spread is closed.
-	life context.Context //nolint:containedctx // it lasts as long as the server
+	life context.Context // it lasts as long as the server
 	end  context.CancelFunc
 
 	probing turnstile // guards homesRead
@@ -54,7 +54,7 @@ type server struct {
 	mu sync.Mutex
 	// The context up is canceled while the server is down, with the reason as its cause. It is nil
 	// before the first probe.
-	up   context.Context //nolint:containedctx // it cancels calls
+	up   context.Context // it cancels calls
 	fail context.CancelCauseFunc
 }
 
@@ -91,8 +91,6 @@ func (v *server) takeOver(only *server) {
 }
 
 // call runs f, and cancels it if the server goes down. It returns ErrServer if the server is down.
-//
-//nolint:contextcheck // the context up only cancels calls
 func (v *server) call(ctx context.Context, f func(ctx context.Context, store *Store) error) error {
 	if store := v.store.Load(); store != nil && store.server.Load() == nil {
 		return f(ctx, store) // no other server's shards could be held up

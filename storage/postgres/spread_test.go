@@ -205,7 +205,7 @@ const unchanged = `(SELECT format = 1 FROM SCHEMA.meta) AND (SELECT count(*) = 5
 
 // testOneServer checks that a store keeps its format until a server has been added, and that afterwards
 // only a Spread opens it.
-func testOneServer(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testOneServer(t *testing.T, f farm) {
 	s := openSpread(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	wantCommit(t, s, batch(1, 1, "k", "v"), storage.Done, nil)
@@ -230,7 +230,7 @@ func testOneServer(t *testing.T, f farm) { //nolint:thelper // it is a test
 	}
 }
 
-func testRefusals(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testRefusals(t *testing.T, f farm) {
 	s := openSpread(t, f.options(nil))
 	other := f.fresh()
 	must(t, open(t, postgres.Options{URL: other.url(2), Cluster: "green"}).Close(t.Context()))
@@ -287,7 +287,7 @@ func crashAt(at string) func(string) error {
 	}
 }
 
-func testInterruptedAdd(t *testing.T, all farm) { //nolint:thelper // it is a test
+func testInterruptedAdd(t *testing.T, all farm) {
 	for _, at := range []string{"converted", "enlisted"} {
 		f := all.fresh()
 		wantError(t, openSpread(t, f.options(crashAt(at))).Add(t.Context(), "pg2", f.url(1), allow), errCrash, at)
@@ -299,7 +299,7 @@ func testInterruptedAdd(t *testing.T, all farm) { //nolint:thelper // it is a te
 
 // testInterruptedMoves lets another owner take over a shard after each step of a move. The mover either
 // crashes or goes on. In the end, one server has the shard and no server has a copy.
-func testInterruptedMoves(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testInterruptedMoves(t *testing.T, f farm) {
 	var hook func(string) error
 	old := f.grow(t, f.options(func(step string) error {
 		if hook == nil {
@@ -361,7 +361,7 @@ func testInterruptedMoves(t *testing.T, f farm) { //nolint:thelper // it is a te
 
 // testStaleMover checks that a former owner whose move was stalled does not damage the shard after the
 // next owner has moved the shard to the same server.
-func testStaleMover(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testStaleMover(t *testing.T, f farm) {
 	var next *postgres.Spread
 	var at string
 	epoch, shard := uint64(1), uint32(0)
@@ -387,7 +387,7 @@ func testStaleMover(t *testing.T, f farm) { //nolint:thelper // it is a test
 }
 
 // testUnclearCommit checks that a shard does not move while a commit may still take effect.
-func testUnclearCommit(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testUnclearCommit(t *testing.T, f farm) {
 	var s *postgres.Spread
 	s = f.grow(t, f.options(func(step string) error {
 		if step == "caught up" {
@@ -403,7 +403,7 @@ func testUnclearCommit(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testDrainDuringMove checks that a shard does not arrive at a server that was drained and removed while
 // the shard was being copied.
-func testDrainDuringMove(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testDrainDuringMove(t *testing.T, f farm) {
 	operator := f.grow(t, f.options(nil))
 	s := openSpread(t, f.options(func(step string) error {
 		if step != "caught up" {
@@ -418,7 +418,7 @@ func testDrainDuringMove(t *testing.T, f farm) { //nolint:thelper // it is a tes
 }
 
 // testMissingRow checks that a shard that cannot be found does not prevent the raises of other shards.
-func testMissingRow(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testMissingRow(t *testing.T, f farm) {
 	s := f.grow(t, f.options(nil))
 	f.exec(t, 0, `DELETE FROM SCHEMA.shards WHERE shard = 2`)
 	raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 1}, {Shard: 2, Epoch: 1}, {Shard: 3, Epoch: 1}})
@@ -429,7 +429,7 @@ func testMissingRow(t *testing.T, f farm) { //nolint:thelper // it is a test
 }
 
 // testFullPool checks that a server does not count as down while calls use all connections to it.
-func testFullPool(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testFullPool(t *testing.T, f farm) {
 	s := f.grow(t, f.options(nil))
 	for _, name := range []string{"main", "pg2"} {
 		must(t, postgres.Occupy(t.Context(), s, name, func() {
@@ -442,7 +442,7 @@ func testFullPool(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testObsoleteHome checks that a shard's home is not removed because another server claims the shard in
 // an earlier generation.
-func testObsoleteHome(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testObsoleteHome(t *testing.T, f farm) {
 	s := f.grow(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
@@ -453,7 +453,7 @@ func testObsoleteHome(t *testing.T, f farm) { //nolint:thelper // it is a test
 
 // testGrowAndShrink lets the owner move its shards by itself, under writes, after another process has
 // changed the plan.
-func testGrowAndShrink(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testGrowAndShrink(t *testing.T, f farm) {
 	owner := openSpread(t, postgres.Options{URL: f.url(0), Grown: func() bool { return true }})
 	want := make([]map[string]string, storagetest.Shards)
 	write := func(shard uint32, keys int) storage.Verdict {
@@ -505,7 +505,7 @@ func testGrowAndShrink(t *testing.T, f farm) { //nolint:thelper // it is a test
 }
 
 // testRestoredServer restores one server to a time before two shards moved, one to it and one away.
-func testRestoredServer(t *testing.T, f farm) { //nolint:thelper // it is a test
+func testRestoredServer(t *testing.T, f farm) {
 	const stays, leaves, comes = 1, 2, 3
 	reloads := make(chan error, 1)
 	o := f.options(nil)

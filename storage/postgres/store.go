@@ -43,7 +43,7 @@ type Store struct {
 	server      atomic.Pointer[server] // nil unless the store is one of several servers
 	closed      atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
-	quit    context.Context //nolint:containedctx // it lasts as long as the store
+	quit    context.Context // it lasts as long as the store
 	cancel  context.CancelFunc
 	working workers
 	lookups lookups

@@ -37,7 +37,7 @@ func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
 		shards []int32
 		times  []int64
 	}
-	id := rand.Int64() | 1 //nolint:gosec // no secret
+	id := rand.Int64() | 1
 	for _, it := range items {
 		to := &updated
 		it.id = 0

@@ -97,7 +97,7 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	if err := checkMember(member); err != nil {
 		return err
 	}
-	d, err := openDir(o) //nolint:contextcheck // its goroutines run until Close
+	d, err := openDir(o)
 	if err != nil {
 		return err
 	}

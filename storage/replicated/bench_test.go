@@ -188,7 +188,7 @@ func benchStart(b *testing.B, m *benchMember, l *net.TCPListener) {
 		b.Fatal(err)
 	}
 	defer file.Close()
-	cmd := exec.Command(os.Args[0]) //nolint:noctx // the child exits when its input is closed
+	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), memberProcess+"=1")
 	cmd.ExtraFiles, cmd.Stderr = []*os.File{file}, os.Stderr
 	in, err := cmd.StdinPipe()

@@ -39,7 +39,7 @@ func (s *Store) Reopen(ctx context.Context) (*Store, error) {
 	if err := s.Close(ctx); err != nil {
 		return nil, err
 	}
-	return Open(s.options) //nolint:contextcheck // the store outlives ctx
+	return Open(s.options)
 }
 
 // Renew closes a replica whose data must no longer be used, and hands its directory over to a new
@@ -59,7 +59,7 @@ func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Sto
 	if err := s.options.dirOptions().renew(member); err != nil {
 		return nil, err
 	}
-	return Open(s.options) //nolint:contextcheck // the store outlives ctx
+	return Open(s.options)
 }
 
 // hasMajority reports whether another replica can pass a barrier, which requires a majority.

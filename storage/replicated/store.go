@@ -109,7 +109,7 @@ func (o Options) dirOptions() dirOptions {
 // open starts a replica on a disk. Closing the store closes the disk.
 func open(d disk, options Options) (*Store, error) {
 	o := options.withDefaults()
-	core, err := newCore(d, rand.Uint64(), o.Limits, o.Logger) //nolint:gosec // the number is not a secret
+	core, err := newCore(d, rand.Uint64(), o.Limits, o.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("replicated: start raft: %w", err)
 	}

@@ -76,7 +76,7 @@ func Run(t *testing.T, target Target) {
 type fixture struct {
 	testing.TB
 	target Target
-	ctx    context.Context //nolint:containedctx // it lasts as long as the test
+	ctx    context.Context
 	open   func(t testing.TB) storage.Store
 	store  storage.Store
 }

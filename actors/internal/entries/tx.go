@@ -31,7 +31,7 @@ type Tx struct {
 
 // fork is the state of a Tx whose handler runs off the shard.
 type fork struct {
-	ctx      context.Context //nolint:containedctx // the context of the handler, because reads take no context
+	ctx      context.Context // the context of the handler, because reads take no context
 	readOnly bool
 	number   uint64 // garbage with a higher number was discarded after the fork began
 	// The grain's mutex guards the fields below.

@@ -51,7 +51,7 @@ func New(cfg Config) *Hub {
 	for i := range h.tables {
 		tb := &h.tables[i]
 		tb.hub, tb.shard = h, uint32(i)
-		tb.version = rand.Uint64() >> 1 //nolint:gosec // the start only has to differ from those of other processes
+		tb.version = rand.Uint64() >> 1
 		tb.ready.init(nil)
 	}
 	return h

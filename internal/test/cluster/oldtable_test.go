@@ -85,7 +85,7 @@ func addAll(t *testing.T, c *client.Client, want int64) {
 type path struct {
 	lis     net.Listener
 	to      string
-	ctx     context.Context //nolint:containedctx // ends with the test
+	ctx     context.Context
 	carried sync.WaitGroup
 
 	mu     sync.Mutex // guards the fields below

@@ -194,7 +194,7 @@ func startWriter(t *testing.T, data, name string, args ...string) *nodeproc.Proc
 // saveConsul writes the cluster's keys in Consul to a file.
 func saveConsul(t *testing.T, addr, name string) {
 	t.Helper()
-	resp, err := http.Get("http://" + addr + "/v1/kv/quern/?recurse") //nolint:noctx // the agent is local
+	resp, err := http.Get("http://" + addr + "/v1/kv/quern/?recurse")
 	must(t, err)
 	defer resp.Body.Close()
 	var pairs []pair

@@ -31,7 +31,7 @@ func modelOf[S comparable, I any](first S, next func(S, I) (S, bool)) porcupine.
 	return porcupine.Model{
 		Init: func() any { return first },
 		Step: func(state, in, _ any) (bool, any) {
-			after, ok := next(state.(S), in.(I)) //nolint:errcheck // Init and record use these types
+			after, ok := next(state.(S), in.(I))
 			return ok, after
 		},
 		DescribeOperation: func(in, _ any) string { return fmt.Sprintf("%+v", in) },

@@ -35,7 +35,7 @@ type purse struct {
 	Coins map[string]int64
 }
 
-const noFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is a result, not a sentinel error
+const noFunds = failure.Refusal("NO_FUNDS")
 
 var (
 	putIn   = grains.Write[int64, int64]("Purse", "PutIn")

@@ -58,7 +58,7 @@ func (p *proxy) accept() {
 		if err != nil {
 			return
 		}
-		p.running.Go(func() { p.serve(near.(*net.TCPConn)) }) //nolint:errcheck // a TCP listener returns TCP connections
+		p.running.Go(func() { p.serve(near.(*net.TCPConn)) })
 	}
 }
 
@@ -96,7 +96,7 @@ func (p *proxy) String() string {
 // serve forwards one connection until the connection ends.
 func (p *proxy) serve(near *net.TCPConn) {
 	defer near.Close()
-	conn, err := net.Dial("tcp", p.to) //nolint:noctx // dialing loopback does not block
+	conn, err := net.Dial("tcp", p.to)
 	if err != nil {
 		p.note("node away")
 		return

@@ -208,9 +208,9 @@ func (v visitor) httpWays(t *testing.T, base string) map[string]way {
 		}
 	}
 	result := func(reply string, err error) (string, error) {
-		if e, ok := err.(*connect.Error); ok && len(e.Details()) > 0 { //nolint:errorlint // Connect does not wrap it
+		if e, ok := err.(*connect.Error); ok && len(e.Details()) > 0 {
 			info, _ := e.Details()[0].Value()
-			reason, _ := failure.ParseReason(info.(interface{ GetReason() string }).GetReason()) //nolint:errcheck // the first detail is an ErrorInfo
+			reason, _ := failure.ParseReason(info.(interface{ GetReason() string }).GetReason())
 			return "", failure.New(reason, "%s", e.Message())
 		}
 		return reply, err

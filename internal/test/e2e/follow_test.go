@@ -70,7 +70,7 @@ func awaitFollowers(t *testing.T, n *quern.Node, want int) {
 
 // endOf returns the error with which a watcher or a follower ends.
 func endOf[T any](values iter.Seq2[T, error]) (err error) {
-	for _, err = range values { //nolint:revive // only the last error matters
+	for _, err = range values {
 	}
 	return err
 }

@@ -26,7 +26,7 @@ import (
 // An account is a kind whose state is a Go struct.
 type account struct{ Balance int64 }
 
-const noFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is a result, not a sentinel error
+const noFunds = failure.Refusal("NO_FUNDS")
 
 var (
 	deposit  = grains.Write[int64, int64]("Account", "Deposit")

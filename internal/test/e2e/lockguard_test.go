@@ -160,6 +160,6 @@ func TestGuardedHold(t *testing.T) {
 	_, err = first.Recv()
 	fenced("later", err)
 	queued(t, node.Lock("k"), 0)
-	for seenLock(t, node.Lock("k")).Holds > 0 { //nolint:revive // wait until the node has released the lock
+	for seenLock(t, node.Lock("k")).Holds > 0 {
 	}
 }

@@ -74,7 +74,7 @@ func purseKey(i int) string { return fmt.Sprint("purse-", i%purseCount) }
 func again(t *testing.T, call func() error) {
 	t.Helper()
 	for err := call(); err != nil; err = call() {
-		if e, ok := err.(*failure.Error); !ok || !e.Retryable() && e.Outcome() != failure.Unknown { //nolint:errorlint // handles never wrap the error
+		if e, ok := err.(*failure.Error); !ok || !e.Retryable() && e.Outcome() != failure.Unknown {
 			t.Error(err)
 			return
 		}

@@ -42,7 +42,7 @@ func TestClientFollowsRecoveredStore(t *testing.T) {
 	for range 8 {
 		writers.Go(func() {
 			_, err := c.Counter("hits").Add(ctx, 1)
-			if f, ok := err.(*failure.Error); ok && f.Outcome() == failure.Unknown { //nolint:errorlint // handles never wrap the error
+			if f, ok := err.(*failure.Error); ok && f.Outcome() == failure.Unknown {
 				unknown.Add(1)
 			} else if err == nil {
 				done.Add(1)

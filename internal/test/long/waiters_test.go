@@ -171,7 +171,7 @@ func handOver(t *testing.T, lock handles.Lock, times int) {
 // the lock can be acquired.
 func emptied(t *testing.T, lock handles.Lock) {
 	t.Helper()
-	for waiting(t, lock) > 0 { //nolint:revive // each check blocks for a turn, so this does not spin
+	for waiting(t, lock) > 0 {
 	}
 	if _, err := lock.ForceRelease(t.Context(), "its holder has left"); err != nil {
 		t.Fatal(err)

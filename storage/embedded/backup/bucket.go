@@ -126,7 +126,7 @@ func getList(ctx context.Context, b Bucket, name string) (*list, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	defer in.Close() //nolint:errcheck // the object was only read
+	defer in.Close()
 	// A broken download must not look like a torn manifest, so the download ends before the parsing.
 	content, err := io.ReadAll(in)
 	if err != nil {

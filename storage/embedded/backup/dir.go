@@ -128,8 +128,8 @@ func (w *dirWriter) write(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer w.listFile.Close() //nolint:errcheck // the file is synced below
-	if !w.ownDisk() {        // on the store's own disk, tables are usually hard links and need no space
+	defer w.listFile.Close()
+	if !w.ownDisk() { // on the store's own disk, tables are usually hard links and need no space
 		if err := w.checkSpace(w.size - w.done); err != nil {
 			return err
 		}

@@ -20,7 +20,7 @@ func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int
 	if err != nil {
 		return 0, err
 	}
-	defer in.Close() //nolint:errcheck // the file was only read
+	defer in.Close()
 	return receive(ctx, in, fsys, to, each)
 }
 

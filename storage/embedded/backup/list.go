@@ -120,7 +120,7 @@ func readList(fsys vfs.FS, dir string) (*list, error) {
 		}
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	defer f.Close() //nolint:errcheck // the file was only read
+	defer f.Close()
 	l, err := parseList(f, path)
 	if err == nil && l.Version == 0 {
 		return nil, fmt.Errorf("%w in %s", ErrNone, dir)

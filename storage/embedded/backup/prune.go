@@ -43,10 +43,10 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 		case good && !b.archived && own.sameStore(&b.list.header):
 			return b, nil
 		case good:
-			return nil, nil //nolint:nilnil // no backup is a valid result
+			return nil, nil
 		}
 	}
-	return nil, nil //nolint:nilnil // no backup is a valid result
+	return nil, nil
 }
 
 // Prune deletes the store's backups that are older than its newest keep good backups, and returns

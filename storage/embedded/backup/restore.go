@@ -59,7 +59,7 @@ func (b *Backup) read(ctx context.Context, e entry, to string, each func(n int64
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	defer in.Close() //nolint:errcheck // the file was only read
+	defer in.Close()
 	sum, err := receive(ctx, in, b.fs, to, each)
 	if err != nil {
 		return fmt.Errorf("backup: read %s: %w", path, err)

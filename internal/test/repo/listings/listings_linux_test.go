@@ -83,7 +83,7 @@ func enter(m *testing.M) int {
 	}
 	// The namespace has no network access, so first download the modules that "go mod tidy" needs
 	// in a new module.
-	if out, err := exec.Command("go", "-C", root, "mod", "tidy", "-diff").CombinedOutput(); err != nil { //nolint:noctx // ends by itself
+	if out, err := exec.Command("go", "-C", root, "mod", "tidy", "-diff").CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "%v: %s", err, out)
 	}
 	code, err := clusterproc.Enter(binaryEnv + "=" + binary)
@@ -273,7 +273,7 @@ type process struct {
 func start(t *testing.T, folder, text string) *process {
 	t.Helper()
 	l := &process{text: text, begun: make(chan struct{}), silent: make(chan struct{})}
-	l.cmd = exec.Command("bash", "-euc", prelude+text) //nolint:noctx // the end method stops it
+	l.cmd = exec.Command("bash", "-euc", prelude+text)
 	l.cmd.Dir, l.cmd.SysProcAttr = folder, &syscall.SysProcAttr{Setpgid: true}
 	top, err := filepath.Abs(root)
 	if err != nil {

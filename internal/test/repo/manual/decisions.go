@@ -19,7 +19,7 @@ func decisionTable(s *source) (string, error) {
 	}
 	rows := [][]string{{"", "decision"}}
 	for _, file := range files {
-		text, err := os.ReadFile(file) //nolint:gosec // a page of the module
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return "", err
 		}

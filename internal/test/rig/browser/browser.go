@@ -44,7 +44,6 @@ func New(t *testing.T) *Browser {
 		testservice.Lacking(t, "chromium", err.Error())
 	}
 	testservice.Used(t, "chromium", "headless")
-	//nolint:noctx,gosec // the cleanup closes it gracefully, before its directory is removed
 	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(), "--disable-gpu", "--disable-quic",
 		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server", "--hide-scrollbars")
 	if os.Geteuid() == 0 {

@@ -141,7 +141,7 @@ func (c *Cluster) Run(side int, args ...string) (*Process, error) {
 	if c.config.Command != nil {
 		return Start(c.config.Network, side, c.config.Command(side, args), c.LogFile(side))
 	}
-	cmd := exec.Command(c.config.Binary, args...) //nolint:gosec,noctx // the caller chose the program, and stops it with a signal
+	cmd := exec.Command(c.config.Binary, args...)
 	cmd.Env = Environ()
 	return Start(c.config.Network, side, cmd, c.LogFile(side))
 }

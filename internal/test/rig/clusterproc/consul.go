@@ -152,7 +152,7 @@ func askConsul(ctx context.Context, dial func(context.Context, string, string) (
 	if err != nil {
 		return nil, fmt.Errorf("clusterproc: consul: %w", err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // the body is only read
+	defer resp.Body.Close()
 	out, err := io.ReadAll(resp.Body)
 	switch {
 	case err != nil:

@@ -54,7 +54,7 @@ func Enter(env ...string) (code int, err error) {
 const probeArg = "clusterproc-probe"
 
 func entering(program string, args ...string) *exec.Cmd {
-	cmd := exec.Command(program, args...) //nolint:gosec,noctx // runs this binary, which exits by itself
+	cmd := exec.Command(program, args...)
 	cmd.Env = append(os.Environ(), enteredEnv+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	return cmd

@@ -21,11 +21,11 @@ type Process struct {
 // is stdout unless cmd.Stdout is set. On platforms with a parent-death signal, the command is
 // killed when this process exits for any reason.
 func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
-	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) //nolint:gosec // the caller's file
+	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("clusterproc: %w", err)
 	}
-	defer out.Close() //nolint:errcheck // the process has its own handle
+	defer out.Close()
 	if cmd.Stdout == nil {
 		cmd.Stdout = out
 	}

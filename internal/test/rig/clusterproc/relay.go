@@ -68,7 +68,7 @@ type relay struct {
 	dial    Dialer
 	through func(near net.Conn) []*gate
 	lis     net.Listener
-	ctx     context.Context //nolint:containedctx // ends when the relay is closed
+	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
@@ -97,7 +97,7 @@ func (r *relay) close() {
 
 // serve forwards one connection until it fails or both directions are closed.
 func (r *relay) serve(near net.Conn) {
-	defer near.Close() //nolint:errcheck // the connection is finished
+	defer near.Close()
 	gates := r.through(near)
 	if !r.pass(gates) {
 		return
@@ -106,7 +106,7 @@ func (r *relay) serve(near net.Conn) {
 	if err != nil {
 		return
 	}
-	defer far.Close() //nolint:errcheck // the connection is finished
+	defer far.Close()
 	stop := context.AfterFunc(r.ctx, func() {
 		_ = near.Close() // unblocks reads and writes
 		_ = far.Close()

@@ -40,7 +40,7 @@ func StartServers(ctx context.Context, network Network, sides int, folder, confi
 		for other := 1; other <= sides; other++ {
 			args = append(args, "-retry-join="+all.host(other))
 		}
-		cmd := exec.Command(binary, args...) //nolint:gosec,noctx // the program is trusted, and is stopped with a signal
+		cmd := exec.Command(binary, args...)
 		return Start(network, side, cmd, filepath.Join(folder, fmt.Sprintf("s%d.log", side)))
 	}
 	for side := 1; side <= sides; side++ {

@@ -59,7 +59,7 @@ func (p *Process) manage(ctx context.Context, method, path string, body, answer 
 	if err != nil {
 		return fmt.Errorf("consulproc: %s: %w", path, err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // the body is only read
+	defer resp.Body.Close()
 	said, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return fmt.Errorf("consulproc: %s: %w", path, err)

@@ -186,7 +186,7 @@ func (p *Process) Again(ctx context.Context) (*Process, error) {
 }
 
 func (p *Process) run() (err error) {
-	cmd := exec.Command(p.binary, p.args...) //nolint:noctx,gosec // the caller chose the program, and stops it with a signal
+	cmd := exec.Command(p.binary, p.args...)
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &p.log, &p.log, nodeproc.EndWithParent()
 	p.Life, err = nodeproc.StartTied(cmd, p.Log)
 	return err

@@ -16,8 +16,8 @@ type conn struct {
 	name     string
 	plan     *plan
 	up, down *pipe
-	near     context.Context //nolint:containedctx // the context of the client's end, which wire.Stream requires
-	far      context.Context //nolint:containedctx // the context of the server's end
+	near     context.Context
+	far      context.Context
 	leave    context.CancelFunc
 	gone     context.CancelFunc
 

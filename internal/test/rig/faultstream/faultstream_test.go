@@ -163,7 +163,7 @@ func drive(t *testing.T, n *Network, p *plan) (got, end string) {
 		}
 	}
 	f.Close()
-	for range answers { //nolint:revive // until the reader has ended
+	for range answers {
 	}
 	return strings.Join(all, " "), "silence"
 }

@@ -120,7 +120,7 @@ func (n *Network) Open(ctx context.Context) (wire.Stream, error) {
 	if c.plan.refused || !n.begin(c) {
 		return nil, errRefused
 	}
-	context.AfterFunc(c.near, clientEnd{c}.end) //nolint:contextcheck // c.near is derived from ctx
+	context.AfterFunc(c.near, clientEnd{c}.end)
 	return clientEnd{c}, nil
 }
 
@@ -156,7 +156,7 @@ func (n *Network) newStream(ctx context.Context) (*conn, error) {
 	if !served {
 		return nil, errRefused
 	}
-	r := rand.New(rand.NewPCG(n.seed, number)) //nolint:gosec // not used for security
+	r := rand.New(rand.NewPCG(n.seed, number))
 	p := calmPlan()
 	if !n.calm.Load() {
 		p = n.faults.newPlan(r)

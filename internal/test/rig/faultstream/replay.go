@@ -166,8 +166,8 @@ func (r *record) again(chance *rand.Rand) [][]byte {
 
 // replayLater replays some of c's frames on a new stream after a delay.
 func (n *Network) replayLater(c *conn, after time.Duration) {
-	r := rand.New(rand.NewPCG(n.seed^1, uint64(after)))   //nolint:gosec // not used for security
-	own := rand.New(rand.NewPCG(n.seed^2, uint64(after))) //nolint:gosec // not used for security
+	r := rand.New(rand.NewPCG(n.seed^1, uint64(after)))
+	own := rand.New(rand.NewPCG(n.seed^2, uint64(after)))
 	n.spawn(func() {
 		if n.pause(context.Background(), after) != nil {
 			return

@@ -28,7 +28,7 @@ func Ports(n int) ([]string, error) {
 	var ports []string
 	limit := firstEphemeral()
 	for failures := 0; len(ports) < n; {
-		port := strconv.Itoa(lowest + rand.N(limit-lowest)) //nolint:gosec // the port is not a secret
+		port := strconv.Itoa(lowest + rand.N(limit-lowest))
 		release, err := hold(port)
 		if err != nil {
 			if failures++; failures == maxFailures {
@@ -69,11 +69,11 @@ func address(port string) string { return net.JoinHostPort(host, port) }
 
 // hold binds the given port for TCP and UDP until the returned function is called.
 func hold(port string) (release func(), err error) {
-	tcp, err := net.Listen("tcp", address(port)) //nolint:noctx // binding does not block
+	tcp, err := net.Listen("tcp", address(port))
 	if err != nil {
 		return nil, err
 	}
-	udp, err := net.ListenPacket("udp", address(port)) //nolint:noctx // binding does not block
+	udp, err := net.ListenPacket("udp", address(port))
 	if err != nil {
 		_ = tcp.Close()
 		return nil, err

@@ -41,7 +41,7 @@ type link struct{ from, to string }
 // determines the jitter.
 func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
-		latency: latency, random: rand.New(rand.NewPCG(seed, 0)), changed: make(chan struct{}), //nolint:gosec // not used for security
+		latency: latency, random: rand.New(rand.NewPCG(seed, 0)), changed: make(chan struct{}),
 		listeners: make(map[string]*listener), conns: make(map[*conn]bool), cuts: make(map[link]int), delays: make(map[link]time.Duration),
 		rejects: make(map[link]int),
 	}

@@ -38,7 +38,7 @@ func Build(ctx context.Context, folder string, race bool, tags ...string) (strin
 		args = append(args, "-race")
 	}
 	args = append(args, "-tags="+strings.Join(tags, ","), "github.com/quern-io/quern/cmd/quern")
-	out, err := exec.CommandContext(ctx, "go", args...).CombinedOutput() //nolint:gosec // fixed arguments
+	out, err := exec.CommandContext(ctx, "go", args...).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("nodeproc: build: %w\n%s", err, out)
 	}
@@ -58,7 +58,6 @@ type Process struct {
 // Start starts a binary with the given arguments. Start does not wait for the program to become
 // ready, so the caller can kill the program during startup.
 func Start(binary string, args ...string) (*Process, error) {
-	//nolint:noctx,gosec // the caller chose the program, and stops it with a signal
 	return Run(exec.Command(binary, args...), "")
 }
 
@@ -78,7 +77,6 @@ func Run(cmd *exec.Cmd, data string) (*Process, error) {
 
 // Serve starts "quern serve" with a data directory and additional arguments.
 func Serve(binary, data string, args ...string) (*Process, error) {
-	//nolint:noctx,gosec // as above
 	return Run(exec.Command(binary, append([]string{"serve", "--data", data}, args...)...), data)
 }
 

@@ -43,7 +43,7 @@ func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bou
 	}
 	if root != "" {
 		copied := filepath.Join(b.home, "root")
-		if text, err := exec.CommandContext(ctx, "cp", "-R", root, copied).CombinedOutput(); err != nil { //nolint:gosec // the paths are trusted
+		if text, err := exec.CommandContext(ctx, "cp", "-R", root, copied).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("pgproc: copy: %w\n%s", err, text)
 		}
 		program = filepath.Join(copied, "usr/sbin/pgbouncer")
@@ -100,7 +100,7 @@ server_login_retry = 0.1
 func (b *Bouncer) file(name string) string { return filepath.Join(b.home, name) }
 
 func (b *Bouncer) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, args...) //nolint:gosec // the program is trusted
+	cmd := exec.CommandContext(ctx, program, args...)
 	b.server.arrange(cmd)
 	cmd.Dir, cmd.Env = b.home, append(cmd.Env, b.libraries) // overrides the server's library path
 	return cmd
@@ -111,7 +111,7 @@ func (b *Bouncer) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	return b.process.Until(ctx, func() bool {
-		conn, err := net.Dial("unix", b.file(".s.PGSQL."+bouncerPort)) //nolint:noctx // dialing a Unix socket does not block
+		conn, err := net.Dial("unix", b.file(".s.PGSQL."+bouncerPort))
 		return err == nil && conn.Close() == nil
 	})
 }

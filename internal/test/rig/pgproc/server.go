@@ -105,7 +105,7 @@ func (s *Server) initialize(ctx context.Context) error {
 // creates. A copy takes a twentieth of the CPU time of Server.initialize. As a side effect, all
 // servers in the run have the same system identifier.
 func (s *Server) copyFrom(ctx context.Context, template string) error {
-	lock, err := os.Create(template + ".lock") //nolint:gosec // the test run chose the path
+	lock, err := os.Create(template + ".lock")
 	if err != nil {
 		return fmt.Errorf("pgproc: %w", err)
 	}
@@ -113,7 +113,7 @@ func (s *Server) copyFrom(ctx context.Context, template string) error {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return fmt.Errorf("pgproc: %w", err)
 	}
-	if _, err := os.Stat(template); err == nil { //nolint:gosec // the test run chose the path
+	if _, err := os.Stat(template); err == nil {
 		return copyFolder(ctx, template, s.data())
 	}
 	if err := s.initialize(ctx); err != nil {
@@ -122,12 +122,12 @@ func (s *Server) copyFrom(ctx context.Context, template string) error {
 	if err := copyFolder(ctx, s.data(), template+".new"); err != nil {
 		return err
 	}
-	return os.Rename(template+".new", template) //nolint:gosec // as above
+	return os.Rename(template+".new", template)
 }
 
 // copyFolder copies a directory, preserving file ownership.
 func copyFolder(ctx context.Context, from, to string) error {
-	if out, err := exec.CommandContext(ctx, "cp", "-a", from, to).CombinedOutput(); err != nil { //nolint:gosec // the paths are trusted
+	if out, err := exec.CommandContext(ctx, "cp", "-a", from, to).CombinedOutput(); err != nil {
 		return fmt.Errorf("pgproc: copy: %w\n%s", err, out)
 	}
 	return nil
@@ -140,7 +140,7 @@ func (s *Server) adopt(ctx context.Context) error {
 	if errors.Is(err, os.ErrPermission) {
 		root := filepath.Join(s.bin, "../../../../..") // strips usr/lib/postgresql/15/bin
 		copied := filepath.Join(s.home, "server")
-		if text, err := exec.CommandContext(ctx, "cp", "-R", root, copied).CombinedOutput(); err != nil { //nolint:gosec // the paths are trusted
+		if text, err := exec.CommandContext(ctx, "cp", "-R", root, copied).CombinedOutput(); err != nil {
 			return fmt.Errorf("pgproc: copy: %w\n%s", err, text)
 		}
 		rel, err := filepath.Rel(root, s.bin)
@@ -161,7 +161,7 @@ func (s *Server) adopt(ctx context.Context) error {
 
 // run runs one of PostgreSQL's programs and returns its output.
 func (s *Server) run(ctx context.Context, name string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, name), args...) //nolint:gosec // the server's own programs
+	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, name), args...)
 	s.arrange(cmd)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -172,7 +172,7 @@ func (s *Server) run(ctx context.Context, name string, args ...string) (string, 
 
 // single runs a statement in single-user mode. The server must be stopped.
 func (s *Server) single(ctx context.Context, statement string) error {
-	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, "postgres"), "--single", "-F", "-D", s.data(), "postgres") //nolint:gosec // the server's own program
+	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, "postgres"), "--single", "-F", "-D", s.data(), "postgres")
 	s.arrange(cmd)
 	cmd.Stdin = strings.NewReader(statement + "\n")
 	if out, err := cmd.CombinedOutput(); err != nil || bytes.Contains(out, []byte("ERROR:")) {
@@ -235,7 +235,7 @@ func (s *Server) Start(ctx context.Context) error {
 	for _, setting := range s.settings {
 		args = append(args, "-c", setting)
 	}
-	cmd := exec.Command(filepath.Join(s.bin, "postgres"), args...) //nolint:gosec,noctx // the program is trusted, and is stopped with a signal
+	cmd := exec.Command(filepath.Join(s.bin, "postgres"), args...)
 	s.arrange(cmd)
 	cmd.Stdout, cmd.Stderr = log, log
 	p, err := launch(cmd, s.Log)

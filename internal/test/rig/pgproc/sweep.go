@@ -24,7 +24,7 @@ func (s *Server) own() error {
 func sweep() {
 	homes, _ := filepath.Glob(filepath.Join(os.TempDir(), prefix+"*")) // the pattern is well-formed
 	for _, home := range homes {
-		text, err := os.ReadFile(filepath.Join(home, ownerFile)) //nolint:gosec // the path is trusted
+		text, err := os.ReadFile(filepath.Join(home, ownerFile))
 		if err != nil {
 			continue
 		}

@@ -80,7 +80,7 @@ func run(ctx context.Context, quern string, servers int) (err error) {
 		if err != nil {
 			return err
 		}
-		defer all.Go(func() { end(node) }) //nolint:contextcheck // ctx has already ended when this runs
+		defer all.Go(func() { end(node) })
 	}
 	if err := spread(ctx, quern, urls[1:]); err != nil {
 		return err
@@ -97,7 +97,7 @@ func spread(ctx context.Context, quern string, urls []string) error {
 		return nil
 	}
 	store := func(args ...string) ([]byte, error) {
-		out, err := exec.CommandContext(ctx, quern, append(args, "--addr", "127.0.0.1:7401")...).Output() //nolint:gosec // the program is trusted
+		out, err := exec.CommandContext(ctx, quern, append(args, "--addr", "127.0.0.1:7401")...).Output()
 		if failed, ok := errors.AsType[*exec.ExitError](err); ok {
 			err = fmt.Errorf("%w: %s", err, failed.Stderr)
 		}
@@ -116,17 +116,17 @@ func spread(ctx context.Context, quern string, urls []string) error {
 // start starts a node and waits until the node has joined the cluster.
 func start(ctx context.Context, quern, folder string, n int, store, consul string) (*nodeproc.Life, error) {
 	logFile := filepath.Join(folder, fmt.Sprintf("n%d.log", n))
-	out, err := os.Create(logFile) //nolint:gosec // the path is trusted
+	out, err := os.Create(logFile)
 	if err != nil {
 		return nil, err
 	}
-	defer out.Close() //nolint:errcheck // the node has its own descriptor
+	defer out.Close()
 	data := filepath.Join(folder, fmt.Sprintf("n%d", n))
-	cmd := exec.Command(quern, "serve", "--store", store, "--consul", consul, "--cluster", "play", "--node", fmt.Sprintf("n%d", n), //nolint:gosec,noctx // the program is trusted, and is stopped with a signal
+	cmd := exec.Command(quern, "serve", "--store", store, "--consul", consul, "--cluster", "play", "--node", fmt.Sprintf("n%d", n),
 		"--data", data, "--listen", fmt.Sprintf("127.0.0.1:740%d", n), "--http", fmt.Sprintf("127.0.0.1:750%d", n))
 	cmd.Stdout, cmd.Stderr = out, out
 	said := func() string {
-		text, _ := os.ReadFile(logFile) //nolint:gosec // the path is trusted
+		text, _ := os.ReadFile(logFile)
 		return string(text)
 	}
 	node, err := nodeproc.StartTied(cmd, said)

@@ -60,7 +60,7 @@ func Start(tb testing.TB) *Server {
 	for i, part := range []string{"master", "volume", "filer", "s3"} {
 		args = append(args, "-"+part+".port="+ports[2*i], "-"+part+".port.grpc="+ports[2*i+1])
 	}
-	cmd := exec.CommandContext(context.WithoutCancel(tb.Context()), binary, args...) //nolint:gosec // the program is the test's own server
+	cmd := exec.CommandContext(context.WithoutCancel(tb.Context()), binary, args...)
 	cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
 	p, err := nodeproc.Run(cmd, "")
 	if err != nil {
@@ -79,7 +79,7 @@ func Start(tb testing.TB) *Server {
 	tb.Setenv("AWS_ACCESS_KEY_ID", s.KeyID)
 	tb.Setenv("AWS_SECRET_ACCESS_KEY", s.KeySecret)
 	tb.Setenv("AWS_ENDPOINT_URL_S3", s.Endpoint)
-	version, _ := exec.CommandContext(tb.Context(), binary, "version").Output() //nolint:gosec // as above
+	version, _ := exec.CommandContext(tb.Context(), binary, "version").Output()
 	first, _, _ := strings.Cut(string(version), "\n")
 	testservice.Used(tb, "seaweedfs", first)
 	return s

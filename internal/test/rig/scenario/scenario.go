@@ -35,7 +35,7 @@ func Test(t *testing.T, pattern string, start func(*testing.T) Machine) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			content, err := os.ReadFile(file) //nolint:gosec // the test's own file
+			content, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -67,11 +67,11 @@ func read(tb testing.TB, pair *certs.Pair) Pair {
 	if err := pair.Write(folder, "a", false); err != nil {
 		tb.Fatal(err)
 	}
-	cert, err := os.ReadFile(filepath.Join(folder, "a.crt")) //nolint:gosec // the test's own file
+	cert, err := os.ReadFile(filepath.Join(folder, "a.crt"))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	key, err := os.ReadFile(filepath.Join(folder, "a.key")) //nolint:gosec // as above
+	key, err := os.ReadFile(filepath.Join(folder, "a.key"))
 	if err != nil {
 		tb.Fatal(err)
 	}

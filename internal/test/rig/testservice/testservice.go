@@ -54,7 +54,7 @@ func note(tb testing.TB, verb, name, detail string) {
 	if path == "" {
 		return
 	}
-	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY|os.O_CREATE, 0o600) //nolint:gosec // the person who runs the tests chose the path
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		tb.Logf("cannot write the services report: %v", err)
 		return

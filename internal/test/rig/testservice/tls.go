@@ -23,7 +23,7 @@ import (
 func PostgresTLS(tb testing.TB, authority *testcert.Authority, settings ...string) (server *pgproc.Server, host string) {
 	tb.Helper()
 	// Give each server its own loopback address.
-	host = fmt.Sprintf("127.%d.%d.%d", 64+rand.N(128), rand.N(256), 1+rand.N(254)) //nolint:gosec // not used for security
+	host = fmt.Sprintf("127.%d.%d.%d", 64+rand.N(128), rand.N(256), 1+rand.N(254))
 	server = Postgres(tb, append([]string{"listen_addresses=" + host}, settings...)...)
 	pair := authority.Issue(tb, host, "postgres.test")
 	const rules = "local all locked scram-sha-256\nlocal all all trust\nlocal replication all trust\n" +
@@ -91,7 +91,7 @@ func ConsulRules(tb testing.TB) string {
 		tb.Fatal(err)
 	}
 	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
-		page, err := os.ReadFile(filepath.Join(folder, "docs", "operations.md")) //nolint:gosec // a page of the module
+		page, err := os.ReadFile(filepath.Join(folder, "docs", "operations.md"))
 		if err != nil {
 			continue
 		}
