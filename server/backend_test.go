@@ -216,6 +216,7 @@ func start(tb testing.TB, b server.Backend, change ...func(*server.Config)) *ser
 		Backend: b, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0",
 		Logger: slog.New(slog.DiscardHandler), Metrics: metrics.NewSet(),
 	}
+	cfg.Admin, _ = b.(server.Admin)
 	for _, c := range change {
 		c(&cfg)
 	}

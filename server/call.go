@@ -30,6 +30,7 @@ type transport interface {
 // core holds the state that all calls share. Its fields do not change after New.
 type core struct {
 	backend Backend
+	admin   Admin
 	log     *slog.Logger
 	limiter *limiter
 	watches *watchTable

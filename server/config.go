@@ -19,7 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Backend implements the operations behind the services. All methods may be called concurrently.
+// Backend runs operations and watches, and describes its node. All methods may be called concurrently.
 // The methods should return a *failure.Error or a context error; any other error is logged and
 // reported to the client as INTERNAL.
 type Backend interface {
@@ -46,38 +46,9 @@ type Backend interface {
 	// backend are rejected.
 	Name() string
 	Shards() uint32
-	// Status lists the nodes.
-	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
-	// Where returns a key's owner. It fails with INVALID_KEY if the key is invalid.
-	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
 	// Routes returns the owner of each shard. If the table still has the given version, the
 	// response only marks the table as unchanged.
 	Routes(ctx context.Context, version uint64) (*quernv1.ClusterServiceRoutesResponse, error)
-	// SetNodeState tells a node to be ready, cordoned or draining.
-	SetNodeState(ctx context.Context, node, state string) error
-	// ListKeys returns one page of the keys of a kind.
-	ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error)
-	// GetKeys reads the values of many keys of a kind.
-	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
-	// ExportKeys returns one page of stored keys and their data. CompareKeys reports how the given
-	// keys compare with the stored keys, without importing anything.
-	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
-	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
-	// PauseGrains suspends the delivery of messages to user-defined grains on all nodes, and
-	// ResumeGrains resumes the delivery.
-	PauseGrains(ctx context.Context) error
-	ResumeGrains(ctx context.Context) error
-	// ListStuck, RetryMessages and DropMessages implement MessageService.
-	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)
-	RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error)
-	DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error)
-	// BackupStep implements MaintenanceService.Backup.
-	BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
-	// StoreStatus and ChangeStore implement StoreService.
-	StoreStatus(ctx context.Context, in *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error)
-	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
-	// Diagnose implements MaintenanceService.Diagnose.
-	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
 	// Activity implements MaintenanceService.Activity. The response is shared with other callers
 	// and must not be modified.
 	Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error)
@@ -106,6 +77,9 @@ const (
 type Config struct {
 	// Backend is required.
 	Backend Backend
+	// Admin serves the administrative calls. If Admin is nil, they fail with the error of
+	// Backend.Ready, or with UNKNOWN_METHOD if the backend is ready.
+	Admin Admin
 	// Listen is the HOST:PORT of the gRPC listener, and HTTP is the HOST:PORT of the HTTP
 	// listener. Port 0 picks a free port. An empty address disables that listener.
 	Listen, HTTP string

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/openapi"
@@ -33,21 +32,19 @@ func (c *core) visibleAPIs(ctx context.Context) []kind.API {
 	return visible
 }
 
-func listKinds(ctx context.Context, c *caller, in *quernv1.KindServiceListRequest) (*quernv1.KindServiceListResponse, error) {
-	return ask(ctx, c, in, func(ctx context.Context, _ *handles.Origin) (*quernv1.KindServiceListResponse, error) {
-		out := new(quernv1.KindServiceListResponse)
-		for _, api := range c.visibleAPIs(ctx) {
-			listed := &quernv1.ListedKind{Name: api.Name}
-			for _, m := range api.Methods {
-				listed.Methods = append(listed.Methods, &quernv1.ListedMethod{
-					Name: m.Name, Write: m.Write, Slow: m.Slow, Internal: m.Internal,
-					RequestType: openapi.TypeName(m.Request), ReplyType: openapi.TypeName(m.Reply), SampleRequest: openapi.Sample(m.Request),
-				})
-			}
-			out.Kinds = append(out.Kinds, listed)
+func listKinds(ctx context.Context, c *caller, _ *quernv1.KindServiceListRequest) (*quernv1.KindServiceListResponse, error) {
+	out := new(quernv1.KindServiceListResponse)
+	for _, api := range c.visibleAPIs(ctx) {
+		listed := &quernv1.ListedKind{Name: api.Name}
+		for _, m := range api.Methods {
+			listed.Methods = append(listed.Methods, &quernv1.ListedMethod{
+				Name: m.Name, Write: m.Write, Slow: m.Slow, Internal: m.Internal,
+				RequestType: openapi.TypeName(m.Request), ReplyType: openapi.TypeName(m.Reply), SampleRequest: openapi.Sample(m.Request),
+			})
 		}
-		return out, nil
-	})
+		out.Kinds = append(out.Kinds, listed)
+	}
+	return out, nil
 }
 
 // serveOpenAPI serves the document of the methods and feeds that the caller may use.

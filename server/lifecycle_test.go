@@ -95,7 +95,7 @@ func TestStopCutsOffAtItsDeadline(t *testing.T) {
 		<-ctx.Done() // never replies
 		return ctx.Err()
 	}}
-	s := server.New(server.Config{Backend: b, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
+	s := server.New(server.Config{Backend: b, Admin: b, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
 	if err := s.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}

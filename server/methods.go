@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"net/http"
+	"path"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
@@ -69,38 +70,38 @@ var services = []service{
 		operation[quernv1.TransactionServiceCommitRequest, quernv1.TransactionServiceCommitResponse](handles.TransactionCommit),
 	}},
 	{&quernv1.KeyService_ServiceDesc, []endpoint{
-		answered("key", "List", quernv1.KeyService_List_FullMethodName, Backend.ListKeys),
-		answered("key", "Get", quernv1.KeyService_Get_FullMethodName, Backend.GetKeys),
+		administered("key", quernv1.KeyService_List_FullMethodName, admin.ListKeys),
+		administered("key", quernv1.KeyService_Get_FullMethodName, admin.GetKeys),
 	}},
 	{&quernv1.KindService_ServiceDesc, []endpoint{
-		unary(&handles.Method{Kind: "kind", Name: "List", Procedure: quernv1.KindService_List_FullMethodName}, listKinds),
+		answered("kind", quernv1.KindService_List_FullMethodName, listKinds),
 	}},
 	{&quernv1.MessageService_ServiceDesc, []endpoint{
-		answered("message", "List", quernv1.MessageService_List_FullMethodName, Backend.ListStuck),
-		answered("message", "Retry", quernv1.MessageService_Retry_FullMethodName, Backend.RetryMessages),
-		answered("message", "Drop", quernv1.MessageService_Drop_FullMethodName, Backend.DropMessages),
+		administered("message", quernv1.MessageService_List_FullMethodName, admin.ListStuck),
+		administered("message", quernv1.MessageService_Retry_FullMethodName, admin.RetryMessages),
+		administered("message", quernv1.MessageService_Drop_FullMethodName, admin.DropMessages),
 	}},
 	{&quernv1.ClusterService_ServiceDesc, []endpoint{
-		unary(&handles.Method{Kind: "cluster", Name: "Status", Procedure: quernv1.ClusterService_Status_FullMethodName}, clusterStatus),
-		unary(&handles.Method{Kind: "cluster", Name: "Where", Procedure: quernv1.ClusterService_Where_FullMethodName}, clusterWhere),
-		unary(&handles.Method{Kind: "cluster", Name: "Routes", Procedure: quernv1.ClusterService_Routes_FullMethodName}, clusterRoutes),
-		unary(&handles.Method{Kind: "cluster", Name: "SetNodeState", Procedure: quernv1.ClusterService_SetNodeState_FullMethodName}, clusterSetNodeState),
+		administered("cluster", quernv1.ClusterService_Status_FullMethodName, admin.Status),
+		administered("cluster", quernv1.ClusterService_Where_FullMethodName, admin.Where),
+		answered("cluster", quernv1.ClusterService_Routes_FullMethodName, clusterRoutes),
+		administered("cluster", quernv1.ClusterService_SetNodeState_FullMethodName, admin.SetNodeState),
 	}},
 	{&quernv1.TransferService_ServiceDesc, []endpoint{
-		answered(handles.KindTransfer, "Export", quernv1.TransferService_Export_FullMethodName, Backend.ExportKeys),
-		answered(handles.KindTransfer, "Compare", quernv1.TransferService_Compare_FullMethodName, Backend.CompareKeys),
+		administered(handles.KindTransfer, quernv1.TransferService_Export_FullMethodName, admin.ExportKeys),
+		administered(handles.KindTransfer, quernv1.TransferService_Compare_FullMethodName, admin.CompareKeys),
 		operation[quernv1.TransferServiceImportRequest, quernv1.TransferServiceImportResponse](handles.ImportKeys),
 	}},
 	{&quernv1.MaintenanceService_ServiceDesc, []endpoint{
-		unary(&handles.Method{Kind: "maintenance", Name: "PauseGrains", Procedure: quernv1.MaintenanceService_PauseGrains_FullMethodName}, pauseGrains),
-		unary(&handles.Method{Kind: "maintenance", Name: "ResumeGrains", Procedure: quernv1.MaintenanceService_ResumeGrains_FullMethodName}, resumeGrains),
-		answered("maintenance", "Backup", quernv1.MaintenanceService_Backup_FullMethodName, Backend.BackupStep),
-		answered("maintenance", "Diagnose", quernv1.MaintenanceService_Diagnose_FullMethodName, Backend.Diagnose),
-		answered("maintenance", "Activity", quernv1.MaintenanceService_Activity_FullMethodName, Backend.Activity),
+		administered("maintenance", quernv1.MaintenanceService_PauseGrains_FullMethodName, admin.PauseGrains),
+		administered("maintenance", quernv1.MaintenanceService_ResumeGrains_FullMethodName, admin.ResumeGrains),
+		administered("maintenance", quernv1.MaintenanceService_Backup_FullMethodName, admin.BackupStep),
+		administered("maintenance", quernv1.MaintenanceService_Diagnose_FullMethodName, admin.Diagnose),
+		answered("maintenance", quernv1.MaintenanceService_Activity_FullMethodName, activity),
 	}},
 	{&quernv1.StoreService_ServiceDesc, []endpoint{
-		answered("store", "Status", quernv1.StoreService_Status_FullMethodName, Backend.StoreStatus),
-		answered("store", "Change", quernv1.StoreService_Change_FullMethodName, Backend.ChangeStore),
+		administered("store", quernv1.StoreService_Status_FullMethodName, admin.StoreStatus),
+		administered("store", quernv1.StoreService_Change_FullMethodName, admin.ChangeStore),
 	}},
 }
 
@@ -125,15 +126,6 @@ func unary[Q, R any, PQ message[Q]](m *handles.Method, call func(context.Context
 			return connect.NewUnaryHandlerSimple(m.Procedure, func(ctx context.Context, in *Q) (*R, error) { return call(ctx, c, in) }, options...)
 		},
 	}
-}
-
-// answered returns the endpoint for a method that the node serves itself by calling a method of
-// its Backend.
-func answered[Q, R any, PQ message[Q]](kind, name, procedure string, answer func(Backend, context.Context, *Q) (*R, error)) endpoint {
-	m := &handles.Method{Kind: kind, Name: name, Procedure: procedure}
-	return unary[Q, R, PQ](m, func(ctx context.Context, c *caller, in *Q) (*R, error) {
-		return ask(ctx, c, PQ(in), func(ctx context.Context, _ *handles.Origin) (*R, error) { return answer(c.backend, ctx, in) })
-	})
 }
 
 // operation returns the endpoint for a method of a built-in kind.
@@ -201,44 +193,23 @@ func (o *invocation) run(ctx context.Context, b Backend) error {
 	return b.Invoke(ctx, (*handles.Operation)(o))
 }
 
-// ask runs a call that is addressed to the node itself. ask first verifies that this node is the
-// intended target, even if the node is overloaded. The function argument does the work, and sets
-// the origin if the response concerns a shard.
-func ask[R any](ctx context.Context, c *caller, in proto.Message, call func(context.Context, *handles.Origin) (*R, error)) (out *R, err error) {
-	if refused := c.verifyTarget(ctx); refused != nil {
-		c.metrics.fail(refused.Reason)
-		return nil, c.transport.fail(ctx, refused)
-	}
-	var origin handles.Origin
-	err = c.run(ctx, in, &origin, workFunc(func(ctx context.Context, _ Backend) (err error) {
-		out, err = call(ctx, &origin)
-		return err
-	}))
-	return out, err
-}
-
-func clusterStatus(ctx context.Context, c *caller, in *quernv1.ClusterServiceStatusRequest) (*quernv1.ClusterServiceStatusResponse, error) {
-	return ask(ctx, c, in, func(ctx context.Context, _ *handles.Origin) (*quernv1.ClusterServiceStatusResponse, error) {
-		return c.backend.Status(ctx)
-	})
-}
-
-func clusterWhere(ctx context.Context, c *caller, in *quernv1.ClusterServiceWhereRequest) (*quernv1.ClusterServiceWhereResponse, error) {
-	return ask(ctx, c, in, func(ctx context.Context, origin *handles.Origin) (*quernv1.ClusterServiceWhereResponse, error) {
-		out, err := c.backend.Where(ctx, in.GetKey())
-		*origin = handles.Origin{Node: out.GetNode(), Shard: out.GetShard(), Epoch: out.GetEpoch()}
+// answered returns the endpoint for a method that is addressed to the node itself. The endpoint first
+// verifies that this node is the intended target, even if the node is overloaded.
+func answered[Q, R any, PQ message[Q]](kind, procedure string, answer func(context.Context, *caller, *Q) (*R, error)) endpoint {
+	m := &handles.Method{Kind: kind, Name: path.Base(procedure), Procedure: procedure}
+	return unary[Q, R, PQ](m, func(ctx context.Context, c *caller, in *Q) (out *R, err error) {
+		if refused := c.verifyTarget(ctx); refused != nil {
+			c.metrics.fail(refused.Reason)
+			return nil, c.transport.fail(ctx, refused)
+		}
+		var origin handles.Origin
+		err = c.run(ctx, PQ(in), &origin, workFunc(func(ctx context.Context, _ Backend) (err error) {
+			out, err = answer(ctx, c, in)
+			if where, ok := any(out).(*quernv1.ClusterServiceWhereResponse); ok { // the only response about one shard
+				origin = handles.Origin{Node: where.GetNode(), Shard: where.GetShard(), Epoch: where.GetEpoch()}
+			}
+			return err
+		}))
 		return out, err
-	})
-}
-
-func clusterSetNodeState(ctx context.Context, c *caller, in *quernv1.ClusterServiceSetNodeStateRequest) (*quernv1.ClusterServiceSetNodeStateResponse, error) {
-	return ask(ctx, c, in, func(ctx context.Context, _ *handles.Origin) (*quernv1.ClusterServiceSetNodeStateResponse, error) {
-		return new(quernv1.ClusterServiceSetNodeStateResponse), c.backend.SetNodeState(ctx, in.GetNode(), in.GetState())
-	})
-}
-
-func clusterRoutes(ctx context.Context, c *caller, in *quernv1.ClusterServiceRoutesRequest) (*quernv1.ClusterServiceRoutesResponse, error) {
-	return ask(ctx, c, in, func(ctx context.Context, _ *handles.Origin) (*quernv1.ClusterServiceRoutesResponse, error) {
-		return c.backend.Routes(ctx, in.GetVersion())
 	})
 }

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"path"
 	"strconv"
 	"time"
 
@@ -180,13 +179,10 @@ var peerMethods = []endpoint{
 
 // peerMethod returns the endpoint of a method that only nodes may call.
 func peerMethod[Q, R any, PQ message[Q]](procedure string, do func(Peer, context.Context, *Q) (*R, error)) endpoint {
-	m := &handles.Method{Kind: "peer", Name: path.Base(procedure), Procedure: procedure}
-	return unary[Q, R, PQ](m, func(ctx context.Context, c *caller, in *Q) (*R, error) {
-		return ask(ctx, c, PQ(in), func(ctx context.Context, _ *handles.Origin) (*R, error) {
-			if !c.fromNode(ctx) {
-				return nil, c.errNotNode()
-			}
-			return do(c.peers, ctx, in)
-		})
+	return answered[Q, R, PQ]("peer", procedure, func(ctx context.Context, c *caller, in *Q) (*R, error) {
+		if !c.fromNode(ctx) {
+			return nil, c.errNotNode()
+		}
+		return do(c.peers, ctx, in)
 	})
 }

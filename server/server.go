@@ -72,7 +72,7 @@ func New(cfg Config) *Server {
 // newCore returns the core for a configuration that has its defaults applied.
 func newCore(cfg Config) *core {
 	c := &core{
-		backend: cfg.Backend, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
+		backend: cfg.Backend, admin: cfg.Admin, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
 		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
 		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads, apis: cfg.APIs, tracer: cfg.Tracer,
 		intercept: cfg.Intercept, isWatch: cfg.Watches, timedCursors: cfg.TimedCursors, writeTimeout: cfg.WriteTimeout,

@@ -123,7 +123,7 @@ func TestFramesCountAsConnections(t *testing.T) {
 func TestStopCutsFramesOff(t *testing.T) {
 	t.Parallel()
 	b := newHeldBackend()
-	s := server.New(server.Config{Backend: b, Listen: "127.0.0.1:0"})
+	s := server.New(server.Config{Backend: b, Admin: b, Listen: "127.0.0.1:0"})
 	if err := s.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}

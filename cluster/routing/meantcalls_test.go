@@ -29,7 +29,7 @@ func alike(t *testing.T, w *testCluster) map[string]string {
 	other.cluster = [16]byte{2}
 	elsewhere := other.start(t, "b")
 	other.give("b", 1)
-	lone := server.New(server.Config{Backend: loneNode{elsewhere}, Listen: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	lone := server.New(server.Config{Backend: loneNode{elsewhere}, Admin: elsewhere, Listen: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
 	if err := lone.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}

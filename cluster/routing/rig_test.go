@@ -89,8 +89,11 @@ func (v *view) Members() []routing.Member { return v.members }
 func (v *view) Fresh() bool               { return v.fresh }
 func (v *view) Changed() <-chan struct{}  { return v.changed }
 
-// unasked supplies the methods of server.Backend that no test calls.
-type unasked struct{ server.Backend }
+// unasked supplies the methods of server.Backend and server.Admin that no test calls.
+type unasked struct {
+	server.Backend
+	server.Admin
+}
 
 // A node combines a Local and a router into a server backend.
 type node struct {
@@ -253,7 +256,7 @@ func (w *testCluster) start(tb testing.TB, name string) *node {
 		tb.Fatal(err)
 	}
 	n.Router = r
-	n.srv = server.New(server.Config{Backend: n, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	n.srv = server.New(server.Config{Backend: n, Admin: n, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
 	if err := n.srv.Start(tb.Context()); err != nil {
 		tb.Fatal(err)
 	}

@@ -163,7 +163,7 @@ func (m *member) start(ctx context.Context) error {
 	if m.replica != nil {
 		m.replica.router.Store(m.router)
 	}
-	if err := n.listen(ctx, memberBackend{m.router, m}); err != nil {
+	if err := n.listen(ctx, memberBackend{m.router, m}, n); err != nil {
 		return err
 	}
 	var failing func() error

@@ -202,11 +202,11 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.claim(ctx); err != nil {
 		return err
 	}
-	return n.listen(ctx, backend{n})
+	return n.listen(ctx, backend{n}, n)
 }
 
 // listen opens the configured listeners.
-func (n *Node) listen(ctx context.Context, b server.Backend) error {
+func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin) error {
 	if n.cfg.Listen == "" && n.cfg.HTTP == "" {
 		return nil
 	}
@@ -215,7 +215,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend) error {
 		store = n.member.replica.serve
 	}
 	n.server = server.New(server.Config{
-		Store: store, Backend: b, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(),

@@ -25,69 +25,6 @@ func (b memberBackend) Invoke(ctx context.Context, op *handles.Operation) error 
 	return backend{b.member.node}.Invoke(ctx, op)
 }
 
-// Status implements server.Backend.
-func (b memberBackend) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
-	return b.member.node.Status(ctx)
-}
-
-// Where implements server.Backend.
-func (b memberBackend) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
-	return b.member.node.Where(ctx, key)
-}
-
-// ListKeys implements server.Backend.
-func (b memberBackend) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
-	return b.member.node.ListKeys(ctx, in)
-}
-
-// ExportKeys implements server.Backend.
-func (b memberBackend) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	return b.member.node.ExportKeys(ctx, in)
-}
-
-// CompareKeys implements server.Backend.
-func (b memberBackend) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
-	return b.member.node.CompareKeys(ctx, in)
-}
-
-// PauseGrains implements server.Backend.
-func (b memberBackend) PauseGrains(ctx context.Context) error { return b.member.node.PauseGrains(ctx) }
-
-// ResumeGrains implements server.Backend.
-func (b memberBackend) ResumeGrains(ctx context.Context) error {
-	return b.member.node.ResumeGrains(ctx)
-}
-
-// BackupStep implements server.Backend.
-func (b memberBackend) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
-	return b.member.node.BackupStep(ctx, in)
-}
-
-// StoreStatus implements server.Backend.
-func (b memberBackend) StoreStatus(ctx context.Context, in *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
-	return b.member.node.StoreStatus(ctx, in)
-}
-
-// ChangeStore implements server.Backend.
-func (b memberBackend) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
-	return b.member.node.ChangeStore(ctx, in)
-}
-
-// Diagnose implements server.Backend.
-func (b memberBackend) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
-	return b.member.node.Diagnose(ctx, in)
-}
-
-// SetNodeState implements server.Backend.
-func (b memberBackend) SetNodeState(ctx context.Context, node, state string) error {
-	return b.member.node.SetNodeState(ctx, node, state)
-}
-
-// GetKeys implements server.Backend.
-func (b memberBackend) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
-	return b.member.node.GetKeys(ctx, in)
-}
-
 // Ready implements server.Backend.
 func (b memberBackend) Ready() error { return b.member.ready() }
 

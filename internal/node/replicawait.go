@@ -27,7 +27,7 @@ func (w *waitingRoom) wait(ctx context.Context, why string) {
 	if w.why.Swap(&why) != nil {
 		return
 	}
-	if err := w.node.listen(ctx, w); err != nil {
+	if err := w.node.listen(ctx, w, nil); err != nil {
 		w.node.cfg.Logger.WarnContext(ctx, "cannot listen while waiting for the store", slog.Any("err", err))
 	}
 }
@@ -63,11 +63,8 @@ func (w *waitingRoom) Name() string { return w.node.cfg.Node }
 func (*waitingRoom) Shards() uint32 { return 0 }
 func (*waitingRoom) EndWaits()      {}
 
-func (w *waitingRoom) Invoke(context.Context, *handles.Operation) error   { return w.Ready() }
-func (w *waitingRoom) Watch(context.Context, *handles.Watch) error        { return w.Ready() }
-func (w *waitingRoom) SetNodeState(context.Context, string, string) error { return w.Ready() }
-func (w *waitingRoom) PauseGrains(context.Context) error                  { return w.Ready() }
-func (w *waitingRoom) ResumeGrains(context.Context) error                 { return w.Ready() }
+func (w *waitingRoom) Invoke(context.Context, *handles.Operation) error { return w.Ready() }
+func (w *waitingRoom) Watch(context.Context, *handles.Watch) error      { return w.Ready() }
 
 func (w *waitingRoom) OpenSession(_ uint32, done func(string, uint64, error))    { done("", 0, w.Ready()) }
 func (w *waitingRoom) CloseSession(_ uint32, _ string, done func(uint64, error)) { done(0, w.Ready()) }
@@ -81,58 +78,6 @@ func (w *waitingRoom) SubmitWait(o *handles.Operation, deadline time.Time, done 
 	return nil
 }
 
-func (w *waitingRoom) Status(context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) Where(context.Context, string) (*quernv1.ClusterServiceWhereResponse, error) {
-	return nil, w.Ready()
-}
-
 func (w *waitingRoom) Routes(context.Context, uint64) (*quernv1.ClusterServiceRoutesResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) ListKeys(context.Context, *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) CompareKeys(context.Context, *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) RetryMessages(context.Context, *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) DropMessages(context.Context, *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) StoreStatus(context.Context, *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
-	return nil, w.Ready()
-}
-
-func (w *waitingRoom) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	return nil, w.Ready()
 }

@@ -136,18 +136,3 @@ func messageOperation(method string, ref *quernv1.MessageRef) *handles.Operation
 		Request: &quernv1.GrainCommand{Kind: ref.GetKind(), Key: ref.GetKey(), Method: method, Request: id, Encoding: quernv1.Encoding_ENCODING_JSON},
 	}
 }
-
-// ListStuck implements server.Backend.
-func (b memberBackend) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
-	return b.member.node.ListStuck(ctx, in)
-}
-
-// RetryMessages implements server.Backend.
-func (b memberBackend) RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
-	return b.member.node.RetryMessages(ctx, in)
-}
-
-// DropMessages implements server.Backend.
-func (b memberBackend) DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
-	return b.member.node.DropMessages(ctx, in)
-}

@@ -1,0 +1,86 @@
+package server
+
+import (
+	"context"
+
+	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Admin serves the calls with which operators and their tools inspect and maintain a cluster. The
+// rules of [Backend] for concurrency and errors apply.
+type Admin interface {
+	// Status lists the nodes.
+	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
+	// Where returns a key's owner. It fails with INVALID_KEY if the key is invalid.
+	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
+	// SetNodeState tells a node to be ready, cordoned or draining.
+	SetNodeState(ctx context.Context, node, state string) error
+	// ListKeys returns one page of the keys of a kind.
+	ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error)
+	// GetKeys reads the values of many keys of a kind.
+	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
+	// ExportKeys returns one page of stored keys and their data. CompareKeys reports how the given
+	// keys compare with the stored keys, without importing anything.
+	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
+	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
+	// PauseGrains suspends the delivery of messages to user-defined grains on all nodes, and
+	// ResumeGrains resumes the delivery.
+	PauseGrains(ctx context.Context) error
+	ResumeGrains(ctx context.Context) error
+	// ListStuck, RetryMessages and DropMessages implement MessageService.
+	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)
+	RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error)
+	DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error)
+	// BackupStep implements MaintenanceService.Backup.
+	BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
+	// StoreStatus and ChangeStore implement StoreService.
+	StoreStatus(ctx context.Context, in *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error)
+	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
+	// Diagnose implements MaintenanceService.Diagnose.
+	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
+}
+
+// admin gives every method of an Admin the signature of its procedure.
+type admin struct{ Admin }
+
+// administered returns the endpoint for a method that Config.Admin serves.
+func administered[Q, R any, PQ message[Q]](kind, procedure string, answer func(admin, context.Context, *Q) (*R, error)) endpoint {
+	return answered[Q, R, PQ](kind, procedure, func(ctx context.Context, c *caller, in *Q) (*R, error) {
+		if c.admin != nil {
+			return answer(admin{c.admin}, ctx, in)
+		}
+		if err := c.backend.Ready(); err != nil {
+			return nil, err
+		}
+		return nil, failure.New(failure.UnknownMethod, "this node has no method %s", procedure)
+	})
+}
+
+func (a admin) Status(ctx context.Context, _ *quernv1.ClusterServiceStatusRequest) (*quernv1.ClusterServiceStatusResponse, error) {
+	return a.Admin.Status(ctx)
+}
+
+func (a admin) Where(ctx context.Context, in *quernv1.ClusterServiceWhereRequest) (*quernv1.ClusterServiceWhereResponse, error) {
+	return a.Admin.Where(ctx, in.GetKey())
+}
+
+func (a admin) SetNodeState(ctx context.Context, in *quernv1.ClusterServiceSetNodeStateRequest) (*quernv1.ClusterServiceSetNodeStateResponse, error) {
+	return new(quernv1.ClusterServiceSetNodeStateResponse), a.Admin.SetNodeState(ctx, in.GetNode(), in.GetState())
+}
+
+func (a admin) PauseGrains(ctx context.Context, _ *quernv1.MaintenanceServicePauseGrainsRequest) (*quernv1.MaintenanceServicePauseGrainsResponse, error) {
+	return new(quernv1.MaintenanceServicePauseGrainsResponse), a.Admin.PauseGrains(ctx)
+}
+
+func (a admin) ResumeGrains(ctx context.Context, _ *quernv1.MaintenanceServiceResumeGrainsRequest) (*quernv1.MaintenanceServiceResumeGrainsResponse, error) {
+	return new(quernv1.MaintenanceServiceResumeGrainsResponse), a.Admin.ResumeGrains(ctx)
+}
+
+func clusterRoutes(ctx context.Context, c *caller, in *quernv1.ClusterServiceRoutesRequest) (*quernv1.ClusterServiceRoutesResponse, error) {
+	return c.backend.Routes(ctx, in.GetVersion())
+}
+
+func activity(ctx context.Context, c *caller, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	return c.backend.Activity(ctx, in)
+}
