@@ -1,0 +1,189 @@
+// Package faultstore wraps a store so that tests can fail, block, delay, change or count its calls.
+//
+// A hook runs instead of a method of the store. It receives the call's arguments, which it may
+// replace, and passes the call on with Do:
+//
+//	store := faultstore.Durable(8)
+//	store.OnScan(func(scan faultstore.Scan) error {
+//		if scan.Shard == 3 {
+//			return faultstore.ErrInjected
+//		}
+//		return scan.Do()
+//	})
+//	store.OnCommit(faultstore.Refuse)
+//
+// A hook may be replaced at any time, also by itself, and nil removes it. A call keeps the hook that
+// it started with. Hooks run concurrently, on the callers' goroutines and without a lock, so they may
+// sleep or block in a testing/synctest bubble. To combine two hooks, wrap one Store in another.
+//
+// A Store hides the optional interfaces of the store that it wraps, because they change how the
+// runtime behaves. [Witness] adds Confirm. For any other method, embed the Store in a type that has it.
+package faultstore
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/memory"
+)
+
+// Store is a [storage.Store] with hooks. All methods may be called concurrently.
+type Store struct {
+	inner storage.Store
+	info  storage.Info
+
+	raise   hook[func(Raise) ([]storage.Raised, error)]
+	read    hook[func(Read) error]
+	scan    hook[func(Scan) error]
+	commit  hook[func(Commit) []storage.Verdict]
+	confirm hook[func(Confirm) []storage.Verdict]
+
+	keepOpen atomic.Bool
+}
+
+// hook holds a function, which is nil at first.
+type hook[F any] struct{ value atomic.Value }
+
+func (h *hook[F]) set(f F) { h.value.Store(f) }
+
+func (h *hook[F]) get() F {
+	f, _ := h.value.Load().(F)
+	return f
+}
+
+// Wrap returns a Store that passes every call to inner until it has hooks.
+func Wrap(inner storage.Store) *Store { return &Store{inner: inner, info: inner.Info()} }
+
+// WrapAs is like Wrap, but the Store claims to be durable or not, whatever inner is. The runtime holds
+// back its replies only for the commits of a durable store.
+func WrapAs(inner storage.Store, durable bool) *Store {
+	s := Wrap(inner)
+	s.info.Durable = durable
+	return s
+}
+
+// Durable returns an empty memory store that claims to be durable.
+func Durable(shards uint32) *Store { return WrapAs(memory.New(shards), true) }
+
+// Inner returns the wrapped store, whose calls bypass the hooks.
+func (s *Store) Inner() storage.Store { return s.inner }
+
+// Info implements [storage.Store].
+func (s *Store) Info() storage.Info { return s.info }
+
+// KeepOpen makes Close do nothing, so that the records outlive the node that closes the store.
+func (s *Store) KeepOpen() { s.keepOpen.Store(true) }
+
+// Close implements [storage.Store].
+func (s *Store) Close(ctx context.Context) error {
+	if s.keepOpen.Load() {
+		return nil
+	}
+	return s.inner.Close(ctx)
+}
+
+// Raise is a call of [Store.Raise].
+type Raise struct {
+	Context  context.Context
+	Requests []storage.Raise
+	inner    storage.Store
+}
+
+// Do passes the call to the wrapped store.
+func (r Raise) Do() ([]storage.Raised, error) { return r.inner.Raise(r.Context, r.Requests) }
+
+// OnRaise sets the hook of Raise.
+func (s *Store) OnRaise(hook func(Raise) ([]storage.Raised, error)) { s.raise.set(hook) }
+
+// Raise implements [storage.Store].
+func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
+	call := Raise{Context: ctx, Requests: requests, inner: s.inner}
+	if hook := s.raise.get(); hook != nil {
+		return hook(call)
+	}
+	return call.Do()
+}
+
+// Read is a call of [Store.Read].
+type Read struct {
+	Context context.Context
+	Shard   uint32
+	Keys    [][]byte
+	Found   func(i int, value []byte)
+	inner   storage.Store
+}
+
+// Do passes the call to the wrapped store.
+func (r Read) Do() error { return r.inner.Read(r.Context, r.Shard, r.Keys, r.Found) }
+
+// OnRead sets the hook of Read.
+func (s *Store) OnRead(hook func(Read) error) { s.read.set(hook) }
+
+// Read implements [storage.Store].
+func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
+	return run(s.read.get(), Read{Context: ctx, Shard: shard, Keys: keys, Found: found, inner: s.inner})
+}
+
+// Scan is a call of [Store.Scan] or [Store.ScanBackward].
+type Scan struct {
+	Context  context.Context
+	Shard    uint32
+	From, To []byte
+	Yield    func(key, value []byte) bool
+	Backward bool
+	inner    storage.Store
+}
+
+// Do passes the call to the wrapped store.
+func (s Scan) Do() error {
+	if s.Backward {
+		return s.inner.ScanBackward(s.Context, s.Shard, s.From, s.To, s.Yield)
+	}
+	return s.inner.Scan(s.Context, s.Shard, s.From, s.To, s.Yield)
+}
+
+// OnScan sets the hook of both Scan and ScanBackward.
+func (s *Store) OnScan(hook func(Scan) error) { s.scan.set(hook) }
+
+// Scan implements [storage.Store].
+func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return run(s.scan.get(), Scan{Context: ctx, Shard: shard, From: from, To: to, Yield: yield, inner: s.inner})
+}
+
+// ScanBackward implements [storage.Store].
+func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return run(s.scan.get(), Scan{Context: ctx, Shard: shard, From: from, To: to, Yield: yield, Backward: true, inner: s.inner})
+}
+
+// Commit is a call of [Store.Commit]. The batches belong to the caller, so a hook copies them before it
+// changes them or keeps them.
+type Commit struct {
+	Context context.Context
+	Batches []storage.Batch
+	inner   storage.Store
+}
+
+// Do passes the call to the wrapped store.
+func (c Commit) Do() []storage.Verdict { return c.Write(c.Batches...) }
+
+// Write commits the given batches to the wrapped store, instead of the call's batches.
+func (c Commit) Write(batches ...storage.Batch) []storage.Verdict {
+	return c.inner.Commit(c.Context, batches)
+}
+
+// OnCommit sets the hook of Commit.
+func (s *Store) OnCommit(hook func(Commit) []storage.Verdict) { s.commit.set(hook) }
+
+// Commit implements [storage.Store].
+func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	return run(s.commit.get(), Commit{Context: ctx, Batches: batches, inner: s.inner})
+}
+
+// run passes a call to the hook, or to the wrapped store if the hook is nil.
+func run[C interface{ Do() R }, R any](hook func(C) R, call C) R {
+	if hook == nil {
+		return call.Do()
+	}
+	return hook(call)
+}
