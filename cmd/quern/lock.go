@@ -22,7 +22,7 @@ type lockCommands struct {
 	Release      lockReleaseCommand `cmd:"" help:"Release a lock, or stop waiting for it."`
 	Get          lockGetCommand     `cmd:"" help:"Print a lock's holders and waiters."`
 	List         lockListCommand    `cmd:"" help:"List locks in key order, with their holders."`
-	ForceRelease lockForceCommand   `cmd:"" help:"Take a lock away from all of its holders."`
+	ForceRelease lockForceCommand   `cmd:"" name:"force-release" help:"Take a lock away from all of its holders."`
 	Watch        lockWatchCommand   `cmd:"" help:"Print a lock's holder and every change to the lock, until interrupted."`
 }
 

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"reflect"
+	"strings"
 	"sync/atomic"
 
 	"github.com/alecthomas/kong"
@@ -132,7 +135,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 }
 
 func (a *app) execute(ctx context.Context, args []string) error {
-	p, err := a.newParser(ctx, new(commands))
+	p, err := a.newParser(ctx, new(commands), otherCommands(args)...)
 	if err != nil {
 		return err
 	}
@@ -142,6 +145,32 @@ func (a *app) execute(ctx context.Context, args []string) error {
 	return p.execute(args)
 }
 
+// otherCommands returns patterns for the commands that the first words of args rule out. Building
+// the grammar of all commands takes several times as long as a call to a node.
+func otherCommands(args []string) (patterns []string) {
+	group := reflect.TypeFor[commands]()
+	for _, word := range args {
+		var selected reflect.Type
+		var others []string
+		for f := range group.Fields() {
+			if _, ok := f.Tag.Lookup("cmd"); !ok {
+				continue
+			}
+			if word == cmp.Or(f.Tag.Get("name"), strings.ToLower(f.Name)) {
+				selected = f.Type
+			} else {
+				others = append(others, f.Name)
+			}
+		}
+		if selected == nil {
+			break
+		}
+		patterns = append(patterns, fmt.Sprintf(`^%s\.(%s)$`, group.Name(), strings.Join(others, "|")))
+		group = selected
+	}
+	return patterns
+}
+
 // parser runs command lines, one at a time. Creating a parser costs much more than running a line.
 type parser struct {
 	kong   *kong.Kong
@@ -149,7 +178,8 @@ type parser struct {
 	helped bool // the last line asked for help, which has been printed
 }
 
-func (a *app) newParser(ctx context.Context, grammar any) (_ *parser, err error) {
+// newParser returns a parser for a grammar, without the fields that match the patterns in omit.
+func (a *app) newParser(ctx context.Context, grammar any, omit ...string) (_ *parser, err error) {
 	p := &parser{app: a}
 	p.kong, err = kong.New(grammar, append(cli.Options(a.stdout, a.stderr),
 		kong.Name("quern"),
@@ -158,6 +188,7 @@ func (a *app) newParser(ctx context.Context, grammar any) (_ *parser, err error)
 		kong.Exit(func(int) { p.helped = true }), // kong calls this function after it has printed help
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(a),
+		kong.IgnoreFields(omit...),
 		suggestions(),
 	)...)
 	if err != nil {

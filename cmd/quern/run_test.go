@@ -277,6 +277,34 @@ func TestAFlagTakesAValueInAllCommandsOrInNone(t *testing.T) {
 	walk(parser.Model.Node)
 }
 
+// TestOtherCommandsAreOmitted checks that the parser of a command line has only the line's command,
+// and describes it as the whole grammar does.
+func TestOtherCommandsAreOmitted(t *testing.T) {
+	var help strings.Builder
+	a := &app{stdout: &help, stderr: &help}
+	whole, err := a.newParser(t.Context(), new(commands))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range whole.kong.Model.Leaves(true) {
+		args := strings.Fields(command.Path() + " --help")
+		p, err := a.newParser(t.Context(), new(commands), otherCommands(args)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if n := len(p.kong.Model.Leaves(true)); n != 1 {
+			t.Errorf("%v: the parser has %d commands, want 1", args, n)
+		}
+		help.Reset()
+		if err := whole.execute(args); err != nil {
+			t.Fatal(err)
+		}
+		if got := newFake().try(t, args...); got.stdout != help.String() {
+			t.Errorf("%v: %v\nwant %s", args, got, &help)
+		}
+	}
+}
+
 func TestArrange(t *testing.T) {
 	parser, err := kong.New(new(commands))
 	if err != nil {
