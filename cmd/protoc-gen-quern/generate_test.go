@@ -4,12 +4,13 @@ import (
 	"bytes"
 	"flag"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"github.com/bufbuild/protocompile"
 	"github.com/bufbuild/protocompile/protoutil"
+	gengo "google.golang.org/protobuf/cmd/protoc-gen-go/internal_gengo"
+	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/pluginpb"
@@ -112,22 +113,15 @@ func generated(t *testing.T, request *pluginpb.CodeGeneratorRequest) map[string]
 // messages returns the output of protoc-gen-go.
 func messages(t *testing.T, request *pluginpb.CodeGeneratorRequest) string {
 	t.Helper()
-	in, err := proto.Marshal(request)
+	plugin, err := protogen.Options{}.New(request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "tool", "-modfile=../../tools/go.mod", "protoc-gen-go")
-	cmd.Stdin = bytes.NewReader(in)
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
+	code, err := gengo.GenerateFile(plugin, plugin.FilesByPath[request.GetFileToGenerate()[0]]).Content()
 	if err != nil {
 		t.Fatal(err)
 	}
-	response := new(pluginpb.CodeGeneratorResponse)
-	if err := proto.Unmarshal(out, response); err != nil || len(response.GetFile()) != 1 {
-		t.Fatal(err, response.GetError())
-	}
-	return response.GetFile()[0].GetContent()
+	return string(code)
 }
 
 func write(t *testing.T, path, content string) {

@@ -22,7 +22,6 @@ func writeFile(t *testing.T, name, text string) string {
 }
 
 func TestTokenNew(t *testing.T) {
-	clearEnv(t)
 	one, two := newFake().try(t, "token", "new"), newFake().try(t, "token", "new")
 	lines := strings.Split(one.stdout, "\n")
 	if one.code != 0 || one.stdout == two.stdout || len(lines) != 3 || len(lines[0]) < 30 || access.Digest(lines[0]) != lines[1] {
@@ -34,7 +33,6 @@ func TestTokenNew(t *testing.T) {
 }
 
 func TestAccessCheck(t *testing.T) {
-	clearEnv(t)
 	path := writeFile(t, "access.yaml", `enforce: true
 users:
   shop:
@@ -120,7 +118,6 @@ func TestStatusIgnoresDeadNodes(t *testing.T) {
 // TestCommandsShowWhoCalls checks that commands send their token to a node that enforces rights,
 // whether the token comes from a variable or from a file.
 func TestCommandsShowWhoCalls(t *testing.T) {
-	clearEnv(t)
 	n, err := quern.Open(t.Context(), quern.Config{
 		Store: quern.StoreMemory, Node: "n", Listen: "127.0.0.1:0",
 		Access: writeFile(t, "access.yaml", "enforce: true\nusers:\n  shop:\n    secrets: "+access.Digest("secret")+"\n    rights: [\"write counter page:*\", \"write lock *\"]\n"),

@@ -12,7 +12,6 @@ import (
 
 // TestBackupAndRestore follows the steps in docs/backup.md, and also tries likely mistakes.
 func TestBackupAndRestore(t *testing.T) {
-	clearEnv(t)
 	dir := t.TempDir()
 	data, backups, restored := filepath.Join(dir, "data"), filepath.Join(dir, "backups"), filepath.Join(dir, "restored")
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: data, Listen: "127.0.0.1:0", BackupDir: backups})

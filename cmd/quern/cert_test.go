@@ -8,7 +8,6 @@ import (
 )
 
 func TestCertificatesFromTheCommandLine(t *testing.T) {
-	clearEnv(t)
 	dir := filepath.Join(t.TempDir(), "tls")
 	f := newFake()
 	for _, tt := range []struct {

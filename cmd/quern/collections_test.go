@@ -115,51 +115,6 @@ func wantOutput(t *testing.T, got, want string) {
 	}
 }
 
-// TestTransferOfCollections exports and imports small, large, trimmed and deleted collections. It
-// then repeats the import twice: before the grains have changed, and after.
-func TestTransferOfCollections(t *testing.T) {
-	t.Parallel()
-	from := openRooms(t, quern.Config{Store: quern.StoreMemory})
-	post(t, from, "small", posting{Topic: "tea", N: 5, Bytes: 3, Keep: 2})
-	post(t, from, "large", posting{N: 300, Bytes: 8000})
-	post(t, from, "huge value", posting{Topic: "big", N: 1, Bytes: grains.MaxEntryBytes - 2})
-	post(t, from, "deleted", posting{N: 4})
-	post(t, from, "deleted", posting{Deletes: true})
-	if _, err := tagPut.IdempotencyKey("once").Call(t.Context(), from, "k", wrapperspb.String("é")); err != nil {
-		t.Fatal(err)
-	}
-	file := filepath.Join(t.TempDir(), "keys")
-	wantOutput(t, command(t, 0, from, "export", file), "5 keys\n")
-	want := keysOf(t, from, "")
-	wantOutput(t, want[0], `{"quern_export":2,`)
-	wantOutput(t, want[len(want)-1], `"entries":[{"key":"é","value":"7","version":1}]`)
-
-	configs := []quern.Config{{Store: quern.StoreMemory}, {DataDir: t.TempDir()}}
-	if testing.Short() {
-		configs = configs[:1]
-	}
-	for _, config := range configs {
-		to := openRooms(t, config)
-		wantOutput(t, command(t, 0, to, "import", file), "5 added\n")
-		wantRoom(t, to, "large", roomSummary{Lines: 300, Seats: 300, Bytes: 300 * 8000, Last: 300})
-		wantRoom(t, to, "small", roomSummary{Topic: "tea", Lines: 2, Seats: 5, Bytes: 6, Last: 5})
-		equalKeys(t, keysOf(t, to, "")[1:], want[1:])
-		wantOutput(t, command(t, 0, to, "import", file), "0 added, 5 unchanged\n")
-
-		// Only the collections change, not the states.
-		post(t, to, "small", posting{Topic: "tea", Keep: 1})
-		post(t, to, "large", posting{N: 1})
-		if last := post(t, to, "deleted", posting{N: 1}); last != 5 {
-			t.Errorf("the deleted feed continues with number %d, want 5", last)
-		}
-		wantOutput(t, command(t, 1, to, "import", file), "3 of 5 keys already exist with different contents")
-		wantOutput(t, command(t, 0, to, "import", "--overwrite", file), "0 added, 3 replaced, 2 unchanged\n")
-		wantRoom(t, to, "large", roomSummary{Lines: 300, Seats: 300, Bytes: 300 * 8000, Last: 300})
-		wantRoom(t, to, "deleted", roomSummary{Last: 5})
-		equalKeys(t, keysOf(t, to, "")[2:], want[2:])
-	}
-}
-
 // importLines imports a file that consists of the given lines.
 func importLines(t *testing.T, code int, n *quern.Node, lines string, flags ...string) string {
 	t.Helper()

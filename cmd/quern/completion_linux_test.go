@@ -1,3 +1,5 @@
+//go:build long
+
 package main
 
 import (
@@ -18,10 +20,6 @@ import (
 // TestCompletionInShells types a command with the Tab key into each shell, and checks the arguments
 // with which the shell then runs it.
 func TestCompletionInShells(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three interactive shells")
-	}
-	clearEnv(t)
 	root := filepath.Join(nodeproc.Tools(), "shells")
 	self, err := os.Executable()
 	if _, missing := os.Stat(root); missing != nil || err != nil {

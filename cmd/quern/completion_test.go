@@ -8,7 +8,6 @@ import (
 // TestCompletionRequests sends the requests that the completion scripts send. The last word of each
 // reply tells the shell what else to complete: 0 means files, 4 nothing, and 16 directories.
 func TestCompletionRequests(t *testing.T) {
-	clearEnv(t)
 	for line, want := range map[string]string{
 		"co":                             "completion counter :4",
 		"he":                             "help :4",

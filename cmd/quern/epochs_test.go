@@ -47,7 +47,7 @@ func epochOf(t *testing.T, n *quern.Node) uint64 {
 
 // TestImportOfOwnExport checks that importing a store's own export does not change its epochs.
 func TestImportOfOwnExport(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
 	if _, err := n.Map("m").Put(t.Context(), []byte("x"), handles.PutOptions{}); err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestImportOfOwnExport(t *testing.T) {
 // TestImportsBetweenStores checks that tokens keep increasing when a free lock moves back and
 // forth between stores, and that the epochs do not drift far ahead of the clock.
 func TestImportsBetweenStores(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	from := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
 	to := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
 	for range 4 {
@@ -89,7 +89,7 @@ func TestImportsBetweenStores(t *testing.T) {
 // TestImportRefusesEpochs checks that importing a file with an impossible epoch changes nothing,
 // whether the epoch is on the file's first or last line.
 func TestImportRefusesEpochs(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
 	before := epochOf(t, n)
 	const lines = `{"quern_export":1,"epoch":"%d"}` + "\n" + `{"kind":"Purse","key":"p","state":{"Cents":1}}` + "\n" + `{"quern_export":"end","epoch":"%d"}`
@@ -113,7 +113,7 @@ func TestImportRefusesEpochs(t *testing.T) {
 // TestTokensRiseOverRestores imports the highest epoch that a store accepts, and then restores an
 // older backup twice in quick succession. Tokens must keep increasing.
 func TestTokensRiseOverRestores(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	n, backups := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2}), t.TempDir()
 	if _, err := n.Backup(t.Context(), backups); err != nil {
 		t.Fatal(err)

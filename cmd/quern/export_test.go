@@ -12,7 +12,6 @@ import (
 )
 
 func TestExportOfAnIdleNodeDoesNotWarn(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 2})
 	if _, err := pursePay.Call(t.Context(), n, "a", pay{"later", 10}); err != nil {
 		t.Fatal(err)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -221,19 +222,16 @@ func (f *fake) try(t *testing.T, args ...string) ran {
 
 func newFake() *fake { return &fake{values: map[string]int64{"k": 10}} }
 
-// clearEnv unsets Quern's environment variables for the duration of the test.
-func clearEnv(t *testing.T) {
-	t.Helper()
-	for _, entry := range os.Environ() {
-		if name, value, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "QUERN_") {
-			t.Setenv(name, value) // restores the variable after the test
-			if err := os.Unsetenv(name); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-}
-
 func (r ran) String() string {
 	return fmt.Sprintf("exit code %d\nstdout: %sstderr: %s", r.code, r.stdout, r.stderr)
+}
+
+// clearEnv keeps the developer's settings away from the commands. The variables of the test rigs stay.
+func clearEnv() {
+	rigs := regexp.MustCompile(`_TEST_|_SERVICES|_POSTGRES_BIN$|_SEED$`)
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "QUERN_") && !rigs.MatchString(name) {
+			_ = os.Unsetenv(name) // the name is valid
+		}
+	}
 }

@@ -12,7 +12,6 @@ import (
 // TestRemotePathsAreRefused checks that no command creates a local directory for a URL or a path
 // on another machine.
 func TestRemotePathsAreRefused(t *testing.T) {
-	clearEnv(t)
 	t.Chdir(t.TempDir())
 	backups := t.TempDir()
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), BackupDir: backups, Shards: 1})
@@ -52,7 +51,6 @@ func TestRemotePathsAreRefused(t *testing.T) {
 }
 
 func TestTildeIsTheHomeDirectory(t *testing.T) {
-	clearEnv(t)
 	t.Chdir(t.TempDir())
 	home := t.TempDir()
 	t.Setenv("HOME", home)

@@ -19,7 +19,6 @@ import (
 // The function returns the exit code, and everything that the command has printed.
 func eventNode(t *testing.T) func(line string) (int, string) {
 	t.Helper()
-	clearEnv(t)
 	seats := grains.NewTable[int, seat]("Event", "seats")
 	hold := grains.OnWrite(grains.Write[seat, int]("Event", "Hold"), func(last *seat, t *grains.Turn, s seat) (int, error) {
 		*last = s

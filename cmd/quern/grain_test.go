@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -22,7 +23,6 @@ type account struct{ Balance int64 }
 
 // TestGrainCommands calls grains of a kind that is not compiled into the quern command.
 func TestGrainCommands(t *testing.T) {
-	clearEnv(t)
 	deposit := grains.Write[struct{ Cents int64 }, int64]("Account", "Deposit")
 	pay := grains.Write[string, struct{}]("Account", "Pay")
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Node: "n1", Kinds: []*grains.Kind{
@@ -89,7 +89,6 @@ func TestKindsThatSomeNodesLack(t *testing.T) {
 
 // TestGrainMessages shows, retries and drops a refused message.
 func TestGrainMessages(t *testing.T) {
-	clearEnv(t)
 	owe := grains.Write[int64, struct{}]("Account", "Owe")
 	pay := grains.Write[string, struct{}]("Account", "Pay")
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Node: "n1", Kinds: []*grains.Kind{
@@ -109,7 +108,7 @@ func TestGrainMessages(t *testing.T) {
 	}
 	grain := func(args ...string) string {
 		var stdout, stderr bytes.Buffer
-		if code := run(t.Context(), append([]string{"grain", "--addr", node.GRPCAddr()}, args...), &stdout, &stderr); code != 0 {
+		if code := run(t.Context(), slices.Concat([]string{"grain"}, args, []string{"--addr", node.GRPCAddr()}), &stdout, &stderr); code != 0 {
 			t.Fatalf("grain %s: exit code %d, %s", args, code, &stderr)
 		}
 		return stdout.String()
@@ -177,7 +176,6 @@ func TestLaterCallsDoNotOvertakeFailedRetry(t *testing.T) {
 // TestStuckMessages lists, retries and drops many messages. Each command that is rejected must leave
 // the messages alone.
 func TestStuckMessages(t *testing.T) {
-	clearEnv(t)
 	var open atomic.Bool
 	var applied atomic.Int64
 	owe := grains.Write[int64, struct{}]("Account", "Owe")
@@ -207,7 +205,7 @@ func TestStuckMessages(t *testing.T) {
 	}
 	grain := func(line string) (code int, output string) {
 		var out bytes.Buffer
-		code = run(t.Context(), append([]string{"grain", "--addr", node.GRPCAddr()}, strings.Split(line, " ")...), &out, &out)
+		code = run(t.Context(), append(strings.Split("grain "+line, " "), "--addr", node.GRPCAddr()), &out, &out)
 		return code, out.String()
 	}
 	for listed := ""; strings.Count(listed, "\n") < messagesPerCall+7; {
@@ -252,7 +250,6 @@ func TestStuckMessages(t *testing.T) {
 // TestShowBackgroundWork checks that tasks and periodic reminders are shown, and that they survive an
 // export and an import.
 func TestShowBackgroundWork(t *testing.T) {
-	clearEnv(t)
 	var (
 		start = grains.Write[int, int]("Worker", "Start")
 		work  = grains.NewTask[string, int]("Worker", "Work")

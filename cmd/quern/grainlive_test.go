@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -28,7 +29,6 @@ func (w *onLine) Write(p []byte) (int, error) {
 }
 
 func TestGrainWatchAndFollow(t *testing.T) {
-	clearEnv(t)
 	var (
 		notes  = grains.NewFeed[string]("Wall", "notes").Public()
 		drafts = grains.NewFeed[string]("Wall", "drafts")
@@ -90,7 +90,7 @@ func TestGrainWatchAndFollow(t *testing.T) {
 			a.out.terminal = true
 			return client.DialWith(ctx, addr, o)
 		}
-		code := a.run(ctx, append([]string{"grain", "--addr", node.GRPCAddr()}, args...))
+		code := a.run(ctx, slices.Concat([]string{"grain"}, args, []string{"--addr", node.GRPCAddr()}))
 		interrupt()
 		if code != tt.code || !regexp.MustCompile("^"+tt.stdout+"$").Match(stdout.Bytes()) || !strings.Contains(stderr.String(), tt.stderr) || tt.stderr == "" && stderr.Len() > 0 {
 			t.Errorf("grain %s: exit code %d\nstdout: %q\nstderr: %s", tt.args, code, stdout.String(), &stderr)

@@ -3,8 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -38,7 +36,6 @@ func openSender(t *testing.T, send func(*grains.Turn, int)) func(args ...string)
 }
 
 func TestMessagesToMistypedKind(t *testing.T) {
-	clearEnv(t)
 	command := openSender(t, func(t *grains.Turn, n int) { grains.Write[int, int]("Walet", "Take").Send(t, "w", n) })
 	command("grain", "call", "Sender/Send", "s", "4711")
 	command("grain", "call", "Sender/Send", "s", "4712")
@@ -55,44 +52,5 @@ func TestMessagesToMistypedKind(t *testing.T) {
 	command("grain", "drop", "--all", "Walet", "--confirm", "1")
 	if listed := command("grain", "list", "--stuck"); strings.Contains(listed, "Walet") {
 		t.Errorf("still stuck: %s", listed)
-	}
-}
-
-// TestTransferOfManyDelayedMessages moves a grain whose recipients alone do not fit in one request.
-func TestTransferOfManyDelayedMessages(t *testing.T) {
-	clearEnv(t)
-	send := func(t *grains.Turn, from int) {
-		for i := range 2500 {
-			grains.Write[int, int]("Sender", "Send").Send(t, fmt.Sprintf("%0300d", from+i), 0, grains.After(time.Hour))
-		}
-	}
-	from, to, file := openSender(t, send), openSender(t, send), filepath.Join(t.TempDir(), "keys.jsonl")
-	from("grain", "call", "Sender/Send", "s", "0")
-	from("grain", "call", "Sender/Send", "s", "2500")
-	from("export", file)
-	for range 2 {
-		to("import", file)
-		if shown := to("grain", "show", "Sender", "s"); !strings.Contains(shown, "2000 of 5000 messages") {
-			t.Errorf("grain show ends with %s", shown[max(0, len(shown)-200):])
-		}
-	}
-}
-
-// TestTransferOfLargeReminders moves a grain whose reminders exceed the client's usual limit for a reply.
-func TestTransferOfLargeReminders(t *testing.T) {
-	clearEnv(t)
-	send := func(t *grains.Turn, _ int) {
-		for range 10 {
-			grains.Write[string, int]("Sender", "Expire").Send(t, t.Key(), strings.Repeat("x", 100_000), grains.After(time.Hour))
-		}
-	}
-	from, to, file := openSender(t, send), openSender(t, send), filepath.Join(t.TempDir(), "keys.jsonl")
-	for range 17 {
-		from("grain", "call", "Sender/Send", "s", "0")
-	}
-	from("export", file)
-	to("import", file)
-	if shown := to("grain", "show", "Sender", "s"); !strings.Contains(shown, " of 170 messages") {
-		t.Errorf("grain show printed %s", shown)
 	}
 }

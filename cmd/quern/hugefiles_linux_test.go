@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -30,7 +32,6 @@ func gzipped(t *testing.T, head, filler string, mebibytes int, tail string) stri
 
 // TestHugeFilesAreRefused runs each command in a process that cannot allocate more than 512 MiB.
 func TestHugeFilesAreRefused(t *testing.T) {
-	clearEnv(t)
 	dir := t.TempDir()
 	huge := filepath.Join(dir, "ca.crt")
 	if err := os.WriteFile(huge, nil, 0o600); err != nil {

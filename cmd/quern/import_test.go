@@ -26,46 +26,8 @@ func noteLine(key, field string, size int) string {
 	return fmt.Sprintf(`{"kind":"Note","key":%q,"state":{%q:%q}}`, key, field, strings.Repeat("x", size))
 }
 
-// TestImportWritesAllOrNothing imports files in which an invalid line follows a valid line, and
-// checks that the valid line is not written either.
-func TestImportWritesAllOrNothing(t *testing.T) {
-	clearEnv(t)
-	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 2})
-	if _, err := noteWrite.Call(t.Context(), n, "there", 1); err != nil {
-		t.Fatal(err)
-	}
-	before := keysOf(t, n, "")
-	const almostFull = 1<<20 - 20
-	for _, test := range []struct{ name, line, flag, says string }{
-		{"a key twice", counterLine("b", 2), "", `lines 2 and 3 have different contents for counter "b"`},
-		{"a key twice, apart", noteLine("n", "Text", 1) + "\n" + counterLine("b", 2), "", "lines 2 and 4"},
-		{"a state too large", noteLine("n", "Text", 1100<<10), "", `line 3: Note "n"`},
-		{"the same over a key", noteLine("there", "Text", 1100<<10), "--overwrite", "limit 1 MiB"},
-		{"a large state that differs", noteLine("there", "Text", almostFull), "", "different contents"},
-		{"a large state of another type", `{"kind":"Note","key":"n","state":["` + strings.Repeat("x", almostFull) + `"]}`, "", "line 3"},
-		{"a value too large", `{"kind":"map","key":"m","text":"` + strings.Repeat("x", 1100<<10) + `"}`, "", "line 3"},
-		{"an answer without an id", `{"kind":"map","key":"m","answers":[{"at":"2200-01-01T00:00:00Z"}]}`, "", "line 3"},
-		{"an answer too large", `{"kind":"map","key":"m","answers":[{"id":"a","reply":"` + strings.Repeat("AAAA", 400<<10) + `"}]}`, "", "line 3"},
-		{"a misspelt field", `{"kind":"Purse","key":"p","state":{"Cnets":8,"Payments":1}}`, "", `line 3: Purse "p": the state has no field "Cnets"; did you mean "Cents"?`},
-		{"no known field", `{"kind":"Purse","key":"p","state":{"Balance":8}}`, "", "--allow-unknown-fields"},
-	} {
-		args := append([]string{"import", writeFile(t, "file", exportOf(counterLine("b", 1), test.line))}, strings.Fields(test.flag)...)
-		var said strings.Builder
-		code := run(t.Context(), append(args, "--addr", n.GRPCAddr()), &said, &said)
-		if code != exitFailed || !strings.Contains(said.String(), "nothing was written") || !strings.Contains(said.String(), test.says) {
-			t.Errorf("%s: exit code %d, %.300s", test.name, code, &said)
-		}
-		if after := keysOf(t, n, ""); len(after) != len(before) {
-			t.Errorf("%s: %d keys were written", test.name, len(after)-len(before))
-		}
-		command(t, 0, n, "counter", "reset", "b")
-		before = keysOf(t, n, "")
-	}
-}
-
 // TestImportOfRepeatedKeys imports exports that were concatenated.
 func TestImportOfRepeatedKeys(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	old := exportOf(counterLine("a", 1), noteLine("n", "Text", 1))
 	command(t, 0, n, "import", writeFile(t, "file", old+old))
@@ -80,7 +42,6 @@ func TestImportOfRepeatedKeys(t *testing.T) {
 // TestImportOfUnknownFields checks that an export can still be imported after the program has
 // removed or renamed a field.
 func TestImportOfUnknownFields(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	removed := writeFile(t, "file", exportOf(`{"kind":"Purse","key":"a","state":{"Cents":8,"Colour":"red"}}`))
 	if said := command(t, 0, n, "import", removed); !strings.Contains(said, `line 2: Purse "a": the state has no field "Colour"`) {
@@ -93,7 +54,6 @@ func TestImportOfUnknownFields(t *testing.T) {
 }
 
 func TestImportOfADistantExpiry(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	const far = `,"key":"k","expires_at":"9999-01-01T00:00:00Z"}`
 	command(t, 0, n, "import", writeFile(t, "file", exportOf(`{"kind":"counter","value":1`+far, `{"kind":"map","text":"x"`+far)))
@@ -111,7 +71,6 @@ func TestImportOfADistantExpiry(t *testing.T) {
 // TestImportFromANamedPipe imports from a named pipe, like the one that a shell creates for
 // <(command).
 func TestImportFromANamedPipe(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	pipe := filepath.Join(t.TempDir(), "pipe")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
@@ -130,7 +89,6 @@ func TestImportFromANamedPipe(t *testing.T) {
 // TestImportOfALargeStateByAnOlderNode imports a state that must be uploaded in parts. Like an
 // earlier release, the node ignores the request fields that describe such an upload.
 func TestImportOfALargeStateByAnOlderNode(t *testing.T) {
-	clearEnv(t)
 	got := newFake().try(t, "import", "--dry-run", writeFile(t, "file", exportOf(noteLine("n", "Text", 1<<20))))
 	if got.code != 0 || got.stdout != "1 added\n" || !strings.Contains(got.stderr, `line 2: Note "n": the state is too large for this node to validate`) {
 		t.Error(got)

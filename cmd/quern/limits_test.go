@@ -39,7 +39,6 @@ func (silent) Where(ctx context.Context, _ string) (*quernv1.ClusterServiceWhere
 // Every command must time out if the node never replies. If a command does not time out, this test
 // hangs.
 func TestCommandsEndIfTheNodeIsSilent(t *testing.T) {
-	clearEnv(t)
 	for args, code := range map[string]int{
 		"counter get k": exitUnknown, "counter add k": exitUnknown, "counter watch k": exitUnknown,
 		"map put k v": exitUnknown, "map get k": exitUnknown, "map watch k": exitUnknown,
@@ -58,7 +57,6 @@ func TestCommandsEndIfTheNodeIsSilent(t *testing.T) {
 
 // A command that times out reports why its previous attempt failed.
 func TestTimeoutReportsThePreviousError(t *testing.T) {
-	clearEnv(t)
 	for _, args := range []string{"lock run k --wait 0s -- true", "lock acquire k --owner o"} {
 		var stderr bytes.Buffer
 		a := &app{stdout: io.Discard, stderr: &stderr}

@@ -13,7 +13,6 @@ import (
 )
 
 func TestListCommands(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	try("", "counter", "set", "page:2", "17")
 	try("", "counter", "set", "page:1", "-1")

@@ -10,7 +10,6 @@ import (
 // token higher than the last token, LAST for the last token, and TTL for the remaining time of a
 // lease that has just started.
 func TestLockCommands(t *testing.T) {
-	clearEnv(t)
 	try, last := onNode(t), "0"
 	for _, tt := range []struct {
 		args   string

@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -13,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/freeport"
 )
 
 // A wire is a proxy that forwards connections to a node until the test cuts the wire. The
@@ -95,8 +98,7 @@ func stamped(t *testing.T, file string) time.Time {
 // The network between "lock run" and the node stops passing data. The program and its child ignore
 // SIGTERM and keep writing timestamps. The last timestamps of both processes must be earlier than
 // the time at which another owner acquires the lock. All times come from the same clock.
-func TestLockRunCutOff(t *testing.T) {
-	clearEnv(t)
+func TestLockRunCutOff(t *testing.T) { // not parallel, because the lease is short
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	w := newWire(t, node.GRPC)
 	files := []string{filepath.Join(t.TempDir(), "program"), filepath.Join(t.TempDir(), "child")}
@@ -127,8 +129,7 @@ func TestLockRunCutOff(t *testing.T) {
 
 // If "lock run" is killed with SIGKILL, the program dies too, and the lock stays held for at most
 // one lease.
-func TestLockRunKilled(t *testing.T) {
-	clearEnv(t)
+func TestLockRunKilled(t *testing.T) { // not parallel, because the lease is short
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	const ttl = 2 * time.Second
 	file := filepath.Join(t.TempDir(), "program")
@@ -149,9 +150,9 @@ func TestLockRunKilled(t *testing.T) {
 
 // The node is killed and restarts within the lease, so the program keeps running.
 func TestLockRunOutlivesTheNode(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	dir := t.TempDir()
-	first, node := lockNode(t, "embedded", dir, "127.0.0.1:0")
+	first, node := lockNode(t, "embedded", dir, freeport.Addr(t))
 	u := lockRun(t, node.GRPC, "stdin", "--ttl 30s")
 	stdin, err := u.StdinPipe()
 	if err != nil {
@@ -180,8 +181,7 @@ func TestLockRunOutlivesTheNode(t *testing.T) {
 }
 
 // An operator force-releases the lock. The program receives SIGTERM and then SIGKILL.
-func TestLockRunForcedOut(t *testing.T) {
-	clearEnv(t)
+func TestLockRunForcedOut(t *testing.T) { // not parallel, because the lease is short
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	for _, role := range []string{"signals", "stamp"} {
 		u := lockRun(t, node.GRPC, role, "--ttl 3s --exit-codes")
@@ -206,7 +206,7 @@ func TestLockRunForcedOut(t *testing.T) {
 // Another owner may have run at the same time, so "lock run" must fail even though the program
 // succeeded.
 func TestLockRunForcedOutUnnoticed(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, node.GRPC, "stdin", "--ttl 1h")
 	stdin, err := u.StdinPipe()
@@ -225,7 +225,7 @@ func TestLockRunForcedOutUnnoticed(t *testing.T) {
 
 // "lock run" works as long as one of the given node addresses is reachable.
 func TestLockRunFailsOver(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, "127.0.0.1:1,"+node.GRPC, "stdin", "")
 	u.begin(t).exit(t, 0)
@@ -233,9 +233,9 @@ func TestLockRunFailsOver(t *testing.T) {
 
 // A "lock acquire" command that is waiting for the lock survives a restart of the node.
 func TestLockAcquireOutlivesTheNode(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	dir := t.TempDir()
-	first, node := lockNode(t, "embedded", dir, "127.0.0.1:0")
+	first, node := lockNode(t, "embedded", dir, freeport.Addr(t))
 	held, err := lockAt(t, node.GRPC).Grant(t.Context(), quern.LockOptions{Owner: "x", TTL: time.Hour})
 	if err != nil {
 		t.Fatal(err)

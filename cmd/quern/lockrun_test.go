@@ -1,14 +1,13 @@
+//go:build system
+
 package main
 
 import (
 	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
-	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -21,79 +20,10 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// If the environment variable named by asChild is set, the test binary acts as a program that runs
-// under a lock. The variable's value selects what that program does.
-const asChild = "QUERN_TEST_CHILD"
-
-func childMain(role string) int {
-	switch role {
-	case "signals":
-		return tellSignals()
-	case "jobs":
-		return tellSignals(syscall.SIGCONT)
-	case "stamp":
-		return stamp(os.Args[1:])
-	case "stdin": // runs until its standard input ends
-		fmt.Println("ready")
-		_, _ = io.Copy(io.Discard, os.Stdin)
-		return 0
-	}
-	return 99
-}
-
-// tellSignals prints each signal that it receives, and exits on SIGQUIT.
-func tellSignals(more ...os.Signal) int {
-	got := make(chan os.Signal, 100)
-	signal.Notify(got, append(more, syscall.SIGINT)...)
-	signal.Notify(got, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH)
-	fmt.Println("ready")
-	for s := range got {
-		fmt.Println(s)
-		if s == syscall.SIGQUIT {
-			break
-		}
-	}
-	return 7
-}
-
-// stamp ignores signals and keeps writing the current time to the first file. It simulates
-// a program that refuses to stop using the resource that a lock protects. For each further file,
-// it starts another process that does the same.
-func stamp(files []string) int {
-	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
-	f, err := os.Create(files[0])
-	if err != nil {
-		return 97
-	}
-	now := func() error {
-		_, err := f.WriteAt(fmt.Appendf(nil, "%020d", time.Now().UnixNano()), 0)
-		return err
-	}
-	if now() != nil {
-		return 96
-	}
-	if len(files) > 1 {
-		c := exec.Command(os.Args[0], files[1:]...)
-		c.Env, c.Stdout = os.Environ(), os.Stdout
-		if err := c.Start(); err != nil {
-			return 98
-		}
-	} else {
-		fmt.Println("ready")
-	}
-	every := time.NewTicker(time.Millisecond)
-	// Exit after a minute, in case a failed test never kills this process.
-	for began := time.Now(); time.Since(began) < time.Minute; <-every.C {
-		if now() != nil {
-			return 96
-		}
-	}
-	return 0
-}
-
-// This type represents a "lock run" process. The program that the process runs under the lock is
+// under is a "lock run" process. The program that the process runs under the lock is
 // the test binary, in one of the roles that asChild selects.
 type under struct {
 	*process
@@ -154,7 +84,7 @@ func (u *under) signal(t *testing.T, s os.Signal) {
 // lockNode starts a node that is killed at the end of the test.
 func lockNode(t *testing.T, store, dir, listen string) (*nodeproc.Process, nodeproc.Node) {
 	t.Helper()
-	return startNodeIn(t, dir, "--store", store, "--listen", listen)
+	return startNodeIn(t, dir, "--store", store, "--shards", "2", "--listen", listen)
 }
 
 // lockAt returns a client's handle for the lock that these tests use.
@@ -171,15 +101,13 @@ func lockAt(t *testing.T, addr string) quern.Lock {
 // awaitLock waits until the state of a lock satisfies the given condition.
 func awaitLock(t *testing.T, l quern.Lock, wanted func(handles.LockInfo) bool) {
 	t.Helper()
-	for {
+	poll.Within(t, 5*time.Minute, "the lock has the wanted state", func() bool {
 		info, err := l.Get(t.Context())
 		if err != nil && !errors.Is(err, failure.Unreachable) {
 			t.Fatal(err)
 		}
-		if err == nil && wanted(info) {
-			return
-		}
-	}
+		return err == nil && wanted(info)
+	})
 }
 
 func free(i handles.LockInfo) bool { return i.Holds == 0 && i.Waiters == 0 }
@@ -188,7 +116,7 @@ func free(i handles.LockInfo) bool { return i.Holds == 0 && i.Waiters == 0 }
 // work begins and one when its work ends. The lines of different processes must not interleave,
 // and the tokens must increase.
 func TestLockRunExcludes(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	file := filepath.Join(t.TempDir(), "log")
 	script := `echo begin $QUERN_FENCING_TOKEN >>"$1"; echo end $QUERN_FENCING_TOKEN >>"$1"`
@@ -224,7 +152,7 @@ func TestLockRunExcludes(t *testing.T) {
 // TestLockRunHoldsAtLeast checks that the lock stays held after a short job, so that the job does
 // not run again elsewhere.
 func TestLockRunHoldsAtLeast(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	for _, tt := range []struct {
 		least string
@@ -242,7 +170,7 @@ func TestLockRunHoldsAtLeast(t *testing.T) {
 }
 
 func TestLockRunExitCodes(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	if _, err := lockAt(t, node.GRPC).Grant(t.Context(), quern.LockOptions{Owner: "x", TTL: time.Hour}); err != nil {
 		t.Fatal(err)
@@ -300,7 +228,7 @@ func TestLockRunExitCodes(t *testing.T) {
 }
 
 func TestLockRunPassesSignals(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, node.GRPC, "signals", "").begin(t)
 	for _, s := range []syscall.Signal{
@@ -327,7 +255,7 @@ func infoOf(t *testing.T, l quern.Lock) handles.LockInfo {
 
 // The lock stays held while processes remain in the program's group.
 func TestLockRunWaitsForTheGroup(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, node.GRPC, "signals", "")
 	u.Args = append(u.Args[:len(u.Args)-1], "sh", "-c", `echo $$; "$0" & exit 5`, os.Args[0])
@@ -357,7 +285,7 @@ func TestLockRunWaitsForTheGroup(t *testing.T) {
 
 // A signal ends the wait for the lock, and leaves no waiter in the queue.
 func TestLockRunEndedWhileItWaits(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	l := lockAt(t, node.GRPC)
 	held, err := l.Grant(t.Context(), quern.LockOptions{Owner: "x", TTL: time.Hour})
@@ -382,7 +310,7 @@ func TestLockRunEndedWhileItWaits(t *testing.T) {
 
 // A signal also ends the wait for a node that does not respond.
 func TestLockRunEndedWhileItConnects(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	var lc net.ListenConfig
 	silent, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -400,4 +328,12 @@ func TestLockRunEndedWhileItConnects(t *testing.T) {
 	defer c.Close()
 	u.signal(t, syscall.SIGTERM)
 	u.exit(t, 128+int(syscall.SIGTERM))
+}
+
+func TestLockRunPassesBytes(t *testing.T) {
+	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
+	p := program(t, "lock", "run", "k", "--addr", node.GRPC, "--", "printf", "%s,%s", notUTF8, "")
+	if err := p.Run(); err != nil || p.stdout.String() != notUTF8+"," {
+		t.Errorf("%v: %q %s", err, &p.stdout, &p.stderr)
+	}
 }

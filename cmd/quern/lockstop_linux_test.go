@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -34,7 +36,6 @@ func (u *under) ctrlZ(t *testing.T, s syscall.Signal) {
 // In a pipeline, the terminal's stop signal reaches only quern. Quern must then stop the program
 // and its children, and must not resume those processes after the lease has expired.
 func TestLockRunStoppedInAPipe(t *testing.T) {
-	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	files := []string{filepath.Join(t.TempDir(), "program"), filepath.Join(t.TempDir(), "child")}
 	u := lockRun(t, node.GRPC, "stamp", "--ttl 2s")
@@ -64,7 +65,6 @@ func TestLockRunStoppedInAPipe(t *testing.T) {
 
 // If quern is resumed before the lease expires, the program is resumed too.
 func TestLockRunContinuedInAPipe(t *testing.T) {
-	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, node.GRPC, "jobs", "--ttl 1h")
 	u.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

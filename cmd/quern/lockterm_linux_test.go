@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -7,33 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
-
-// newTerminal returns both ends of a pseudo-terminal: the user's end and the programs' end.
-func newTerminal(t *testing.T) (person, programs *os.File) {
-	t.Helper()
-	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
-	if err != nil {
-		t.Skipf("no terminals here: %v", err)
-	}
-	t.Cleanup(func() { _ = person.Close() })
-	fd := int(person.Fd())
-	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
-		t.Fatal(err)
-	}
-	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
-	if err != nil {
-		t.Fatal(err)
-	}
-	programs, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|syscall.O_NOCTTY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = programs.Close() })
-	return person, programs
-}
 
 // socket makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock
 // run" does not assume that it is in a pipeline.
@@ -50,7 +26,6 @@ func (u *under) socket(t *testing.T) {
 
 // On a terminal, the program receives each Ctrl-C once, and quern receives no Ctrl-C.
 func TestLockRunAtATerminal(t *testing.T) {
-	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	person, programs := newTerminal(t)
 	u := lockRun(t, node.GRPC, "signals", "")
@@ -72,7 +47,6 @@ func TestLockRunAtATerminal(t *testing.T) {
 // Ctrl-Z stops both the program and quern, so that the shell gets the terminal back. When quern is
 // resumed, the program is resumed too.
 func TestLockRunIsStoppedByItsTerminal(t *testing.T) {
-	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	person, programs := newTerminal(t)
 	u := lockRun(t, node.GRPC, "jobs", "--ttl 1h")
@@ -106,7 +80,6 @@ func TestLockRunIsStoppedByItsTerminal(t *testing.T) {
 
 // A stopped program still receives terminating signals.
 func TestLockRunEndsAStoppedProgram(t *testing.T) {
-	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	u := lockRun(t, node.GRPC, "", "")
 	u.Args = append(u.Args[:len(u.Args)-1], "sh", "-c", "echo $$; kill -STOP $$; echo went on")

@@ -37,7 +37,6 @@ func onNode(t *testing.T) func(stdin string, args ...string) ran {
 
 // The commands run in order against the same node. LAST is the last version that was printed.
 func TestMapCommands(t *testing.T) {
-	clearEnv(t)
 	try, last := onNode(t), "0"
 	for _, tt := range []struct {
 		args   string
@@ -96,7 +95,6 @@ func TestMapCommands(t *testing.T) {
 }
 
 func TestMapValuesFromStdin(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	for _, tt := range []struct {
 		name, value string
@@ -138,7 +136,6 @@ func TestMapValuesFromStdin(t *testing.T) {
 }
 
 func TestMapValueThatCannotBeRead(t *testing.T) {
-	clearEnv(t)
 	var stderr bytes.Buffer
 	a := &app{stdin: io.MultiReader(strings.NewReader("half"), broken{}), stdout: io.Discard, stderr: &stderr}
 	if code := a.run(t.Context(), []string{"map", "put", "k", "-"}); code != 1 || !strings.Contains(stderr.String(), "reading the value from stdin") {

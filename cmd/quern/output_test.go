@@ -17,7 +17,6 @@ type full struct{ err error }
 func (f full) Write([]byte) (int, error) { return 0, f.err }
 
 func TestOutputThatCannotBeWritten(t *testing.T) {
-	clearEnv(t)
 	for args, code := range map[string]int{
 		"version": 1, "version --json": 1, "--version": 1, "--help": 1, "help lock": 1,
 		"counter get k": 1, "counter get k --json": 1, "counter watch k": 1, "map watch k --json": 1, "lock watch k": 1,
@@ -48,7 +47,6 @@ func TestOutputThatCannotBeWritten(t *testing.T) {
 
 // The command "map get --raw" prints exactly the bytes that were put.
 func TestMapGetRaw(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	for _, value := range []string{"", "text", "a line\n", "\xff\x00\n"} {
 		if got := try(value, "map", "put", "k", "-"); got.code != 0 {

@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -7,42 +9,15 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
+	"github.com/quern-io/quern/internal/test/rig/freeport"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
-
-// If the environment variable named by asProgram is set, the test binary acts as the quern
-// command. The tests can therefore run a real process without building a separate binary.
-const asProgram = "QUERN_TEST_AS_PROGRAM"
-
-func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
-		_ = os.Unsetenv(asProgram) // serve would warn about an unknown QUERN_ variable
-		main()
-	}
-	if role := os.Getenv(asChild); role != "" {
-		os.Exit(childMain(role))
-	}
-	hearHangups()
-	goleak.VerifyTestMain(m)
-}
-
-// hearHangups makes child processes receive SIGHUP even if this process ignores the signal, as is
-// the case under nohup. Without hearHangups, the children would ignore SIGHUP too, because they
-// inherit that setting and "lock run" preserves the setting on purpose.
-func hearHangups() {
-	if signal.Ignored(syscall.SIGHUP) {
-		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
-	}
-}
 
 // process represents a running quern process.
 type process struct {
@@ -89,7 +64,7 @@ func (p *process) end(t *testing.T) int {
 }
 
 func TestProcessServesAndStops(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	for _, s := range []os.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		p, file := startNode(t)
 		for args, want := range map[string]string{
@@ -124,7 +99,7 @@ func addrFlag(args string) string {
 // A request that never completes keeps the node from shutting down gracefully, but a second signal
 // stops the node immediately.
 func TestSecondSignalEndsAtOnce(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	p, file := startNode(t, "--store", "memory", "--drain-timeout", "1h")
 	var d net.Dialer
 	c, err := d.DialContext(t.Context(), "tcp", file.HTTP)
@@ -165,9 +140,9 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 }
 
 func TestProcessSaysWhatIsWrong(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	var lc net.ListenConfig
-	busy, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
+	busy, err := lc.Listen(t.Context(), "tcp", freeport.Addr(t)) // the port stays free after the listener is closed
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +170,7 @@ func TestProcessSaysWhatIsWrong(t *testing.T) {
 	if err := busy.Close(); err != nil {
 		t.Fatal(err)
 	}
-	p := program(t, "counter", "get", "k", "--timeout", "300ms", "--addr", free)
+	p := program(t, "counter", "get", "k", "--addr", free)
 	_ = p.Run() // the exit code is checked below
 	if code := p.ProcessState.ExitCode(); code != exitUnreachable || !strings.Contains(p.stderr.String(), free) {
 		t.Errorf("exit code %d\n%s", code, &p.stderr)
@@ -205,7 +180,7 @@ func TestProcessSaysWhatIsWrong(t *testing.T) {
 // A failed start must not leave a data directory behind, because the settings stored there would
 // constrain the next start.
 func TestRefusedStartLeavesNoDirectory(t *testing.T) {
-	clearEnv(t)
+	t.Parallel()
 	var lc net.ListenConfig
 	busy, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {

@@ -22,7 +22,6 @@ func TestReadable(t *testing.T) {
 // Every page of the manual is a help topic. Apart from code listings, all lines of a page must fit
 // the output width.
 func TestHelpTopics(t *testing.T) {
-	clearEnv(t)
 	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil || len(pages) == 0 {
 		t.Fatal(err)

@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -379,9 +381,6 @@ func TestChangeOfShards(t *testing.T) {
 // TestChangeOfShardsInClusters is like TestChangeOfShards, but moves to fewer shards first, and
 // uses clusters of two nodes.
 func TestChangeOfShardsInClusters(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts Consul and two PostgreSQL servers")
-	}
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{}).Addr()
 	cluster := func(name string, shards uint32) func(*shop) []*quern.Node {

@@ -22,7 +22,6 @@ const noMore = `{"error":{"code":"resource_exhausted","reason":"OVERLOADED","mes
 
 // Each command runs against a new fake in which the counter k is 10.
 func TestCommands(t *testing.T) {
-	clearEnv(t)
 	for _, tt := range []struct {
 		args   string
 		code   int
@@ -159,7 +158,6 @@ func TestCommands(t *testing.T) {
 }
 
 func TestEveryWriteTakesAnID(t *testing.T) {
-	clearEnv(t)
 	for _, args := range []string{"add k", "set k 1", "cas k 10 2", "reset k", "expire k 1h"} {
 		f := newFake()
 		got := f.try(t, strings.Fields("counter "+args+" --id once")...)
@@ -170,7 +168,6 @@ func TestEveryWriteTakesAnID(t *testing.T) {
 }
 
 func TestFailures(t *testing.T) {
-	clearEnv(t)
 	const unknown = "quern: outcome unknown: the command may have been applied\n"
 	for _, tt := range []struct {
 		err    error
@@ -204,7 +201,6 @@ func TestFailures(t *testing.T) {
 }
 
 func TestAddressPrecedence(t *testing.T) {
-	clearEnv(t)
 	f := newFake()
 	if f.try(t, "counter", "get", "k"); f.addr != "127.0.0.1:7411" {
 		t.Errorf("default %q", f.addr)
@@ -219,7 +215,6 @@ func TestAddressPrecedence(t *testing.T) {
 }
 
 func TestHelpAndVersion(t *testing.T) {
-	clearEnv(t)
 	for _, args := range []string{"", "--help", "-h", "serve --help", "counter --help", "map put --help", "counter add --help", "counter add -h k", "bench run --help"} {
 		if got := newFake().try(t, strings.Fields(args)...); got.code != 0 || !strings.HasPrefix(got.stdout, "Usage: quern") || got.stderr != "" {
 			t.Errorf("%s: %v", args, got)
@@ -238,7 +233,6 @@ func TestHelpAndVersion(t *testing.T) {
 }
 
 func TestHelpCommand(t *testing.T) {
-	clearEnv(t)
 	for _, command := range []string{"", "lock", "lock run", "counter add", "serve"} {
 		want := newFake().try(t, append(strings.Fields(command), "--help")...)
 		if got := newFake().try(t, strings.Fields("help "+command)...); got != want || want.code != 0 || !strings.HasPrefix(got.stdout, "Usage: quern") {
@@ -329,7 +323,6 @@ func TestArrange(t *testing.T) {
 }
 
 func TestBenchRun(t *testing.T) {
-	clearEnv(t)
 	dir := t.TempDir()
 	got := newFake().try(t, strings.Fields("bench run --duration 50ms --concurrency 2 --keys 5 --rate 1000 --out "+dir)...)
 	lines := strings.Split(strings.TrimSpace(got.stdout), "\n")
@@ -357,7 +350,6 @@ func TestBenchRun(t *testing.T) {
 }
 
 func TestBenchRunFailsIfNothingWasDone(t *testing.T) {
-	clearEnv(t)
 	f := newFake()
 	f.values["p0"] = 1
 	got := f.try(t, strings.Fields("bench run --duration 50ms --workload spawn --prefix p --json")...)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -115,17 +116,15 @@ func TestTransferOfSubscriptions(t *testing.T) {
 	send(t, from, broadcast{Listeners: keys, N: 300})
 	awaitListeners(t, from, keys[1:], 300)
 	wantOutput(t, command(t, 0, from, "grain", "show", "Station", "radio"), "news.subscribers  6 ")
-	wantOutput(t, command(t, 0, from, "grain", "show", "Station", "radio", "news.subscribers"), `"Listener","Listen","deaf"]	{"behind":true,"sent":"256"}`)
-	wantOutput(t, command(t, 0, from, "grain", "show", "Listener", "deaf"), `$entry       {"feed":"news","seq":1,"request":{"Seq":1,`)
+	awaitShown(t, from, `"Listener","Listen","deaf"]	{"behind":true,"sent":"256"}`, "Station", "radio", "news.subscribers")
+	awaitShown(t, from, `$entry       {"feed":"news","seq":1,"request":{"Seq":1,`, "Listener", "deaf")
 
 	// While a listener blocks one envelope, the next envelope stays in the outbox.
 	blocks.Store(true)
 	send(t, from, broadcast{N: 1})
 	<-blocked
 	send(t, from, broadcast{N: 2})
-	for !strings.Contains(command(t, 0, from, "grain", "show", "Station", "radio", "news.progress"), `"sent":"303"`) {
-		time.Sleep(5 * time.Millisecond)
-	}
+	awaitShown(t, from, `"sent":"303"`, "Station", "radio", "news.progress")
 	file := filepath.Join(t.TempDir(), "keys")
 	command(t, 0, from, "export", file)
 	exported := keysOf(t, from, "")
@@ -149,4 +148,12 @@ func TestTransferOfSubscriptions(t *testing.T) {
 	} {
 		wantOutput(t, importLines(t, 1, to, lines+"\n"+`{"quern_export":"end"}`), want)
 	}
+}
+
+// awaitShown waits until the output of "grain show" contains want.
+func awaitShown(t *testing.T, n *quern.Node, want string, args ...string) {
+	t.Helper()
+	poll.Within(t, time.Minute, "grain show prints "+want, func() bool {
+		return strings.Contains(command(t, 0, n, append([]string{"grain", "show"}, args...)...), want)
+	})
 }

@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -57,7 +59,6 @@ func (c firstEvent) Watch(ctx context.Context, w *handles.Watch) error {
 }
 
 func TestUsersTextOnATerminal(t *testing.T) {
-	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	if _, err := n.Lock("l").Grant(t.Context(), handles.LockOptions{Owner: unruly, TTL: time.Hour}); err != nil {
 		t.Fatal(err)

@@ -47,7 +47,6 @@ func TestTop(t *testing.T) {
 }
 
 func TestTopCheck(t *testing.T) {
-	clearEnv(t)
 	f := newFake()
 	f.activity = new(quernv1.MaintenanceServiceActivityResponse)
 	if got := f.try(t, "top", "--check"); got.code != exitDone {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 const order = `# an order of three
@@ -21,7 +23,6 @@ counter add {s}orders --ttl 1h   # each day
 `
 
 func TestTransactionOfCommands(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	if r := try(order, "txn"); r.code != 1 || !strings.Contains(r.stderr, "CONDITION_FAILED") || r.stdout != "" {
 		t.Errorf("without a stock: %+v", r)
@@ -53,7 +54,6 @@ func TestTransactionOfCommands(t *testing.T) {
 // TestTransactionFiles checks that a file has the same meaning in any encoding and with any line
 // endings.
 func TestTransactionFiles(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	clean := "counter add {a}n 2\ncounter add {a}n 3"
 	wide := []byte{0xff, 0xfe}
@@ -76,7 +76,6 @@ func TestTransactionFiles(t *testing.T) {
 }
 
 func TestInvalidTransactions(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	for text, says := range map[string]string{
 		"":                                      "the transaction has no commands",
@@ -117,7 +116,7 @@ func TestInvalidTransactions(t *testing.T) {
 // returns the original words.
 func TestSplitTakesWhatWasQuoted(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(seeds.One(t), 2))
 	quote := func(word string) string {
 		switch random.IntN(3) {
 		case 0:
@@ -156,7 +155,6 @@ func TestSplitTakesWhatWasQuoted(t *testing.T) {
 // TestTransactionLinesAreIndependent checks that each line uses all of its own flags and no flags
 // from other lines.
 func TestTransactionLinesAreIndependent(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	if r := try("counter add a 9 --max 5 --saturate\ncounter add a", "txn"); r.stdout != "5\n6\n" {
 		t.Errorf("the second line has the flags of the first: %v", r)
@@ -171,7 +169,6 @@ func TestTransactionLinesAreIndependent(t *testing.T) {
 // would take tens of thousands of allocations. The test counts allocations instead of measuring
 // time, because the count does not depend on the load of the machine.
 func TestTransactionCostsLittlePerLine(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	cost := func(lines int) float64 {
 		return testing.AllocsPerRun(1, func() {

@@ -11,7 +11,6 @@ import (
 const notUTF8 = "caf\xe9"
 
 func TestArgumentsAreBytes(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	if got := try("", "map", "put", "k", notUTF8); got.code != 0 {
 		t.Fatalf("%v", got)
@@ -28,20 +27,10 @@ func TestArgumentsAreBytes(t *testing.T) {
 	}
 }
 
-func TestLockRunPassesBytes(t *testing.T) {
-	clearEnv(t)
-	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
-	p := program(t, "lock", "run", "k", "--addr", node.GRPC, "--", "printf", "%s,%s", notUTF8, "")
-	if err := p.Run(); err != nil || p.stdout.String() != notUTF8+"," {
-		t.Errorf("%v: %q %s", err, &p.stdout, &p.stderr)
-	}
-}
-
 // If an argument must be UTF-8 but is not, the command rejects the argument instead of altering
 // its bytes, and the error names the argument. A flag with an empty value, as produced by an unset
 // shell variable, must not silently change what a command does.
 func TestWhatCannotNameAnything(t *testing.T) {
-	clearEnv(t)
 	for args, name := range map[string]string{
 		"counter add X":                          "<key>",
 		"counter get X":                          "<key>",
@@ -75,7 +64,6 @@ func TestWhatCannotNameAnything(t *testing.T) {
 }
 
 func TestEmptyArguments(t *testing.T) {
-	clearEnv(t)
 	for _, tt := range []struct {
 		args, says string // in args, an underscore stands for an empty argument
 		code       int
@@ -107,7 +95,6 @@ func TestEmptyArguments(t *testing.T) {
 }
 
 func TestDurationsInDays(t *testing.T) {
-	clearEnv(t)
 	try := onNode(t)
 	for _, step := range []struct{ args, says string }{
 		{"counter add c --ttl 7d", "1"},

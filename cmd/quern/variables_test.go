@@ -10,7 +10,6 @@ import (
 
 // Every environment variable of every command may be empty.
 func TestEmptyVariablesAreNotSet(t *testing.T) {
-	clearEnv(t)
 	parser, err := kong.New(new(commands))
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +37,6 @@ func TestEmptyVariablesAreNotSet(t *testing.T) {
 }
 
 func TestVariablesAreTidied(t *testing.T) {
-	clearEnv(t)
 	t.Setenv("QUERN_ADDR", "127.0.0.1:4\r")
 	f := newFake()
 	if f.try(t, "counter", "get", "k"); f.addr != "127.0.0.1:4" {
@@ -51,7 +49,6 @@ func TestVariablesAreTidied(t *testing.T) {
 
 // Only "serve" reads the settings file.
 func TestOtherCommandsReadNoFile(t *testing.T) {
-	clearEnv(t)
 	t.Setenv("QUERN_CONFIG", "/nowhere.yaml")
 	if got := newFake().try(t, "counter", "get", "k"); got.code != 0 {
 		t.Error(got)

@@ -37,7 +37,6 @@ func (w told) Watch(_ context.Context, watch *handles.Watch) error {
 // A watch is re-established after a broken connection or in a new epoch. The first event may then
 // repeat the state that was last printed, and such a repeat must not be printed.
 func TestWatchLeavesOutWhatIsKnown(t *testing.T) {
-	clearEnv(t)
 	_, release := untilSignal(t.Context())
 	release() // the first use of os/signal starts a goroutine, which must be outside the synctest bubble
 	sequence := uint64(0)

@@ -148,3 +148,10 @@ func TestClientsCannotSpeakForTheModel(t *testing.T) {
 		t.Errorf("got %v, want DENIED", err)
 	}
 }
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

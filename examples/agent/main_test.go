@@ -1,3 +1,5 @@
+//go:build system
+
 package main
 
 import (
@@ -38,13 +40,6 @@ func start(t *testing.T, input string, args ...string) *nodeproc.Process {
 	must(t, err)
 	t.Cleanup(p.Kill)
 	return p
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // TestAnswerSurvivesAKill kills the process in the middle of an answer. A client that follows the

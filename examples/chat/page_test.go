@@ -1,3 +1,5 @@
+//go:build long
+
 package main
 
 import (
@@ -5,6 +7,7 @@ import (
 	"flag"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -14,19 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-var picture = flag.String("picture", "", "file for the manual's picture of the page")
-
-// asProgram is the environment variable that makes the test binary run the example.
-const asProgram = "CHAT_AS_PROGRAM"
-
-func TestMain(m *testing.M) {
-	hashRounds = 1
-	if os.Getenv(asProgram) != "" {
-		main()
-		return
-	}
-	m.Run()
-}
+var pictures = flag.String("pictures", "", "directory for the manual's picture of the page")
 
 // program is the example, run as a process that can be killed.
 type program struct {
@@ -130,9 +121,9 @@ func TestTwoBrowsersAcrossACrash(t *testing.T) {
 			t.Errorf("got the lines\n%s\nwant\n%s", got, strings.Join(want, "\n"))
 		}
 	}
-	if *picture != "" {
+	if *pictures != "" {
 		alice.SetScreen(browser.Screen{Width: 900, Height: 560, Scheme: "light"})
-		alice.SavePicture(*picture)
+		alice.SavePicture(filepath.Join(*pictures, "chat.png"))
 	}
 	checkEventSource(alice, "/api")
 }

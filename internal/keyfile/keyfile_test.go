@@ -10,7 +10,6 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
-	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -21,18 +20,15 @@ import (
 
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/keyfile"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// seed returns the test's random generator. Set KEYFILE_SEED to repeat a run.
+// seed returns the test's random generator.
 func seed(t *testing.T) *rand.Rand {
 	t.Helper()
-	n, err := strconv.ParseUint(os.Getenv("KEYFILE_SEED"), 10, 64)
-	if err != nil {
-		n = rand.Uint64()
-	}
-	t.Logf("KEYFILE_SEED=%d", n)
+	n := seeds.One(t)
 	return rand.New(rand.NewPCG(n, n))
 }
 

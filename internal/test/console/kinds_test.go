@@ -1,3 +1,5 @@
+//go:build long
+
 package console
 
 import (
@@ -78,17 +80,9 @@ func (s *shop) kinds() []*grains.Kind {
 	}
 }
 
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("the browser uses much CPU time")
-	}
-	t.Parallel()
-}
-
 // TestKindsPage finds the failing and the slow method, and calls a method with its sample request.
 func TestKindsPage(t *testing.T) {
-	skipIfShort(t)
+	t.Parallel()
 	b, ctx, s := newPage(t), t.Context(), &shop{paid: make(chan struct{})}
 	n := openNodes(t, quern.Config{Shards: 8, Kinds: s.kinds()})[0]
 	var load sync.WaitGroup
@@ -140,7 +134,7 @@ func TestKindsPage(t *testing.T) {
 
 // TestStuckMessagesPage filters and pages the stuck messages, and retries and drops many at once.
 func TestStuckMessagesPage(t *testing.T) {
-	skipIfShort(t)
+	t.Parallel()
 	b, s := newPage(t), new(shop)
 	n := openNodes(t, quern.Config{Shards: 4, Kinds: s.kinds()})[0]
 	order := func(key, product string) {
@@ -226,7 +220,7 @@ func TestStuckMessagesPage(t *testing.T) {
 // TestBackgroundPages shows and cancels a task and a periodic reminder, and shows a feed's
 // subscribers and an entry that a subscriber fails to apply.
 func TestBackgroundPages(t *testing.T) {
-	skipIfShort(t)
+	t.Parallel()
 	var (
 		start   = grains.Write[int, int]("Author", "Start")
 		digest  = grains.Write[int, int]("Author", "SendDigest")

@@ -1,3 +1,5 @@
+//go:build system
+
 package e2e
 
 import (
@@ -21,6 +23,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -173,7 +176,7 @@ func TestFollowersNeedTheRightToRead(t *testing.T) {
 // The polls come from a plain stream, so that the only memory that the followers use on the heap
 // is the node's.
 func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measures the heap
-	if raced {
+	if tier.Race {
 		t.Skip("the race detector changes the sizes of objects")
 	}
 	const followers, perFrame = 10_000, 500

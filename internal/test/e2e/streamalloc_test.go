@@ -1,3 +1,5 @@
+//go:build system
+
 package e2e
 
 import (
@@ -6,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestStreamAllocates checks that an add to a resident key allocates only once on its way from the
@@ -13,7 +16,7 @@ import (
 // need no allocation, because they are not copied out of their frames. The test is skipped with
 // the race detector, which makes sync.Pool drop items.
 func TestStreamAllocates(t *testing.T) {
-	if raced {
+	if tier.Race {
 		t.Skip("counts allocations; make test runs it")
 	}
 	c := remote(t, 1)

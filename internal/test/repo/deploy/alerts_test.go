@@ -1,3 +1,5 @@
+//go:build system
+
 package deploy
 
 import (
@@ -8,6 +10,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -26,6 +29,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
@@ -298,4 +302,19 @@ func post(ctx context.Context, addr string) error {
 		_ = response.Body.Close()
 	}
 	return last
+}
+
+// TestAlertCases uses promtool to evaluate the alert rules against the series in
+// testdata/alerts.yaml.
+func TestAlertCases(t *testing.T) {
+	t.Parallel()
+	server, err := nodeproc.Find("prometheus", "prometheus")
+	if err != nil {
+		testservice.Lacking(t, "prometheus", err.Error()+"; run scripts/prometheus.sh to download it")
+	}
+	tool := filepath.Join(filepath.Dir(server), "promtool")
+	if _, err := os.Stat(tool); err != nil {
+		testservice.Lacking(t, "prometheus", err.Error())
+	}
+	run(t, tool, "test", "rules", "testdata/alerts.yaml")
 }

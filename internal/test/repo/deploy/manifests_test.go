@@ -1,17 +1,12 @@
 package deploy
 
 import (
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"go.yaml.in/yaml/v3"
-
-	"github.com/quern-io/quern/internal/test/rig/nodeproc"
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
 // TestUnitRestartsAfterAPanic checks that systemd always restarts a node that exits with status 2,
@@ -98,19 +93,4 @@ func TestImageContext(t *testing.T) {
 			t.Errorf(".dockerignore lacks %s", pattern)
 		}
 	}
-}
-
-// TestAlertCases uses promtool to evaluate the alert rules against the series in
-// testdata/alerts.yaml.
-func TestAlertCases(t *testing.T) {
-	t.Parallel()
-	server, err := nodeproc.Find("prometheus", "prometheus")
-	if err != nil {
-		testservice.Lacking(t, "prometheus", err.Error()+"; run scripts/prometheus.sh to download it")
-	}
-	tool := filepath.Join(filepath.Dir(server), "promtool")
-	if _, err := os.Stat(tool); err != nil {
-		testservice.Lacking(t, "prometheus", err.Error())
-	}
-	run(t, tool, "test", "rules", "testdata/alerts.yaml")
 }

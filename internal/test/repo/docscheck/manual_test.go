@@ -13,8 +13,8 @@ import (
 var write = flag.Bool("write", false, "write the generated tables into the pages, as make docs does")
 
 // TestGenerated checks that the tables between the "generated" and "end" markers match the code.
+// It is not parallel, so that with -write the other tests read the updated pages.
 func TestGenerated(t *testing.T) {
-	t.Parallel()
 	w := manual.New(root)
 	for _, doc := range documents(t) {
 		page := read(t, doc)
