@@ -46,19 +46,19 @@ func TestServePrecedence(t *testing.T) {
 	t.Setenv("QUERN_LISTEN", "127.0.0.1:2")
 	t.Setenv("QUERN_HTTP", "127.0.0.1:2")
 	f := newFake()
-	var drain time.Duration
+	var end time.Time
 	f.drain = func(ctx context.Context) error {
-		end, _ := ctx.Deadline()
-		drain = time.Until(end)
+		end, _ = ctx.Deadline()
 		return nil
 	}
+	began := time.Now()
 	got := f.try(t, "--http", "127.0.0.1:1", "--config", file)
 	c := f.cfg
 	if got.code != 0 || c.HTTP != "127.0.0.1:1" || c.Listen != "127.0.0.1:2" || c.Node != "file" || c.Shards != 64 || c.ResidentLimit != 5 || c.Store != "memory" {
 		t.Errorf("%+v %v", c, got)
 	}
-	if drain > 3*time.Second || drain < time.Second || got.stderr != "" {
-		t.Errorf("drain %v, %v", drain, got)
+	if time.Until(end) > 3*time.Second || end.Sub(began) < 3*time.Second || got.stderr != "" {
+		t.Errorf("drain %v, %v", end.Sub(began), got)
 	}
 	t.Setenv("QUERN_CONFIG", file)
 	t.Setenv("QUERN_NODE", "env")

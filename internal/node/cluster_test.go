@@ -245,15 +245,24 @@ func TestFeatureIsRememberedAfterAFailedWrite(t *testing.T) {
 		w.pass(5 * time.Second)
 		full.Store(false)
 		w.pass(5 * time.Second)
-		file, err := w.disks[3].Open("data/replica.json")
-		if err != nil {
-			w.Fatal(err)
-		}
-		text, err := io.ReadAll(file)
-		if err = errors.Join(err, file.Close()); err != nil || !strings.Contains(string(text), feeds) {
-			w.Errorf("the file has %s, %v", text, err)
+		if text := readFile(w.T, w.disks[3], "data/replica.json"); !strings.Contains(text, feeds) {
+			w.Errorf("the file has %s", text)
 		}
 	})
+}
+
+func readFile(t *testing.T, disk vfs.FS, path string) string {
+	t.Helper()
+	file, err := disk.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	text, err := io.ReadAll(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }
 
 // TestSingleNodeUsesItsFeatures checks that a standalone node can use its features without

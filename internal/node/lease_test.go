@@ -1,3 +1,5 @@
+//go:build system
+
 package node_test
 
 import (
@@ -11,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
@@ -22,7 +25,13 @@ func TestLoneNodeThatWasStopped(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
 	var stopped atomic.Int64
-	clock := func() time.Duration { return clock.SinceBoot() + time.Duration(stopped.Load()) }
+	var suspended atomic.Bool
+	clock := func() time.Duration {
+		if suspended.Load() { // at every reading, so that a proof that overtakes the call has expired too
+			return clock.SinceBoot() + time.Duration(stopped.Add(int64(time.Minute)))
+		}
+		return clock.SinceBoot() + time.Duration(stopped.Load())
+	}
 	n, err := node.OpenIn(t.Context(), node.Config{Store: server.URL(), Shards: 8}, node.Environment{SinceBoot: clock})
 	if err != nil {
 		t.Fatal(err)
@@ -32,22 +41,17 @@ func TestLoneNodeThatWasStopped(t *testing.T) {
 	if _, err := k.Add(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
-	stopped.Add(int64(time.Minute))
+	suspended.Store(true)
 	if value, err := k.Get(t.Context()); !errors.Is(err, failure.NotOwner) {
 		t.Errorf("right after the stop: %d, %v", value, err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	for {
-		value, err := k.Get(ctx)
-		if err == nil {
-			if value != 1 {
-				t.Errorf("after the proof: %d", value)
-			}
-			return
-		}
-		if !errors.Is(err, failure.NotOwner) {
-			t.Fatalf("before the proof: %v", err)
-		}
+	suspended.Store(false)
+	var value int64
+	poll.Within(t, time.Minute, "the node has proved that it owns the store", func() bool {
+		value, err = k.Get(t.Context())
+		return !errors.Is(err, failure.NotOwner)
+	})
+	if value != 1 || err != nil {
+		t.Errorf("after the proof: %d, %v", value, err)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // A ledger records the messages that a grain has sent and received. The numbers of each sender's
@@ -65,7 +67,7 @@ func ledgers() *grains.Kind {
 func TestMessagesBetweenShards(t *testing.T) {
 	t.Parallel()
 	const grainCount, calls = 6, 60
-	for seed := range uint64(8) {
+	for seed := range seeds.Each(t, tier.Size(4, 32)) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		n, err := node.OpenSimulated(t.Context(), node.Config{Kinds: []*grains.Kind{ledgers()}, Shards: 4, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // A mover is the client workload on one key while the key's shard moves. The workload adds to a
@@ -22,23 +23,30 @@ type mover struct {
 	key     string
 	count   atomic.Int64 // number of acknowledged adds
 	longest time.Duration
-	pause   time.Duration // maximum delay between two calls; 0 means 20 ms
-	// If this flag is set, the count may restart from zero when a node is lost. Such restarts are
+	pause   time.Duration // maximum delay between two calls; 0 means defaultPause
+	// If forgets is set, the count may restart from zero when a node is lost. Such restarts are
 	// counted in mover.lost.
 	forgets bool
 	lost    int
 }
 
+// defaultPause decides the cost of the tests, because the calls take most of their CPU time.
+var defaultPause = tier.Size(100*time.Millisecond, 20*time.Millisecond)
+
 func (m *mover) wait() {
-	time.Sleep(time.Duration(m.w.n(int(cmp.Or(m.pause, 20*time.Millisecond)))))
+	time.Sleep(time.Duration(m.w.n(int(cmp.Or(m.pause, defaultPause)))))
 }
 
-// This method calls the given function repeatedly until the function succeeds or ctx ends, and
+// until calls the given function repeatedly until the function succeeds or ctx ends, and
 // returns the total time that the calls took.
 func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	began := m.w.clock()
 	for try() != nil && ctx.Err() == nil {
-		time.Sleep(time.Millisecond)
+		pause := time.Millisecond
+		if m.w.clock()-began > 100*time.Millisecond { // a node has crashed
+			pause = 10 * time.Millisecond
+		}
+		time.Sleep(pause)
 	}
 	return m.w.clock() - began
 }
@@ -143,9 +151,6 @@ func runMove(t *testing.T, step string, joins, memory bool) (longest time.Durati
 		)
 		for i := range 12 {
 			m := &mover{w: w, key: "key-" + strconv.Itoa(i), forgets: memory}
-			if testing.Short() {
-				m.pause = 100 * time.Millisecond // make a fifth as many calls, because the calls take most of the test's CPU time
-			}
 			m.until(ctx, func() error { _, err := handles.NewCounter(w, m.key).Get(ctx); return err })
 			movers = append(movers, m)
 			all.Go(func() { m.add(ctx) })

@@ -294,7 +294,7 @@ func (s moveSteps) Resume(shard uint32, epoch uint64)           { s.Shards.Resum
 
 type movePeers struct{ *moveNode }
 
-// This method returns the moveNode of a cluster member, or an error if that node is unreachable.
+// to returns the moveNode of a cluster member, or an error if that node is unreachable.
 func (p movePeers) to(ctx context.Context, m cluster.Member) (*moveNode, error) {
 	p.w.mu.Lock()
 	nodes := slices.Clone(p.w.nodes)

@@ -3,15 +3,16 @@ package node_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -21,16 +22,21 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/freeport"
+	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// replicas is a cluster with a replicated store, on a fake Consul and the loopback interface.
+// replicas is a cluster with a replicated store, in a synctest bubble. Its nodes have their data
+// directories on one disk.
 type replicas struct {
 	*testing.T
 
-	consul *clustertest.FakeConsul
-	dir    string
+	consul   *clustertest.FakeConsul
+	network  *memnet.Network
+	operator *memnet.Host
+	disk     vfs.FS
+	began    time.Time
+	machines atomic.Int32 // the number of addresses that nodes have taken
 
 	mu    sync.Mutex
 	nodes map[string]*replicaNode
@@ -50,11 +56,11 @@ type panickingFS struct {
 	armed atomic.Bool
 }
 
-func (f *panickingFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+func (f *panickingFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	if f.armed.Swap(false) {
 		panic("planted")
 	}
-	return f.FS.GetDiskUsage(path)
+	return vfs.DiskUsage{AvailBytes: 1 << 40, TotalBytes: 1 << 40}, nil
 }
 
 type fakeAuthority struct{ *clustertest.Client }
@@ -66,13 +72,16 @@ const replicasPatience = time.Minute
 
 func newReplicas(t *testing.T) *replicas {
 	t.Helper()
-	w := &replicas{T: t, consul: clustertest.New(), dir: t.TempDir(), nodes: map[string]*replicaNode{}}
+	w := &replicas{T: t, consul: clustertest.New(), network: memnet.New(1, time.Millisecond), disk: vfs.NewMem(), began: time.Now(), nodes: map[string]*replicaNode{}}
+	w.operator = w.network.Host("10.0.1.1")
+	w.consul.Latency = time.Millisecond
 	t.Cleanup(func() {
 		var all sync.WaitGroup
 		for _, n := range w.nodes {
 			all.Go(func() { n.stop(t.Context()) })
 		}
 		all.Wait()
+		time.Sleep(time.Minute)
 	})
 	return w
 }
@@ -86,7 +95,8 @@ func (n *replicaNode) stop(ctx context.Context) {
 }
 
 func (w *replicas) config(name string) node.Config {
-	cfg := node.Config{Consul: "unused:8500", Cluster: "shop", Node: name, DataDir: filepath.Join(w.dir, name), HTTP: "127.0.0.1:0", Shards: 4, MinFreeBytes: 1}
+	ip := fmt.Sprint("10.0.0.", w.machines.Add(1))
+	cfg := node.Config{Consul: "127.0.0.1:1", Cluster: "shop", Node: name, DataDir: name, Listen: ip + ":7411", HTTP: ip + ":7412", Shards: 4, MinFreeBytes: 1}
 	if testing.Verbose() {
 		cfg.Logger = slog.New(slog.NewTextHandler(w.Output(), nil)).With(slog.String("on", name))
 	}
@@ -96,8 +106,13 @@ func (w *replicas) config(name string) node.Config {
 func (w *replicas) try(cfg node.Config) error {
 	ctx, cancel := context.WithTimeout(w.Context(), replicasPatience)
 	defer cancel()
-	fs := &panickingFS{FS: vfs.Default}
-	n, err := node.OpenIn(ctx, cfg, node.Environment{FS: fs, Authority: fakeAuthority{w.consul.Connect("shop", 0)}})
+	fs := &panickingFS{FS: w.disk}
+	ip, _, _ := strings.Cut(cfg.Listen, ":")
+	host := w.network.Host(ip)
+	n, err := node.OpenIn(ctx, cfg, node.Environment{
+		FS: fs, Bind: host.Listen, Connect: host.Dial, Authority: fakeAuthority{w.consul.Connect("shop", 0)},
+		SinceBoot: func() time.Duration { return time.Since(w.began) },
+	})
 	if err == nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -125,7 +140,7 @@ func (w *replicas) close(name string) {
 	delete(w.nodes, name)
 }
 
-// This method polls a condition until the condition is true. Use it for conditions that the test
+// until polls a condition until the condition is true. Use it for conditions that the test
 // cannot be notified of.
 func (w *replicas) until(what string, holds func() bool) {
 	w.Helper()
@@ -136,7 +151,8 @@ func (w *replicas) until(what string, holds func() bool) {
 func (w *replicas) get(addr, path string) (int, string) {
 	r, _ := http.NewRequestWithContext(w.Context(), http.MethodGet, "http://"+addr+path, nil)
 	r.Close = true
-	answer, err := http.DefaultClient.Do(r)
+	transport := http.Transport{DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return w.operator.Dial(ctx, addr) }}
+	answer, err := transport.RoundTrip(r)
 	if err != nil {
 		return 0, err.Error()
 	}
@@ -164,10 +180,14 @@ func (w *replicas) ready(name string) {
 // majority is permanently lost.
 func TestReplicaReadiness(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReplicaReadiness)
+}
+
+func testReplicaReadiness(t *testing.T) {
 	w := newReplicas(t)
 	w.open("n1", "n2", "n3")
 	w.close("n3")
-	if err := os.RemoveAll(filepath.Join(w.dir, "n3")); err != nil {
+	if err := w.disk.RemoveAll("n3"); err != nil {
 		t.Fatal(err)
 	}
 	w.open("n3")
@@ -197,6 +217,10 @@ func TestReplicaReadiness(t *testing.T) {
 // first panic, and rebuilt after the second.
 func TestReplicaRevived(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReplicaRevived)
+}
+
+func testReplicaRevived(t *testing.T) {
 	w := newReplicas(t)
 	w.open("n1", "n2", "n3")
 	n := w.nodes["n3"]
@@ -216,17 +240,20 @@ func TestReplicaRevived(t *testing.T) {
 // under a new name.
 func TestReplicaCopied(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReplicaCopied)
+}
+
+func testReplicaCopied(t *testing.T) {
 	w := newReplicas(t)
 	w.open("n1", "n2", "n3")
 	w.until("n2 knows all replicas", func() bool {
-		file, _ := os.ReadFile(filepath.Join(w.dir, "n2", "replica.json"))
-		return strings.Count(string(file), `"addr"`) == 3
+		return strings.Count(readFile(t, w.disk, "n2/replica.json"), `"addr"`) == 3
 	})
 	w.close("n2")
 	w.close("n3")
 	on := func(name, dir string) node.Config {
 		cfg := w.config(name)
-		cfg.DataDir = filepath.Join(w.dir, dir)
+		cfg.DataDir = dir
 		return cfg
 	}
 	refused := func(name, dir, owner string) {
@@ -235,7 +262,7 @@ func TestReplicaCopied(t *testing.T) {
 			t.Fatalf("%s on the directory %s: %v", name, dir, err)
 		}
 	}
-	if err := os.CopyFS(filepath.Join(w.dir, "copy"), os.DirFS(filepath.Join(w.dir, "n2"))); err != nil {
+	if _, err := vfs.Clone(w.disk, w.disk, "n2", "copy"); err != nil {
 		t.Fatal(err)
 	}
 	refused("n3", "copy", "n2")
@@ -255,9 +282,12 @@ func TestReplicaCopied(t *testing.T) {
 // serving, and that a client that dials in the meantime waits until the store has been created.
 func TestReplicaWaitsForPeers(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReplicaWaitsForPeers)
+}
+
+func testReplicaWaitsForPeers(t *testing.T) {
 	w := newReplicas(t)
 	cfg := w.config("n1")
-	cfg.Listen, cfg.HTTP = freeport.Addr(t), freeport.Addr(t)
 	opened, dialed := make(chan error, 1), make(chan error, 1)
 	go func() { opened <- w.try(cfg) }()
 	const why = "1 of 3 nodes have started: n1"
@@ -268,14 +298,14 @@ func TestReplicaWaitsForPeers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), replicasPatience)
 	defer cancel()
 	go func() {
-		c, err := client.Dial(ctx, cfg.Listen)
+		c, err := client.DialWith(ctx, cfg.Listen, client.Options{Dial: w.operator.Dial})
 		if err == nil {
 			_, err = handles.NewCounter(c, "hits").Add(ctx, 1)
 			err = errors.Join(err, c.Close())
 		}
 		dialed <- err
 	}()
-	c, err := client.DialWith(ctx, cfg.Listen, client.Options{Unary: true})
+	c, err := client.DialWith(ctx, cfg.Listen, client.Options{Unary: true, Dial: w.operator.Dial})
 	if err != nil {
 		t.Fatal(err)
 	}
