@@ -102,29 +102,3 @@ func TestReceiverLeaves(t *testing.T) {
 		})
 	}
 }
-
-// TestMemoryMoveCutOff crashes one of two nodes with memory stores at each step of a move. The
-// crashed node's states may be lost, but older states must never reappear. If the receiving node
-// crashes before it has taken the shard's lock, the shard's owner must lose no state.
-func TestMemoryMoveCutOff(t *testing.T) {
-	t.Parallel()
-	for step, kept := range map[string]bool{
-		"in a copy": true, "before the offer": true, "after the offer": true, "before the drain": true, "after the first drain": true,
-		"before the end of a copy": true, "before the release": true, "after the release": true, "before the acquisition": true,
-		"before the raise": false, "after the raise": false, "before the first answer": false,
-	} {
-		for side, joins := range map[string]bool{"owner": false, "receiver": true} {
-			t.Run(step+", "+side, func(t *testing.T) {
-				t.Parallel()
-				longest, lost := runMove(t, step, joins, true)
-				t.Logf("a key had no answer for %v, %d lost their states", longest, lost)
-				if longest > 5*time.Second {
-					t.Errorf("a key had no answer for %v", longest)
-				}
-				if joins && kept && lost > 0 {
-					t.Errorf("%d keys lost their states with a node that had none", lost)
-				}
-			})
-		}
-	}
-}

@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/grains/lock"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -119,13 +120,13 @@ func (w *moveWorld) start(name string) *moveNode {
 	shared := n.rows != nil
 	var witness storage.Witness
 	if shared {
-		witness = moveStore{n.rows, n}
+		witness = n.connect(shared)
 	} else {
 		n.rows = memory.New(moveShards)
 	}
 	var err error
 	n.runtime, err = actors.New(actors.Config{
-		Store: moveStore{n.rows, n}, Witness: witness, Kinds: []actors.Kind{counter.Kind{}, lock.Kind{}}, Leased: true, Clock: n.clock, Incarnation: n.member.Incarnation,
+		Store: n.connect(shared), Witness: witness, Kinds: []actors.Kind{counter.Kind{}, lock.Kind{}}, Leased: true, Clock: n.clock, Incarnation: n.member.Incarnation,
 		OnEpoch:  func(shard uint32, epoch uint64) { n.controller.EpochBumped(shard, epoch) },
 		OnFenced: func(shard uint32, epoch, known uint64) { n.controller.Fenced(shard, epoch, known) },
 		Logger:   log,
@@ -180,63 +181,38 @@ func (w *moveWorld) end() {
 	time.Sleep(10 * time.Second)
 }
 
-// moveStore is one node's connection to the store. Requests that the node makes after it has
+// connect returns the node's connection to the store. Requests that the node makes after it has
 // crashed have no effect.
-type moveStore struct {
-	storage.Store
-
-	*moveNode
+func (n *moveNode) connect(durable bool) faultstore.Witness {
+	store := faultstore.Witness{Store: faultstore.WrapAs(n.rows, durable)}
+	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		if !n.pass() {
+			return c.Fail(storage.Unclear)
+		}
+		return c.Do()
+	})
+	store.OnRaise(func(r faultstore.Raise) ([]storage.Raised, error) {
+		if !n.pass() {
+			return nil, errCrashed
+		}
+		return r.Do()
+	})
+	store.OnConfirm(func(c faultstore.Confirm) []storage.Verdict {
+		if !n.pass() {
+			return c.Fail(storage.Refused)
+		}
+		return c.Do()
+	})
+	return store
 }
 
 var errCrashed = errors.New("the node has crashed")
-
-// Info implements storage.Store.
-func (s moveStore) Info() storage.Info {
-	info := s.rows.Info()
-	info.Durable = s.w.rows != nil
-	return info
-}
 
 // pass simulates the latency of a request, and reports whether the node is still alive.
 func (n *moveNode) pass() bool {
 	time.Sleep(time.Millisecond)
 	n.running()
 	return n.life.Err() == nil
-}
-
-// Commit implements storage.Store.
-func (s moveStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if s.pass() {
-		return s.rows.Commit(ctx, batches)
-	}
-	verdicts := make([]storage.Verdict, len(batches))
-	for i := range verdicts {
-		verdicts[i] = storage.Verdict{Status: storage.Unclear, Err: errCrashed}
-	}
-	return verdicts
-}
-
-// Raise implements storage.Store.
-func (s moveStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
-	if !s.pass() {
-		return nil, errCrashed
-	}
-	return s.rows.Raise(ctx, requests)
-}
-
-// Confirm implements storage.Witness.
-func (s moveStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
-	verdicts, alive := make([]storage.Verdict, len(epochs)), s.pass()
-	for i, e := range epochs {
-		row, err := s.rows.Raise(ctx, []storage.Raise{{Shard: e.Shard, Epoch: 1}}) // returns the current epoch
-		switch {
-		case !alive || err != nil:
-			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: errCrashed}
-		case row[0].Epoch != e.Epoch:
-			verdicts[i] = storage.Verdict{Status: storage.Fenced, Err: errCrashed}
-		}
-	}
-	return verdicts
 }
 
 // moveAuthority, moveRaises, moveSteps and movePeers tell the moveWorld which step of a move has

@@ -18,9 +18,9 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 	"github.com/quern-io/quern/storage/postgres"
 )
@@ -30,12 +30,16 @@ const databaseURL = "postgres://quern@database.invalid/quern"
 
 // A database stands in for one copy of a PostgreSQL store.
 type database struct {
-	storage.Store
+	faultstore.Witness
 
 	source postgres.Source
 }
 
-func newDatabase() *database { return &database{Store: memory.NewIn([16]byte{1}, 4)} }
+func newDatabase() *database {
+	store := faultstore.WrapAs(memory.NewIn([16]byte{1}, 4), true)
+	store.KeepOpen()
+	return &database{Witness: faultstore.Witness{Store: store}}
+}
 
 // restoredDatabase returns a copy that was restored just now. The origin of a loaded dump is 0.
 func restoredDatabase(origin int) *database {
@@ -44,24 +48,7 @@ func restoredDatabase(origin int) *database {
 	return d
 }
 
-func (d *database) Source() postgres.Source     { return d.source }
-func (d *database) Close(context.Context) error { return nil }
-
-func (d *database) Info() storage.Info {
-	info := d.Store.Info()
-	info.Durable = true
-	return info
-}
-
-func (d *database) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
-	verdicts := make([]storage.Verdict, len(epochs))
-	for i, e := range epochs {
-		if rows, err := d.Raise(ctx, []storage.Raise{{Shard: e.Shard}}); err != nil || rows[0].Epoch != e.Epoch {
-			verdicts[i] = storage.Verdict{Status: storage.Fenced, Err: errors.New("the epoch has changed")}
-		}
-	}
-	return verdicts
-}
+func (d *database) Source() postgres.Source { return d.source }
 
 // wantCount increments counters in all shards through p, and checks their new value. The value 0
 // means that all calls must fail.

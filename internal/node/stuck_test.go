@@ -1,7 +1,6 @@
 package node_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -17,9 +16,9 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/memory"
 )
 
 var (
@@ -197,39 +196,11 @@ func TestListingSkipsShardsWithoutStuckMessages(t *testing.T) {
 	})
 }
 
-// watchedStore counts the records that scans read, and fails a commit on request.
-type watchedStore struct {
-	storage.Store
-
-	scanned atomic.Int64
-	refuse  atomic.Bool
-}
-
-func (s *watchedStore) Info() storage.Info {
-	info := s.Store.Info()
-	info.Durable = true
-	return info
-}
-
-func (s *watchedStore) Scan(ctx context.Context, shard uint32, from, to []byte, visit func(key, value []byte) bool) error {
-	return s.Store.Scan(ctx, shard, from, to, func(key, value []byte) bool {
-		s.scanned.Add(1)
-		return visit(key, value)
-	})
-}
-
-func (s *watchedStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if s.refuse.Swap(false) {
-		return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: errors.New("the disk is full")}}, len(batches))
-	}
-	return s.Store.Commit(ctx, batches)
-}
-
 // withDepots runs a test on a node with one shard, in which three messages of the grain "kept" are stuck.
-func withDepots(t *testing.T, test func(*testing.T, *node.Node, *depots, *watchedStore)) {
+func withDepots(t *testing.T, test func(*testing.T, *node.Node, *depots, *faultstore.Store)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		d, store := &depots{got: make(map[string][]int)}, &watchedStore{Store: memory.New(1)}
+		d, store := &depots{got: make(map[string][]int)}, faultstore.Durable(1)
 		n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{d.kind()}, Logger: slog.New(slog.DiscardHandler)},
 			node.Environment{Store: store})
 		if err != nil {
@@ -246,7 +217,7 @@ func withDepots(t *testing.T, test func(*testing.T, *node.Node, *depots, *watche
 
 func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
 	t.Parallel()
-	withDepots(t, func(t *testing.T, n *node.Node, _ *depots, store *watchedStore) {
+	withDepots(t, func(t *testing.T, n *node.Node, _ *depots, store *faultstore.Store) {
 		t.Helper()
 		send := func(key string, o order) {
 			if _, err := post.Call(t.Context(), n, key, o); err != nil {
@@ -256,9 +227,18 @@ func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
 		for _, key := range []string{"a", "kep", "kept2"} {
 			send(key, order{Number: 50, After: time.Hour})
 		}
-		store.scanned.Store(0)
-		if found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 3 || store.scanned.Load() != 3 {
-			t.Errorf("the listing has found %d messages in %d records, want 3 in 3", len(found), store.scanned.Load())
+		synctest.Wait()
+		var scanned atomic.Int64
+		store.OnScan(func(scan faultstore.Scan) error {
+			yield := scan.Yield
+			scan.Yield = func(key, value []byte) bool {
+				scanned.Add(1)
+				return yield(key, value)
+			}
+			return scan.Do()
+		})
+		if found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 3 || scanned.Load() != 3 {
+			t.Errorf("the listing has found %d messages in %d records, want 3 in 3", len(found), scanned.Load())
 		}
 		for i := range 300 { // more grains than an owner names
 			send(fmt.Sprint("many", i), order{To: "far", Number: 1})
@@ -272,13 +252,16 @@ func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
 
 func TestFailedRetryIsNotOvertaken(t *testing.T) {
 	t.Parallel()
-	withDepots(t, func(t *testing.T, n *node.Node, d *depots, store *watchedStore) {
+	withDepots(t, func(t *testing.T, n *node.Node, d *depots, store *faultstore.Store) {
 		t.Helper()
 		found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest))
 		d.mu.Lock()
 		d.open = true
 		d.mu.Unlock()
-		store.refuse.Store(true)
+		store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			store.OnCommit(nil)
+			return faultstore.Refuse(c)
+		})
 		for _, want := range []string{"[OVERLOADED CONDITION_FAILED CONDITION_FAILED]", "[]"} {
 			out, err := n.RetryMessages(t.Context(), &quernv1.MessageServiceRetryRequest{Messages: refsOf(found)})
 			var reasons []string
