@@ -7,12 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/schollz/progressbar/v3"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 type (
@@ -198,24 +196,6 @@ func TestImportOfUnknownFieldsInEntries(t *testing.T) {
 	wantOutput(t, importLines(t, 0, n, parts(removed, removed)+end), `line 2: Room "k": entry 1 of guests: the value has no field "Colour"`+"\n")
 	wantOutput(t, importLines(t, 0, n, parts(good, typo)+end, "--overwrite", "--allow-unknown-fields"), "1 replaced")
 	wantOutput(t, importLines(t, 0, n, parts(good, typo)+end), "1 unchanged")
-}
-
-func TestImportShowsProgressWithinAKey(t *testing.T) {
-	t.Parallel()
-	in, err := os.Open(writeFile(t, "file", exportOf(`{"kind":"Room","key":"k","more":true}`, `{"kind":"Room","key":"k","part":1}`)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer in.Close()
-	var shown strings.Builder
-	i := &importer{importCommand: new(importCommand), in: in, shown: &progress{bar: progressbar.NewOptions(steps, progressbar.OptionSetWriter(&shown))}}
-	err = i.each(t.Context(), "compared", skipPiece, func(string, int, *quernv1.KeyRecord) error {
-		wantOutput(t, shown.String(), " B ")
-		return nil
-	})
-	if err != nil || i.read != 1 {
-		t.Errorf("read %d keys, %v; want 1 key", i.read, err)
-	}
 }
 
 func TestShowOmitsTheFeedsOfADeletedGrain(t *testing.T) {

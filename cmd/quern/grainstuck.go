@@ -279,6 +279,8 @@ func (k *grainRetryCommand) Run(ctx context.Context, a *app) error {
 // messages within one call, and orderedRetries keeps it from one call to the next.
 type orderedRetries map[kindAndKey]bool
 
+type kindAndKey struct{ kind, key string }
+
 func (failed orderedRetries) retry(c connection, ctx context.Context, refs []*quernv1.MessageRef) (_ *quernv1.MessageResults, err error) { //nolint:revive // it has the type of a method of connection
 	var (
 		results = new(quernv1.MessageResults)

@@ -13,10 +13,11 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/keyfile"
+	"github.com/quern-io/quern/internal/transfer"
 )
 
 type importCommand struct {
-	transfer
+	transferFlags
 	JSON      bool   `name:"json" help:"Print the result as one line of JSON."`
 	DryRun    bool   `help:"Count the keys that would be written, without writing them."`
 	Overwrite bool   `help:"Replace existing keys that have different contents."`
@@ -38,8 +39,7 @@ Before grains of your own kinds are imported, message delivery is paused. Run "q
 // importRetryTimeout is how long an import waits for a shard that has no owner.
 const importRetryTimeout = time.Minute
 
-// Run imports the file in two passes. The first pass validates the file and compares it with the
-// existing keys, and the second pass writes the keys.
+// Run validates the file and compares it with the existing keys, and then writes the keys.
 func (k *importCommand) Run(ctx context.Context, a *app) error {
 	in, err := k.open(a)
 	if err != nil {
@@ -53,18 +53,80 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	defer c.Close()
 	ctx, release := untilSignal(ctx)
 	defer release()
-	i := &importer{importCommand: k, connection: c, app: a, in: in, shown: newProgress(a.stderr)}
-	defer i.shown.clear()
-	if err := i.compare(ctx); err != nil {
-		return prefixed("nothing was written", err)
+	n, err := k.load(ctx, a, c, in)
+	if err != nil {
+		return err
+	}
+	if k.JSON {
+		a.printJSON(n)
+	} else {
+		fmt.Fprintln(a.stdout, importSummary(n))
+	}
+	if n.Kept > 0 && !k.DryRun {
+		return failure.New(failure.ConditionFailed, "%d keys, such as %s, changed during the import and were not replaced; use --overwrite to replace them", n.Kept, strings.Join(n.FirstKept, ", "))
+	}
+	return nil
+}
+
+// load runs the phases of the import, and shows their progress.
+func (k *importCommand) load(ctx context.Context, a *app, c connection, in *os.File) (transfer.Counts, error) {
+	shown := newProgress(a.stderr)
+	defer shown.clear()
+	warn := func(message string) {
+		shown.clear()
+		fmt.Fprintln(a.stderr, "quern:", oneLine(message))
+	}
+	i := transfer.Importer{
+		Target:        c,
+		File:          in,
+		Filter:        transfer.Filter{Prefix: k.Prefix, Kinds: k.Kind},
+		Overwrite:     transfer.Permission{Given: k.Overwrite, Name: "--overwrite"},
+		Truncated:     transfer.Permission{Given: k.Cut, Name: "--cut"},
+		UnknownFields: transfer.Permission{Given: k.Unknown, Name: "--allow-unknown-fields"},
+		Changed:       transfer.Permission{Given: k.Changed, Name: "--allow-changed"},
+		Progress:      shown.amount,
+		Warn:          warn,
+		Paused: func() {
+			warn("grains are paused: once the import has succeeded, run quern grain resume to deliver their messages and reminders")
+		},
+	}
+	found, err := i.Compare(ctx)
+	if found.Kept > 0 && !k.Overwrite && !k.DryRun {
+		err = failure.New(failure.ConditionFailed, "%d of %d keys already exist with different contents, such as %s; use --overwrite to replace them",
+			found.Kept, found.Total(), strings.Join(found.FirstKept, ", "))
+	}
+	if err != nil {
+		return found, prefixed("nothing was written", err)
 	}
 	if k.DryRun {
-		return i.print(&i.found)
+		return found, nil
 	}
-	if err := i.write(ctx); err != nil {
-		return prefixed(fmt.Sprintf("wrote %d of %d keys; run the same command again to resume", i.written.total(), i.found.total()), err)
+	a.writes = true
+	written, err := i.Write(ctx)
+	if err != nil {
+		err = prefixed(fmt.Sprintf("wrote %d of %d keys; run the same command again to resume", written.Total(), found.Total()), err)
 	}
-	return i.print(&i.written)
+	return written, err
+}
+
+// importSummary describes the outcomes of an import in words.
+func importSummary(n transfer.Counts) string {
+	phrases := []string{fmt.Sprintf("%d added", n.Added)}
+	inUse := "locks in use and left unchanged"
+	if n.InUse == 1 {
+		inUse = "lock in use and left unchanged"
+	}
+	for _, more := range []struct {
+		n    int
+		what string
+	}{
+		{n.Replaced, "replaced"}, {n.Same, "unchanged"}, {n.Kept, "with different contents"}, {n.InUse, inUse}, {n.Expired, "expired"},
+	} {
+		if more.n > 0 {
+			phrases = append(phrases, fmt.Sprintf("%d %s", more.n, more.what))
+		}
+	}
+	return strings.Join(phrases, ", ")
 }
 
 // prefixed prepends the given text to the message of err. The text describes how far the import
@@ -121,19 +183,4 @@ func spool(pipe io.Reader, name string) (*os.File, error) {
 		return nil, errors.Join(fmt.Errorf("buffering %s in %s: %w; pass the name of a regular file instead", name, os.TempDir(), err), f.Close())
 	}
 	return f, nil
-}
-
-// print prints the key counts. It returns an error if the import failed to write some keys that it
-// should have written.
-func (i *importer) print(n *imported) error {
-	i.shown.clear()
-	if i.JSON {
-		i.app.printJSON(n)
-	} else {
-		fmt.Fprintln(i.app.stdout, n)
-	}
-	if n.Kept > 0 && !i.DryRun {
-		return failure.New(failure.ConditionFailed, "%d keys, such as %s, changed during the import and were not replaced; use --overwrite to replace them", n.Kept, strings.Join(i.differ, ", "))
-	}
-	return nil
 }

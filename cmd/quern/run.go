@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/serve"
 )
@@ -63,16 +64,13 @@ type app struct {
 
 // connection is a network client.
 type connection interface {
-	handles.Invoker
+	transfer.Source
+	transfer.Target
 	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
 	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
 	SetNodeState(ctx context.Context, node, state string) error
 	handles.KeyLister
 	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
-	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
-	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
-	Shards() uint32
-	PauseGrains(ctx context.Context) error
 	ResumeGrains(ctx context.Context) error
 	ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error)
 	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)

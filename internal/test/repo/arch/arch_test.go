@@ -47,6 +47,7 @@ var layers = map[string][]string{
 	"internal/tracing":  {"messages", "handles"},
 	"internal/op":       {"messages", "handles"},
 	"internal/access":   {"messages", "handles"},
+	"internal/transfer": {"messages", "handles"},
 	"internal/keyfile":  {"messages", "handles"},
 }
 

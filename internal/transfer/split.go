@@ -1,8 +1,10 @@
-package main
+package transfer
 
 import (
 	"crypto/rand"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -21,7 +23,7 @@ type visit func(kind string, line int, record *quernv1.KeyRecord) error
 type splitter struct {
 	piece, key visit
 
-	rest *quernv1.KeyRecord // the held-back part of the key that is being split, or nil
+	rest *quernv1.KeyRecord // the held-back data of the key that is being split, or nil
 	line int                // the first line of that key
 }
 
@@ -61,7 +63,7 @@ func (s *splitter) add(of string, line int, record *quernv1.KeyRecord) error {
 
 // nextPiece puts the first of the given entries into a piece, as many as fit, and returns the
 // piece and the remaining entries. If one value is too large for a request, it goes into the
-// piece's State field, which is sent in parts.
+// piece's State field, which is sent in chunks.
 func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEntry) (*quernv1.KeyRecord, []*quernv1.KeyEntry) {
 	const overhead = 40 // an upper bound for the other fields of an entry
 	n, size := 0, 0
@@ -79,11 +81,39 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// This function adds kind.Mark to the state of a key that has collections. A node whose release
+// marked adds kind.Mark to the state of a key that has collections. A node whose release
 // does not support collections then rejects the key instead of importing only its state.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
 		record.State = slices.Concat([]byte(kind.Mark), record.GetState())
 	}
 	return record
+}
+
+// chunksOf splits a record into chunks that each fit in a request.
+func chunksOf(record *quernv1.KeyRecord) (chunks []*quernv1.KeyRecord) {
+	chunk, size := new(quernv1.KeyRecord), 0
+	next := func(more int) *quernv1.KeyRecord {
+		if size += more; size >= batchBytes || size == more {
+			chunk, size = &quernv1.KeyRecord{Key: record.GetKey(), More: true}, more
+			chunks = append(chunks, chunk)
+		}
+		return chunk
+	}
+	for _, a := range record.GetAnswers() {
+		p := next(proto.Size(a))
+		p.Answers = append(p.Answers, a)
+	}
+	for _, m := range record.GetMessages() {
+		p := next(proto.Size(m))
+		p.Messages = append(p.Messages, m)
+	}
+	whole := uint32(len(record.GetState()))
+	for state := range slices.Chunk(record.GetState(), batchBytes) {
+		chunks = append(chunks, &quernv1.KeyRecord{Key: record.GetKey(), More: true, State: state, StateSize: whole})
+	}
+	return append(chunks, &quernv1.KeyRecord{
+		Key: record.GetKey(), Guards: record.GetGuards(), StateSize: whole, More: record.GetMore(),
+		Collections: record.GetCollections(), Changed: record.GetChanged(), UploadId: record.GetUploadId(), Part: record.GetPart(),
+	})
 }

@@ -1,4 +1,4 @@
-package main
+package transfer
 
 import (
 	"bytes"
@@ -43,7 +43,7 @@ func skipPiece(string, int, *quernv1.KeyRecord) error { return nil }
 
 // contentOf returns the bytes by which repeats of a key are compared. Collections may be too large
 // to compare, so a key that has collections counts as different from every repeat.
-func (i *importer) contentOf(of string, record *quernv1.KeyRecord) []byte {
+func (i *Importer) contentOf(of string, record *quernv1.KeyRecord) []byte {
 	if record.Collections != nil {
 		return fmt.Appendf(nil, "key %d of the file", i.number)
 	}
@@ -56,10 +56,10 @@ func (i *importer) contentOf(of string, record *quernv1.KeyRecord) []byte {
 // checkRepeats returns an error if two lines have different states for the same key. The check
 // compares hashes, which take 16 bytes per line, and rereads the file only to find the line
 // numbers for the error.
-func (i *importer) checkRepeats(ctx context.Context) error {
+func (i *Importer) checkRepeats(ctx context.Context) error {
 	type hashes struct{ key, state uint64 }
 	seed := maphash.MakeSeed()
-	all := make([]hashes, 0, i.found.total())
+	all := make([]hashes, 0, i.found.Total())
 	err := i.each(ctx, "checked", skipPiece, func(kind string, _ int, record *quernv1.KeyRecord) error {
 		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, i.contentOf(kind, record))})
 		return nil
@@ -83,7 +83,7 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 
 // findRepeat returns an error for the first line that contradicts an earlier line with the same
 // key. It checks only the keys for which the given function returns true.
-func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
+func (i *Importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
 	type occurrence struct {
 		line  int
 		state []byte
@@ -95,9 +95,9 @@ func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool
 		case !ok && suspect(name):
 			seen[name] = occurrence{line, i.contentOf(kind, record)}
 		case ok && record.Collections != nil:
-			return fmt.Errorf("lines %d and %d both hold %s %q, which has collections; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
+			return fmt.Errorf("lines %d and %d both hold %s %q, which has collections; with %s, the last line wins", earlier.line, line, kind, name.key, i.Overwrite.Name)
 		case ok && !bytes.Equal(earlier.state, i.contentOf(kind, record)):
-			return fmt.Errorf("lines %d and %d have different contents for %s %q; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
+			return fmt.Errorf("lines %d and %d have different contents for %s %q; with %s, the last line wins", earlier.line, line, kind, name.key, i.Overwrite.Name)
 		}
 		return nil
 	})

@@ -1,4 +1,4 @@
-package main
+package transfer
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -18,34 +17,27 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The first pass of an import writes nothing. The first pass must find every error that would stop
-// the second pass halfway.
-
-// compare validates the file and counts the keys that already exist.
-func (i *importer) compare(ctx context.Context) error {
+// Compare validates the file, and returns the outcomes that its keys would have without Overwrite.
+// An error that concerns one line is a [*keyfile.LineError].
+func (i *Importer) Compare(ctx context.Context) (Counts, error) {
 	if err := i.compareKeys(ctx); err != nil {
-		return err
+		return Counts{}, err
 	}
-	if i.order.broken && !i.Overwrite {
+	if i.order.broken && !i.Overwrite.Given {
 		if err := i.checkRepeats(ctx); err != nil {
-			return err
+			return Counts{}, err
 		}
 	}
-	i.shown.clear()
-	if i.declared != i.read && !i.Cut {
-		fmt.Fprintf(i.app.stderr, "quern: the file was exported with %d keys, but contains %d\n", i.declared, i.read)
+	if i.declared != i.read && !i.Truncated.Given {
+		i.Warn(fmt.Sprintf("the file was exported with %d keys, but contains %d", i.declared, i.read))
 	}
-	i.unknown.report(i.app)
-	i.unchecked.report(i.app)
-	if i.found.Kept > 0 && !i.Overwrite && !i.DryRun {
-		return failure.New(failure.ConditionFailed, "%d of %d keys already exist with different contents, such as %s; use --overwrite to replace them",
-			i.found.Kept, i.found.total(), strings.Join(i.differ, ", "))
-	}
-	return i.compareEpoch(ctx)
+	i.unknown.report(i.Warn)
+	i.unchecked.report(i.Warn)
+	return i.found, i.compareEpoch(ctx)
 }
 
 // compareKeys asks the node to check whether each key could be imported. Nothing is written.
-func (i *importer) compareKeys(ctx context.Context) error {
+func (i *Importer) compareKeys(ctx context.Context) error {
 	batch := new(importBatch)
 	flush := func(next string) error {
 		full := batch
@@ -77,9 +69,9 @@ func (i *importer) compareKeys(ctx context.Context) error {
 		if err := checkRest(record); err != nil {
 			return batch.lineError(uint32(len(batch.keys)-1), failure.InvalidField, err.Error())
 		}
-		if record.GetChanged() && record.Collections != nil && !i.Changed {
+		if record.GetChanged() && record.Collections != nil && !i.Changed.Given {
 			return batch.lineError(uint32(len(batch.keys)-1), failure.ConditionFailed,
-				"the grain changed while it was exported, so its entries may not agree with each other or with its state (use --allow-changed to accept it)")
+				"the grain changed while it was exported, so its entries may not agree with each other or with its state (use "+i.Changed.Name+" to accept it)")
 		}
 		return nil
 	})
@@ -91,7 +83,7 @@ func (i *importer) compareKeys(ctx context.Context) error {
 
 // comparePiece validates a piece of a key, and reports whether the store already has the piece's
 // entries. b must be empty.
-func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, piece *quernv1.KeyRecord) (same bool, err error) {
+func (i *Importer) comparePiece(ctx context.Context, b *importBatch, line int, piece *quernv1.KeyRecord) (same bool, err error) {
 	b.add(line, piece)
 	if err := checkRest(piece); err != nil {
 		return false, b.lineError(0, failure.InvalidField, err.Error())
@@ -110,7 +102,7 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), i.checkUnknown(b, a)
 }
 
-// comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
+// comparedOf returns the fields of a record that the node needs for its checks. These are the
 // state, the collections, and the keys of the record's guards and message recipients. The importing
 // user needs rights for those keys too, and the right to operate for some messages and for a stored
 // result with a user. The methods of the messages, and one such result, are therefore included.
@@ -138,7 +130,7 @@ func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 // maxIdempotencyKey is the maximum length of an idempotency key in bytes.
 const maxIdempotencyKey = 128
 
-// checkRest validates the parts of a record that are not sent to the node in the first pass.
+// checkRest validates the fields of a record that Compare does not send to the node.
 func checkRest(record *quernv1.KeyRecord) error {
 	for _, a := range record.GetAnswers() {
 		if id := a.GetIdempotencyKey(); id == "" || len(id) > maxIdempotencyKey {
@@ -148,9 +140,9 @@ func checkRest(record *quernv1.KeyRecord) error {
 	if sizeOf(record)-len(record.GetState()) < batchBytes {
 		return nil
 	}
-	for _, part := range partsOf(record) {
-		if size := proto.Size(part); size > partBytes {
-			return fmt.Errorf("a stored result, a message or the list of guards is too large: %d bytes, limit %d", size, partBytes)
+	for _, chunk := range chunksOf(record) {
+		if size := proto.Size(chunk); size > chunkBytes {
+			return fmt.Errorf("a stored result, a message or the list of guards is too large: %d bytes, limit %d", size, chunkBytes)
 		}
 	}
 	return nil
@@ -161,7 +153,7 @@ func checkRest(record *quernv1.KeyRecord) error {
 // unchanged only if the file was exported from this same store. An export from another store
 // requires higher epochs even if the import changes no key, because the other store may have
 // issued fencing tokens for locks that are now free.
-func (i *importer) compareEpoch(ctx context.Context) error {
+func (i *Importer) compareEpoch(ctx context.Context) error {
 	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
 	if err != nil {
 		return err
@@ -173,11 +165,11 @@ func (i *importer) compareEpoch(ctx context.Context) error {
 }
 
 // askToCompare sends a batch to the node, and returns the first failure of a key as an error.
-func (i *importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.TransferServiceCompareResponse, error) {
+func (i *Importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.TransferServiceCompareResponse, error) {
 	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
 	compare := i.CompareKeys
-	if b.bytes > partBytes || kind.HasUploadedValue(b.keys[0]) { // such a key is the only one in its batch
-		compare = i.compareInParts
+	if b.bytes > chunkBytes || kind.HasUploadedValue(b.keys[0]) { // such a key is the only one in its batch
+		compare = i.compareInChunks
 	}
 	a, err := compare(ctx, q)
 	if err != nil {
@@ -186,10 +178,10 @@ func (i *importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.T
 	return a, b.failures(a.GetFailures())
 }
 
-func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
+func (i *Importer) compareBatch(ctx context.Context, b *importBatch) error {
 	a, err := i.askToCompare(ctx, b)
 	if errors.Is(err, errNoUpload) {
-		i.found.Added++ // a guess; the write pass finds out whether the key existed
+		i.found.Added++ // a guess; Write finds out whether the key existed
 		i.unchecked.add(b, 0, err.Error())
 		return nil
 	}
@@ -205,15 +197,15 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 			i.present = append(append(i.present, make([]bool, b.numbers[at]-len(i.present))...), true)
 		}
 	}
-	i.note(&i.found, b, a.GetOutcomes())
+	i.found.add(b, a.GetOutcomes())
 	return i.checkUnknown(b, a)
 }
 
 // checkUnknown rejects an unknown field that looks misspelled, and notes a warning for the others.
-func (i *importer) checkUnknown(b *importBatch, a *quernv1.TransferServiceCompareResponse) error {
+func (i *Importer) checkUnknown(b *importBatch, a *quernv1.TransferServiceCompareResponse) error {
 	for _, f := range a.GetUnknownFields() {
-		if f.GetSuspect() && !i.Unknown {
-			return b.lineError(f.GetIndex(), failure.InvalidField, f.GetMessage()+" (use --allow-unknown-fields to accept it)")
+		if f.GetSuspect() && !i.UnknownFields.Given {
+			return b.lineError(f.GetIndex(), failure.InvalidField, f.GetMessage()+" (use "+i.UnknownFields.Name+" to accept it)")
 		}
 		i.unknown.add(b, f.GetIndex(), f.GetMessage())
 	}
@@ -222,10 +214,10 @@ func (i *importer) checkUnknown(b *importBatch, a *quernv1.TransferServiceCompar
 
 var errNoUpload = errors.New("the state is too large for this node to validate before it is written")
 
-// compareInParts is like CompareKeys for a single key whose state does not fit in one request.
-// compareInParts returns errNoUpload if the node did not receive all parts, which happens with
+// compareInChunks is like CompareKeys for a single key whose state does not fit in one request.
+// compareInChunks returns errNoUpload if the node did not receive all chunks, which happens with
 // nodes of earlier releases.
-func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (a *quernv1.TransferServiceCompareResponse, err error) {
+func (i *Importer) compareInChunks(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (a *quernv1.TransferServiceCompareResponse, err error) {
 	whole := q.GetKeys()[0]
 	if len(whole.GetState()) == 0 {
 		return i.CompareKeys(ctx, q)
@@ -248,7 +240,7 @@ func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServic
 	return a, nil
 }
 
-// warning is a message that may apply to many keys. The warning is printed only once, for the
+// warning is a message that may apply to many keys. The warning is reported only once, for the
 // first such key.
 type warning struct {
 	first string
@@ -267,11 +259,11 @@ func (w *warning) add(b *importBatch, index uint32, message string) {
 	}
 }
 
-func (w *warning) report(a *app) {
+func (w *warning) report(warn func(string)) {
 	switch {
 	case w.keys == 1:
-		fmt.Fprintln(a.stderr, "quern:", oneLine(w.first))
+		warn(w.first)
 	case w.keys > 1:
-		fmt.Fprintf(a.stderr, "quern: %s (%d such keys in all)\n", oneLine(w.first), w.keys)
+		warn(fmt.Sprintf("%s (%d such keys in all)", w.first, w.keys))
 	}
 }

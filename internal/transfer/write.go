@@ -1,0 +1,191 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Write writes the keys, after Compare has succeeded. The counts are valid even if there is an error.
+func (i *Importer) Write(ctx context.Context) (Counts, error) {
+	if err := i.pause(ctx); err != nil {
+		return Counts{}, err
+	}
+	if err := i.raiseEpochs(ctx); err != nil {
+		return Counts{}, err
+	}
+	err := i.writeKeys(ctx)
+	return i.written, err
+}
+
+// writeKeys writes the keys in batches, grouped by shard.
+func (i *Importer) writeKeys(ctx context.Context) error {
+	shards := i.Shards()
+	batches := make([]*importBatch, shards) // the newest batch of each shard
+	var all []*importBatch
+	var keys, bytes int
+	var kind string
+	flush := func() error {
+		full := all
+		all, keys, bytes = nil, 0, 0
+		clear(batches)
+		return i.startAsync(func() error { return i.writeBatches(ctx, full) })
+	}
+	piece := func(of string, line int, record *quernv1.KeyRecord) error {
+		if i.number > i.lastWhole || (i.isPresent() && record.Collections != nil) {
+			return nil
+		}
+		if err := flush(); err != nil {
+			return err
+		}
+		return i.writeChunks(ctx, of, line, record, false)
+	}
+	err := i.each(ctx, "imported", piece, func(of string, line int, record *quernv1.KeyRecord) error {
+		if i.isPresent() { // only its results, guards and messages are merged
+			record = &quernv1.KeyRecord{Key: record.GetKey(), More: true, Answers: record.GetAnswers(), Guards: record.GetGuards(), Messages: record.GetMessages()}
+		}
+		if of != kind || keys >= maxKeysInFlight || bytes >= maxBytesInFlight {
+			if err := flush(); err != nil {
+				return err
+			}
+			kind = of
+		}
+		size, shard := sizeOf(record), keyspace.Shard(record.GetKey(), shards)
+		large := size >= batchBytes || record.GetUploadId() != ""
+		// Batches are written concurrently. If the file may contain a key twice, the earlier
+		// batches must be written first, so that the last line for the key wins.
+		if i.order.broken && (large || (batches[shard] != nil && batches[shard].full())) {
+			if err := flush(); err != nil {
+				return err
+			}
+		}
+		if large {
+			return i.writeChunks(ctx, of, line, record, true)
+		}
+		b := batches[shard]
+		if b == nil || b.full() {
+			b = &importBatch{kind: of, head: i.head}
+			batches[shard], all = b, append(all, b)
+		}
+		b.add(line, record)
+		keys++
+		bytes += size
+		return nil
+	})
+	if err == nil {
+		err = flush()
+	}
+	return errors.Join(err, i.awaitAsync())
+}
+
+// isPresent reports whether Compare found the current key in the store, with the same
+// collections. The result is false if another line of the file may overwrite the key.
+func (i *Importer) isPresent() bool {
+	return i.number < len(i.present) && i.present[i.number] && (!i.order.broken || !i.Overwrite.Given)
+}
+
+// operation returns the operation that imports a batch. The key argument selects the shard.
+func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
+	q := &quernv1.TransferServiceImportRequest{Key: key, Kind: b.kind, Keys: b.keys, Overwrite: i.Overwrite.Given}
+	if b.head.Epoch > 0 && !i.keepEpochs {
+		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
+	}
+	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
+}
+
+// writeBatches writes batches concurrently.
+func (i *Importer) writeBatches(ctx context.Context, all []*importBatch) error {
+	ops := make([]*handles.Operation, len(all))
+	for n, b := range all {
+		ops[n] = i.operation(b, b.keys[0].GetKey())
+	}
+	handles.InvokeAll(ctx, i, ops)
+	var failed error
+	for n, b := range all {
+		err := ops[n].Err
+		if a, ok := ops[n].Reply.(*quernv1.TransferServiceImportResponse); ok && err == nil {
+			i.written.add(b, a.GetOutcomes())
+			err = b.failures(a.GetFailures())
+		}
+		failed = cmp.Or(failed, err)
+	}
+	return failed
+}
+
+// writeChunks writes a record that may be too large for one request. The record's state is sent
+// last. If count is set, the outcome of the last chunk is counted as the outcome of a key.
+func (i *Importer) writeChunks(ctx context.Context, kind string, line int, record *quernv1.KeyRecord, count bool) error {
+	if err := i.awaitAsync(); err != nil {
+		return err
+	}
+	chunks := chunksOf(record)
+	for n, chunk := range chunks {
+		b := &importBatch{kind: kind, head: i.head, keys: []*quernv1.KeyRecord{chunk}, lines: []int{line}}
+		before := i.written
+		if err := i.writeBatches(ctx, []*importBatch{b}); err != nil {
+			return err
+		}
+		if !count || n < len(chunks)-1 {
+			i.written = before
+		}
+	}
+	return nil
+}
+
+// pause pauses message delivery if the file contains a user-defined kind. A caller without the
+// right to pause can still import if delivery is already paused.
+func (i *Importer) pause(ctx context.Context) error {
+	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, handles.KindMany}
+	if !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
+		return nil
+	}
+	switch err := i.PauseGrains(ctx); {
+	case errors.Is(err, failure.Denied):
+		return nil
+	case err != nil:
+		return err
+	}
+	i.Paused()
+	return nil
+}
+
+// raiseEpochs raises the epochs of all shards above the file's epoch. Even shards that receive no
+// key need a higher epoch, because the exporting store may have issued fencing tokens for locks
+// that are now free. To address each shard, raiseEpochs makes up a key by appending a number to
+// the file's first key. A caller whose rights cover only a key prefix is then still allowed to
+// send the request.
+func (i *Importer) raiseEpochs(ctx context.Context) error {
+	if i.head.Epoch == 0 || i.keepEpochs {
+		return nil
+	}
+	like := &importBatch{kind: handles.KindLock, head: i.head}
+	if i.order.kinds != nil {
+		like.kind = i.order.kinds[0]
+	}
+	prefix, _, _ := strings.Cut(i.order.first, "{") // cut off any tag, because a tag would put all these keys in one shard
+	prefix = strings.ToValidUTF8(prefix[:min(len(prefix), keyspace.MaxKeyBytes-10)], "")
+	shards := i.Shards()
+	ops, found := make([]*handles.Operation, shards), uint32(0)
+	for n := 0; found < shards; n++ {
+		key := prefix + strconv.Itoa(n)
+		if at := &ops[keyspace.Shard(key, shards)]; *at == nil {
+			*at = i.operation(like, key)
+			found++
+		}
+	}
+	handles.InvokeAll(ctx, i, ops)
+	for _, op := range ops {
+		if op.Err != nil && !errors.Is(op.Err, failure.Denied) {
+			return op.Err
+		}
+	}
+	return nil
+}
