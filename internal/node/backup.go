@@ -13,11 +13,11 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/node/replica"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
-	"github.com/quern-io/quern/storage/replicated"
 )
 
 const (
@@ -178,7 +178,7 @@ func describeBackup(b *backup.Backup, added int64) Backup {
 
 // BackupData is like Backup for the data directory of a node that is not running.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (_ Backup, err error) {
-	if f, err := replicated.Inspect(data); err == nil && f.Store == StoreReplicated {
+	if _, ok := replica.Holds(vfs.Default, data); ok {
 		return Backup{}, fmt.Errorf("%w: %s is one replica of a replicated store and may be missing the latest writes: run quern backup without --data to back up through a running node", ErrConfig, data)
 	}
 	target, err := parseTarget(dir)

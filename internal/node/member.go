@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -50,7 +51,7 @@ type member struct {
 	node      *Node
 	authority Authority
 	router    *routing.Router
-	replica   *replica // nil unless the store is replicated
+	replica   *replica.Replica // nil unless the store is replicated
 	// controller is nil until the listeners are open, because the controller announces the
 	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
@@ -82,11 +83,9 @@ func (m *member) record() cluster.Record {
 	case m.node.cfg.Store == StoreReplicated:
 		r.Store = StoreReplicated
 		if m.replica != nil {
-			r.ClusterID, r.Shards, r.Features = m.node.info.ClusterID, m.node.info.Shards, m.replica.file.Features
-			r.Restored = m.replica.file.Restored
-			for i, id := range m.replica.file.Founders {
-				r.Founders[i] = uint64(id)
-			}
+			known := m.replica.Record()
+			r.ClusterID, r.Shards = m.node.info.ClusterID, m.node.info.Shards
+			r.Features, r.Restored, r.Founders = known.Features, known.Restored, known.Founders
 		}
 	}
 	return r
@@ -98,7 +97,7 @@ func (m *member) storeCopy() string {
 	case m.node.cfg.postgres():
 		return fmt.Sprintf("%x-%d", r.Founders[0], r.Restored)
 	case r.Founders[0] != 0:
-		return replicaID(r.Founders[0]).String()
+		return fmt.Sprintf("%016x", r.Founders[0])
 	default:
 		return ""
 	}
@@ -160,15 +159,13 @@ func (m *member) start(ctx context.Context) error {
 		}
 		n.access.Hold(protocol < accessProtocol)
 	}
+	var failing func() error
 	if m.replica != nil {
-		m.replica.router.Store(m.router)
+		m.replica.Route(m.router)
+		failing = m.replica.Failing
 	}
 	if err := n.listen(ctx, memberBackend{m.router, m}, n); err != nil {
 		return err
-	}
-	var failing func() error
-	if m.replica != nil {
-		failing = m.replica.failing
 	}
 	store := epochs{runtime: n.runtime}
 	store.memory, _ = n.store.(*memory.Store)
@@ -194,7 +191,7 @@ func (m *member) start(ctx context.Context) error {
 	}
 	m.router.Start()
 	if m.replica != nil {
-		if err := m.replica.start(ctx); err != nil {
+		if err := m.replica.Start(ctx, ctl.Filled); err != nil {
 			return err
 		}
 	}
@@ -246,8 +243,8 @@ func (m *member) skew() func(context.Context) (time.Duration, error) {
 // replica has already recorded accessProtocol does not ask Consul. The node can therefore take
 // part in the replicated store while Consul is down.
 func (m *member) protocolNow(ctx context.Context) (uint32, error) {
-	if m.replica != nil && m.replica.file.Protocol >= accessProtocol {
-		return m.replica.file.Protocol, nil
+	if m.replica != nil && m.replica.Record().Protocol >= accessProtocol {
+		return m.replica.Record().Protocol, nil
 	}
 	record, err := controller.Establish(ctx, m.authority, m.record(), m.node.env.Seed, m.node.cfg.Logger)
 	if err != nil {
@@ -272,7 +269,7 @@ func (m *member) leave(ctx context.Context) error {
 // must be called after the listeners have closed.
 func (m *member) end(ctx context.Context) error {
 	var errs []error
-	m.replica.end()
+	m.replica.Stop()
 	if m.router != nil {
 		errs = append(errs, m.router.Stop(ctx))
 	}
@@ -459,7 +456,7 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 		out.Nodes = append(out.Nodes, c)
 	}
 	m.describe(ctx, out.GetNodes())
-	m.describeReplicas(out)
+	m.replica.DescribeCluster(out)
 	return out
 }
 
@@ -495,8 +492,8 @@ func (m *member) ready() error {
 	case v.Err != nil:
 		return v.Err
 	case v.Self.State == cluster.Joining:
-		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.unready())
+		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
 	default:
-		return m.replica.unready()
+		return m.replica.Ready()
 	}
 }

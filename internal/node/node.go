@@ -212,7 +212,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 	}
 	var store func(net.Conn)
 	if n.member != nil && n.member.replica != nil {
-		store = n.member.replica.serve
+		store = n.member.replica.Serve
 	}
 	n.server = server.New(server.Config{
 		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
@@ -308,7 +308,7 @@ func (n *Node) stop(ctx context.Context) error {
 	}
 	errs = append(errs, n.store.Close(ctx))
 	if n.member != nil {
-		n.member.replica.closed()
+		n.member.replica.Close()
 	}
 	if n.server != nil {
 		errs = append(errs, n.server.AwaitInterceptors())

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
@@ -95,4 +96,30 @@ func (m *member) othersTake(name string) bool {
 	return slices.ContainsFunc(m.seen().Members, func(other cluster.Member) bool {
 		return other.Name != name && stateOf(&other) == string(cluster.Ready)
 	})
+}
+
+// removed is the state that an operator requests for a node that is gone permanently, in order to
+// drop that node's replica.
+const removed cluster.State = "removed"
+
+// remove drops the replica of a node that is not running.
+func (m *member) remove(ctx context.Context, name string) error {
+	all := m.seen().Replicas
+	if to, _ := m.named(name); to.Passing {
+		return failure.New(failure.ConditionFailed, "node %s is running: stop it first", name)
+	}
+	if m.replica == nil {
+		return failure.New(failure.ConditionFailed, "this cluster does not use the replicated store, so a stopped node leaves nothing to remove")
+	}
+	if _, found := all[name]; !found {
+		return failure.New(failure.InvalidField, "unknown node %q; known nodes: %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+	}
+	err := m.authority.PutReplica(ctx, name, cluster.Replica{})
+	if err == nil {
+		err = m.authority.PutOrder(ctx, name, cluster.Order{})
+	}
+	if err != nil {
+		return failure.Wrap(err, failure.StoreUnavailable, "Consul did not confirm the removal of node %s; try again: %v", name, err)
+	}
+	return nil
 }

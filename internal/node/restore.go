@@ -15,13 +15,13 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/localpath"
+	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/s3"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/postgres"
-	"github.com/quern-io/quern/storage/replicated"
 )
 
 // RestoreOptions holds the options of quern.RestoreData.
@@ -46,8 +46,8 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 	if localpath.IsBucket(from) {
 		return restoreFromBucket(ctx, fsys, from, data, o)
 	}
-	if f, err := replicated.InspectIn(fsys, from); err == nil && f.Store == StoreReplicated {
-		return recoverReplica(ctx, fsys, from, data, f.Cluster, o.DryRun)
+	if former, ok := replica.Holds(fsys, from); ok {
+		return recoverReplica(ctx, fsys, from, data, former, o.DryRun)
 	}
 	b, err := backup.Find(fsys, from)
 	if b == nil {
@@ -113,7 +113,7 @@ func (o RestoreOptions) progress(what string) func(backup.Progress) {
 }
 
 // recoverReplica creates a new store from a single replica after the majority of replicas has been
-// lost. The result named former is the ID of the old store.
+// lost. former is the ID of the old store.
 func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
@@ -122,16 +122,7 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former 
 	if dryRun {
 		return found, nil
 	}
-	options := replicated.Options{Dir: from, FS: fsys}
-	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true, Restored: time.Now().UnixMilli()}
-	file.Founders[0] = file.ID
-	if err := replicated.Recover(ctx, options, uint64(file.ID), wire.SuccessorID(former)); err != nil {
-		return found, err
-	}
-	if err := file.write(fsys, from); err != nil {
-		return found, err
-	}
-	s, err := replicated.Open(options)
+	s, err := replica.Recover(ctx, fsys, from, wire.SuccessorID(former))
 	if err != nil {
 		return found, err
 	}
@@ -142,19 +133,16 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former 
 func sameDir(a, b string) bool {
 	one, errA := os.Stat(a)
 	other, errB := os.Stat(b)
-	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
+	return a == b || (errA == nil && errB == nil && os.SameFile(one, other))
 }
 
-// reviveIn returns a function like revive that also records the time of the restore in a data directory,
-// in case the directory becomes the first replica of a cluster. It chooses no replica ID, because an
-// operator may copy the directory to several nodes.
+// reviveIn returns a function like revive that also marks a data directory as restored.
 func reviveIn(fsys vfs.FS, data string) func(context.Context, storage.Store) error {
 	return func(ctx context.Context, s storage.Store) error {
 		if err := revive(ctx, s); err != nil {
 			return err
 		}
-		file := replicaFile{Restored: time.Now().UnixMilli()}
-		return file.write(fsys, data)
+		return replica.MarkRestored(fsys, data)
 	}
 }
 

@@ -48,7 +48,7 @@ func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespons
 func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	if n.member != nil {
 		n.member.describeMoves(to)
-		n.member.replica.describe(to)
+		n.member.replica.Describe(to)
 	}
 	to.CpuSeconds, to.MemoryBytes = machine.CPUTime().Seconds(), machine.ResidentBytes()
 	to.ShardsPaused = uint32(n.runtime.PausedShards())

@@ -1,7 +1,6 @@
-package node
+package replica
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,8 +17,8 @@ import (
 
 // checkOwner rejects a directory that belongs to another node. checkOwner must be called before
 // the replica joins the store.
-func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
-	name := r.member.node.cfg.Node
+func (r *Replica) checkOwner(ctx context.Context, id replicaID) error {
+	name := r.cfg.Node
 	for owner, p := range r.file.Peers {
 		if p.ID != id || owner == name {
 			continue
@@ -37,11 +36,11 @@ func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
 // awaitEnd waits until Consul reports that the directory's previous owner is not running. awaitEnd
 // fails if Consul still lists the previous owner as running after the time that Consul needs to
 // detect a dead node.
-func (r *replica) awaitEnd(ctx context.Context, owner string) error {
+func (r *Replica) awaitEnd(ctx context.Context, owner string) error {
 	var seen time.Time
 	for {
-		attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
-		members, err := r.member.authority.Members(attempt, cluster.Watch{})
+		attempt, cancel := context.WithTimeout(ctx, consulTimeout)
+		members, err := r.cfg.Registry.Members(attempt, cluster.Watch{})
 		cancel()
 		switch {
 		case err != nil:
@@ -53,8 +52,8 @@ func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 		case time.Since(seen) > cluster.DefaultCheckTTL:
 			return r.errCopy(owner)
 		}
-		if !pauseReplica(ctx) {
-			return fmt.Errorf("quern: waiting for node %s, which last used %s, to stop: %w", owner, r.dir, errors.Join(context.Cause(ctx), err))
+		if !pause(ctx) {
+			return fmt.Errorf("quern: waiting for node %s, which last used %s, to stop: %w", owner, r.cfg.Dir, errors.Join(context.Cause(ctx), err))
 		}
 	}
 }
@@ -62,16 +61,15 @@ func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 // runsElsewhere reports whether a node with the given name is running. If the named node is
 // registered with this node's own address, the named node must have exited, even if Consul has not
 // noticed yet.
-func (r *replica) runsElsewhere(members []cluster.Member, name string) bool {
-	cfg := &r.member.node.cfg
-	addr := cmp.Or(r.member.node.advertised(), cfg.Listen)
+func (r *Replica) runsElsewhere(members []cluster.Member, name string) bool {
+	addr := r.cfg.Addr()
 	return slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Name == name && m.Passing && m.Addr != addr })
 }
 
 // dropFormerNames deletes from Consul any registration of this replica under another node's name.
 // dropFormerNames fails if that other node is running, because the two nodes would otherwise keep
 // taking the replica from each other.
-func (r *replica) dropFormerNames(v *controller.View, self cluster.Replica, put func(string, cluster.Replica) error) error {
+func (r *Replica) dropFormerNames(v *controller.View, self cluster.Replica, put func(string, cluster.Replica) error) error {
 	twin := ""
 	defer func() {
 		r.mu.Lock()
@@ -80,7 +78,7 @@ func (r *replica) dropFormerNames(v *controller.View, self cluster.Replica, put 
 	}()
 	for name, p := range v.Replicas {
 		switch {
-		case p.ID != self.ID || name == r.member.node.cfg.Node:
+		case p.ID != self.ID || name == r.cfg.Node:
 		case len(v.Members) == 0:
 			return errors.New("quern: the list of running nodes is not known yet")
 		case r.runsElsewhere(v.Members, name):
@@ -96,7 +94,7 @@ func (r *replica) dropFormerNames(v *controller.View, self cluster.Replica, put 
 }
 
 // checkTwin returns an error if another running node has registered this node's replica.
-func (r *replica) checkTwin() error {
+func (r *Replica) checkTwin() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.twin == "" {
@@ -105,7 +103,7 @@ func (r *replica) checkTwin() error {
 	return r.errCopy(r.twin)
 }
 
-func (r *replica) errCopy(owner string) error {
+func (r *Replica) errCopy(owner string) error {
 	return fmt.Errorf("quern: the data directory %s holds the replica of node %s, or a copy of that replica. If %s is a different node, start it with an empty directory; "+
-		"it will copy the data from the other nodes. If this node is meant to be %[2]s, start it under that name", r.dir, owner, r.member.node.cfg.Node)
+		"it will copy the data from the other nodes. If this node is meant to be %[2]s, start it under that name", r.cfg.Dir, owner, r.cfg.Node)
 }

@@ -1,4 +1,4 @@
-package node
+package replica
 
 import (
 	"context"
@@ -6,18 +6,18 @@ import (
 	"sync/atomic"
 )
 
-// replicaNames is the log handler for the replicated store. The store knows its members only by
+// nodeNames is the log handler for the replicated store. The store knows its members only by
 // ID, so the handler adds the names of their nodes.
-type replicaNames struct {
+type nodeNames struct {
 	slog.Handler
 
 	// peers is a snapshot of replicaFile.Peers. The handler uses a snapshot because it also runs
 	// on the Raft goroutine, which must not block on the lock that guards the file.
-	peers *atomic.Pointer[map[string]replicaPeer]
+	peers *atomic.Pointer[map[string]peer]
 }
 
 // Handle implements slog.Handler.
-func (h replicaNames) Handle(ctx context.Context, line slog.Record) error {
+func (h nodeNames) Handle(ctx context.Context, line slog.Record) error {
 	named, peers := line.Clone(), h.peers.Load()
 	line.Attrs(func(a slog.Attr) bool {
 		if peers == nil || a.Key != "member" || a.Value.Kind() != slog.KindUint64 {
@@ -34,6 +34,6 @@ func (h replicaNames) Handle(ctx context.Context, line slog.Record) error {
 }
 
 // WithAttrs implements slog.Handler.
-func (h replicaNames) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return replicaNames{h.Handler.WithAttrs(attrs), h.peers}
+func (h nodeNames) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return nodeNames{h.Handler.WithAttrs(attrs), h.peers}
 }

@@ -1,4 +1,4 @@
-package node
+package replica
 
 import (
 	"context"
@@ -11,19 +11,23 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
 const (
-	// replicaRetry is the delay before a failed attempt to register or revive a replica is
+	// retryDelay is the delay before a failed attempt to register or revive a replica is
 	// retried.
-	replicaRetry = time.Second
-	// replicaTimeout limits the calls to Consul that concern replicas.
-	replicaTimeout = 5 * time.Second
+	retryDelay = time.Second
+	// consulTimeout limits the calls to Consul that concern replicas.
+	consulTimeout = 5 * time.Second
 )
 
+// Route lets the replica connect to the other replicas.
+func (r *Replica) Route(router *routing.Router) { r.router.Store(router) }
+
 // dial implements replicated.Options.Dial.
-func (r *replica) dial(ctx context.Context, id uint64) (net.Conn, error) {
+func (r *Replica) dial(ctx context.Context, id uint64) (net.Conn, error) {
 	router := r.router.Load()
 	if router == nil {
 		return nil, errors.New("quern: this node is not listening yet")
@@ -42,7 +46,7 @@ func (r *replica) dial(ctx context.Context, id uint64) (net.Conn, error) {
 }
 
 // find returns the name and address of the node that has the given replica.
-func (r *replica) find(id uint64) (node, addr string) {
+func (r *Replica) find(id uint64) (node, addr string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name, p := range r.file.Peers {
@@ -54,7 +58,7 @@ func (r *replica) find(id uint64) (node, addr string) {
 }
 
 // others returns the IDs of the other nodes' replicas.
-func (r *replica) others() (ids []uint64) {
+func (r *Replica) others() (ids []uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, p := range r.file.Peers {
@@ -65,26 +69,26 @@ func (r *replica) others() (ids []uint64) {
 	return ids
 }
 
-// serve implements server.Config.Store.
-func (r *replica) serve(conn net.Conn) {
+// Serve implements server.Config.Store.
+func (r *Replica) Serve(conn net.Conn) {
 	r.serving.Go(func() {
 		if err := r.store.Load().Serve(conn); errors.Is(err, replicated.ErrPeer) {
-			r.member.node.cfg.Logger.Debug("rejected a connection meant for another replica", slog.String("peer", conn.RemoteAddr().String()), slog.Any("err", err))
+			r.cfg.Logger.Debug("rejected a connection meant for another replica", slog.String("peer", conn.RemoteAddr().String()), slog.Any("err", err))
 		}
 	})
 }
 
 // follow keeps the list of replicas consistent between Consul, the store and the data directory
 // until ctx ends.
-func (r *replica) follow(ctx context.Context) {
+func (r *Replica) follow(ctx context.Context) {
 	retry := time.NewTimer(0)
 	defer retry.Stop()
 	for {
-		v := r.member.seen()
+		v := r.cfg.View()
 		if v.Replicas != nil && v.Err == nil {
 			if err := r.learn(ctx, v); err != nil {
-				r.member.node.cfg.Logger.DebugContext(ctx, "cannot record the list of replicas", slog.Any("err", err))
-				retry.Reset(replicaRetry)
+				r.cfg.Logger.DebugContext(ctx, "cannot record the list of replicas", slog.Any("err", err))
+				retry.Reset(retryDelay)
 			}
 		}
 		select {
@@ -99,15 +103,15 @@ func (r *replica) follow(ctx context.Context) {
 
 // learn registers this replica in Consul if necessary, and then copies Consul's list of replicas
 // to the store and to the replica file.
-func (r *replica) learn(ctx context.Context, v *controller.View) error {
-	name := r.member.node.cfg.Node
+func (r *Replica) learn(ctx context.Context, v *controller.View) error {
+	name := r.cfg.Node
 	r.mu.Lock()
-	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.member.node.advertised(), Filled: r.file.Filled, Founder: v.Record.Founders[0]}
+	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.cfg.Addr(), Filled: r.file.Filled, Founder: v.Record.Founders[0]}
 	known := maps.Clone(r.file.Peers)
 	r.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
+	ctx, cancel := context.WithTimeout(ctx, consulTimeout)
 	defer cancel()
-	put := func(name string, p cluster.Replica) error { return r.member.authority.PutReplica(ctx, name, p) }
+	put := func(name string, p cluster.Replica) error { return r.cfg.Registry.PutReplica(ctx, name, p) }
 	if len(v.Replicas) == 0 { // Consul was wiped, or this is the first replica
 		for other, p := range known {
 			if other != name {
@@ -142,7 +146,7 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	if !changed && !r.unsaved {
 		return nil
 	}
-	err := file.write(r.fs, r.dir)
+	err := file.write(r.cfg.FS, r.cfg.Dir)
 	r.unsaved = err != nil
 	return err
 }

@@ -1,6 +1,7 @@
-package node
+package replica
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,17 +10,19 @@ import (
 	"maps"
 	"math/rand/v2"
 	"strconv"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 const (
-	// replicaFileName is the name of the replicaFile, which is stored in the data directory next
+	// fileName is the name of the replicaFile, which is stored in the data directory next
 	// to the replica's own files.
-	replicaFileName = "replica.json"
-	replicaFileTemp = "replica.json.new"
+	fileName = "replica.json"
+	tempName = "replica.json.new"
 )
 
 // replicaFile holds the information about replicas that a node needs while Consul is unavailable.
@@ -39,10 +42,10 @@ type replicaFile struct {
 	// Features are the features that the cluster has recorded.
 	Features cluster.Features `json:"features,omitempty"`
 	// Peers holds the replicas of all nodes, by node name.
-	Peers map[string]replicaPeer `json:"peers,omitempty"`
+	Peers map[string]peer `json:"peers,omitempty"`
 }
 
-type replicaPeer struct {
+type peer struct {
 	ID     replicaID `json:"id"`
 	Addr   string    `json:"addr"`
 	Filled bool      `json:"filled,omitempty"`
@@ -64,13 +67,13 @@ func (id *replicaID) UnmarshalText(text []byte) error {
 
 func (id replicaID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// newReplicaID returns a random, nonzero replica ID.
-func newReplicaID() replicaID { return replicaID(rand.Uint64()>>1 + 1) }
+// newID returns a random, nonzero replica ID.
+func newID() replicaID { return replicaID(rand.Uint64()>>1 + 1) }
 
-// readReplicaFile reads the replicaFile in dir. It returns the zero value if the file does not
+// readFile reads the replicaFile in dir. It returns the zero value if the file does not
 // exist.
-func readReplicaFile(fsys vfs.FS, dir string) (f replicaFile, err error) {
-	path := fsys.PathJoin(dir, replicaFileName)
+func readFile(fsys vfs.FS, dir string) (f replicaFile, err error) {
+	path := fsys.PathJoin(dir, fileName)
 	file, err := fsys.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
@@ -95,11 +98,11 @@ func (f *replicaFile) write(fsys vfs.FS, dir string) error {
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	temp := fsys.PathJoin(dir, replicaFileTemp)
+	temp := fsys.PathJoin(dir, tempName)
 	if err := writeSynced(fsys, temp, append(text, '\n')); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	if err := fsys.Rename(temp, fsys.PathJoin(dir, replicaFileName)); err != nil {
+	if err := fsys.Rename(temp, fsys.PathJoin(dir, fileName)); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
 	return syncDir(fsys, dir)
@@ -130,13 +133,41 @@ func syncDir(fsys vfs.FS, dir string) error {
 // setPeers replaces Peers with the replicas registered in Consul, and reports whether anything
 // changed.
 func (f *replicaFile) setPeers(all map[string]cluster.Replica) bool {
-	peers := make(map[string]replicaPeer, len(all))
+	peers := make(map[string]peer, len(all))
 	for name, r := range all {
-		peers[name] = replicaPeer{replicaID(r.ID), r.Addr, r.Filled}
+		peers[name] = peer{replicaID(r.ID), r.Addr, r.Filled}
 	}
 	if maps.Equal(peers, f.Peers) {
 		return false
 	}
 	f.Peers = peers
 	return true
+}
+
+// MarkRestored records the time of a restore in a data directory, in case the directory becomes the
+// first replica of a cluster. It chooses no replica ID, because an operator may copy the directory
+// to several nodes.
+func MarkRestored(fsys vfs.FS, dir string) error {
+	file := replicaFile{Restored: time.Now().UnixMilli()}
+	return file.write(fsys, dir)
+}
+
+// Holds reports whether dir holds a replica, and returns the ID of the replica's store.
+func Holds(fsys vfs.FS, dir string) (store [16]byte, ok bool) {
+	has, err := replicated.InspectIn(fsys, dir)
+	return has.Cluster, err == nil && has.Store == holdsReplica
+}
+
+// Recover makes the replica in dir the only founder of a store with the given ID, and opens it.
+func Recover(ctx context.Context, fsys vfs.FS, dir string, store [16]byte) (*replicated.Store, error) {
+	options := replicated.Options{Dir: dir, FS: fsys}
+	file := replicaFile{ID: newID(), Made: true, Filled: true, Restored: time.Now().UnixMilli()}
+	file.Founders[0] = file.ID
+	if err := replicated.Recover(ctx, options, uint64(file.ID), store); err != nil {
+		return nil, err
+	}
+	if err := file.write(fsys, dir); err != nil {
+		return nil, err
+	}
+	return replicated.Open(options)
 }

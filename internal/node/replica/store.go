@@ -1,4 +1,4 @@
-package node
+package replica
 
 import (
 	"context"
@@ -21,7 +21,7 @@ var _ interface {
 	storage.Witness
 	storage.Lagging
 	backup.Store
-	clocked
+	Clock(ctx context.Context) (time.Time, error)
 } = (*renewable)(nil)
 
 // Info implements storage.Store.
@@ -70,5 +70,5 @@ func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	return r.Load().Snapshot(ctx)
 }
 
-// Clock implements clocked.
+// Clock returns the store's time, with which the node compares its own clock.
 func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Load().Clock(ctx) }

@@ -1,17 +1,54 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/replicated"
 )
+
+// openReplica opens this node's replica of the replicated store.
+func (m *member) openReplica(ctx context.Context, canListen func() error) (_ storage.Store, err error) {
+	n := m.node
+	m.replica, err = replica.Open(ctx, replica.Config{
+		Node: n.cfg.Node, Cluster: n.cfg.Cluster, Features: n.env.Features,
+		Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes, Adjust: n.env.Replica,
+		Registry: m.authority, View: m.seen, BeforeCreate: canListen, Found: m.found,
+		Addr:   func() string { return cmp.Or(n.advertised(), n.cfg.Listen) },
+		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m.replica.Store(), nil
+}
+
+// found implements replica.Config.Found.
+func (m *member) found(ctx context.Context, self cluster.Candidate) (cluster.Record, error) {
+	room := &waitingRoom{node: m.node}
+	defer room.close(ctx)
+	return controller.Found(ctx, m.authority, m.record(), self, m.node.env.Seed, m.node.cfg.Logger, func(why string) { room.wait(ctx, why) })
+}
+
+// Replica returns the node's member of the replicated store, or nil if the node uses another
+// store. A replica that is rebuilt becomes a new member, so callers must not keep the result.
+func (n *Node) Replica() *replicated.Store {
+	if n.member == nil || n.member.replica == nil {
+		return nil
+	}
+	return n.member.replica.Current()
+}
 
 // waitingRoom serves the node's ports while the node waits for the store to be created, so that
 // operators can find out why the node is waiting. A waitingRoom is a server.Backend that has no

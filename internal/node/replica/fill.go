@@ -1,0 +1,210 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/storage/replicated"
+)
+
+// Start publishes this replica in Consul and starts tracking the other replicas. When this
+// replica has caught up with all committed writes, Start calls filled and returns.
+func (r *Replica) Start(ctx context.Context, filled func(context.Context)) error {
+	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	r.unfollow = cancel
+	r.following.Go(func() { r.follow(life) })
+	if err := r.fill(ctx, true); err != nil {
+		return err
+	}
+	filled(ctx)
+	r.following.Go(func() { r.refill(life) })
+	return nil
+}
+
+// fill waits until this replica has caught up with all committed writes. If the replica has
+// stopped, fill reopens or rebuilds it.
+func (r *Replica) fill(ctx context.Context, starting bool) error {
+	for {
+		s := r.store.Load()
+		attempt, cancel := context.WithTimeout(ctx, fillCheckInterval)
+		err := s.Ready(attempt)
+		cancel()
+		switch why := s.Failing(); {
+		case err == nil:
+			r.note(s, true)
+			return nil
+		case ctx.Err() != nil:
+			return fmt.Errorf("quern: waiting for the store: %w (%s)", context.Cause(ctx), r.missing())
+		case errors.Is(why, replicated.ErrStopped):
+			r.revive(ctx, s)
+		case errors.Is(why, replicated.ErrClosed):
+			return why
+		default:
+			if err := r.checkTwin(); err != nil && starting {
+				return err
+			}
+			r.logWaiting(ctx, r.missing())
+		}
+	}
+}
+
+// refill reopens or rebuilds the replica whenever the replica stops, until ctx ends. The store
+// itself logs why the replica stopped. refill also logs what the operator must do if a majority of
+// the replicas is permanently lost.
+func (r *Replica) refill(ctx context.Context) {
+	check := time.NewTicker(fillCheckInterval)
+	defer check.Stop()
+	for {
+		select {
+		case <-r.store.Load().Stopped():
+			if r.fill(ctx, false) != nil {
+				return
+			}
+		case <-check.C:
+			if err := r.Failing(); errors.Is(err, replicated.ErrVotersGone) {
+				r.logWaiting(ctx, err.Error())
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// revive replaces a replica that has stopped. Normally revive reopens the replica's directory, as
+// a restart of the process would. If the directory is damaged or is an outdated copy, or if a
+// recent reopening did not help, revive instead rebuilds the replica from an empty directory. A
+// rebuild requires that the other nodes form a majority. If revive cannot replace the replica yet,
+// it pauses briefly and returns.
+func (r *Replica) revive(ctx context.Context, old *replicated.Store) {
+	why, log := old.Failing(), r.cfg.Logger
+	var (
+		s   *replicated.Store
+		err error
+	)
+	if errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt) || time.Since(r.reopened) < reopenProbation {
+		if s, err = old.Renew(ctx, uint64(newID()), r.others()); err == nil {
+			log.WarnContext(ctx, "rebuilding this node's replica", slog.Any("reason", why))
+			r.reopened = time.Time{}
+		}
+	} else if s, err = old.Reopen(ctx); err == nil {
+		log.WarnContext(ctx, "this node's replica was reopened", slog.Any("reason", why))
+		r.reopened = time.Now()
+	}
+	if err == nil {
+		r.note(s, false)
+		return
+	}
+	r.logWaiting(ctx, err.Error())
+	pause(ctx)
+}
+
+// pause sleeps for the duration retryDelay. pause returns false if ctx ends first.
+func pause(ctx context.Context) bool {
+	timer := time.NewTimer(retryDelay)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// note makes s this node's replica, and tells Replica.follow to publish the change. ready is true if
+// s has caught up.
+func (r *Replica) note(s *replicated.Store, ready bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.store.Store(s)
+	id := replicaID(s.Member())
+	r.file.Filled = ready || (r.file.Filled && r.file.ID == id)
+	r.file.ID = id
+	r.ready, r.lastReason = ready, ""
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+}
+
+var (
+	errFilling = errors.New("quern: this node's replica is still catching up")
+	errNoVote  = errors.New("quern: this node's replica is not a voter yet")
+)
+
+// advised adds instructions for the operator to a store error that waiting will not resolve.
+func advised(err error) error {
+	if errors.Is(err, replicated.ErrVotersGone) {
+		return fmt.Errorf("%w. Bring one of those disks back. If you cannot, stop all nodes and restore from the data directory whose log ends with "+
+			"the highest term (in a tie, the highest entry); see quern help backup", err)
+	}
+	return err
+}
+
+// Ready returns an error if this node must not count as available. A node is unavailable if its
+// replica cannot commit, or is still waiting to become a voter. Ready does not block. r may be
+// nil.
+func (r *Replica) Ready() error {
+	if r == nil {
+		return nil
+	}
+	if err := r.Failing(); err != nil {
+		return err
+	}
+	if r.store.Load().AwaitsVote() {
+		return errNoVote
+	}
+	return nil
+}
+
+// Failing implements controller.Config.Failing.
+func (r *Replica) Failing() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	err := r.store.Load().Failing()
+	if !r.ready && !errors.Is(err, replicated.ErrVotersGone) {
+		return errFilling
+	}
+	return advised(err)
+}
+
+// logWaiting logs why the replica is waiting, unless the reason is the same as last time.
+func (r *Replica) logWaiting(ctx context.Context, missing string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if missing != r.lastReason {
+		r.lastReason = missing
+		r.cfg.Logger.WarnContext(ctx, "waiting for the store", slog.String("reason", missing))
+	}
+}
+
+// missing describes why the store is not ready.
+func (r *Replica) missing() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	cfg, data := &r.cfg, r.file.Filled
+	var away []string
+	for _, name := range slices.Sorted(maps.Keys(r.file.Peers)) {
+		p := r.file.Peers[name]
+		data = data || p.Filled
+		if err := r.away[uint64(p.ID)]; err != nil {
+			away = append(away, fmt.Sprintf("%s cannot reach %s at %s: %v", cfg.Node, name, p.Addr, err))
+		}
+	}
+	switch why := r.store.Load().Failing(); {
+	case errors.Is(why, replicated.ErrVotersGone):
+		return advised(why).Error()
+	case !data:
+		return fmt.Sprintf("cluster %s already has a store, but the data directories of all nodes are empty. Start a node that has the data, "+
+			"or restore a backup; to start over with no data, stop all nodes and run: consul kv delete -recurse quern/%[1]s/", cfg.Cluster)
+	case len(away) > 0:
+		return strings.Join(away, "; ")
+	default:
+		return fmt.Sprintf("no majority of replicas is responding; check that they can reach this node at %s", r.cfg.Addr())
+	}
+}

@@ -1,0 +1,117 @@
+package replica
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// These are the states of a node's replica, as the CLI displays them.
+const (
+	replicaVotes   = "votes"   // a voter; a majority of voters acknowledges each commit
+	replicaCopy    = "copy"    // up to date, but not a voter
+	replicaBehind  = "behind"  // missing recent commits
+	replicaFilling = "filling" // catching up
+	replicaFailing = "failing" // unable to commit
+	replicaAway    = "away"    // the replica's node is not running
+)
+
+// state returns the replica's own view of its state.
+func (r *Replica) state() string {
+	switch err := r.Failing(); {
+	case errors.Is(err, errFilling):
+		return replicaFilling
+	case err != nil:
+		return replicaFailing
+	default:
+		return replicaCopy
+	}
+}
+
+func (r *Replica) gauges() map[string]func() float64 {
+	return map[string]func() float64{
+		"quern_store_open": func() float64 {
+			if r.Failing() != nil {
+				return 0
+			}
+			return 1
+		},
+		"quern_store_free_bytes":    func() float64 { return r.store.Load().Room() },
+		"quern_store_replicas_away": func() float64 { return float64(countAway(r.cfg.View())) },
+	}
+}
+
+// register adds the replica's gauges to the node's metrics. Close removes the gauges
+// again.
+func (r *Replica) register() {
+	set := r.cfg.Metrics
+	for name, value := range r.gauges() {
+		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered the same gauge
+		set.NewGauge(name, value)
+	}
+}
+
+// countAway returns the number of replicas whose nodes are not running.
+func countAway(v *controller.View) (away int) {
+	for name := range v.Replicas {
+		if !slices.ContainsFunc(v.Members, func(m cluster.Member) bool { return m.Name == name && m.Passing }) {
+			away++
+		}
+	}
+	return away
+}
+
+// behindEntries is the number of committed Raft log entries that a replica may be missing before
+// it is reported as behind. The number is not 0 because some entries are always in flight.
+const behindEntries = 1000
+
+// Describe fills in this replica's state. If this replica is the leader, Describe also lists the
+// replicas that are behind. r may be nil.
+func (r *Replica) Describe(to *quernv1.ClusterNode) {
+	if r == nil {
+		return
+	}
+	to.Replica = r.state()
+	s := r.store.Load()
+	for _, m := range s.Members() {
+		if m.ID == s.Member() && m.Votes && to.GetReplica() == replicaCopy {
+			to.Replica = replicaVotes
+		}
+		if node, _ := r.find(m.ID); node != "" && m.Behind > behindEntries {
+			to.ReplicasBehind = append(to.ReplicasBehind, node)
+		}
+	}
+}
+
+// DescribeCluster marks the replicas that are behind or down, and adds the nodes that have a
+// replica but are not cluster members. r may be nil.
+func (r *Replica) DescribeCluster(out *quernv1.ClusterServiceStatusResponse) {
+	if r == nil {
+		return
+	}
+	var behind []string
+	there := make(map[string]bool)
+	for _, n := range out.GetNodes() {
+		behind = append(behind, n.GetReplicasBehind()...)
+		there[n.GetNode()] = true
+	}
+	for _, n := range out.GetNodes() {
+		switch state := n.GetReplica(); {
+		case n.GetState() == wire.StateUnreachable:
+			n.Replica = replicaAway
+		case (state == replicaCopy || state == replicaVotes) && slices.Contains(behind, n.GetNode()):
+			n.Replica = replicaBehind
+		}
+	}
+	all := r.cfg.View().Replicas
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if !there[name] {
+			out.Nodes = append(out.Nodes, &quernv1.ClusterNode{Node: name, Addr: all[name].Addr, State: wire.StateUnreachable, Replica: replicaAway})
+		}
+	}
+}
