@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/node/backups"
 )
 
 // Backup describes a backup of a store.
@@ -31,7 +32,8 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 // callback progress is not nil, it is called periodically with the number of bytes written so far
 // and the total.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (Backup, error) {
-	return node.BackupData(ctx, data, dir, progress)
+	made, err := backups.WriteOffline(ctx, data, dir, progress)
+	return Backup(made), err
 }
 
 // RestoreData creates a data directory at the path data by restoring a backup. The second argument
@@ -57,7 +59,8 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 // A dry run checks only the backup. After a restore, the cluster's keys in Consul must be deleted.
 // RestorePostgres needs space for the backup in the directory that [os.TempDir] returns.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (Backup, error) {
-	return node.RestorePostgres(ctx, from, store, others, o)
+	found, err := backups.RestorePostgres(ctx, from, store, others, backups.RestoreOptions(o))
+	return Backup(found), err
 }
 
 // RestoredPostgres prepares a PostgreSQL store for use after the database was restored with psql
@@ -65,5 +68,5 @@ func RestorePostgres(ctx context.Context, from, store string, others map[string]
 // and pauses messages and reminders. No node may be using the store. RestoredPostgres returns the
 // number of records in the store.
 func RestoredPostgres(ctx context.Context, store string) (records int64, err error) {
-	return node.RestoredPostgres(ctx, store)
+	return backups.RestoredPostgres(ctx, store)
 }

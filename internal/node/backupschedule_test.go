@@ -13,7 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
 
@@ -73,7 +73,7 @@ func TestBackupSchedule(t *testing.T) {
 			shown := got.String()
 			n.Metrics().WritePrometheus(&got)
 			if !strings.HasPrefix(shown, want[0]) || slices.ContainsFunc(want, func(s string) bool { return !strings.Contains(got.String(), s) }) {
-				t.Errorf("at %d s: want %q, got %q and %v", second, want, shown, n.backupStatus())
+				t.Errorf("at %d s: want %q, got %q and %v", second, want, shown, n.backups.Status())
 			}
 		}
 		open("/data")
@@ -102,69 +102,6 @@ func TestBackupSchedule(t *testing.T) {
 	})
 }
 
-// TestBackupFromTheFuture checks that a backup that was made with a wrong clock is not taken for a
-// recent one.
-func TestBackupFromTheFuture(t *testing.T) {
-	t.Parallel()
-	n := &Node{cfg: Config{BackupDir: "/backups"}}
-	n.backups.state.last = &backup.Backup{Dir: "/backups/x", StartedAt: time.Now().Add(24 * time.Hour)}
-	if status := n.backupStatus(); status.GetLast() != "" {
-		t.Error(status)
-	}
-}
-
-func TestWhoseTurn(t *testing.T) {
-	t.Parallel()
-	wrote := func(n *quernv1.ClusterNode, by string, age float64) {
-		n.Backups.Last, n.Backups.WrittenBy, n.Backups.AgeSeconds = "x", by, age
-	}
-	for name, c := range map[string]struct {
-		change func(a, b, c *quernv1.ClusterNode)
-		want   string
-	}{
-		"the first backup":      {func(_, _, _ *quernv1.ClusterNode) {}, "a"},
-		"a shared target":       {func(a, b, c *quernv1.ClusterNode) { wrote(a, "b", 9); wrote(b, "b", 10); wrote(c, "b", 9) }, "b"},
-		"a target on each node": {func(a, _, c *quernv1.ClusterNode) { wrote(a, "a", 90); wrote(c, "c", 10) }, "c"},
-		"the writer fails":      {func(a, _, _ *quernv1.ClusterNode) { wrote(a, "a", 10); a.Backups.Failures = 1 }, "b"},
-		"all fail": {func(a, b, c *quernv1.ClusterNode) {
-			a.Backups.Failures, b.Backups.Failures, c.Backups.Failures = 2, 2, 1
-		}, "c"},
-		"no schedule, no answer": {func(a, b, _ *quernv1.ClusterNode) { a.Backups.EverySeconds, b.Backups = 0, nil }, "c"},
-		"a node is joining":      {func(a, _, _ *quernv1.ClusterNode) { a.State = "joining" }, "b"},
-		"a backup is running":    {func(_, _, c *quernv1.ClusterNode) { c.Backups.Running = true }, ""},
-	} {
-		var nodes []*quernv1.ClusterNode
-		for _, name := range []string{"c", "b", "a"} {
-			nodes = append(nodes, &quernv1.ClusterNode{Node: name, State: "ready", Backups: &quernv1.BackupStatus{EverySeconds: 10}})
-		}
-		c.change(nodes[2], nodes[1], nodes[0])
-		if got := whoseTurn(nodes); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
-		}
-	}
-}
-
-// TestBackupsStayInTheBucket checks that a remote caller can choose only a place inside the node's
-// target, and not the server to which the node sends its signed requests.
-func TestBackupsStayInTheBucket(t *testing.T) {
-	t.Parallel()
-	target, err := parseTarget("s3://bucket/shop?endpoint=http://127.0.0.1:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, want := range map[string]string{
-		"": "s3://bucket/shop", ".": "s3://bucket/shop", "s3://bucket/shop": "s3://bucket/shop", "s3://bucket/shop/": "s3://bucket/shop",
-		"old/one": "s3://bucket/shop/old/one", "s3://bucket/shop/old": "s3://bucket/shop/old",
-		"..": "", "a/../../b": "", "/tmp/x": "", "nas:/vol": "", "s3://bucket/shop2": "", "s3://bucket/shop/../x": "", "s3://other/shop": "",
-		"s3://bucket/shop/x?endpoint=http://127.0.0.1:2": "", "s3://id:hush@bucket/shop": "",
-	} {
-		got, err := target.below(name)
-		if want == "" && (err == nil || strings.Contains(err.Error(), "hush")) || want != "" && (got.String() != want || got.is(target) != (want == target.String())) {
-			t.Errorf("%q: got %v, %v", name, got, err)
-		}
-	}
-}
-
 func TestBadBackupSettings(t *testing.T) {
 	t.Parallel()
 	const postgres = "postgres://127.0.0.1:1/quern"
@@ -187,21 +124,7 @@ func TestBadBackupSettings(t *testing.T) {
 			t.Errorf("want %q: %v", c.want, err)
 		}
 	}
-	if _, err := (Config{Secure: true}).backupTarget("s3://bucket?endpoint=http://nas.invalid"); err == nil || !strings.Contains(err.Error(), "requires TLS") {
+	if _, err := backups.OwnTarget("s3://bucket?endpoint=http://nas.invalid", true); err == nil || !strings.Contains(err.Error(), "requires TLS") {
 		t.Errorf("plain text in secure mode: %v", err)
-	}
-}
-
-// TestRemedyForFailedBackups checks that the advice for a failed backup fits its cause.
-func TestRemedyForFailedBackups(t *testing.T) {
-	t.Parallel()
-	for why, want := range map[string]string{
-		backup.ErrBusy.Error() + " to /backups": "If that process is frozen",
-		"backup: /backups is not writable":      "Check the target",
-	} {
-		found := backupFindings([]*quernv1.ClusterNode{{Backups: &quernv1.BackupStatus{Error: why}}})
-		if len(found) != 1 || !strings.Contains(found[0].GetRemedy(), want) {
-			t.Errorf("%s: got %v, want %q", why, found, want)
-		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/secret"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -42,7 +43,7 @@ const (
 const minRetention = time.Minute
 
 // ErrConfig is exported to programs as quern.ErrConfig.
-var ErrConfig = errors.New("quern: bad configuration")
+var ErrConfig = backups.ErrConfig
 
 // Config mirrors quern.Config, which documents the fields.
 type Config struct {
@@ -185,9 +186,9 @@ func (c Config) validateBackups() error {
 	case used && c.Store == StoreMemory:
 		return errors.New("backups require a durable store, but the memory store keeps data only while the process runs")
 	case used && c.DataDir == "":
-		return errNoMirror
-	case c.BackupEvery != 0 && c.BackupEvery < minBackupEvery:
-		return fmt.Errorf("invalid backup interval %v: must be at least %v", c.BackupEvery, minBackupEvery)
+		return backups.ErrNoMirror
+	case c.BackupEvery != 0 && c.BackupEvery < backups.MinEvery:
+		return fmt.Errorf("invalid backup interval %v: must be at least %v", c.BackupEvery, backups.MinEvery)
 	case c.BackupKeep < 0:
 		return fmt.Errorf("invalid number of backups to keep %d: must not be negative", c.BackupKeep)
 	case used && c.BackupDir == "":

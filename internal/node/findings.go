@@ -13,7 +13,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/node/backups"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/embedded/backup"
 )
 
 // Findings report the same problems as the alerts in deploy/alerts.yaml, but without a delay and
@@ -221,4 +223,32 @@ func notAnswering(node, asked string, err error) *quernv1.Finding {
 	return &quernv1.Finding{
 		Nodes: []string{node}, Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", asked, err), Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
 	}
+}
+
+// backupFindings returns the problems with the backups of a cluster.
+func backupFindings(nodes []*quernv1.ClusterNode) (found []*quernv1.Finding) {
+	every := 0.0
+	for _, n := range nodes {
+		every = max(every, n.GetBackups().GetEverySeconds())
+		if why := n.GetBackups().GetError(); why != "" {
+			remedy := "Check the target (--backup-dir) and its credentials."
+			if strings.Contains(why, backup.ErrBusy.Error()) { // other nodes report only the text of their errors
+				remedy = "Wait until the other process has finished. If that process is frozen, resume it or stop it."
+			}
+			found = append(found, &quernv1.Finding{
+				Nodes: []string{n.GetNode()}, What: "backups fail: " + why, Remedy: remedy + " Existing backups are not affected.",
+			})
+		}
+	}
+	if age := backups.NewestAge(nodes); every > 0 && age > 2*every {
+		what := "there is no backup yet"
+		if !math.IsInf(age, 1) {
+			what = "the newest backup is " + (time.Duration(age) * time.Second).String() + " old"
+		}
+		found = append(found, &quernv1.Finding{
+			Alert: "QuernBackupOld", What: what,
+			Remedy: `Look for "backup" in the nodes' logs, or run "quern backup" to see the error. If backups take longer than --backup-every, raise it.`,
+		})
+	}
+	return found
 }

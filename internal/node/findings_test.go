@@ -2,9 +2,11 @@ package node
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/embedded/backup"
 )
 
 // TestOnlyNodesThatAnswerDifferInAccess checks that a dead node, whose status fields are empty, is
@@ -24,6 +26,20 @@ func TestOnlyNodesThatAnswerDifferInAccess(t *testing.T) {
 		differ := slices.ContainsFunc(found, func(f *quernv1.Finding) bool { return f.GetWhat() == "the nodes have different access rules" })
 		if differ != test.differ {
 			t.Errorf("%s: the findings are %v", name, found)
+		}
+	}
+}
+
+// TestRemedyForFailedBackups checks that the advice for a failed backup fits its cause.
+func TestRemedyForFailedBackups(t *testing.T) {
+	t.Parallel()
+	for why, want := range map[string]string{
+		backup.ErrBusy.Error() + " to /backups": "If that process is frozen",
+		"backup: /backups is not writable":      "Check the target",
+	} {
+		found := backupFindings([]*quernv1.ClusterNode{{Backups: &quernv1.BackupStatus{Error: why}}})
+		if len(found) != 1 || !strings.Contains(found[0].GetRemedy(), want) {
+			t.Errorf("%s: got %v, want %q", why, found, want)
 		}
 	}
 }

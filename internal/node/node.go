@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -48,12 +49,16 @@ type Node struct {
 	certs   *certs.Source                  // nil without TLS
 	trusted atomic.Int64                   // end of the lease of a standalone node on PostgreSQL; see leaseExtended
 
-	handlers    *server.Handlers // nil until the runtime has started
-	incarnation cluster.Incarnation
-	backups     backups
-	uploads     uploads
-	recordings  recordings
-	activity    activity
+	handlers     *server.Handlers // nil until the runtime has started
+	incarnation  cluster.Incarnation
+	backupTarget backups.Target // cfg.BackupDir
+	backups      *backups.Service
+	uploads      uploads
+	recordings   recordings
+	activity     activity
+
+	sourceMu sync.Mutex
+	source   string // caches backupSource for the embedded store
 
 	draining atomic.Bool
 	closing  sync.Once
@@ -76,7 +81,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	log := new(recentLog)
 	cfg.Logger = log.remember(cfg.Logger)
 	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
-	if n.backups.target, err = cfg.ownTarget(); err != nil {
+	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	n.tracer = n.newTracer()
@@ -113,16 +118,14 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		}
 	}
 	n.info = n.store.Info()
-	if n.member != nil && n.member.replica != nil {
-		n.backups.source = fmt.Sprintf("%016x", n.member.record().Founders[0])
-	}
+	n.backups = n.newBackups()
 	if err := n.start(ctx); err != nil {
 		// Clean up even if ctx has ended.
 		undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 		defer cancel()
 		return nil, errors.Join(err, n.stop(undo))
 	}
-	n.startBackups(ctx)
+	n.backups.Start(ctx)
 	return n, nil
 }
 
@@ -289,7 +292,7 @@ var errClosing = errors.New("quern: the node is stopping")
 // stop stops the node's parts in the order in which a call passes through them.
 func (n *Node) stop(ctx context.Context) error {
 	var errs []error
-	n.backups.stopSchedule()
+	n.backups.StopSchedule()
 	if n.member != nil {
 		errs = append(errs, n.member.leave(ctx))
 	}
@@ -299,7 +302,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if n.server != nil {
 		errs = append(errs, n.server.Stop(ctx))
 	}
-	n.backups.stop(ctx)
+	n.backups.Stop(ctx)
 	if n.member != nil {
 		errs = append(errs, n.member.end(ctx))
 	}

@@ -19,8 +19,12 @@ func (n *Node) Shards() uint32 { return n.info.Shards }
 // Status lists the nodes of the cluster, the kinds that each node serves, and how many shards each
 // node owns. Status never fails.
 func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
+	return n.status(ctx), nil
+}
+
+func (n *Node) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
 	if n.member != nil {
-		return n.member.status(ctx), nil
+		return n.member.status(ctx)
 	}
 	owned := uint32(0)
 	for shard := range n.info.Shards {
@@ -40,7 +44,7 @@ func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespons
 	return &quernv1.ClusterServiceStatusResponse{
 		Store: n.info.Name, Durable: n.info.Durable, Nodes: []*quernv1.ClusterNode{self},
 		ShardsTotal: n.info.Shards, ShardsOwned: owned,
-	}, nil
+	}
 }
 
 // describeSelf fills in the details that only this process knows: its resource usage, paused
@@ -52,7 +56,7 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	}
 	to.CpuSeconds, to.MemoryBytes = machine.CPUTime().Seconds(), machine.ResidentBytes()
 	to.ShardsPaused = uint32(n.runtime.PausedShards())
-	to.Backups = n.backupStatus()
+	to.Backups = n.backups.Status()
 	if n.access != nil {
 		to.Access, to.AccessEnforced = n.access.Policy().Version, n.access.Enforced()
 	}

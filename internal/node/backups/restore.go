@@ -1,4 +1,4 @@
-package node
+package backups
 
 import (
 	"context"
@@ -24,25 +24,15 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// RestoreOptions holds the options of quern.RestoreData.
+// RestoreOptions mirrors node.RestoreOptions, which documents the fields.
 type RestoreOptions struct {
-	// DryRun checks the backup without restoring it.
-	DryRun bool
-	// Damaged, if not nil, is called for each damaged part of the backup, and the undamaged parts
-	// are restored. Records in the damaged parts are then missing or out of date.
-	Damaged func(error)
-	// Progress, if not nil, is called repeatedly, first while the backup is checked and then while
-	// the backup is restored.
+	DryRun   bool
+	Damaged  func(error)
 	Progress func(what string, done, total int64)
 }
 
-// RestoreData restores a backup into a data directory; see quern.RestoreData.
-func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
-	return RestoreDataIn(ctx, vfs.Default, from, data, o)
-}
-
-// RestoreDataIn is like [RestoreData] for directories in the file system fsys.
-func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
+// Restore restores a backup into a data directory in fsys; see quern.RestoreData.
+func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
 	if localpath.IsBucket(from) {
 		return restoreFromBucket(ctx, fsys, from, data, o)
 	}
@@ -51,23 +41,23 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 	}
 	b, err := backup.Find(fsys, from)
 	if b == nil {
-		return Backup{}, err
+		return Info{}, err
 	}
 	if err == nil { // a restore links tables without reading them
 		err = b.Check(ctx, o.progress("check"))
 	}
 	if err == nil && !o.DryRun {
-		return describeBackup(b, 0), b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
+		return describe(b, 0), b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
 	}
-	return describeBackup(b, 0), salvage(ctx, fsys, b, data, o, err)
+	return describe(b, 0), salvage(ctx, fsys, b, data, o, err)
 }
 
 // restoreFromBucket restores the backup at an s3:// URL, or the newest backup below it. The files
 // are verified while they are downloaded.
-func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
+func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
 	at, err := s3.Parse(from)
 	if err != nil {
-		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+		return Info{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	name := ""
 	if parent, last := at.Split(); backup.IsBucketName(strings.TrimSuffix(last, backup.ManifestSuffix)) {
@@ -75,23 +65,23 @@ func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o Re
 	}
 	bucket, err := s3.Open(at, nil)
 	if err != nil {
-		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+		return Info{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	defer bucket.Close()
 	b, err := backup.FindIn(ctx, fsys, bucket, name)
 	switch {
 	case b == nil:
-		return Backup{}, err
+		return Info{}, err
 	case err != nil:
 	case o.DryRun:
 		err = b.Check(ctx, o.progress("check"))
 	default:
 		err = b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
 	}
-	return describeBackup(b, 0), salvage(ctx, fsys, b, data, o, err)
+	return describe(b, 0), salvage(ctx, fsys, b, data, o, err)
 }
 
-// salvage restores the readable parts of a backup if the given error means that the backup is
+// salvage restores the readable data of a backup if the given error means that the backup is
 // damaged and the options ask for it. Otherwise it returns the error.
 func salvage(ctx context.Context, fsys vfs.FS, b *backup.Backup, data string, o RestoreOptions, err error) error {
 	switch {
@@ -114,8 +104,8 @@ func (o RestoreOptions) progress(what string) func(backup.Progress) {
 
 // recoverReplica creates a new store from a single replica after the majority of replicas has been
 // lost. former is the ID of the old store.
-func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
-	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
+func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Info, error) {
+	found := Info{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
 		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: pass the same directory as --data (to keep the original, work on a copy)", ErrConfig, from)
 	}
@@ -182,9 +172,9 @@ func RestoredPostgres(ctx context.Context, url string) (records int64, err error
 
 // RestorePostgres restores a backup to empty PostgreSQL servers; see quern.RestorePostgres. The backup
 // is first restored to a temporary data directory.
-func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (_ Backup, err error) {
+func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (_ Info, err error) {
 	if o.DryRun {
-		return RestoreData(ctx, from, "", o)
+		return Restore(ctx, vfs.Default, from, "", o)
 	}
 	var servers []postgres.Server
 	for _, name := range slices.Sorted(maps.Keys(others)) {
@@ -192,15 +182,15 @@ func RestorePostgres(ctx context.Context, from, store string, others map[string]
 	}
 	restorer, err := postgres.NewRestorer(ctx, store, servers)
 	if err != nil {
-		return Backup{}, err
+		return Info{}, err
 	}
 	defer restorer.Close(context.WithoutCancel(ctx))
 	data, err := os.MkdirTemp("", "quern-restore-")
 	if err != nil {
-		return Backup{}, fmt.Errorf("node: %w", err)
+		return Info{}, fmt.Errorf("node: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(data)) }()
-	b, err := RestoreData(ctx, from, data, o)
+	b, err := Restore(ctx, vfs.Default, from, data, o)
 	if err != nil {
 		return b, err
 	}

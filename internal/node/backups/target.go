@@ -1,4 +1,4 @@
-package node
+package backups
 
 import (
 	"cmp"
@@ -15,39 +15,32 @@ import (
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
 
-// backupTarget is a place that holds backups: a directory, or a location in a bucket. The zero
+// Target is a place that holds backups: a directory, or a location in a bucket. The zero
 // value means no target.
-type backupTarget struct {
+type Target struct {
 	dir    string
 	bucket s3.Location // valid if dir is empty
 }
 
-// parseTarget parses a path or an s3:// URL.
-func parseTarget(text string) (t backupTarget, err error) {
-	if localpath.IsBucket(text) {
-		t.bucket, err = s3.Parse(text)
-	} else {
-		t.dir, err = text, localpath.Check(text)
+// parseTarget parses a path or an s3:// URL. If secure is true, a remote bucket must use TLS.
+func parseTarget(text string, secure bool) (t Target, err error) {
+	if !localpath.IsBucket(text) {
+		return Target{dir: text}, localpath.Check(text)
 	}
-	return t, err
-}
-
-// backupTarget is like parseTarget, and also applies Secure.
-func (c Config) backupTarget(text string) (backupTarget, error) {
-	t, err := parseTarget(text)
-	if err == nil && c.Secure && t.inBucket() && !t.bucket.Secured() {
+	t.bucket, err = s3.Parse(text)
+	if err == nil && secure && !t.bucket.Secured() {
 		err = fmt.Errorf("secure mode requires TLS to the server of %s unless it is on this machine: use an https:// endpoint", t)
 	}
 	return t, err
 }
 
-// ownTarget returns the target that BackupDir names. It checks that a bucket has credentials, but
+// OwnTarget parses a node's own target, if any. It checks that a bucket has credentials, but
 // does not contact the server, because a node must start while that server is down.
-func (c Config) ownTarget() (backupTarget, error) {
-	if c.BackupDir == "" {
-		return backupTarget{}, nil
+func OwnTarget(text string, secure bool) (Target, error) {
+	if text == "" {
+		return Target{}, nil
 	}
-	t, err := c.backupTarget(c.BackupDir)
+	t, err := parseTarget(text, secure)
 	if err != nil {
 		return t, err
 	}
@@ -62,10 +55,10 @@ func (c Config) ownTarget() (backupTarget, error) {
 	return t, err
 }
 
-func (t backupTarget) inBucket() bool { return t.bucket.Bucket != "" }
+func (t Target) inBucket() bool { return t.bucket.Bucket != "" }
 
 // String returns the target's path, or its URL without parameters.
-func (t backupTarget) String() string {
+func (t Target) String() string {
 	if t.inBucket() {
 		return t.bucket.String()
 	}
@@ -73,7 +66,7 @@ func (t backupTarget) String() string {
 }
 
 // is reports whether two targets are the same place.
-func (t backupTarget) is(other backupTarget) bool {
+func (t Target) is(other Target) bool {
 	if t.inBucket() || other.inBucket() {
 		return t.bucket == other.bucket
 	}
@@ -83,7 +76,7 @@ func (t backupTarget) is(other backupTarget) bool {
 }
 
 // open points o at the target. The caller must call release when it has finished with o.
-func (t backupTarget) open(o *backup.Options) (release func(), err error) {
+func (t Target) open(o *backup.Options) (release func(), err error) {
 	if !t.inBucket() {
 		o.Dir = t.dir
 		return func() {}, nil
@@ -98,7 +91,7 @@ func (t backupTarget) open(o *backup.Options) (release func(), err error) {
 
 // below resolves the name given by a remote caller. The result is inside t, so a caller cannot make
 // the node write anywhere else, or send its credentials to another server.
-func (t backupTarget) below(name string) (_ backupTarget, err error) {
+func (t Target) below(name string) (_ Target, err error) {
 	rest, inside := strings.CutPrefix(name+"/", t.String()+"/")
 	switch {
 	case localpath.IsBucket(name) && (!t.inBucket() || !inside || strings.ContainsAny(rest, "?@")):
@@ -143,8 +136,8 @@ func dirBelow(base, name string) (string, error) {
 		return "", failure.New(failure.InvalidField, "%q is outside %s, this node's backup directory (--backup-dir)", name, base)
 	}
 	path := base
-	for part := range strings.SplitSeq(below, string(filepath.Separator)) {
-		path = filepath.Join(path, part)
+	for element := range strings.SplitSeq(below, string(filepath.Separator)) {
+		path = filepath.Join(path, element)
 		info, err := os.Lstat(path)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
