@@ -41,7 +41,7 @@ func TestBackupSchedule(t *testing.T) {
 		var n *Node
 		open := func(data string) {
 			var err error
-			cfg := Config{DataDir: data, Shards: 1, BackupDir: "/backups", BackupEvery: every, BackupKeep: 2}
+			cfg := Config{DataDir: data, Shards: 1, MinFreeBytes: -1, BackupDir: "/backups", BackupEvery: every, BackupKeep: 2}
 			if n, err = OpenIn(t.Context(), cfg, Environment{FS: fsys}); err != nil {
 				t.Fatal(err)
 			}
@@ -65,9 +65,9 @@ func TestBackupSchedule(t *testing.T) {
 					fmt.Fprintf(&got, "%.0f ", b.StartedAt.Sub(began).Seconds())
 				}
 			}
-			status, _ := n.Status(t.Context())
-			fmt.Fprintf(&got, "with %d findings ", len(clusterFindings(status)))
-			for _, f := range clusterFindings(status) {
+			activity, _ := n.Activity(t.Context(), nil)
+			fmt.Fprintf(&got, "with %d findings ", len(activity.GetFindings()))
+			for _, f := range activity.GetFindings() {
 				fmt.Fprintln(&got, f.GetAlert(), f.GetWhat())
 			}
 			shown := got.String()

@@ -262,3 +262,12 @@ func residentDefault() int {
 	const perGrain, unknown = 2 << 10, 100_000
 	return cmp.Or(int(machine.FindMemory().Bytes/perGrain), unknown)
 }
+
+// names returns the host names under which the node is advertised.
+func (c Config) names() []string {
+	host, _, err := net.SplitHostPort(c.Advertise)
+	if err != nil {
+		host = c.Advertise
+	}
+	return []string{host}
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -35,7 +36,7 @@ import (
 // handles.Watcher. Its methods may be called concurrently.
 type Node struct {
 	cfg     Config
-	log     *recentLog
+	log     *health.RecentLog
 	kinds   []actors.Kind // the runtime's form of cfg.Kinds, in the same order
 	env     Environment
 	tracer  *tracing.Tracer // nil without a TracerProvider
@@ -55,7 +56,7 @@ type Node struct {
 	backups      *backups.Service
 	uploads      uploads
 	recordings   recordings
-	activity     activity
+	monitor      health.Monitor
 
 	sourceMu sync.Mutex
 	source   string // caches backupSource for the embedded store
@@ -78,12 +79,13 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	if err != nil {
 		return nil, err
 	}
-	log := new(recentLog)
-	cfg.Logger = log.remember(cfg.Logger)
+	log := new(health.RecentLog)
+	cfg.Logger = log.Remember(cfg.Logger)
 	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
 	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
+	n.monitor = health.Monitor{Survey: n.survey, Locks: n}
 	n.tracer = n.newTracer()
 	if n.certs, err = cfg.openCertificates(); err != nil {
 		return nil, err

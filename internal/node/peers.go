@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
@@ -82,11 +84,7 @@ func (b memberBackend) Highest(_ context.Context, in *quernv1.PeerServiceHighest
 func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	self := &quernv1.ClusterNode{Node: b.member.node.cfg.Node}
 	b.member.node.describeSelf(self)
-	for shard := range b.Shards() {
-		if _, serving := b.member.node.runtime.Epoch(shard); serving {
-			self.Shards++
-		}
-	}
+	self.Shards = uint32(len(b.member.node.servedShards()))
 	out := &quernv1.PeerServiceDescribeResponse{Node: self}
 	if in.GetActivity() {
 		out.Activity = b.member.node.activityHere(ctx, in.GetAfterMs())
@@ -158,4 +156,29 @@ func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Inca
 		err = failure.New(failure.Internal, "node %s returned %d epochs for %d shards", of.Name, len(epochs), len(shards))
 	}
 	return epochs, err
+}
+
+// Activity implements server.Backend.
+func (b memberBackend) Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	return b.member.node.Activity(ctx, in)
+}
+
+// askOthers calls ask concurrently for each running member other than m, which may be nil. The
+// returned function waits for the answers.
+func askOthers[T any](m *member, ask func(to cluster.Member) T) (wait func() []T) {
+	var others []cluster.Member
+	if m != nil {
+		others = slices.DeleteFunc(slices.Clone(m.seen().Members), func(other cluster.Member) bool {
+			return !other.Passing || other.Incarnation == m.node.incarnation
+		})
+	}
+	answers := make([]T, len(others))
+	var all sync.WaitGroup
+	for i, to := range others {
+		all.Go(func() { answers[i] = ask(to) })
+	}
+	return func() []T {
+		all.Wait()
+		return answers
+	}
 }

@@ -24,14 +24,6 @@ func (n *Node) hasLease(shard uint32) bool {
 	return r != nil && r.HasLease(shard)
 }
 
-// storeWarnings describes the checks that the node's store cannot make.
-func (n *Node) storeWarnings() []string {
-	if s, ok := n.store.(interface{ Warnings() []string }); ok {
-		return s.Warnings()
-	}
-	return nil
-}
-
 // shardServers returns the function for controller.Config.Servers.
 func (n *Node) shardServers() func() []int {
 	if s, ok := n.store.(interface{ Servers() []int }); ok {

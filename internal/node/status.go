@@ -26,12 +26,7 @@ func (n *Node) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse
 	if n.member != nil {
 		return n.member.status(ctx)
 	}
-	owned := uint32(0)
-	for shard := range n.info.Shards {
-		if _, serving := n.runtime.Epoch(shard); serving {
-			owned++
-		}
-	}
+	owned := uint32(len(n.servedShards()))
 	state := cluster.Ready
 	switch {
 	case n.draining.Load():
@@ -45,6 +40,16 @@ func (n *Node) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse
 		Store: n.info.Name, Durable: n.info.Durable, Nodes: []*quernv1.ClusterNode{self},
 		ShardsTotal: n.info.Shards, ShardsOwned: owned,
 	}
+}
+
+// servedShards returns the shards that this node serves, in ascending order.
+func (n *Node) servedShards() (shards []uint32) {
+	for shard := range n.info.Shards {
+		if _, serving := n.runtime.Epoch(shard); serving {
+			shards = append(shards, shard)
+		}
+	}
+	return shards
 }
 
 // describeSelf fills in the details that only this process knows: its resource usage, paused

@@ -1,14 +1,15 @@
-package node
+package health
 
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"log/slog"
 	"runtime/debug"
 	"runtime/pprof"
 	"sync"
 	"time"
+
+	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/secret"
@@ -22,19 +23,19 @@ const (
 	longestProfile = 30 * time.Second
 )
 
-// recentLog keeps the tail of the log in memory. Each call to Write must pass one line.
-type recentLog struct {
+// RecentLog keeps the tail of the log in memory. Each call to Write must pass one line.
+type RecentLog struct {
 	mu          sync.Mutex
-	text, older []byte // text is the buffer being written, and the field older is the previous buffer, which is full
+	text, older []byte // the buffer being written, and the previous one, which is full
 }
 
-// remember returns a logger that writes to both l and the given logger.
-func (l *recentLog) remember(to *slog.Logger) *slog.Logger {
+// Remember returns a logger that writes to both l and the given logger.
+func (l *RecentLog) Remember(to *slog.Logger) *slog.Logger {
 	return slog.New(slog.NewMultiHandler(to.Handler(), slog.NewTextHandler(secret.Writer(l), nil)))
 }
 
 // Write implements io.Writer.
-func (l *recentLog) Write(line []byte) (int, error) {
+func (l *RecentLog) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.text) > 0 && len(l.text)+len(line) > keptLog/2 {
@@ -44,17 +45,18 @@ func (l *recentLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (l *recentLog) String() string {
+func (l *RecentLog) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return string(l.older) + string(l.text)
 }
 
-// Diagnose returns the node's profiles, metrics, recent log and settings.
-func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
-	profile := time.Duration(in.GetProfileSeconds()) * time.Second
+// Diagnose returns the node's profiles, metrics, recent log and settings. It profiles the CPU for the
+// given number of seconds.
+func Diagnose(ctx context.Context, seconds uint32, set *metrics.Set, log *RecentLog, settings string) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
+	profile := time.Duration(seconds) * time.Second
 	if profile > longestProfile {
-		return nil, failure.New(failure.InvalidField, "profile_seconds too large: %d, limit %.0f", in.GetProfileSeconds(), longestProfile.Seconds())
+		return nil, failure.New(failure.InvalidField, "profile_seconds too large: %d, limit %.0f", seconds, longestProfile.Seconds())
 	}
 	out := new(quernv1.MaintenanceServiceDiagnoseResponse)
 	add := func(name string, write func(*bytes.Buffer) error) {
@@ -70,16 +72,10 @@ func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagn
 	}
 	add("heap.pprof", func(b *bytes.Buffer) error { return pprof.Lookup("heap").WriteTo(b, 0) })
 	add("goroutines.txt", func(b *bytes.Buffer) error { return pprof.Lookup("goroutine").WriteTo(b, 1) })
-	add("metrics.txt", func(b *bytes.Buffer) error { n.cfg.Metrics.WritePrometheus(b); return nil })
-	add("log.txt", func(b *bytes.Buffer) error { b.WriteString(n.log.String()); return nil })
+	add("metrics.txt", func(b *bytes.Buffer) error { set.WritePrometheus(b); return nil })
+	add("log.txt", func(b *bytes.Buffer) error { b.WriteString(log.String()); return nil })
 	add("settings.txt", func(b *bytes.Buffer) error {
-		c := &n.cfg
-		fmt.Fprintf(b, "store %s\nreads %s\ndata %s\nconsul %s\ncluster %s\nnode %s\nshards %d\nresident-limit %d\n",
-			secret.Hide(c.Store), c.Reads, c.DataDir, secret.Hide(c.Consul), c.Cluster, c.Node, n.info.Shards, c.ResidentLimit)
-		fmt.Fprintf(b, "memory-budget %d\nmax-followers %d\ntask-limit %d\nidempotency-retention %v\n", c.MemoryBudget, c.MaxFollowers, c.TaskLimit, c.IdempotencyRetention)
-		fmt.Fprintf(b, "listen %s\nhttp %s\nadvertise %s\ntls %t\nallow-plaintext %t\naccess %t\n",
-			c.Listen, c.HTTP, c.Advertise, c.TLSCert != "", c.AllowPlaintext, c.Access != "")
-		fmt.Fprintf(b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\n", n.backupTarget, c.BackupEvery, c.BackupKeep)
+		b.WriteString(settings)
 		if info, ok := debug.ReadBuildInfo(); ok {
 			b.WriteString(info.String())
 		}

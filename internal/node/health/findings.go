@@ -1,4 +1,4 @@
-package node
+package health
 
 import (
 	"bytes"
@@ -11,9 +11,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
@@ -30,63 +34,83 @@ const (
 	failuresSecond = 1.0
 )
 
-// findings returns the problems of this node.
-func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
-	add := func(urgent bool, alert, remedy, what string, about ...any) {
-		found = append(found, &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy})
-	}
+// findings is a list of problems.
+type findings []*quernv1.Finding
+
+// add appends a finding and returns it. what is a format for fmt.Sprintf.
+func (f *findings) add(urgent bool, alert, remedy, what string, about ...any) *quernv1.Finding {
+	one := &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy}
+	*f = append(*f, one)
+	return one
+}
+
+// Facts describe the current state of one node.
+type Facts struct {
+	Activity      *quernv1.NodeActivity
+	Metrics       *metrics.Set
+	View          *controller.View // nil for a standalone node
+	Postgres      bool             // the store is PostgreSQL
+	ReservesSpace bool             // the store is set to keep some of the disk free
+	StoreWarnings []string         // the checks that the store cannot make
+	PausedShards  int
+	Runaways      []actors.Runaway
+}
+
+// Findings returns the problems of the node.
+func (f *Facts) Findings() []*quernv1.Finding {
+	var found findings
 	lifetimes := make(map[string]time.Duration) // certificate lifetimes; metrics are visited in name order, so each lifetime is stored before it is needed
-	n.eachMetric(func(name, label string, value float64) {
+	eachGauge(f.Metrics, func(name, label string, value float64) {
 		remaining := time.Duration(value * float64(time.Second))
 		switch {
-		case name == "quern_store_open" && value == 0 && n.cfg.postgres():
-			add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
+		case name == "quern_store_open" && value == 0 && f.Postgres:
+			found.add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
 				"the store is unreachable, is read-only or may have lost commits: calls fail")
 		case name == "quern_store_open" && value == 0:
-			add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
+			found.add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
 				"the store is unreachable: calls fail with STORE_UNAVAILABLE")
 		case name == "quern_store_free_bytes" && value < lowDiskSpace:
-			add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
+			found.add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
 				"the disk is nearly full: writes will be rejected after another %.1f GB", max(0, value)/1e9)
-		case name == "quern_store_free_bytes" && math.IsNaN(value) && n.cfg.MinFreeBytes >= 0:
-			add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
+		case name == "quern_store_free_bytes" && math.IsNaN(value) && f.ReservesSpace:
+			found.add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
 				"the file system does not report its free space: the node cannot keep the disk from filling up")
-		case name == "quern_lease_clock_ahead_seconds" && (value > farClock || value < -farClock):
-			add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
+		case name == "quern_lease_clock_ahead_seconds" && math.Abs(value) > farClock:
+			found.add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
 				"the clock is off by %.0f s: the node keeps its shards but acquires no new ones", value)
 		case name == "quern_store_replicas_away" && value > 0:
-			add(false, "QuernReplicaAway", `Find the node with "quern cluster status" and restart it. If its disk is lost, use an empty data directory.`,
+			found.add(false, "QuernReplicaAway", `Find the node with "quern cluster status" and restart it. If its disk is lost, use an empty data directory.`,
 				"replicas that are down: %.0f", value)
 		case name == "quern_tls_lifetime_seconds":
 			lifetimes[label] = remaining
 		case name == "quern_tls_remaining_seconds" && certs.EndsSoon(remaining, lifetimes[label], soon):
-			add(remaining < 0, "QuernCertificateEnds", "Replace the file. The node reloads it without a restart.", "the TLS %s %s", label, ends(remaining))
+			found.add(remaining < 0, "QuernCertificateEnds", "Replace the file. The node reloads it without a restart.", "the TLS %s %s", label, ends(remaining))
 		case name == "quern_access_remaining_seconds" && remaining < soon:
-			add(false, "QuernAccessEnds", "Give that user a later expiry date or a new token in the access file.", "access for %s %s", label, ends(remaining))
+			found.add(false, "QuernAccessEnds", "Give that user a later expiry date or a new token in the access file.", "access for %s %s", label, ends(remaining))
 		case name == "quern_access_file_refused" && value > 0:
-			add(false, "QuernAccessFileRefused", `Run "quern access check FILE" to see the error.`, "the access file is invalid; the previous version remains in effect")
+			found.add(false, "QuernAccessFileRefused", `Run "quern access check FILE" to see the error.`, "the access file is invalid; the previous version remains in effect")
 		}
 	})
-	for _, warning := range n.storeWarnings() {
-		add(false, "", "See the requirements for PostgreSQL in the manual.", "a check of the store is off: %s", warning)
+	for _, warning := range f.StoreWarnings {
+		found.add(false, "", "See the requirements for PostgreSQL in the manual.", "a check of the store is off: %s", warning)
 	}
-	if n.member != nil {
-		switch v := n.member.seen(); {
+	if v := f.View; v != nil {
+		switch {
 		case v.Err != nil:
-			add(true, "", "Correct the node's settings and restart it.", "the node cannot own shards: %v", v.Err)
+			found.add(true, "", "Correct the node's settings and restart it.", "the node cannot own shards: %v", v.Err)
 		case !v.Fresh:
-			add(true, "QuernConsulAway", `Bring Consul back, or check that it has a leader with "consul operator raft list-peers".`,
+			found.add(true, "QuernConsulAway", `Bring Consul back, or check that it has a leader with "consul operator raft list-peers".`,
 				"Consul is unreachable: the shards of a failed node cannot be taken over")
 		}
 	}
-	if paused := n.runtime.PausedShards(); paused > 0 {
-		add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", paused)
+	if f.PausedShards > 0 {
+		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", f.PausedShards)
 	}
-	for _, r := range n.runtime.Runaways() {
-		add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
+	for _, r := range f.Runaways {
+		found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 	}
-	return append(found, findingsOf(now)...)
+	return append(found, findingsOf(f.Activity)...)
 }
 
 func ends(remaining time.Duration) string {
@@ -96,12 +120,11 @@ func ends(remaining time.Duration) string {
 	return fmt.Sprintf("expires in %.0f hours", remaining.Hours())
 }
 
-// eachMetric visits the metrics on which findings depend. eachMetric parses the text format of the
-// metrics instead of looking gauges up by name. If a gauge were being replaced during a lookup,
-// the lookup would conflict with the registration of the new gauge.
-func (n *Node) eachMetric(visit func(name, label string, value float64)) {
+// eachGauge visits the metrics on which findings depend. It parses the text format, because a set's
+// only lookup creates a missing gauge, after which the gauge's owner would panic on registering it.
+func eachGauge(set *metrics.Set, visit func(name, label string, value float64)) {
 	var text bytes.Buffer
-	n.cfg.Metrics.WritePrometheus(&text)
+	set.WritePrometheus(&text)
 	for line := range strings.Lines(text.String()) {
 		if !strings.HasPrefix(line, "quern_store_") && !strings.HasPrefix(line, "quern_lease_") &&
 			!strings.HasPrefix(line, "quern_tls_") && !strings.HasPrefix(line, "quern_access_") {
@@ -122,10 +145,7 @@ func (n *Node) eachMetric(visit func(name, label string, value float64)) {
 }
 
 // findingsOf returns the problems that show in a node's activity over the last hour.
-func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
-	add := func(urgent bool, alert, remedy, what string, about ...any) {
-		found = append(found, &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy})
-	}
+func findingsOf(now *quernv1.NodeActivity) (found findings) {
 	points := now.GetPoints()
 	lately := points[max(0, len(points)-6):]
 	seconds := float64(max(1, len(lately))) * 10
@@ -140,14 +160,14 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	}
 	for _, reason := range slices.Sorted(maps.Keys(failed)) {
 		if rate := float64(failed[reason]) / seconds; rate > failuresSecond {
-			add(true, "QuernCallsFail", `See "quern help errors" for the meaning of this reason, and the node's log for the cause.`, "%.0f calls per second fail with %s", rate, reason)
+			found.add(true, "QuernCallsFail", `See "quern help errors" for the meaning of this reason, and the node's log for the cause.`, "%.0f calls per second fail with %s", rate, reason)
 		}
 	}
 	if slow := actors.Quantile(commits, 0.99); slow > slowCommit {
-		add(false, "QuernCommitsSlow", "The disk or PostgreSQL is slow, and every reply has to wait for its commit.", "p99 commit latency is %.0f ms", 1000*slow)
+		found.add(false, "QuernCommitsSlow", "The disk or PostgreSQL is slow, and every reply has to wait for its commit.", "p99 commit latency is %.0f ms", 1000*slow)
 	}
 	if rate := float64(evicted) / seconds; rate > manyEvictions {
-		add(false, "QuernMemoryTight", "Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.",
+		found.add(false, "QuernMemoryTight", "Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.",
 			"%.0f grains per second are evicted from memory", rate)
 	}
 	defects, last := uint64(0), int64(0)
@@ -157,7 +177,7 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		}
 	}
 	if defects > 0 {
-		add(true, "QuernDefect", "The stack trace is in the log. Fix the handler, or report a bug if the kind is built into Quern.",
+		found.add(true, "QuernDefect", "The stack trace is in the log. Fix the handler, or report a bug if the kind is built into Quern.",
 			"a handler or task panicked, most recently at %s; that call or attempt failed", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
 	return slices.Concat(found, methodFindings(now.GetMethods()), troubleFindings(now))
@@ -174,19 +194,13 @@ func addCounts(sum, more []uint64) []uint64 {
 }
 
 // clusterFindings returns the problems that show in the cluster's status.
-func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found []*quernv1.Finding) {
-	add := func(urgent bool, alert, node, remedy, what string, about ...any) {
-		f := &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy}
-		if node != "" {
-			f.Nodes = []string{node}
-		}
-		found = append(found, f)
-	}
+func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found findings) {
 	policies, kinds, up := make(map[string]bool), make(map[string]int), 0
 	for _, n := range s.GetNodes() {
-		if n.GetState() == "unreachable" {
-			add(true, "QuernNodeDown", n.GetNode(), "The other nodes take over its keys after 5 s. Check its process and the end of its log, then restart it with the same data.",
+		if n.GetState() == wire.StateUnreachable {
+			down := found.add(true, "QuernNodeDown", "The other nodes take over its keys after 5 s. Check its process and the end of its log, then restart it with the same data.",
 				"the node is not responding")
+			down.Nodes = []string{n.GetNode()}
 			continue
 		}
 		up++
@@ -198,31 +212,24 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found []*quernv1.
 		}
 		for _, m := range n.GetMoves() {
 			if m.GetTakenBack() > 0 {
-				add(false, "", n.GetNode(), "The move is retried automatically.", "shard %d could not be moved to %s: %s", m.GetShard(), cmp.Or(m.GetTo(), "another node"), m.GetWhy())
+				stuck := found.add(false, "", "The move is retried automatically.", "shard %d could not be moved to %s: %s", m.GetShard(), cmp.Or(m.GetTo(), "another node"), m.GetWhy())
+				stuck.Nodes = []string{n.GetNode()}
 			}
 		}
 	}
-	if missing := s.GetShardsTotal() - s.GetShardsOwned(); missing > 0 && s.GetShardsOwned() < s.GetShardsTotal() {
-		add(true, "QuernShardsWithoutNode", "", "If a node has just failed, wait 10 s. If the problem persists, check Consul first, then start the missing node.",
-			"%d of %d shards have no owner: calls for their keys wait or fail with MOVING", missing, s.GetShardsTotal())
+	if s.GetShardsOwned() < s.GetShardsTotal() {
+		found.add(true, "QuernShardsWithoutNode", "If a node has just failed, wait 10 s. If the problem persists, check Consul first, then start the missing node.",
+			"%d of %d shards have no owner: calls for their keys wait or fail with MOVING", s.GetShardsTotal()-s.GetShardsOwned(), s.GetShardsTotal())
 	}
 	if len(policies) > 1 {
-		add(false, "", "", "Give all nodes the same access file.", "the nodes have different access rules")
+		found.add(false, "", "Give all nodes the same access file.", "the nodes have different access rules")
 	}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		if kinds[kind] < up {
-			add(false, "", "", "Run a binary that includes this kind on every node.", "only %d of %d nodes serve the kind %s", kinds[kind], up, kind)
+			found.add(false, "", "Run a binary that includes this kind on every node.", "only %d of %d nodes serve the kind %s", kinds[kind], up, kind)
 		}
 	}
 	return append(found, backupFindings(s.GetNodes())...)
-}
-
-// notAnswering returns the finding for a node that is healthy according to Consul but does not
-// respond.
-func notAnswering(node, asked string, err error) *quernv1.Finding {
-	return &quernv1.Finding{
-		Nodes: []string{node}, Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", asked, err), Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
-	}
 }
 
 // backupFindings returns the problems with the backups of a cluster.

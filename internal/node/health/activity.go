@@ -1,19 +1,22 @@
-package node
+// Package health tells operators what a cluster is doing, and what is wrong with it.
+//
+// Each node finds its own problems with [Facts.Findings]. A [Monitor] combines the reports of all nodes
+// for the console and for "quern top". [Diagnose] collects the files for a bug report.
+package health
 
 import (
 	"cmp"
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -33,9 +36,30 @@ const (
 	listedRanges                        = 100
 )
 
-// activity caches the last activity response for all callers. The response is rebuilt on demand
+// Survey holds the answers of all nodes to one round of queries.
+type Survey struct {
+	Asker    string // the node that has made the queries
+	Status   *quernv1.ClusterServiceStatusResponse
+	Reports  []Report            // of two reports with the same name, the later one counts
+	Consoles map[string]string   // HTTP addresses, by node
+	Shards   map[string][]uint32 // owned shards in ascending order, by node
+}
+
+// Report is one node's activity, or the error of the query for it.
+type Report struct {
+	Node     string
+	Activity *quernv1.NodeActivity
+	Err      error
+}
+
+// Monitor caches the last activity response for all callers. The response is rebuilt on demand
 // after it has expired.
-type activity struct {
+type Monitor struct {
+	// Survey queries the nodes. It asks each node only for the data points that end after the time
+	// given for that node, in Unix milliseconds.
+	Survey func(ctx context.Context, after map[string]int64) Survey
+	Locks  handles.Batcher // reads the locks that have waiters
+
 	mu     sync.Mutex // held while a response is built
 	answer *quernv1.MaintenanceServiceActivityResponse
 	until  time.Time
@@ -47,32 +71,29 @@ type activity struct {
 
 // Activity reports the recent activity of all nodes. The response is shared with other callers and
 // must not be modified.
-func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
-	a := &n.activity
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if time.Now().Before(a.until) {
-		return a.answer, nil
+func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActivityResponse {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Now().Before(m.until) {
+		return m.answer
 	}
 	// Other callers share the response, so this caller must not be able to cancel the queries that
 	// build it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), activityTimeout)
 	defer cancel()
-	nodes, status, err := n.askActivity(ctx)
-	if err != nil {
-		return nil, err
-	}
-	a.answer = &quernv1.MaintenanceServiceActivityResponse{Status: status, Nodes: nodes, Findings: clusterFindings(status)}
+	survey := m.Survey(ctx, m.lastPoint)
+	nodes, status := survey.nodes(), survey.Status
+	m.answer = &quernv1.MaintenanceServiceActivityResponse{Status: status, Nodes: nodes, Findings: clusterFindings(status)}
 	for _, node := range nodes {
-		a.take(node)
+		m.take(node)
 	}
-	a.answer.Points = a.hour(time.Now())
-	a.answer.Methods = sumMethods(nodes)
-	sumTroubles(a.answer)
-	sortLists(a.answer)
-	n.showLocks(ctx, a.answer.GetWaits())
-	a.until = time.Now().Add(activityKept + time.Duration(len(nodes))*activityKeptNode)
-	return a.answer, nil
+	m.answer.Points = m.hour(time.Now())
+	m.answer.Methods = sumMethods(nodes)
+	sumTroubles(m.answer)
+	sortLists(m.answer)
+	m.showLocks(ctx, m.answer.GetWaits())
+	m.until = time.Now().Add(activityKept + time.Duration(len(nodes))*activityKeptNode)
+	return m.answer
 }
 
 // joinFindings merges identical findings from several nodes into one.
@@ -124,87 +145,29 @@ func busiest(keys []*quernv1.KeyActivity) []*quernv1.KeyActivity {
 	})
 }
 
-// Activity implements server.Backend.
-func (b memberBackend) Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
-	return b.member.node.Activity(ctx, in)
-}
-
-// names returns the host names under which the node is advertised.
-func (c Config) names() []string {
-	host, _, err := net.SplitHostPort(c.Advertise)
-	if err != nil {
-		host = c.Advertise
+// nodes returns the activity of each node that the status lists.
+func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
+	reports := make(map[string]Report)
+	for _, r := range s.Reports {
+		reports[r.Node] = r
 	}
-	return []string{host}
-}
-
-// askActivity fetches the activity of each node, and the status of the cluster.
-func (n *Node) askActivity(ctx context.Context) (nodes []*quernv1.NodeActivity, status *quernv1.ClusterServiceStatusResponse, err error) {
-	var (
-		all     sync.WaitGroup
-		members []cluster.Member
-	)
-	if n.member != nil {
-		members = n.member.seen().Members
-	}
-	answers := make(map[string]*quernv1.NodeActivity)
-	var mu sync.Mutex // guards the variable answers
-	for _, to := range members {
-		if to.Passing && to.Incarnation != n.incarnation {
-			after := n.activity.lastPoint[to.Name]
-			all.Go(func() {
-				reported, failed := n.member.router.AskActivity(ctx, to.Name, to.Addr, after)
-				if reported == nil {
-					reported = new(quernv1.NodeActivity)
-				}
-				if failed != nil {
-					reported.Findings = append(reported.Findings, notAnswering(to.Name, n.cfg.Node, failed))
-				}
-				mu.Lock()
-				answers[to.Name] = reported
-				mu.Unlock()
+	for _, of := range s.Status.GetNodes() {
+		name := of.GetNode()
+		r := reports[name]
+		if of.GetState() == wire.StateUnreachable { // a dead process may share its name with a live one
+			r = Report{}
+		}
+		node := cmp.Or(r.Activity, new(quernv1.NodeActivity))
+		if r.Err != nil {
+			node.Findings = append(node.Findings, &quernv1.Finding{
+				Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", s.Asker, r.Err),
+				Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
 			})
 		}
+		node.Node, node.Http, node.Shards = name, s.Consoles[name], rangesOf(s.Shards[name])
+		nodes = append(nodes, node)
 	}
-	self := n.activityHere(ctx, n.activity.lastPoint[n.cfg.Node])
-	status, err = n.Status(ctx)
-	all.Wait()
-	answers[n.cfg.Node] = self
-	for _, of := range status.GetNodes() {
-		reported := answers[of.GetNode()]
-		if reported == nil || of.GetState() == "unreachable" { // a dead process may share its name with a live one
-			reported = new(quernv1.NodeActivity)
-		}
-		reported.Node = of.GetNode()
-		nodes = append(nodes, reported)
-	}
-	n.showOwners(nodes, members)
-	return nodes, status, err
-}
-
-// showOwners fills in each node's console address and the shards that the node owns.
-func (n *Node) showOwners(nodes []*quernv1.NodeActivity, members []cluster.Member) {
-	owned, consoles := make(map[string][]uint32), make(map[string]string)
-	for _, m := range members {
-		if m.Passing {
-			consoles[m.Name] = m.HTTP
-		}
-	}
-	if n.member == nil {
-		consoles[n.cfg.Node] = n.HTTPAddr()
-	}
-	for shard := range n.info.Shards {
-		if n.member != nil {
-			if owner, _, ok := n.member.seen().Owner(shard); ok {
-				owned[owner.Name] = append(owned[owner.Name], shard)
-			}
-		} else if _, serving := n.runtime.Epoch(shard); serving {
-			owned[n.cfg.Node] = append(owned[n.cfg.Node], shard)
-		}
-	}
-	for _, node := range nodes {
-		node.Http, node.Shards = consoles[node.GetNode()], rangesOf(owned[node.GetNode()])
-	}
+	return nodes
 }
 
 // rangesOf formats sorted numbers as ranges, such as "0-21 64". The number of ranges is limited to
@@ -225,19 +188,9 @@ func rangesOf(numbers []uint32) string {
 	return strings.TrimPrefix(text.String(), " ")
 }
 
-// activityHere returns this node's activity, with only the data points that are newer than the
-// given time.
-func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActivity {
-	out := n.runtime.Activity(ctx)
-	out.Node = n.cfg.Node
-	out.Findings = n.findings(out)
-	out.Points = slices.DeleteFunc(out.GetPoints(), func(p *quernv1.ActivityPoint) bool { return p.GetAtMs() <= after })
-	return out
-}
-
 // take moves a node's lists into the cluster-wide response.
-func (a *activity) take(node *quernv1.NodeActivity) {
-	out, name := a.answer, node.GetNode()
+func (m *Monitor) take(node *quernv1.NodeActivity) {
+	out, name := m.answer, node.GetNode()
 	for _, k := range slices.Concat(node.GetHot(), node.GetWritten()) {
 		k.Node = name
 	}
@@ -250,14 +203,15 @@ func (a *activity) take(node *quernv1.NodeActivity) {
 	out.Hot, out.Waits = append(out.GetHot(), node.GetHot()...), append(out.GetWaits(), node.GetWaits()...)
 	out.Findings = append(out.GetFindings(), node.GetFindings()...)
 	out.Written = append(out.GetWritten(), node.GetWritten()...)
-	if a.points == nil {
-		a.points, a.lastPoint = make(map[int64]*quernv1.ActivityPoint), make(map[string]int64)
+	if m.points == nil {
+		m.points, m.lastPoint = make(map[int64]*quernv1.ActivityPoint), make(map[string]int64)
 	}
 	for _, p := range node.GetPoints() {
-		a.lastPoint[name] = p.GetAtMs()
-		addPoint(a.points, p)
+		m.lastPoint[name] = p.GetAtMs()
+		addPoint(m.points, p)
 	}
-	node.Hot, node.Written, node.Waits, node.Findings, node.Points = nil, nil, nil, nil, nil
+	node.Hot, node.Written, node.Waits = nil, nil, nil
+	node.Findings, node.Points = nil, nil
 }
 
 // addPoint adds a node's data point to the cluster-wide sum for the same interval.
@@ -276,11 +230,11 @@ func addPoint(sums map[int64]*quernv1.ActivityPoint, p *quernv1.ActivityPoint) {
 
 // hour returns the summed data points of the last hour in chronological order, and drops older
 // points.
-func (a *activity) hour(now time.Time) []*quernv1.ActivityPoint {
-	maps.DeleteFunc(a.points, func(at int64, _ *quernv1.ActivityPoint) bool { return at <= now.Add(-pointsKept).UnixMilli() })
-	points := make([]*quernv1.ActivityPoint, 0, len(a.points))
-	for _, at := range slices.Sorted(maps.Keys(a.points)) {
-		p := a.points[at]
+func (m *Monitor) hour(now time.Time) []*quernv1.ActivityPoint {
+	maps.DeleteFunc(m.points, func(at int64, _ *quernv1.ActivityPoint) bool { return at <= now.Add(-pointsKept).UnixMilli() })
+	points := make([]*quernv1.ActivityPoint, 0, len(m.points))
+	for _, at := range slices.Sorted(maps.Keys(m.points)) {
+		p := m.points[at]
 		points = append(points, &quernv1.ActivityPoint{
 			AtMs: at, Operations: p.GetOperations(), Failed: maps.Clone(p.GetFailed()),
 			Median: actors.Quantile(p.GetTook(), 0.5), Slowest: actors.Quantile(p.GetTook(), 0.99),
@@ -290,18 +244,20 @@ func (a *activity) hour(now time.Time) []*quernv1.ActivityPoint {
 }
 
 // showLocks fills in the holders and waiters of the locks with the longest waits.
-func (n *Node) showLocks(ctx context.Context, waits []*quernv1.KeyWaits) {
+func (m *Monitor) showLocks(ctx context.Context, waits []*quernv1.KeyWaits) {
 	var ops []*handles.Operation
 	var of []*quernv1.KeyWaits
 	for _, w := range waits {
 		if w.GetKind() == handles.KindLock && len(ops) < shownLocks {
-			ops, of = append(ops, getOf(w.GetKind(), w.GetKey())), append(of, w)
+			request := &quernv1.LockServiceGetRequest{Key: w.GetKey()}
+			ops = append(ops, &handles.Operation{Method: handles.LockGet, Key: w.GetKey(), Request: request, Reply: new(quernv1.LockServiceGetResponse)})
+			of = append(of, w)
 		}
 	}
 	if len(ops) == 0 {
 		return
 	}
-	n.InvokeAll(ctx, ops)
+	m.Locks.InvokeAll(ctx, ops)
 	for i, op := range ops {
 		if lock, ok := op.Reply.(*quernv1.LockServiceGetResponse); ok && op.Err == nil {
 			lock.Holders = lock.GetHolders()[:min(len(lock.GetHolders()), shownOwners)]

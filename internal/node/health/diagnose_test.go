@@ -1,4 +1,4 @@
-package node
+package health
 
 import (
 	"fmt"
@@ -11,8 +11,8 @@ import (
 // its size limit.
 func TestRecentLog(t *testing.T) {
 	t.Parallel()
-	var l recentLog
-	log := l.remember(slog.New(slog.DiscardHandler))
+	var l RecentLog
+	log := l.Remember(slog.New(slog.DiscardHandler))
 	const lines = 10_000
 	for i := range lines {
 		log.Info("line", slog.Int("number", i), slog.String("store", "postgres://quern:secret@db/quern"))

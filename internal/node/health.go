@@ -1,0 +1,79 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/node/health"
+	"github.com/quern-io/quern/internal/secret"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Activity reports the recent activity of all nodes. The response must not be modified.
+func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	return n.monitor.Activity(ctx), nil
+}
+
+// survey implements health.Monitor.Survey.
+func (n *Node) survey(ctx context.Context, after map[string]int64) health.Survey {
+	self := n.cfg.Node
+	others := askOthers(n.member, func(to cluster.Member) health.Report {
+		activity, err := n.member.router.AskActivity(ctx, to.Name, to.Addr, after[to.Name])
+		return health.Report{Node: to.Name, Activity: activity, Err: err}
+	})
+	own := health.Report{Node: self, Activity: n.activityHere(ctx, after[self])}
+	s := health.Survey{Asker: self, Status: n.status(ctx), Consoles: make(map[string]string), Shards: make(map[string][]uint32)}
+	s.Reports = append(others(), own)
+	if n.member == nil {
+		s.Consoles[self], s.Shards[self] = n.HTTPAddr(), n.servedShards()
+		return s
+	}
+	v := n.member.seen()
+	for _, m := range v.Members {
+		if m.Passing {
+			s.Consoles[m.Name] = m.HTTP
+		}
+	}
+	for shard := range n.info.Shards {
+		if owner, _, ok := v.Owner(shard); ok {
+			s.Shards[owner.Name] = append(s.Shards[owner.Name], shard)
+		}
+	}
+	return s
+}
+
+// activityHere returns this node's activity, with only the data points that are newer than the
+// given time.
+func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActivity {
+	out := n.runtime.Activity(ctx)
+	out.Node = n.cfg.Node
+	facts := health.Facts{
+		Activity: out, Metrics: n.cfg.Metrics, Postgres: n.cfg.postgres(), ReservesSpace: n.cfg.MinFreeBytes >= 0,
+		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(),
+	}
+	if s, ok := n.store.(interface{ Warnings() []string }); ok {
+		facts.StoreWarnings = s.Warnings()
+	}
+	if n.member != nil {
+		facts.View = n.member.seen()
+	}
+	out.Findings = facts.Findings()
+	out.Points = slices.DeleteFunc(out.GetPoints(), func(p *quernv1.ActivityPoint) bool { return p.GetAtMs() <= after })
+	return out
+}
+
+// Diagnose returns the node's profiles, metrics, recent log and settings.
+func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
+	var b strings.Builder
+	c := &n.cfg
+	fmt.Fprintf(&b, "store %s\nreads %s\ndata %s\nconsul %s\ncluster %s\nnode %s\nshards %d\nresident-limit %d\n",
+		secret.Hide(c.Store), c.Reads, c.DataDir, secret.Hide(c.Consul), c.Cluster, c.Node, n.info.Shards, c.ResidentLimit)
+	fmt.Fprintf(&b, "memory-budget %d\nmax-followers %d\ntask-limit %d\nidempotency-retention %v\n", c.MemoryBudget, c.MaxFollowers, c.TaskLimit, c.IdempotencyRetention)
+	fmt.Fprintf(&b, "listen %s\nhttp %s\nadvertise %s\ntls %t\nallow-plaintext %t\naccess %t\n",
+		c.Listen, c.HTTP, c.Advertise, c.TLSCert != "", c.AllowPlaintext, c.Access != "")
+	fmt.Fprintf(&b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\n", n.backupTarget, c.BackupEvery, c.BackupKeep)
+	return health.Diagnose(ctx, in.GetProfileSeconds(), c.Metrics, n.log, b.String())
+}
