@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
@@ -35,6 +36,8 @@ import (
 // Node is a running node, created by [Open]. It implements handles.Invoker, handles.Batcher and
 // handles.Watcher. Its methods may be called concurrently.
 type Node struct {
+	*contents.Service // nil until the runtime exists
+
 	cfg     Config
 	log     *health.RecentLog
 	kinds   []actors.Kind // the runtime's form of cfg.Kinds, in the same order
@@ -54,7 +57,6 @@ type Node struct {
 	incarnation  cluster.Incarnation
 	backupTarget backups.Target // cfg.BackupDir
 	backups      *backups.Service
-	uploads      uploads
 	recordings   recordings
 	monitor      health.Monitor
 
@@ -196,6 +198,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.runtime, err = actors.New(cfg); err != nil {
 		return err
 	}
+	n.Service = n.newContents()
 	if err := n.runtime.Start(ctx); err != nil {
 		return err
 	}

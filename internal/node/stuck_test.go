@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -163,7 +164,7 @@ func checkStuckFilters(t *testing.T, n *node.Node) {
 		t.Fatal(err)
 	}
 	for q, want := range map[*quernv1.MessageServiceListRequest]failure.Reason{
-		{Kind: "Nothing"}: failure.UnknownKind, {Status: "stuck"}: failure.InvalidField, {Limit: node.MaxPage + 1}: failure.InvalidField,
+		{Kind: "Nothing"}: failure.UnknownKind, {Status: "stuck"}: failure.InvalidField, {Limit: contents.MaxPage + 1}: failure.InvalidField,
 		{After: "?"}: failure.InvalidField, {After: "_____20"}: failure.InvalidField, {Kind: "counter", After: page.GetNext()}: failure.InvalidField,
 	} {
 		if _, err := n.ListStuck(t.Context(), q); !errors.Is(err, want) {

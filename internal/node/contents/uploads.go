@@ -1,4 +1,4 @@
-package node
+package contents
 
 import (
 	"slices"
@@ -26,9 +26,9 @@ type upload struct {
 	state []byte
 }
 
-// add stores a part at the given offset, and returns the state up to the end of that part. add
-// returns nil if an earlier part is missing. The upload is kept only if more parts follow.
-func (u *uploads) add(id string, offset int, part []byte, more bool) []byte {
+// add stores a chunk at the given offset, and returns the state up to the end of that chunk. add
+// returns nil if an earlier chunk is missing. The upload is kept only if more chunks follow.
+func (u *uploads) add(id string, offset int, chunk []byte, more bool) []byte {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	var state []byte
@@ -39,7 +39,7 @@ func (u *uploads) add(id string, offset int, part []byte, more bool) []byte {
 	if offset > len(state) {
 		return nil
 	}
-	state = append(state[:offset], part...) // a part that is sent again overwrites the earlier copy
+	state = append(state[:offset], chunk...) // a chunk that is sent again overwrites the earlier copy
 	if more {
 		u.all = append(u.all, upload{id, state})
 	}

@@ -1,4 +1,4 @@
-package node
+package contents
 
 import (
 	"cmp"
@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -17,60 +15,36 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-const (
-	// maxMessages is the largest number of messages that one call retries or drops.
-	maxMessages = 1000
-	// stuckTimeout limits the time spent asking the nodes where their stuck messages are.
-	stuckTimeout = time.Second
-)
+// maxMessages is the largest number of messages that one call retries or drops.
+const maxMessages = 1000
 
 // ListStuck returns a page of the stuck messages of all nodes. It can fail with UNKNOWN_KIND,
 // INVALID_FIELD or STORE_UNAVAILABLE.
-func (n *Node) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+func (s *Service) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
 	if err := checkPage(in.GetPrefix(), in.GetLimit(), MaxPage); err != nil {
 		return nil, err
 	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultPage)
-	return n.runtime.ListStuck(ctx, in, func() []*quernv1.StuckInboxes { return n.locateStuck(ctx) })
-}
-
-// locateStuck asks the owners of all shards which inboxes have stuck messages.
-func (n *Node) locateStuck(ctx context.Context) []*quernv1.StuckInboxes {
-	own := n.runtime.StuckInboxes()
-	if n.member == nil {
-		return own
-	}
-	ctx, cancel := context.WithTimeout(ctx, stuckTimeout)
-	defer cancel()
-	members := n.member.seen().Members
-	found := make([][]*quernv1.StuckInboxes, len(members))
-	var all sync.WaitGroup
-	for i, to := range members {
-		if to.Passing && to.Incarnation != n.incarnation {
-			all.Go(func() { found[i], _ = n.member.router.StuckInboxes(ctx, to.Name, to.Addr) }) // after an error, the node's shards are read
-		}
-	}
-	all.Wait()
-	return append(slices.Concat(found...), own...)
+	return s.cfg.Runtime.ListStuck(ctx, in, func() []*quernv1.StuckInboxes { return s.cfg.LocateStuck(ctx) })
 }
 
 // RetryMessages retries pending messages, on whichever nodes they wait. It fails with INVALID_FIELD
 // if the request has no messages or too many. The response holds the errors of single messages.
 // After such an error, the later messages of the same grain are not retried.
-func (n *Node) RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
-	results, err := n.changeMessages(ctx, handles.GrainRetry, in.GetMessages())
+func (s *Service) RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
+	results, err := s.changeMessages(ctx, handles.GrainRetry, in.GetMessages())
 	return &quernv1.MessageServiceRetryResponse{Results: results}, err
 }
 
 // DropMessages is like RetryMessages, but deletes the messages.
-func (n *Node) DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
-	results, err := n.changeMessages(ctx, handles.GrainDrop, in.GetMessages())
+func (s *Service) DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
+	results, err := s.changeMessages(ctx, handles.GrainDrop, in.GetMessages())
 	return &quernv1.MessageServiceDropResponse{Results: results}, err
 }
 
 // changeMessages calls handles.GrainRetry or handles.GrainDrop for each message.
-func (n *Node) changeMessages(ctx context.Context, method string, refs []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+func (s *Service) changeMessages(ctx context.Context, method string, refs []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
 	if len(refs) == 0 || len(refs) > maxMessages {
 		return nil, failure.New(failure.InvalidField, "invalid number of messages: %d, want 1 to %d", len(refs), maxMessages)
 	}
@@ -93,7 +67,7 @@ func (n *Node) changeMessages(ctx context.Context, method string, refs []*quernv
 		for i, ref := range batch {
 			ops[i] = messageOperation(method, ref)
 		}
-		n.InvokeAll(ctx, ops)
+		s.cfg.Batcher.InvokeAll(ctx, ops)
 		for i, op := range ops {
 			switch e, known := errors.AsType[*failure.Error](op.Err); {
 			case op.Err == nil:

@@ -1,10 +1,10 @@
-package node
+package contents
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
@@ -19,29 +19,19 @@ const maxExport = 50_000
 
 // ExportKeys returns one page of stored keys and their data. It returns the same errors as
 // ListKeys.
-func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
+func (s *Service) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	if err := checkPage(in.GetPrefix(), in.GetLimit(), maxExport); err != nil {
 		return nil, err
 	}
-	if in.GetLimit() == 0 {
-		in.Limit = defaultPage
-	}
-	began := n.grainTime().UnixMilli()
-	out, err := n.runtime.ExportKeys(ctx, in)
+	in.Limit = cmp.Or(in.GetLimit(), defaultPage)
+	began := s.cfg.Now().UnixMilli()
+	out, err := s.cfg.Runtime.ExportKeys(ctx, in)
 	if err == nil {
-		out.BeganAtMs, out.EndedAtMs = began, n.grainTime().UnixMilli()
-		out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
-		out.StoreCopy, _ = n.backupSource() // an export must also work on a full disk
+		out.BeganAtMs, out.EndedAtMs = began, s.cfg.Now().UnixMilli()
+		out.Epoch, out.StoreId = s.highestEpoch(), slices.Clone(s.cfg.Store.ClusterID[:])
+		out.StoreCopy, _ = s.cfg.StoreCopy() // an export must also work on a full disk
 	}
 	return out, err
-}
-
-// grainTime returns the current time on the clock that grains and their messages use.
-func (n *Node) grainTime() time.Time {
-	if n.env.Now != nil {
-		return n.env.Now()
-	}
-	return time.Now()
 }
 
 // checkPage validates the prefix and the limit of a request for a page of keys.
@@ -57,11 +47,11 @@ func checkPage(prefix string, limit, most uint32) error {
 }
 
 // highestEpoch returns the highest epoch of any shard that this node knows of.
-func (n *Node) highestEpoch() uint64 {
-	highest := n.runtime.HighestEpoch()
-	if n.member != nil {
-		view := n.member.seen()
-		for shard := range n.info.Shards {
+func (s *Service) highestEpoch() uint64 {
+	highest := s.cfg.Runtime.HighestEpoch()
+	if s.cfg.View != nil {
+		view := s.cfg.View()
+		for shard := range s.cfg.Store.Shards {
 			if _, epoch, ok := view.Owner(shard); ok {
 				highest = max(highest, epoch)
 			}
@@ -72,19 +62,19 @@ func (n *Node) highestEpoch() uint64 {
 
 // CompareKeys reports what an import of the given keys would find, without importing the keys.
 // CompareKeys fails with UNKNOWN_KIND if any running node does not serve the kind.
-func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
+func (s *Service) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	if len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(in.GetKeys()), MaxPage)
 	}
-	out, err := n.compareWhole(ctx, in)
+	out, err := s.compareWhole(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
-	if n.member == nil || !slices.Contains(n.cfg.kindNames(), in.GetKind()) {
+	out.Epoch, out.StoreId = s.highestEpoch(), slices.Clone(s.cfg.Store.ClusterID[:])
+	if s.cfg.View == nil || !slices.Contains(s.cfg.Kinds, in.GetKind()) {
 		return out, nil
 	}
-	for _, m := range n.member.seen().Members {
+	for _, m := range s.cfg.View().Members {
 		if m.Passing && !slices.Contains(strings.Split(m.Kinds, ","), in.GetKind()) {
 			return nil, failure.New(failure.UnknownKind, "node %s does not serve kind %s, although other nodes do", m.Name, in.GetKind())
 		}
@@ -93,21 +83,21 @@ func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompa
 }
 
 // compareWhole compares keys. A large state is uploaded in several requests. In that case
-// compareWhole stores each part, and compares the whole state when the last part arrives.
-func (n *Node) compareWhole(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
+// compareWhole stores each chunk, and compares the whole state when the last chunk arrives.
+func (s *Service) compareWhole(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	if in.GetUploadId() == "" {
-		return n.runtime.CompareKeys(ctx, in)
+		return s.cfg.Runtime.CompareKeys(ctx, in)
 	}
 	if len(in.GetKeys()) != 1 || len(in.GetUploadId()) > maxUploadID {
 		return nil, failure.New(failure.InvalidField, "an upload must have exactly one key and an ID of at most %d bytes", maxUploadID)
 	}
-	part := in.GetKeys()[0]
-	state := n.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), part.GetState(), part.GetMore())
+	chunk := in.GetKeys()[0]
+	state := s.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), chunk.GetState(), chunk.GetMore())
 	whole := &quernv1.TransferServiceCompareRequest{Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs()}
-	if state != nil && !part.GetMore() {
-		whole.Keys = []*quernv1.KeyRecord{kind.WithUpload(part, state)}
+	if state != nil && !chunk.GetMore() {
+		whole.Keys = []*quernv1.KeyRecord{kind.WithUpload(chunk, state)}
 	}
-	out, err := n.runtime.CompareKeys(ctx, whole)
+	out, err := s.cfg.Runtime.CompareKeys(ctx, whole)
 	if err != nil {
 		return nil, err
 	}

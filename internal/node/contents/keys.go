@@ -1,17 +1,22 @@
-package node
+// Package contents gives operators access to what a cluster stores. It lists, reads, exports and
+// compares keys, and it lists, retries and drops stuck messages. Any node answers for all shards.
+package contents
 
 import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 const (
@@ -25,22 +30,46 @@ const (
 	getTogether = 128
 )
 
+// Config connects a Service to its node.
+type Config struct {
+	Runtime   *actors.Runtime
+	Batcher   handles.Batcher // runs operations on the owners of their keys
+	Kinds     []string        // the user-defined kinds
+	Store     storage.Info
+	StoreCopy func() (string, error)  // distinguishes a restored store from its original
+	Now       func() time.Time        // the clock for grains; nil means time.Now
+	View      func() *controller.View // nil for a standalone node
+	// LocateStuck asks the owners of all shards which inboxes have stuck messages.
+	LocateStuck func(context.Context) []*quernv1.StuckInboxes
+}
+
+// Service answers the requests. Its methods may be called concurrently.
+type Service struct {
+	cfg     Config
+	uploads uploads
+}
+
+// New returns a Service, which needs neither a start nor a stop.
+func New(cfg Config) *Service {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	return &Service{cfg: cfg}
+}
+
 // ListKeys returns one page of the keys of a kind. It can fail with UNKNOWN_KIND, INVALID_FIELD or
 // STORE_UNAVAILABLE.
-func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
+func (s *Service) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
 	if err := checkPage(in.GetPrefix(), in.GetLimit(), MaxPage); err != nil {
 		return nil, err
 	}
-	q := &actors.KeyQuery{Kind: in.GetKind(), Prefix: in.GetPrefix(), After: in.GetAfter(), Most: int(in.GetLimit())}
-	if q.Most == 0 {
-		q.Most = defaultPage
-	}
+	q := &actors.KeyQuery{Kind: in.GetKind(), Prefix: in.GetPrefix(), After: in.GetAfter(), Most: int(cmp.Or(in.GetLimit(), defaultPage))}
 	if in.GetValues() {
 		q.Get = valueOf(in.GetKind())
 	}
 	out := new(quernv1.KeyServiceListResponse)
 	var keys slab[quernv1.ListedKey]
-	next, err := n.runtime.ListKeys(ctx, q, func(key string, value proto.Message) {
+	next, err := s.cfg.Runtime.ListKeys(ctx, q, func(key string, value proto.Message) {
 		one := keys.next()
 		list(one, key, value)
 		if out.Keys == nil {
@@ -49,7 +78,7 @@ func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) 
 		out.Keys = append(out.Keys, one)
 	})
 	if err == nil && in.GetValues() {
-		err = n.runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys())
+		err = s.cfg.Runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys())
 	}
 	if err != nil {
 		return nil, err
@@ -108,9 +137,9 @@ func getOf(kind, key string) *handles.Operation {
 // error of the first key that cannot be read, or LIMIT if the values are too large for one
 // response. If the request asks for the entries of a collection, GetKeys returns a page of entries
 // instead.
-func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+func (s *Service) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	if in.GetEntries() != nil {
-		return n.getEntries(ctx, in)
+		return s.getEntries(ctx, in)
 	}
 	if len(in.GetKeys()) == 0 || len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "invalid number of keys: %d, want 1 to %d", len(in.GetKeys()), MaxPage)
@@ -121,7 +150,7 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 		for i, key := range keys {
 			ops[i] = getOf(in.GetKind(), key)
 		}
-		n.InvokeAll(ctx, ops)
+		s.cfg.Batcher.InvokeAll(ctx, ops)
 		for _, op := range ops {
 			if op.Err != nil {
 				return nil, op.Err
@@ -134,14 +163,14 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 			}
 		}
 	}
-	if err := n.runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys()); err != nil {
+	if err := s.cfg.Runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys()); err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
 // getEntries returns a page of a collection of one grain.
-func (n *Node) getEntries(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+func (s *Service) getEntries(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	if len(in.GetKeys()) != 1 {
 		return nil, failure.New(failure.InvalidField, "a request for the entries of a collection has %d grain keys; it must have exactly one", len(in.GetKeys()))
 	}
@@ -150,7 +179,7 @@ func (n *Node) getEntries(ctx context.Context, in *quernv1.KeyServiceGetRequest)
 		return nil, err
 	}
 	q.Limit = cmp.Or(q.GetLimit(), defaultPage)
-	page, err := n.runtime.ListEntries(ctx, in.GetKind(), key, q)
+	page, err := s.cfg.Runtime.ListEntries(ctx, in.GetKind(), key, q)
 	if err != nil {
 		return nil, err
 	}
