@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/bits"
 	"net"
 	"os"
 	"runtime/debug"
@@ -25,12 +24,10 @@ import (
 	"github.com/quern-io/quern/internal/job"
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/keyspace"
 )
 
-const (
-	defaultData = "./quern-data"
-	maxShards   = 65_536
-)
+const defaultData = "./quern-data"
 
 // Command is the serve command, for programs that build their own command line with kong
 // (github.com/alecthomas/kong). Other programs call [Main].
@@ -73,7 +70,7 @@ type Command struct {
 	opened func(ctx context.Context, cfg quern.Config) (node, error) // set by tests; nil means quern.Open
 }
 
-// node is the part of a running node that the command uses.
+// node has the methods of a running node that the command uses.
 type node interface {
 	Name() string
 	GRPCAddr() string
@@ -266,8 +263,8 @@ func (k *Command) check() error {
 		}
 	}
 	switch {
-	case k.Shards != nil && (*k.Shards > maxShards || bits.OnesCount32(*k.Shards) != 1):
-		return cli.Usagef("--shards %d: must be a power of two up to %d", *k.Shards, maxShards)
+	case k.Shards != nil && !keyspace.ValidShards(*k.Shards):
+		return cli.Usagef("--shards %d: must be a power of two up to %d", *k.Shards, keyspace.MaxShards)
 	case k.ResidentLimit < 0:
 		return cli.Usagef("--resident-limit %d: must not be negative", k.ResidentLimit)
 	case k.MemoryBudget != 0 && k.MemoryBudget < 1<<20:
@@ -373,8 +370,5 @@ func startError(err error) error {
 // loopback reports whether addr is reachable only from this machine.
 func loopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		return false
-	}
-	return machine.LocalHost(host)
+	return err == nil && machine.LocalHost(host)
 }

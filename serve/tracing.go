@@ -77,7 +77,7 @@ func wantsTraces() (bool, error) {
 		return true, nil
 	}
 	// The exporter would replace an invalid endpoint with its default.
-	if u, err := url.Parse(endpoint); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+	if u, err := url.Parse(endpoint); err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 		return false, errEndpoint
 	}
 	return true, nil

@@ -83,7 +83,7 @@ func TestBackupSchedule(t *testing.T) {
 		shut()
 		open("/data")
 		at(59, "20 40 with 0", "quern_backup_age_seconds 19\n")
-		at(61, "40 60 with 0")
+		at(62, "40 60 with 0")
 		fsys.failing.Store(true)
 		at(81, "40 60 with 1", "the disk is broken", "quern_backup_failures_total 1\n")
 		at(101, "40 60 with 2", "QuernBackupOld the newest backup is 41s old", "quern_backup_failures_total 3\n") // after 0, 5 and 15 s
@@ -94,6 +94,9 @@ func TestBackupSchedule(t *testing.T) {
 			t.Fatal(err)
 		}
 		open("/copy")
+		if err := n.ResumeGrains(t.Context()); err != nil { // the pause would be a finding too
+			t.Fatal(err)
+		}
 		at(120, "60 115 with 2", "original of this restored store", "quern_backup_age_seconds +Inf\n")
 		if _, err := n.Backup(t.Context(), "/backups/"); err != nil {
 			t.Fatal(err)

@@ -25,6 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 // members is a cluster of complete nodes in a synctest bubble.
@@ -65,6 +66,9 @@ func inMembers(t *testing.T, store string, test func(w *members)) {
 
 func (w *members) pass(d time.Duration) { time.Sleep(d) }
 
+// smallReplica keeps a replica from filling a megabyte of each log file with zeros.
+func smallReplica(o *replicated.Options) { o.Limits.LogFileBytes = 64 << 10 }
+
 // open starts the node with the given number, and makes the node act as a release that has the
 // given features.
 func (w *members) open(number int, features cluster.Features) (*process, error) {
@@ -76,6 +80,7 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 		Kinds: w.kinds, TracerProvider: w.provider,
 	}, node.Environment{
 		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
+		Replica:   smallReplica,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {

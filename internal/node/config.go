@@ -226,8 +226,7 @@ func (c Config) validateCluster() error {
 // anyAddress reports whether the given listen address is a wildcard address.
 func anyAddress(listen string) bool {
 	host, _, err := net.SplitHostPort(listen)
-	ip := net.ParseIP(host)
-	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
+	return err == nil && (host == "" || net.ParseIP(host).IsUnspecified())
 }
 
 // postgres reports whether Store is the URL of a PostgreSQL server.

@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// partBytes is the approximate size of one part of a shard copy. The parts are small so that
-	// other calls between the same nodes never have to wait for more than one part.
-	partBytes = 64 << 10
-	// partTimeout limits the call that sends a part.
-	partTimeout = 2 * time.Second
+	// chunkBytes is the approximate size of one chunk of a shard copy. The chunks are small so that
+	// other calls between the same nodes never have to wait for more than one chunk.
+	chunkBytes = 64 << 10
+	// chunkTimeout limits the call that sends a chunk.
+	chunkTimeout = 2 * time.Second
 	// fewRemaining is a threshold on the number of changed records that are left to copy. Once
 	// fewer records remain, they are not sent until the shard is drained.
 	fewRemaining = 256
@@ -26,8 +26,8 @@ const (
 // copies implements controller.Copies for clusters in which each node keeps its states in memory.
 type copies struct {
 	memory *memory.Store
-	// sendPart sends one part to a member.
-	sendPart func(context.Context, cluster.Member, *quernv1.PeerServiceCopyRequest) error
+	// sendChunk sends one chunk to a member.
+	sendChunk func(context.Context, cluster.Member, *quernv1.PeerServiceCopyRequest) error
 }
 
 // copies returns the node's controller.Copies, or nil if the nodes share a store.
@@ -62,8 +62,8 @@ type statesCopy struct {
 
 // Send implements controller.Copy.
 func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
-	for pass, sent := 0, 0; ; { // pass is the number of changed records when the current pass began, and sent is the number sent since then
-		p, remaining := s.Next(partBytes, frozen)
+	for sweep, sent := 0, 0; ; { // sweep is the number of changed records when the current sweep began, and sent is the number sent since then
+		p, remaining := s.Next(chunkBytes, frozen)
 		if err := s.send(ctx, &p); err != nil {
 			return err
 		}
@@ -73,11 +73,11 @@ func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
 		case frozen || p.More || !s.Walked():
 		case remaining < fewRemaining:
 			return nil
-		case sent < pass:
-		case pass != 0 && remaining >= pass: // the shard's records change faster than they can be copied
+		case sent < sweep:
+		case sweep != 0 && remaining >= sweep: // the shard's records change faster than they can be copied
 			return nil
 		default:
-			pass, sent = remaining, 0
+			sweep, sent = remaining, 0
 		}
 	}
 }
@@ -93,12 +93,12 @@ func (s *statesCopy) send(ctx context.Context, p *memory.Part) error {
 	if p.Last {
 		in.Time = &p.Clock
 	}
-	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
-	return s.copies.sendPart(ctx, s.to, in)
+	return s.copies.sendChunk(ctx, s.to, in)
 }
 
-// receive stores a part sent by another node.
+// receive stores a chunk sent by another node.
 func (c copies) receive(in *quernv1.PeerServiceCopyRequest) error {
 	if len(in.GetHandoff()) != len(cluster.HandoffID{}) {
 		return failure.New(failure.InvalidField, "invalid handoff ID in copy: %d bytes, want %d", len(in.GetHandoff()), len(cluster.HandoffID{}))

@@ -28,8 +28,8 @@ func TestCopyAhead(t *testing.T) {
 		}
 		s.Commit(t.Context(), []storage.Batch{all})
 		sent := make(map[string]bool)
-		c := copies{s, func(ctx context.Context, _ cluster.Member, part *quernv1.PeerServiceCopyRequest) error {
-			for _, r := range part.GetRecords() {
+		c := copies{s, func(ctx context.Context, _ cluster.Member, chunk *quernv1.PeerServiceCopyRequest) error {
+			for _, r := range chunk.GetRecords() {
 				sent[string(r.GetKey())] = true
 			}
 			if changes {

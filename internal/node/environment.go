@@ -14,7 +14,7 @@ import (
 )
 
 // Environment is everything outside the process that a node depends on. The zero value is the
-// real machine. Tests and simulations replace the parts that they want to control.
+// real machine. Tests and simulations replace the components that they want to control.
 type Environment struct {
 	// FS holds the data directory and the backups.
 	FS vfs.FS

@@ -16,7 +16,7 @@ func OfRuntime(r *actors.Runtime) (controller.Store, controller.Shards) {
 }
 
 // OfMemory returns the controller's adapters for a runtime with its own memory store. It also
-// returns a function that receives the parts of shard copies. Outgoing parts are passed to the
+// returns a function that receives the chunks of shard copies. Outgoing chunks are passed to the
 // given callback.
 func OfMemory(r *actors.Runtime, s *memory.Store, hand func(context.Context, cluster.Member, *quernv1.PeerServiceCopyRequest) error) (
 	controller.Store, controller.Copies, func(*quernv1.PeerServiceCopyRequest) error,

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,13 +14,11 @@ import (
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/cluster/routing"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/wire"
-	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -46,7 +42,7 @@ func (n *Node) protocol() uint32 {
 	return clusterProtocol
 }
 
-// member holds the parts that a cluster node has in addition to those of a standalone node.
+// member holds the components that a cluster node has in addition to those of a standalone node.
 type member struct {
 	node      *Node
 	authority Authority
@@ -113,9 +109,9 @@ func (m *member) openMemory(ctx context.Context) (storage.Store, error) {
 	return memory.NewIn(r.ClusterID, r.Shards), nil
 }
 
-// configure sets up the runtime to serve shards under leases.
+// configure connects the runtime to the cluster.
 func (m *member) configure(cfg *actors.Config) {
-	cfg.Leased, cfg.Clock, cfg.Incarnation, cfg.Carrier = true, m.node.env.SinceBoot, m.node.incarnation, m
+	cfg.Carrier = m
 	cfg.Witness = m.witness()
 	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 		return m.router.ReadAtOwner(ctx, in)
@@ -216,15 +212,12 @@ func (m *member) closeIfReplaced(ctx context.Context, ctl *controller.Controller
 	_ = m.node.server.Stop(ctx) // Node.stop gets the same error
 }
 
-// clocked is a store that has a clock.
-type clocked interface {
-	Clock(ctx context.Context) (time.Time, error)
-}
-
 // skew returns a function that measures how far this node's clock is ahead of the store's clock.
 // skew returns nil if the store has no clock.
 func (m *member) skew() func(context.Context) (time.Duration, error) {
-	store, ok := m.node.store.(clocked)
+	store, ok := m.node.store.(interface {
+		Clock(ctx context.Context) (time.Time, error)
+	})
 	if !ok {
 		return nil
 	}
@@ -265,7 +258,7 @@ func (m *member) leave(ctx context.Context) error {
 	return nil
 }
 
-// end stops the parts of the member that are still running after member.leave has returned. It
+// end stops the components of the member that are still running after member.leave has returned. It
 // must be called after the listeners have closed.
 func (m *member) end(ctx context.Context) error {
 	var errs []error
@@ -386,114 +379,3 @@ func (l localShards) Watch(ctx context.Context, w *handles.Watch) error { return
 
 // Serving implements routing.Local.
 func (l localShards) Serving(shard uint32) (epoch uint64, ok bool) { return l.runtime.Epoch(shard) }
-
-// describeTimeout limits the wait for other nodes to describe themselves.
-const describeTimeout = 500 * time.Millisecond
-
-// describe asks each node for the details that only that node knows, and fills them in. describe
-// skips nodes that do not respond in time.
-func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
-	var all sync.WaitGroup
-	for _, to := range nodes {
-		if to.GetNode() == m.node.cfg.Node || to.GetState() == wire.StateUnreachable {
-			continue
-		}
-		all.Go(func() {
-			if reported, err := m.router.Describe(ctx, to.GetNode(), to.GetAddr()); err == nil {
-				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
-				to.Access, to.AccessEnforced, to.ShardsPaused = reported.GetAccess(), reported.GetAccessEnforced(), reported.GetShardsPaused()
-				to.AccessUnknown = false
-				to.Moves, to.MovesReceived, to.Arrivals = reported.GetMoves(), reported.GetMovesReceived(), reported.GetArrivals()
-				to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
-				to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
-				to.Backups = reported.GetBackups()
-			}
-		})
-	}
-	all.Wait()
-}
-
-// describeMoves fills in this node's information about shard moves.
-func (m *member) describeMoves(to *quernv1.ClusterNode) {
-	ctl := m.controller.Load()
-	if ctl == nil {
-		return
-	}
-	for _, a := range ctl.Arrivals() {
-		to.Arrivals = append(to.Arrivals, &quernv1.ShardArrival{Shards: a.Shards, From: a.From, Why: string(a.Why), AtMs: a.At.UnixMilli()})
-	}
-	moves := ctl.Moves()
-	for _, shard := range slices.Sorted(maps.Keys(moves.Shards)) {
-		m := moves.Shards[shard]
-		to.Moves = append(to.Moves, &quernv1.ShardMove{Shard: shard, To: m.To, TakenBack: uint32(m.TakenBack), Why: m.Why})
-	}
-	to.MovesReceived = uint32(moves.Received)
-	to.MovePauseMedian, to.MovePauseLongest = moves.Median.Seconds(), moves.Longest.Seconds()
-}
-
-// status returns the state of all nodes.
-func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
-	v := m.seen()
-	out := &quernv1.ClusterServiceStatusResponse{
-		Cluster: m.node.cfg.Cluster, Store: m.node.info.Name, Durable: m.node.info.Durable, ShardsTotal: m.node.info.Shards,
-	}
-	owned := shardsByNode(v.Members, v.Owned())
-	for _, member := range v.Nodes() {
-		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(&member), Shards: uint32(owned[member.Name])}
-		if member.Kinds != "" {
-			c.Kinds = strings.Split(member.Kinds, ",")
-		}
-		if member.Incarnation == m.node.incarnation {
-			m.node.describeSelf(c)
-		} else {
-			c.AccessUnknown = member.Protocol >= accessProtocol // cleared when the node responds
-		}
-		if member.Passing {
-			out.ShardsOwned += c.GetShards()
-		}
-		out.Nodes = append(out.Nodes, c)
-	}
-	m.describe(ctx, out.GetNodes())
-	m.replica.DescribeCluster(out)
-	return out
-}
-
-// shardsByNode takes the shard count of each member in controller.View.Members, and sums the
-// counts by node name. The sum for a running node excludes the shards that the node's dead
-// processes still hold, because no node serves those shards.
-func shardsByNode(members []cluster.Member, owned []int) map[string]int {
-	shards := make(map[string]int, len(members))
-	for i := range members {
-		if m := &members[i]; m.Passing {
-			shards[m.Name] = owned[i]
-		} else {
-			shards[m.Name] += owned[i]
-		}
-	}
-	return shards
-}
-
-// This method returns the owner of a key.
-func (m *member) where(key string) (*quernv1.ClusterServiceWhereResponse, error) {
-	shard := keyspace.Shard(key, m.node.info.Shards)
-	of, epoch, ok := m.seen().Owner(shard)
-	if !ok {
-		return nil, failure.New(failure.Moving, "shard %d currently has no owner", shard).After(100 * time.Millisecond)
-	}
-	return &quernv1.ClusterServiceWhereResponse{Key: key, Shard: shard, Node: of.Name, Addr: of.Addr, Epoch: epoch}, nil
-}
-
-// ready returns nil if the node can accept operations, or else the reason why it cannot.
-func (m *member) ready() error {
-	v := m.seen()
-	switch {
-	case v.Err != nil:
-		return v.Err
-	case v.Self.State == cluster.Joining:
-		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
-	default:
-		return m.replica.Ready()
-	}
-}

@@ -46,7 +46,7 @@ type Node struct {
 	store   storage.Store
 	info    storage.Info
 	runtime *actors.Runtime
-	running atomic.Pointer[actors.Runtime] // the same as the field runtime, but nil until the runtime has started
+	running atomic.Pointer[actors.Runtime] // the same as runtime, but nil until the runtime has started
 	server  *server.Server                 // nil if no listener is configured
 	member  *member                        // nil for a standalone node
 	access  *access.Control                // nil without an access file
@@ -65,8 +65,7 @@ type Node struct {
 
 	draining atomic.Bool
 	closing  sync.Once
-	closed   chan struct{}
-	err      error // result of Close; valid once closed is closed
+	err      error // result of Close; valid once closing is done
 }
 
 // undoTimeout limits the cleanup after a failed start.
@@ -83,7 +82,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	}
 	log := new(health.RecentLog)
 	cfg.Logger = log.Remember(cfg.Logger)
-	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
+	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation()}
 	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
@@ -94,6 +93,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	}
 	defer func() {
 		if failed != nil {
+			n.access.Close()
 			n.certs.Close()
 		}
 	}()
@@ -102,11 +102,6 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 		n.access.Restrict(n.restrictedKinds(), len(cfg.Interceptors) > 0)
-		defer func() {
-			if failed != nil {
-				n.access.Close()
-			}
-		}()
 	}
 	if cfg.clustered() {
 		if n.member, err = newMember(n); err != nil {
@@ -178,21 +173,20 @@ func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n, UseFeature: n.UseFeature,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
-		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Paused: n.cfg.Paused, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, FollowerLimit: n.cfg.MaxFollowers,
+		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,
+		Now: n.env.Now, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
+		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
 	}
-	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
-	cfg.FollowerLimit, cfg.RestrictsImport = n.cfg.MaxFollowers, n.access.Restricts
-	cfg.TaskLimit, cfg.Tracer = n.cfg.TaskLimit, n.tracer
-	cfg.TaskGrace = n.cfg.TaskGrace
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
 	}
-	switch {
-	case n.member != nil:
-		n.member.configure(&cfg)
-	case n.cfg.postgres():
+	if n.member != nil || n.cfg.postgres() {
 		cfg.Leased, cfg.Clock, cfg.Incarnation = true, n.env.SinceBoot, n.incarnation
+	}
+	if n.member != nil {
+		n.member.configure(&cfg)
 	}
 	var err error
 	if n.runtime, err = actors.New(cfg); err != nil {
@@ -263,9 +257,7 @@ func (n *Node) Close(ctx context.Context) error {
 		n.err = n.stop(ctx)
 		n.access.Close()
 		n.certs.Close()
-		close(n.closed)
 	})
-	<-n.closed
 	return n.err
 }
 
@@ -294,7 +286,7 @@ func (n *Node) finishWork(ctx context.Context) {
 
 var errClosing = errors.New("quern: the node is stopping")
 
-// stop stops the node's parts in the order in which a call passes through them.
+// stop stops the node's components in the order in which a call passes through them.
 func (n *Node) stop(ctx context.Context) error {
 	var errs []error
 	n.backups.StopSchedule()

@@ -62,7 +62,7 @@ func (m *member) awaitState(ctx context.Context, target cluster.Member, name str
 		v := m.seen()
 		to, _ := m.named(name)
 		restarted := state == cluster.Draining && to.Incarnation != target.Incarnation
-		if !to.Passing || restarted || to.State == state || state == cluster.Cordoned && to.State == cluster.Draining {
+		if !to.Passing || restarted || to.State == state || (state == cluster.Cordoned && to.State == cluster.Draining) {
 			return nil
 		}
 		select {

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync"
 	"time"
 
+	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -49,30 +49,17 @@ func (n *Node) setPause(ctx context.Context, resume bool) error {
 
 // setPauseOnce calls each node once, and returns the shards that were paused or resumed.
 func (n *Node) setPauseOnce(ctx context.Context, resume bool) (shards []uint32, err error) {
-	if n.member == nil {
-		return n.setPauseHere(ctx, resume)
-	}
-	var all sync.WaitGroup
-	members := n.member.seen().Members
-	answers := make([]struct {
+	type answer struct {
 		shards []uint32
 		err    error
-	}, len(members))
-	for i, to := range members {
-		if !to.Passing {
-			continue
-		}
-		all.Go(func() {
-			a := &answers[i]
-			if to.Incarnation == n.incarnation {
-				a.shards, a.err = n.setPauseHere(ctx, resume)
-			} else {
-				a.shards, a.err = n.member.router.PauseShards(ctx, to.Name, to.Addr, resume)
-			}
-		})
 	}
-	all.Wait()
-	for _, a := range answers {
+	others := askOthers(n.member, func(to cluster.Member) (a answer) {
+		a.shards, a.err = n.member.router.PauseShards(ctx, to.Name, to.Addr, resume)
+		return a
+	})
+	var own answer
+	own.shards, own.err = n.setPauseHere(ctx, resume)
+	for _, a := range append(others(), own) {
 		shards = append(shards, a.shards...)
 		err = errors.Join(err, a.err)
 	}

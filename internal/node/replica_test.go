@@ -110,7 +110,7 @@ func (w *replicas) try(cfg node.Config) error {
 	ip, _, _ := strings.Cut(cfg.Listen, ":")
 	host := w.network.Host(ip)
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
-		FS: fs, Bind: host.Listen, Connect: host.Dial, Authority: fakeAuthority{w.consul.Connect("shop", 0)},
+		FS: fs, Replica: smallReplica, Bind: host.Listen, Connect: host.Dial, Authority: fakeAuthority{w.consul.Connect("shop", 0)},
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {

@@ -70,7 +70,7 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 			if err != nil {
 				return 0, err
 			}
-			if next == 0 || wait != 0 && wait < next {
+			if next == 0 || (wait != 0 && wait < next) {
 				next = wait
 			}
 		}

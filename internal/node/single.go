@@ -68,7 +68,7 @@ func (n *Node) leaseExtended(until time.Duration) {
 	r.Extend(shards, until)
 }
 
-// lost is called when another process may have taken over the store. The method does nothing
+// lost is called when another process may have taken over the store. It does nothing
 // before the runtime has started, because no shard is served until then.
 func (n *Node) lost(err error) {
 	if r := n.running.Load(); r != nil {

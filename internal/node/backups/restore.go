@@ -81,7 +81,7 @@ func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o Re
 	return describe(b, 0), salvage(ctx, fsys, b, data, o, err)
 }
 
-// salvage restores the readable data of a backup if the given error means that the backup is
+// salvage restores the readable records of a backup if the given error means that the backup is
 // damaged and the options ask for it. Otherwise it returns the error.
 func salvage(ctx context.Context, fsys vfs.FS, b *backup.Backup, data string, o RestoreOptions, err error) error {
 	switch {

@@ -90,7 +90,7 @@ func (s *Service) failed(err error) {
 	s.cfg.Metrics.GetOrCreateCounter("quern_backup_failures_total").Inc()
 }
 
-// Start starts to watch the node's backup target and to follow the schedule.
+// Start begins to watch the node's backup target and to follow the schedule.
 func (s *Service) Start(ctx context.Context) {
 	store, err := s.backedUp()
 	if err != nil || s.cfg.Target == (Target{}) {
@@ -141,8 +141,7 @@ func (s *Service) step(ctx context.Context, store backedUp) time.Duration {
 	}
 	switch {
 	case every == 0 || age < every.Seconds():
-		state := &s.state
-		state.update(func() { state.err, state.failures = nil, 0 })
+		s.state.update(func() { s.state.err, s.state.failures = nil, 0 })
 		if every == 0 {
 			return idleCheck
 		}

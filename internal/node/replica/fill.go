@@ -187,13 +187,13 @@ func (r *Replica) logWaiting(ctx context.Context, missing string) {
 func (r *Replica) missing() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	cfg, data := &r.cfg, r.file.Filled
+	data := r.file.Filled
 	var away []string
 	for _, name := range slices.Sorted(maps.Keys(r.file.Peers)) {
 		p := r.file.Peers[name]
 		data = data || p.Filled
 		if err := r.away[uint64(p.ID)]; err != nil {
-			away = append(away, fmt.Sprintf("%s cannot reach %s at %s: %v", cfg.Node, name, p.Addr, err))
+			away = append(away, fmt.Sprintf("%s cannot reach %s at %s: %v", r.cfg.Node, name, p.Addr, err))
 		}
 	}
 	switch why := r.store.Load().Failing(); {
@@ -201,7 +201,7 @@ func (r *Replica) missing() string {
 		return advised(why).Error()
 	case !data:
 		return fmt.Sprintf("cluster %s already has a store, but the data directories of all nodes are empty. Start a node that has the data, "+
-			"or restore a backup; to start over with no data, stop all nodes and run: consul kv delete -recurse quern/%[1]s/", cfg.Cluster)
+			"or restore a backup; to start over with no data, stop all nodes and run: consul kv delete -recurse quern/%[1]s/", r.cfg.Cluster)
 	case len(away) > 0:
 		return strings.Join(away, "; ")
 	default:

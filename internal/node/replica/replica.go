@@ -100,12 +100,12 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 		r.file, err = readFile(r.cfg.FS, r.cfg.Dir)
 	}
 	if err == nil && has.Store == holdsReplica {
-		err = cluster.Record{Features: r.file.Features}.Admit(cfg.Features)
+		err = cluster.Record{Features: r.file.Features}.Admit(r.cfg.Features)
 		if err == nil {
 			err = r.checkOwner(ctx, replicaID(has.Member))
 		}
 	} else if err == nil {
-		if err = cfg.BeforeCreate(); err == nil {
+		if err = r.cfg.BeforeCreate(); err == nil {
 			err = r.begin(ctx, has)
 		}
 	}
@@ -146,10 +146,9 @@ func (r *Replica) Record() cluster.Record {
 }
 
 func (r *Replica) options() replicated.Options {
-	cfg := &r.cfg
-	o := replicated.Options{Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(nodeNames{cfg.Logger.Handler(), &r.peers})}
-	if cfg.Adjust != nil {
-		cfg.Adjust(&o)
+	o := replicated.Options{Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: r.cfg.MinFreeBytes, Logger: slog.New(nodeNames{r.cfg.Logger.Handler(), &r.peers})}
+	if r.cfg.Adjust != nil {
+		r.cfg.Adjust(&o)
 	}
 	return o
 }
@@ -157,7 +156,6 @@ func (r *Replica) options() replicated.Options {
 // begin creates a new replica. The replica's ID is written to disk before it is published in
 // Consul, so that the node uses the same ID after a crash.
 func (r *Replica) begin(ctx context.Context, has replicated.Folder) error {
-	cfg := &r.cfg
 	if r.file.Made {
 		r.file = replicaFile{}
 	}
@@ -170,16 +168,16 @@ func (r *Replica) begin(ctx context.Context, has replicated.Folder) error {
 			return err
 		}
 	}
-	self := cluster.Candidate{Node: cfg.Node, ID: uint64(r.file.ID), ClusterID: has.Cluster, Shards: has.Shards}
+	self := cluster.Candidate{Node: r.cfg.Node, ID: uint64(r.file.ID), ClusterID: has.Cluster, Shards: has.Shards}
 	if has.Store == holdsEmbedded {
 		self.Restored = r.file.Restored
 	}
-	record, err := cfg.Found(ctx, self)
+	record, err := r.cfg.Found(ctx, self)
 	if err == nil {
-		err = record.Admit(cfg.Features)
+		err = record.Admit(r.cfg.Features)
 	}
 	if err != nil {
-		return fmt.Errorf("quern: cluster %s, data directory %s: %w", cfg.Cluster, r.cfg.Dir, err)
+		return fmt.Errorf("quern: cluster %s, data directory %s: %w", r.cfg.Cluster, r.cfg.Dir, err)
 	}
 	r.file.Restored = max(self.Restored, record.Restored)
 	for i, id := range record.Founders {
@@ -194,7 +192,7 @@ func (r *Replica) begin(ctx context.Context, has replicated.Folder) error {
 	}
 	r.file.Filled = founders != nil
 	if has.Store == holdsEmbedded {
-		cfg.Logger.InfoContext(ctx, "adopting this node's data into the cluster", slog.String("node", cfg.Node), slog.String("data", r.cfg.Dir))
+		r.cfg.Logger.InfoContext(ctx, "adopting this node's data into the cluster", slog.String("node", r.cfg.Node), slog.String("data", r.cfg.Dir))
 		err = replicated.Adopt(ctx, r.options(), self.ID)
 	} else {
 		err = replicated.Create(r.options(), self.ID, replicated.Founding{Cluster: record.ClusterID, Shards: record.Shards, Founders: founders})

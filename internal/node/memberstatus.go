@@ -1,0 +1,128 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// describeTimeout limits the wait for other nodes to describe themselves.
+const describeTimeout = 500 * time.Millisecond
+
+// describe asks each node for the details that only that node knows, and fills them in. describe
+// skips nodes that do not respond in time.
+func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, to := range nodes {
+		if to.GetNode() == m.node.cfg.Node || to.GetState() == wire.StateUnreachable {
+			continue
+		}
+		all.Go(func() {
+			if reported, err := m.router.Describe(ctx, to.GetNode(), to.GetAddr()); err == nil {
+				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
+				to.Access, to.AccessEnforced, to.ShardsPaused = reported.GetAccess(), reported.GetAccessEnforced(), reported.GetShardsPaused()
+				to.AccessUnknown = false
+				to.Moves, to.MovesReceived, to.Arrivals = reported.GetMoves(), reported.GetMovesReceived(), reported.GetArrivals()
+				to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
+				to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
+				to.Backups = reported.GetBackups()
+			}
+		})
+	}
+	all.Wait()
+}
+
+// describeMoves fills in this node's information about shard moves.
+func (m *member) describeMoves(to *quernv1.ClusterNode) {
+	ctl := m.controller.Load()
+	if ctl == nil {
+		return
+	}
+	for _, a := range ctl.Arrivals() {
+		to.Arrivals = append(to.Arrivals, &quernv1.ShardArrival{Shards: a.Shards, From: a.From, Why: string(a.Why), AtMs: a.At.UnixMilli()})
+	}
+	moves := ctl.Moves()
+	for _, shard := range slices.Sorted(maps.Keys(moves.Shards)) {
+		m := moves.Shards[shard]
+		to.Moves = append(to.Moves, &quernv1.ShardMove{Shard: shard, To: m.To, TakenBack: uint32(m.TakenBack), Why: m.Why})
+	}
+	to.MovesReceived = uint32(moves.Received)
+	to.MovePauseMedian, to.MovePauseLongest = moves.Median.Seconds(), moves.Longest.Seconds()
+}
+
+// status returns the state of all nodes.
+func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
+	v := m.seen()
+	out := &quernv1.ClusterServiceStatusResponse{
+		Cluster: m.node.cfg.Cluster, Store: m.node.info.Name, Durable: m.node.info.Durable, ShardsTotal: m.node.info.Shards,
+	}
+	owned := shardsByNode(v.Members, v.Owned())
+	for _, member := range v.Nodes() {
+		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(&member), Shards: uint32(owned[member.Name])}
+		if member.Kinds != "" {
+			c.Kinds = strings.Split(member.Kinds, ",")
+		}
+		if member.Incarnation == m.node.incarnation {
+			m.node.describeSelf(c)
+		} else {
+			c.AccessUnknown = member.Protocol >= accessProtocol // cleared when the node responds
+		}
+		if member.Passing {
+			out.ShardsOwned += c.GetShards()
+		}
+		out.Nodes = append(out.Nodes, c)
+	}
+	m.describe(ctx, out.GetNodes())
+	m.replica.DescribeCluster(out)
+	return out
+}
+
+// shardsByNode takes the shard count of each member in controller.View.Members, and sums the
+// counts by node name. The sum for a running node excludes the shards that the node's dead
+// processes still hold, because no node serves those shards.
+func shardsByNode(members []cluster.Member, owned []int) map[string]int {
+	shards := make(map[string]int, len(members))
+	for i := range members {
+		if m := &members[i]; m.Passing {
+			shards[m.Name] = owned[i]
+		} else {
+			shards[m.Name] += owned[i]
+		}
+	}
+	return shards
+}
+
+// where returns the owner of a key.
+func (m *member) where(key string) (*quernv1.ClusterServiceWhereResponse, error) {
+	shard := keyspace.Shard(key, m.node.info.Shards)
+	of, epoch, ok := m.seen().Owner(shard)
+	if !ok {
+		return nil, failure.New(failure.Moving, "shard %d currently has no owner", shard).After(100 * time.Millisecond)
+	}
+	return &quernv1.ClusterServiceWhereResponse{Key: key, Shard: shard, Node: of.Name, Addr: of.Addr, Epoch: epoch}, nil
+}
+
+// ready returns nil if the node can accept operations, or else the reason why it cannot.
+func (m *member) ready() error {
+	v := m.seen()
+	switch {
+	case v.Err != nil:
+		return v.Err
+	case v.Self.State == cluster.Joining:
+		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
+	default:
+		return m.replica.Ready()
+	}
+}
