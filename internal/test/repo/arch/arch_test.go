@@ -41,14 +41,18 @@ var layers = map[string][]string{
 	"examples": {"messages", "handles", "client", "grains", "serve", "."},
 
 	// These packages may import more than their parent directories.
-	"grains/grainstest": {"messages", "handles"},
-	"internal/node":     {"messages", "handles", "actors", "grains", "storage", "cluster", "server"},
-	"internal/kind":     {"messages", "handles"},
-	"internal/tracing":  {"messages", "handles"},
-	"internal/op":       {"messages", "handles"},
-	"internal/access":   {"messages", "handles"},
-	"internal/transfer": {"messages", "handles"},
-	"internal/keyfile":  {"messages", "handles"},
+	"grains/grainstest":      {"messages", "handles"},
+	"internal/node":          {"messages", "handles", "actors", "grains", "storage", "cluster", "server"},
+	"internal/node/backups":  {"actors", "cluster", "storage", "messages"},
+	"internal/node/contents": {"actors", "cluster", "storage", "handles", "messages"},
+	"internal/node/health":   {"actors", "cluster", "storage", "handles", "messages"},
+	"internal/node/replica":  {"storage", "cluster", "messages"},
+	"internal/kind":          {"messages", "handles"},
+	"internal/tracing":       {"messages", "handles"},
+	"internal/op":            {"messages", "handles"},
+	"internal/access":        {"messages", "handles"},
+	"internal/transfer":      {"messages", "handles"},
+	"internal/keyfile":       {"messages", "handles"},
 }
 
 // This variable lists the directories that any code may import, except the code in messages/.
