@@ -3,8 +3,9 @@ package server
 import (
 	"context"
 
-	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/openapi"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/stream"
 )
 
 // Admin serves the calls with which operators and their tools inspect and maintain a cluster. The
@@ -44,16 +45,16 @@ type Admin interface {
 // admin gives every method of an Admin the signature of its procedure.
 type admin struct{ Admin }
 
-// administered returns the endpoint for a method that Config.Admin serves.
-func administered[Q, R any, PQ message[Q]](kind, procedure string, answer func(admin, context.Context, *Q) (*R, error)) endpoint {
-	return answered[Q, R, PQ](kind, procedure, func(ctx context.Context, c *caller, in *Q) (*R, error) {
-		if c.admin != nil {
-			return answer(admin{c.admin}, ctx, in)
+// administered returns the binding for a method that Config.Admin serves.
+func administered[Q, R any, PQ stream.Message[Q]](kind, procedure string, answer func(admin, context.Context, *Q) (*R, error)) binding {
+	return answered[Q, R, PQ](kind, procedure, func(ctx context.Context, c *core, in *Q) (*R, error) {
+		if c.cfg.Admin != nil {
+			return answer(admin{c.cfg.Admin}, ctx, in)
 		}
-		if err := c.backend.Ready(); err != nil {
+		if err := c.cfg.Backend.Ready(); err != nil {
 			return nil, err
 		}
-		return nil, failure.New(failure.UnknownMethod, "this node has no method %s", procedure)
+		return nil, errNoMethod(procedure)
 	})
 }
 
@@ -77,10 +78,25 @@ func (a admin) ResumeGrains(ctx context.Context, _ *quernv1.MaintenanceServiceRe
 	return new(quernv1.MaintenanceServiceResumeGrainsResponse), a.Admin.ResumeGrains(ctx)
 }
 
-func clusterRoutes(ctx context.Context, c *caller, in *quernv1.ClusterServiceRoutesRequest) (*quernv1.ClusterServiceRoutesResponse, error) {
-	return c.backend.Routes(ctx, in.GetVersion())
+func clusterRoutes(ctx context.Context, c *core, in *quernv1.ClusterServiceRoutesRequest) (*quernv1.ClusterServiceRoutesResponse, error) {
+	return c.cfg.Backend.Routes(ctx, in.GetVersion())
 }
 
-func activity(ctx context.Context, c *caller, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
-	return c.backend.Activity(ctx, in)
+func activity(ctx context.Context, c *core, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	return c.cfg.Backend.Activity(ctx, in)
+}
+
+func listKinds(ctx context.Context, c *core, _ *quernv1.KindServiceListRequest) (*quernv1.KindServiceListResponse, error) {
+	out := new(quernv1.KindServiceListResponse)
+	for _, api := range c.control.VisibleAPIs(ctx, c.cfg.APIs) {
+		listed := &quernv1.ListedKind{Name: api.Name}
+		for _, m := range api.Methods {
+			listed.Methods = append(listed.Methods, &quernv1.ListedMethod{
+				Name: m.Name, Write: m.Write, Slow: m.Slow, Internal: m.Internal,
+				RequestType: openapi.TypeName(m.Request), ReplyType: openapi.TypeName(m.Reply), SampleRequest: openapi.Sample(m.Request),
+			})
+		}
+		out.Kinds = append(out.Kinds, listed)
+	}
+	return out, nil
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/stream"
 )
 
 // received wraps a request that is being decoded. If a codec returns an error, grpc-go responds
@@ -17,16 +19,28 @@ type received struct {
 	refused error // a gRPC status that carries a failure reason
 }
 
+// receive decodes a request with the function that gRPC provides.
+func receive[Q any, PQ stream.Message[Q]](decode func(any) error) (*Q, error) {
+	in := new(struct { // one allocation for both values
+		received
+		message Q
+	})
+	in.into = PQ(&in.message)
+	if err := decode(&in.received); err != nil {
+		return nil, err // a transport error, which has already been sent to the client
+	}
+	return &in.message, in.refused
+}
+
+// rawMessage is an encoded message of a user-defined type.
+type rawMessage struct{ bytes []byte }
+
 // grpcCodec is the server's protobuf codec for gRPC. It attaches failure reasons to decoding
 // errors.
 type grpcCodec struct {
 	wire.GRPCCodec
 
 	limit int
-}
-
-func newGRPCCodec(limit int) grpcCodec {
-	return grpcCodec{GRPCCodec: wire.NewGRPCCodec(), limit: limit}
 }
 
 // Marshal implements encoding.CodecV2.
@@ -38,7 +52,7 @@ func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.GRPCCodec.Marshal(v)
 	}
-	b, err := m.encoded("proto", marshalProto)
+	b, err := m.Encoded("proto", proto.Marshal)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +63,7 @@ func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
 func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if m, ok := v.(*rawMessage); ok {
 		if m.bytes = data.Materialize(); len(m.bytes) > c.limit {
-			return wire.Status(errTooLarge(c.limit)).Err()
+			return wire.Status(admit.TooLarge(c.limit)).Err()
 		}
 		return nil
 	}
@@ -58,7 +72,7 @@ func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		return c.GRPCCodec.Unmarshal(data, v)
 	}
 	if n := data.Len(); n > c.limit {
-		r.refused = wire.Status(errTooLarge(c.limit)).Err()
+		r.refused = wire.Status(admit.TooLarge(c.limit)).Err()
 		return nil
 	}
 	if err := c.GRPCCodec.Unmarshal(data, r.into); err != nil {
@@ -66,9 +80,4 @@ func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		r.refused = wire.StatusWithCode(e, codes.Internal).Err()
 	}
 	return nil
-}
-
-// errTooLarge returns the error for a message that exceeds the size limit.
-func errTooLarge(limit int) *failure.Error {
-	return failure.New(failure.Limit, "message too large: limit %d bytes", limit)
 }

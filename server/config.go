@@ -14,47 +14,31 @@ import (
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/stream"
+	"github.com/quern-io/quern/server/internal/web"
 )
 
 // Backend runs operations and watches, and describes its node. All methods may be called concurrently.
 // The methods should return a *failure.Error or a context error; any other error is logged and
 // reported to the client as INTERNAL.
 type Backend interface {
+	stream.Backend
 	// Invoke takes the caller and the metadata from its context; see callinfo.From.
 	handles.Invoker
-	op.Submitter
-	// SubmitWait is like Submit for a method that may wait, for example for a lock. The returned
-	// function, which may be nil, cancels the operation and may be called at any time. That
-	// function's argument is true if the client will not retry under the same sequence number.
-	SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
 	// EndWaits fails all waiting operations with STOPPING, and does the same for later operations
 	// that would have to wait.
 	EndWaits()
 	// Watch runs until the key's owner ends the watch.
 	handles.Watcher
-	// OpenSession opens a session for a shard. The callback named done receives the 16-byte
-	// session ID once the session is durable, or else an error. Like a Completer, that function
-	// must not block.
-	OpenSession(shard uint32, done func(id string, epoch uint64, err error))
-	// CloseSession closes a session. Closing an unknown session is not an error.
-	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
-	// Name returns the node's name, and Shards returns the number of shards in the cluster.
-	// Neither value changes. A backend with no shards is never ready, and streams to such a
-	// backend are rejected.
-	Name() string
-	Shards() uint32
 	// Routes returns the owner of each shard. If the table still has the given version, the
 	// response only marks the table as unchanged.
 	Routes(ctx context.Context, version uint64) (*quernv1.ClusterServiceRoutesResponse, error)
 	// Activity implements MaintenanceService.Activity. The response is shared with other callers
 	// and must not be modified.
 	Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error)
-	// Ready returns nil if the node can serve, or else the reason why the node cannot serve. Ready
-	// must not block, because health checks call it.
-	Ready() error
 }
 
 // These are the defaults for Config.
@@ -169,6 +153,21 @@ type Config struct {
 	// may stay idle indefinitely. The default is 2 min.
 	IdleTimeout time.Duration
 }
+
+// Interceptor wraps a client's operation or watch.
+type Interceptor = admit.Interceptor
+
+// Target describes an operation or a watch to an Interceptor.
+type Target = admit.Target
+
+// TargetOf returns the target of an operation.
+func TargetOf(o *handles.Operation) Target { return admit.TargetOf(o) }
+
+// ParseOrigins validates web origins, such as https://app.example.com, and returns them in the form
+// in which browsers send them.
+func ParseOrigins(origins []string) ([]string, error) { return web.ParseOrigins(origins) }
+
+func (c Config) tlsOnly() bool { return c.TLS != nil && !c.AllowPlaintext }
 
 func (c Config) validate() error {
 	if c.Backend == nil {

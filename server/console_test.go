@@ -64,7 +64,7 @@ func TestConsoleFiles(t *testing.T) {
 	if r := get(t, s, "/"); r.code != http.StatusFound || r.header.Get("Location") != "/console/" {
 		t.Errorf("/ leads to %q with %d", r.header.Get("Location"), r.code)
 	}
-	err := fs.WalkDir(os.DirFS("console"), ".", func(path string, d fs.DirEntry, err error) error {
+	err := fs.WalkDir(os.DirFS("internal/web/console"), ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}

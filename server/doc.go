@@ -1,6 +1,10 @@
 // Package server serves a node over the network, with one implementation of the services behind
 // two listeners. It is part of Quern's engine; programs do not import it.
 //
+// The package holds the table of services, the gRPC server, and the wiring of four internal packages:
+// listen accepts connections, admit decides whether a request may run, stream serves the streams of Go
+// clients and other nodes, and web serves HTTP.
+//
 // # Listeners
 //
 // The gRPC listener is for programs. It serves Quern's services, grpc.health.v1 and server
@@ -13,30 +17,15 @@
 // console, /openapi.json, /metrics, /healthz and /readyz. It allows cross-origin requests only from
 // the origins in Config.AllowOrigins.
 //
-// # TLS
-//
-// If Config.TLS is set, both listeners use TLS for all of their protocols, and streams on
-// dedicated connections are negotiated by ALPN (wire.ALPN). The first byte of a connection
-// distinguishes TLS from plaintext. A plaintext client is rejected with an error in its own
-// protocol, unless AllowPlaintext is set. Client certificates are requested but not required;
-// connInfoOf returns the names in a verified certificate. Even with TLS, an idle connection holds
-// no read buffer.
-//
-// # JSON
-//
-// Request bodies are protobuf JSON, in any text encoding that package textfile reads. The value of
-// a map entry is base64, and the field "text" holds the same value as a plain string. A body is
-// treated as JSON only if its Content-Type says so. A body with a content type that any web page
-// could send, such as a form, is rejected with status 415.
+// If Config.TLS is set, both listeners use TLS for all of their protocols. A plaintext client is then
+// rejected with an error in its own protocol, unless AllowPlaintext is set.
 //
 // # The path of a call
 //
-//	decode → authorize → admit → check deadline → Backend.Invoke → headers → reply or status
+//	decode → admit → Backend.Invoke → headers → reply or status
 //
 // The services have no logic of their own. A service wraps a request in a handles.Operation, and
-// the backend validates the operation. Every call goes through [caller.run], which handles
-// admission, panics, metrics, headers and errors. The small transport interface hides the
-// differences between gRPC and HTTP.
+// the backend validates the operation. A message that is malformed or too large never reaches it.
 //
 // # Access control
 //
@@ -61,25 +50,17 @@
 // A watch is a long-lived call. Watches have their own limits, Config.MaxWatches and
 // MaxWatchesPerConn, and do not count against the limits for calls. Stop ends all watches with
 // STOPPING. Events are sent over gRPC, Connect or gRPC-Web, or as lines of JSON if the client has
-// posted plain JSON. The sink interface hides the differences between these transports. Each event
-// is encoded once for all watchers of its key.
+// posted plain JSON. Each event is encoded once for all watchers of its key.
 //
 // Following a feed and watching a read method of a user-defined kind count as watches too. They are
 // served as methods of GrainService, and as server-sent events (GET /Kind/name). Such a stream asks
 // the backend for more only after it has written the previous update, so the server holds only one
-// update for a client that stops reading. Over HTTP, every watch writes through a responseStream,
-// which ends the response of such a client.
-//
-// # Requests that are rejected early
-//
-// The server rejects a call without passing it to the backend if the call's message is malformed
-// or too large, if the call's deadline has passed, if too many calls are in flight (OVERLOADED),
-// or if the node is stopping (STOPPING). Such a call has changed nothing.
+// update for a client that stops reading.
 //
 // # Traces
 //
 // If Config.Tracer is set, each unary operation and each watch gets a span, which may start a trace.
-// An operation on a stream gets a span only if it carries a sampled trace. See tracing.go.
+// An operation on a stream gets a span only if it carries a sampled trace.
 //
 // # Metrics
 //

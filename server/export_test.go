@@ -3,31 +3,32 @@ package server
 import (
 	"context"
 	"net/http"
+	"reflect"
+	"sync"
 
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // HTTP returns the server for the HTTP listener, for tests that provide their own network.
-func (s *Server) HTTP() *http.Server { return s.newHTTP("localhost") }
+func (s *Server) HTTP() *http.Server { return s.newHTTP("localhost", nil) }
 
 // Open returns two functions. The first serves a stream, and the second reports the in-flight
-// counts of the stream and of the node's limiter.
+// counts of the stream and of the node's limiter. The second may be called only after synctest.Wait.
 func (s *Server) Open(f wire.Stream) (serve func() error, counts func() (pending, unsent, bytes, calls int)) {
-	s.handlers.Add(1)
-	o := s.grains.newStream(f)
-	serve = func() error {
-		defer s.handlers.Done()
-		return o.serve()
-	}
+	serve = func() error { return s.ServeStream(f) }
 	return serve, func() (pending, unsent, bytes, calls int) {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		return o.pending, o.unsent, o.bytes, int(s.core.limiter.inFlight.Load())
+		open := (*sync.Map)(reflect.ValueOf(s.streams).Elem().FieldByName("open").Addr().UnsafePointer())
+		for o := range open.Range {
+			count := func(name string) int { return int(reflect.ValueOf(o).Elem().FieldByName(name).Int()) }
+			return count("pending"), count("unsent"), count("bytes"), int(s.control.Calls.InFlight())
+		}
+		panic("the stream has ended")
 	}
 }
 
-// ConnInfoOf exposes connInfoOf to tests.
+// ConnInfoOf exposes listen.InfoOf to tests.
 func ConnInfoOf(ctx context.Context) (transport string, secured bool, names []string) {
-	i := connInfoOf(ctx)
-	return i.transport, i.tls, i.names
+	i := listen.InfoOf(ctx)
+	return i.Transport, i.TLS, i.Names
 }

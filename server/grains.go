@@ -2,29 +2,38 @@ package server
 
 import (
 	"context"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
 )
 
 // submit runs a grain command through Backend.Submit instead of Invoke, so that the call can
 // return when ctx ends even if the handler never finishes.
-func submit(ctx context.Context, c *caller, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
-	s := &submitted{ended: make(chan struct{})}
-	c = c.reading(in)
-	s.op.Method, s.op.Key, s.op.IdempotencyKey, s.op.Request, s.op.Reply = c.method, in.GetKey(), in.GetIdempotencyKey(), in, &s.reply
-	return &s.reply, c.run(ctx, in, &s.origin, s)
+func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
+	e = e.Reading(in)
+	s := &submitted{backend: c.cfg.Backend, ended: make(chan struct{})}
+	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}
+	return &s.reply, e.Run(ctx, in, &s.origin, s)
 }
 
-// submitted holds an operation and its result. The reply must not be read after an error.
+// submitted implements admit.OperationWork with Backend.Submit. The reply must not be read after an error.
 type submitted struct {
-	op     handles.Operation
-	reply  quernv1.GrainReply
-	origin handles.Origin // set when the operation completes
-	ended  chan struct{}
-	epoch  uint64
-	err    error
+	backend Backend
+	op      handles.Operation
+	reply   quernv1.GrainReply
+	origin  handles.Origin // set when the operation completes
+	ended   chan struct{}
+	epoch   uint64
+	err     error
 }
 
 // Completed implements op.Completer.
@@ -33,12 +42,12 @@ func (s *submitted) Completed(epoch uint64, err error) {
 	close(s.ended)
 }
 
-func (s *submitted) operation() *handles.Operation { return &s.op }
+func (s *submitted) Operation() *handles.Operation { return &s.op }
 
-func (s *submitted) run(ctx context.Context, b Backend) error {
+func (s *submitted) Run(ctx context.Context) error {
 	s.op.Info = callinfo.From(ctx)
 	deadline, _ := ctx.Deadline()
-	b.Submit(&s.op, deadline, s)
+	s.backend.Submit(&s.op, deadline, s)
 	select {
 	case <-s.ended:
 		s.origin = s.op.Origin
@@ -47,4 +56,53 @@ func (s *submitted) run(ctx context.Context, b Backend) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+// serveOwnKind serves the gRPC calls of unknown services as methods of user-defined kinds. The procedure
+// is /Kind/Method, and the grain's key is in the metadata. Only the shard's owner needs to know the kind,
+// so the request stays encoded, and is submitted as a write.
+func (c *core) serveOwnKind(write *admit.Endpoint, stream grpc.ServerStream) error {
+	ctx := stream.Context()
+	procedure, _ := grpc.MethodFromServerStream(stream)
+	kind, method, ok := wire.OwnKind(procedure)
+	if !ok {
+		return write.Transport.Fail(ctx, errNoMethod(procedure))
+	}
+	in := new(rawMessage)
+	if err := stream.RecvMsg(in); err != nil {
+		return err
+	}
+	md, _ := metadata.FromIncomingContext(ctx)
+	key, err := wire.OnlyKey(md.Get(wire.HeaderKey), md.Get(wire.HeaderKey+"-bin"))
+	if err != nil {
+		return write.Transport.Fail(ctx, err)
+	}
+	out, failed := submit(ctx, c, write, &quernv1.GrainCommand{
+		Key: key, IdempotencyKey: strings.Join(md.Get(wire.HeaderIdempotencyKey), ","),
+		Kind: kind, Method: method, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO,
+	})
+	if failed != nil {
+		return failed
+	}
+	return stream.SendMsg(&rawMessage{out.GetReply()})
+}
+
+// reflected adds the services of user-defined kinds to the services that reflection lists, provided
+// that their descriptors are linked into the binary.
+type reflected struct {
+	*grpc.Server
+
+	kinds []string
+}
+
+// GetServiceInfo implements reflection.ServiceInfoProvider.
+func (r reflected) GetServiceInfo() map[string]grpc.ServiceInfo {
+	all := r.Server.GetServiceInfo()
+	for _, name := range r.kinds {
+		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+		if _, ok := d.(protoreflect.ServiceDescriptor); ok && err == nil {
+			all[name] = grpc.ServiceInfo{Metadata: d.ParentFile().Path()}
+		}
+	}
+	return all
 }

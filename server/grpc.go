@@ -5,19 +5,25 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
-	_ "google.golang.org/grpc/encoding/gzip" // clients may compress their calls
+	_ "google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/tap"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
+	"github.com/quern-io/quern/server/internal/stream"
 )
 
 const (
@@ -37,15 +43,16 @@ const (
 	minClientPing = time.Second
 )
 
-// newGRPC builds the gRPC server with all services.
-func (s *Server) newGRPC() *grpc.Server {
+// newGRPC builds the gRPC server for a listener, with all services.
+func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	cfg := &s.cfg
-	on := s.callers("grpc", newGRPCTransport())
+	transport := newGRPCTransport()
+	write := s.control.Endpoint(handles.GrainWrite, transport, "grpc")
 	options := []grpc.ServerOption{
-		grpc.Creds(s.newSniffer()),
+		grpc.Creds(lis.Sniff(listen.Handlers{Stream: s.takeConn, Store: cfg.Store, FromNode: s.control.FromNode})),
 		s.plainCalls(),
 		grpc.MaxRecvMsgSize(min(cfg.MaxMessageBytes, math.MaxInt32/readMargin) * readMargin),
-		grpc.ForceServerCodecV2(newGRPCCodec(cfg.MaxMessageBytes)),
+		grpc.ForceServerCodecV2(grpcCodec{wire.NewGRPCCodec(), cfg.MaxMessageBytes}),
 		grpc.MaxConcurrentStreams(uint32(cfg.MaxStreams)),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.ConnectionTimeout(cfg.HandshakeTimeout),
@@ -57,60 +64,51 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: cfg.KeepAlive, Timeout: cfg.KeepAlive}),
 		grpc.WaitForHandlers(true),
 		grpc.NumStreamWorkers(streamWorkers),
-		grpc.UnknownServiceHandler(newOwnKinds(on).stream),
+		grpc.UnknownServiceHandler(func(_ any, call grpc.ServerStream) error { return s.serveOwnKind(write, call) }),
 	}
-	if s.core.access != nil {
-		options = append(options, grpc.StreamInterceptor(s.core.onlyKnown))
+	if cfg.Access != nil {
+		options = append(options, grpc.StreamInterceptor(s.onlyKnown))
 	}
 	g := grpc.NewServer(options...)
-	for _, service := range services {
-		register(g, *service.desc, on, service.methods, nil)
+	// Unlike the generated handlers, these attach a failure reason to requests that cannot be decoded.
+	register := func(desc grpc.ServiceDesc, methods []binding, streams ...grpc.StreamDesc) {
+		desc.HandlerType, desc.Methods, desc.Streams = nil, nil, streams
+		for _, m := range methods {
+			m.grpc(s.core, s.control.Endpoint(m.method, transport, "grpc"), &desc)
+		}
+		g.RegisterService(&desc, nil)
 	}
-	register(g, quernv1.GrainService_ServiceDesc, on, slices.Concat(grainMethods, liveMethods), []grpc.StreamDesc{grainStream(s.grains, s.cutConn)})
-	if s.core.peers != nil {
-		register(g, quernv1.PeerService_ServiceDesc, on, peerMethods, nil)
+	for _, service := range services {
+		register(*service.desc, service.methods)
+	}
+	register(quernv1.GrainService_ServiceDesc, slices.Concat(grainMethods, liveMethods), s.grpcStream(lis))
+	if s.peers != nil {
+		register(quernv1.PeerService_ServiceDesc, peerMethods)
 	}
 	s.health.register(g, cfg.Kinds)
 	reflection.Register(reflected{g, cfg.Kinds})
 	return g
 }
 
-// register replaces the generated registration function. The handlers that it registers also
-// attach a failure reason to requests that cannot be decoded.
-func register(g *grpc.Server, desc grpc.ServiceDesc, on newCaller, methods []endpoint, streams []grpc.StreamDesc) {
-	desc.HandlerType, desc.Methods, desc.Streams = nil, nil, streams
-	for _, m := range methods {
-		m.grpc(on, &desc)
-	}
-	g.RegisterService(&desc, nil)
-}
-
-func grpcMethod[Q, R any, PQ message[Q]](c *caller, call func(context.Context, *caller, *Q) (*R, error)) grpc.MethodDesc {
+func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call unaryFunc[Q, R]) grpc.MethodDesc {
 	return grpc.MethodDesc{
-		MethodName: c.method.Name,
+		MethodName: e.Method.Name,
 		Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-			in := new(struct {
-				received
-				message Q
-			})
-			in.into = PQ(&in.message)
-			if err := decode(&in.received); err != nil {
-				return nil, err // a transport error, which has already been sent to the client
+			in, err := receive[Q, PQ](decode)
+			if err != nil {
+				return nil, err
 			}
-			if in.refused != nil {
-				return nil, in.refused
-			}
-			return call(ctx, c, &in.message)
+			return call(ctx, c, e, in)
 		},
 	}
 }
 
-// unknownMethod returns the error for a method that no service implements.
-func unknownMethod(method string) error {
-	return wire.Status(failure.New(failure.UnknownMethod, "this node has no method %s", method)).Err()
+// errNoMethod returns the error for a method that no service implements.
+func errNoMethod(method string) *failure.Error {
+	return failure.New(failure.UnknownMethod, "this node has no method %s", method)
 }
 
-// grpcTransport implements transport for gRPC.
+// grpcTransport implements admit.Transport for gRPC.
 type grpcTransport struct {
 	stopping, overloaded error
 	// origins caches the last response headers of each shard, indexed by shard modulo the array's
@@ -125,12 +123,12 @@ type originHeaders struct {
 
 func newGRPCTransport() *grpcTransport {
 	return &grpcTransport{
-		stopping:   wire.Status(errStopping).Err(),
-		overloaded: wire.Status(errOverloaded).Err(),
+		stopping:   wire.Status(admit.ErrStopping).Err(),
+		overloaded: wire.Status(admit.ErrOverloaded).Err(),
 	}
 }
 
-func (f *grpcTransport) answered(ctx context.Context, o handles.Origin) {
+func (f *grpcTransport) Answered(ctx context.Context, o handles.Origin) {
 	slot := &f.origins[o.Shard%uint32(len(f.origins))]
 	h := slot.Load()
 	if h == nil || h.origin != o {
@@ -146,13 +144,38 @@ func (f *grpcTransport) answered(ctx context.Context, o handles.Origin) {
 	_ = grpc.SendHeader(ctx, h.md)
 }
 
-func (f *grpcTransport) fail(_ context.Context, e *failure.Error) error {
+func (f *grpcTransport) Fail(_ context.Context, e *failure.Error) error {
 	switch e {
-	case errStopping:
+	case admit.ErrStopping:
 		return f.stopping
-	case errOverloaded:
+	case admit.ErrOverloaded:
 		return f.overloaded
 	default:
 		return wire.Status(e).Err()
 	}
+}
+
+// plainCalls rejects plaintext calls if the node requires TLS.
+func (s *Server) plainCalls() grpc.ServerOption {
+	if !s.cfg.tlsOnly() {
+		return grpc.EmptyServerOption{}
+	}
+	refusal := wire.Status(admit.ErrPlaintext).Err()
+	return grpc.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
+		if listen.InfoOf(ctx).TLS {
+			return ctx, nil
+		}
+		return ctx, refusal
+	})
+}
+
+// onlyKnown restricts server reflection to authenticated callers, because reflection lists the
+// user-defined kinds.
+func (c *core) onlyKnown(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
+		if refused := c.control.Check(stream.Context(), access.Known); refused != nil {
+			return wire.Status(refused).Err()
+		}
+	}
+	return next(srv, stream)
 }

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/quern-io/quern/server/internal/admit"
 )
 
 // healthPoll is the interval at which a health watch checks for a change.
@@ -73,7 +75,7 @@ func (h *health) Watch(in *healthpb.HealthCheckRequest, stream grpc.ServerStream
 			if last == healthpb.HealthCheckResponse_SERVING {
 				continue // send NOT_SERVING before ending the watch
 			}
-			return status.Error(codes.Unavailable, errStopping.Message)
+			return status.Error(codes.Unavailable, admit.ErrStopping.Message)
 		case <-stream.Context().Done():
 			return status.FromContextError(stream.Context().Err()).Err()
 		}

@@ -2,49 +2,61 @@ package server
 
 import (
 	"context"
-	"errors"
-	"io"
 	"log/slog"
 	"net/http"
-	"strconv"
-
-	"connectrpc.com/connect"
-	"github.com/VictoriaMetrics/metrics"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
+	"github.com/quern-io/quern/server/internal/web"
 )
 
-// These are the header names in canonical form.
-var (
-	httpNode   = http.CanonicalHeaderKey(wire.HeaderNode)
-	httpShard  = http.CanonicalHeaderKey(wire.HeaderShard)
-	httpEpoch  = http.CanonicalHeaderKey(wire.HeaderEpoch)
-	httpReason = http.CanonicalHeaderKey(wire.HeaderReason)
-	httpCode   = http.CanonicalHeaderKey(wire.HeaderCode)
-)
-
-// compressFrom is the minimum size of a reply that is compressed for clients that accept
-// compression. For smaller replies, compression costs more than it saves.
-const compressFrom = 1024
+// newRoutes returns the HTTP routes of the user-defined kinds.
+func (c *core) newRoutes() *web.Routes {
+	routes := web.New(web.Config{
+		Control: c.control,
+		Invoker: c.cfg.Backend,
+		Command: func(ctx context.Context, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
+			return submit(ctx, c, e, in)
+		},
+		APIs: c.cfg.APIs, Watches: c.cfg.Watches, TimedCursors: c.cfg.TimedCursors,
+		MaxMessageBytes: c.cfg.MaxMessageBytes, Heartbeat: c.cfg.Heartbeat, WriteTimeout: c.cfg.WriteTimeout,
+	})
+	for _, m := range liveMethods {
+		m.http(c, routes)
+	}
+	return routes
+}
 
 // newHTTP builds the HTTP server for a listener that is bound to the given address.
-func (s *Server) newHTTP(bound string) *http.Server {
+func (s *Server) newHTTP(bound string, origins []string) *http.Server {
+	routes := s.newRoutes()
+	for _, service := range services {
+		for _, m := range service.methods {
+			m.http(s.core, routes)
+		}
+	}
+	site := routes.Site(&web.Site{
+		Addr: s.cfg.HTTP, Bound: bound, Names: append([]string{s.cfg.Listen}, s.cfg.Names...),
+		Origins: origins, TLSOnly: s.cfg.tlsOnly(), Ready: s.ready, Activity: s.cfg.Backend.Activity,
+	})
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
-	handler := s.counted(localOnly(bound, s.cfg.HTTP, s.crossOrigin(s.ownPages(s.bounded(s.routes())))))
-	if s.cfg.TLS != nil {
-		protocols.SetHTTP2(true)
-		if !s.cfg.AllowPlaintext {
-			handler = refusePlaintext(handler)
-		}
-	}
+	protocols.SetHTTP2(s.cfg.TLS != nil)
 	return &http.Server{
-		Handler:           handler,
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			s.handlers.Add(1) // Stop waits for the handlers, which http.Server does not
+			defer s.handlers.Done()
+			site.ServeHTTP(w, r)
+		}),
 		Protocols:         &protocols,
-		ConnContext:       describeConn,
+		ConnContext:       listen.ConnContext,
 		ReadHeaderTimeout: s.cfg.HandshakeTimeout,
 		ReadTimeout:       s.cfg.ReadTimeout,
 		IdleTimeout:       s.cfg.IdleTimeout,
@@ -58,126 +70,42 @@ func (s *Server) newHTTP(bound string) *http.Server {
 	}
 }
 
-// connectOptions returns the options that all Connect handlers share.
-func (s *Server) connectOptions() []connect.HandlerOption {
-	options := []connect.HandlerOption{
-		boundedGzip(s.cfg.MaxMessageBytes),
-		connect.WithCompressMinBytes(compressFrom),
-	}
-	for _, codec := range jsonCodecs() {
-		options = append(options, connect.WithCodec(codec))
-	}
-	return options
+// Handlers creates the HTTP handlers of one node, which share a limit on their watches. Its methods may
+// be called concurrently.
+type Handlers struct{ watches *admit.Watches }
+
+// NewHandlers returns a Handlers that serves up to the given number of followers and watchers.
+func NewHandlers(limit int) *Handlers {
+	full := failure.New(failure.TooManyFollowers, "too many followers and watchers on this node: limit %d", limit).After(time.Second)
+	return &Handlers{admit.NewWatches(limit, limit, full)}
 }
 
-func (s *Server) routes() http.Handler {
-	on, options := s.callers("http", connectTransport{}), s.connectOptions()
-	mux := http.NewServeMux()
-	for _, service := range services {
-		for _, m := range service.methods {
-			mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
+// Stop ends all watches with STOPPING, and rejects new ones. It does not wait for their clients.
+func (h *Handlers) Stop() { h.watches.Close() }
+
+// New returns an HTTP handler that a program mounts in its own server. The handler serves the
+// calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
+// OpenAPI document of those kinds, and nothing else.
+//
+// The program authenticates the requests, so the handler takes the user from a request's context. It
+// ignores the settings in cfg that concern listeners, TLS, origins, access control and the number of
+// watches.
+func (h *Handlers) New(cfg Config) http.Handler {
+	cfg.Access, cfg.TLS = nil, nil
+	cfg.APIs = slices.DeleteFunc(slices.Clone(cfg.APIs), func(api kind.API) bool { return !slices.Contains(cfg.Kinds, api.Name) })
+	c := newCore(cfg)
+	c.control.Watches = h.watches
+	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
+		switch {
+		case !slices.Contains(cfg.Kinds, to.Kind):
+			return failure.New(failure.UnknownKind, "this handler does not serve the kind %.200q", to.Kind)
+		case strings.HasPrefix(to.Method, "$"):
+			return failure.New(failure.UnknownMethod, "this handler does not serve built-in methods such as %.200q", to.Method)
+		case cfg.Intercept != nil:
+			return cfg.Intercept(ctx, to, next)
+		default:
+			return next(ctx)
 		}
 	}
-	for _, m := range liveMethods {
-		mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
-	}
-	mux.Handle("GET "+consolePath, s.newConsole())
-	mux.HandleFunc("/{$}", func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet {
-			http.NotFound(w, r)
-			return
-		}
-		http.Redirect(w, r, consolePath, http.StatusFound)
-	})
-	mux.HandleFunc("GET "+openAPIPath, s.core.serveOpenAPI)
-	mux.HandleFunc("GET /metrics", s.serveMetrics)
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		writeText(w, http.StatusOK, "ok")
-	})
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := s.ready(); err != nil {
-			writeText(w, http.StatusServiceUnavailable, err.Error())
-			return
-		}
-		writeText(w, http.StatusOK, "ok")
-	})
-	return newOwnKinds(on).before(mux, on(eventsMethod), options...)
-}
-
-func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
-	if s.refuseMetrics(w, r) {
-		return
-	}
-	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	s.cfg.Metrics.WritePrometheus(w)
-	metrics.WriteProcessMetrics(w)
-}
-
-func writeText(w http.ResponseWriter, code int, text string) {
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
-	w.WriteHeader(code)
-	_, _ = io.WriteString(w, text+"\n")
-}
-
-// counted tracks running handlers so that Stop can wait for them, because http.Server does not
-// wait for its handlers.
-func (s *Server) counted(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.handlers.Add(1)
-		defer s.handlers.Done()
-		if s.core.access != nil {
-			r = withAuthorization(r)
-		}
-		next.ServeHTTP(w, withClaims(r))
-	})
-}
-
-// connectTransport implements transport for Connect, gRPC-Web and JSON.
-type connectTransport struct{}
-
-func (connectTransport) answered(ctx context.Context, o handles.Origin) {
-	info, ok := connect.CallInfoForHandlerContext(ctx)
-	if !ok {
-		return
-	}
-	setOrigin(info.ResponseHeader(), o)
-}
-
-func setOrigin(h http.Header, o handles.Origin) {
-	h[httpNode] = []string{o.Node}
-	h[httpShard] = []string{strconv.FormatUint(uint64(o.Shard), 10)}
-	h[httpEpoch] = []string{strconv.FormatUint(o.Epoch, 10)}
-}
-
-func (connectTransport) fail(ctx context.Context, e *failure.Error) error {
-	if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
-		info.ResponseHeader()[httpReason] = []string{e.Reason.String()}
-		setChallenge(info.ResponseHeader(), e)
-		if refusal := string(e.Refusal()); refusal != "" {
-			info.ResponseHeader()[httpCode] = []string{refusal}
-		}
-	}
-	return connectError(e)
-}
-
-// connectFailure is like connectError, but also sets the reason header. connectFailure is used for
-// errors that occur outside a call.
-func connectFailure(e *failure.Error) *connect.Error {
-	c := connectError(e)
-	c.Meta()[httpReason] = []string{e.Reason.String()}
-	setChallenge(c.Meta(), e)
-	return c
-}
-
-// connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and
-// maps the codes to the HTTP statuses that package failure documents.
-func connectError(e *failure.Error) *connect.Error {
-	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(e.Message))
-	for _, d := range wire.Details(e) {
-		if detail, err := connect.NewErrorDetail(d); err == nil {
-			c.AddDetail(detail)
-		}
-	}
-	return c
+	return c.newRoutes().Mounted()
 }

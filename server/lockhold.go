@@ -18,20 +18,14 @@ const holdRelease = 5 * time.Second
 
 // serveLockHold holds a lock for as long as the call lasts. The node acquires and renews the lease
 // on the client's behalf, as the Go client would do for itself.
-func serveLockHold(ctx context.Context, b Backend, c *watchCaller, in keyedMessage, to sink) (err error) {
-	q, ok := in.(*quernv1.LockServiceHoldRequest)
-	if !ok {
-		return failure.New(failure.UnknownMethod, "%T is not a request to hold a lock", in)
-	}
-	through := &originRecorder{Backend: b}
+func serveLockHold(ctx context.Context, c *core, q *quernv1.LockServiceHoldRequest, to *watcher) (err error) {
+	through := &originRecorder{Backend: c.cfg.Backend}
 	lock := handles.NewLock(through, q.GetKey())
 	if g := q.GetGuard(); g != nil {
 		lock = lock.Guarded(handles.Guard{Lock: g.GetLock(), Token: g.GetToken()})
 	}
 	lease, err := lock.Acquire(ctx, holdOptions(q))
-	if origin := through.last(); origin.Node != "" {
-		c.transport.answered(ctx, origin)
-	}
+	to.announce(ctx, through.last())
 	if err != nil {
 		return err
 	}
@@ -52,15 +46,15 @@ func serveLockHold(ctx context.Context, b Backend, c *watchCaller, in keyedMessa
 }
 
 // sendHold sends a heartbeat at regular intervals until the lease is lost or ctx ends.
-func sendHold(ctx context.Context, c *watchCaller, lease *handles.Lease, epoch uint64, to sink) error {
-	ticker := time.NewTicker(c.heartbeat)
+func sendHold(ctx context.Context, c *core, lease *handles.Lease, epoch uint64, to *watcher) error {
+	ticker := time.NewTicker(c.cfg.Heartbeat)
 	defer ticker.Stop()
 	for n := uint64(1); ; n++ {
-		err := to.Send(&quernv1.LockServiceHoldResponse{
+		err := to.send(&quernv1.LockServiceHoldResponse{
 			Epoch: epoch, Sequence: n, Token: lease.Token(), Owner: lease.Owner(), Ttl: durationpb.New(lease.TTL()),
 		})
 		if err != nil {
-			return sendError{err}
+			return err
 		}
 		select {
 		case <-ticker.C:

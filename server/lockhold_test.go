@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
@@ -57,18 +56,10 @@ func (l *oneLock) forceRelease() {
 	l.until = time.Time{}
 }
 
-// anyClient accepts every event.
-type anyClient struct{}
-
-func (anyClient) answered(context.Context, handles.Origin) {}
-
-func (anyClient) fail(_ context.Context, e *failure.Error) error { return e }
-
-func (anyClient) Send(proto.Message) error { return nil }
-
 func holdOf(ctx context.Context, l *oneLock, ttl time.Duration) error {
-	c := &watchCaller{caller: &caller{core: &core{heartbeat: time.Second}, transport: anyClient{}}}
-	return serveLockHold(ctx, l, c, &quernv1.LockServiceHoldRequest{Key: "k", Ttl: durationpb.New(ttl)}, anyClient{})
+	c := &core{cfg: Config{Backend: l, Heartbeat: time.Second}}
+	to := &watcher{announced: true, write: func(any) error { return nil }}
+	return serveLockHold(ctx, c, &quernv1.LockServiceHoldRequest{Key: "k", Ttl: durationpb.New(ttl)}, to)
 }
 
 // TestHoldIsRenewed checks that the node renews a held lock's lease for as long as the call lasts.

@@ -19,7 +19,6 @@ import (
 // A member is a fake cluster node that owns all shards.
 type member struct{ *fake }
 
-func (member) Serving(uint32) bool { return true }
 func (member) Again(_ *handles.Operation, _ time.Time, _ op.Completer, err error) error {
 	return err
 }

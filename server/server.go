@@ -5,15 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
+	"github.com/quern-io/quern/server/internal/stream"
 )
 
 // closeGrace is how long connections may take to close gracefully once no call is in flight.
@@ -24,80 +25,75 @@ var ErrStopped = errors.New("server: stopped")
 
 // Server serves a node over the network. Its methods may be called concurrently.
 type Server struct {
-	cfg      Config
-	core     *core
-	grains   *grainService
+	*core
+	streams  *stream.Service
 	health   *health
-	origins  []string      // the parsed Config.AllowOrigins; set by Start
 	stopping chan struct{} // closed when the first call to Stop begins
 	stopped  chan struct{} // closed when the first call to Stop has finished
-	// intercepting is the backend of the streams, or nil if the server has no interceptor.
-	intercepting *interceptingBackend
+	stopErr  error         // set before stopped is closed
 
-	// The field "handlers" tracks running HTTP handlers and stream goroutines. The field "framed"
-	// tracks the connections that carry frames without gRPC, and the field "serving" tracks the
-	// accept loops.
-	handlers, framed, serving sync.WaitGroup
-	warnings                  rateLimit // limits warnings about failed handshakes
+	serving     sync.WaitGroup // the accept loops
+	handlers    sync.WaitGroup // the HTTP handlers and the calls of ServeStream
+	framed      sync.WaitGroup // the streams on dedicated connections
+	framedConns atomic.Int64   // the number of those streams
 
 	mu   sync.Mutex
-	life struct { // guarded by mu
+	life struct { // guarded by mu; constant once ended is set
 		started, ended    bool
 		grpc              *grpc.Server
-		grpcLis           *listener
+		grpcLis           *listen.Listener
 		http              *http.Server
-		httpLis           *listener
+		httpLis           *listen.Listener
 		grpcAddr, webAddr string
-		stopErr           error
 		gauges            []string
 	}
 }
 
 // New returns a server. It does no I/O; call Start to begin serving.
 func New(cfg Config) *Server {
-	cfg = cfg.withDefaults()
-	s := &Server{
-		cfg:      cfg,
-		stopping: make(chan struct{}),
-		stopped:  make(chan struct{}),
-	}
-	if s.core = newCore(cfg); cfg.Intercept != nil {
-		s.intercepting = newInterceptingBackend(s.core)
-	}
-	s.grains = s.newGrains(newGRPCTransport())
+	s := &Server{core: newCore(cfg), stopping: make(chan struct{}), stopped: make(chan struct{})}
+	s.streams = s.newStreams()
 	s.health = &health{ready: s.ready, stopping: s.stopping}
 	return s
 }
 
-// newCore returns the core for a configuration that has its defaults applied.
-func newCore(cfg Config) *core {
-	c := &core{
-		backend: cfg.Backend, admin: cfg.Admin, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
-		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
-		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads, apis: cfg.APIs, tracer: cfg.Tracer,
-		intercept: cfg.Intercept, isWatch: cfg.Watches, timedCursors: cfg.TimedCursors, writeTimeout: cfg.WriteTimeout,
-	}
-	c.peers, _ = cfg.Backend.(Peer)
-	if cfg.TLS != nil {
-		c.nodeName, c.plaintext = cfg.NodeName, cfg.AllowPlaintext
-	}
-	return c
+// core holds what the methods of the services need, with or without listeners.
+type core struct {
+	cfg     Config // with the defaults applied
+	peers   Peer   // cfg.Backend if this node belongs to a cluster, and nil otherwise
+	control *admit.Control
 }
 
-// callers returns a function that creates the caller for a method on the given transport.
-func (s *Server) callers(name string, t transport) newCaller {
-	return func(m *handles.Method) *caller {
-		return &caller{
-			core: s.core, transport: t, method: m, need: access.NeedOf(m.Procedure),
-			metrics: newMethodMetrics(s.cfg.Metrics, name, m.Kind+"."+m.Name),
+func newCore(cfg Config) *core {
+	cfg = cfg.withDefaults()
+	peers, clustered := cfg.Backend.(Peer)
+	control := &admit.Control{
+		Calls: admit.NewLimiter(cfg.MaxInFlight), Watches: admit.NewWatches(cfg.MaxWatches, cfg.MaxWatchesPerConn, nil),
+		Access: cfg.Access, Reads: cfg.Reads, Intercept: cfg.Intercept, Clustered: clustered,
+		Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
+	}
+	if cfg.TLS != nil {
+		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext
+	}
+	return &core{cfg: cfg, peers: peers, control: control}
+}
+
+// CanListen checks whether Start could bind both addresses now, skipping an address that is empty.
+// It returns the error that Start would return.
+func CanListen(ctx context.Context, cfg Config) error {
+	grpcLis, httpLis, err := listen.Open(ctx, listen.Config{GRPC: cfg.Listen, HTTP: cfg.HTTP, Bind: cfg.Bind, Logger: slog.New(slog.DiscardHandler)})
+	for _, lis := range []*listen.Listener{grpcLis, httpLis} {
+		if lis != nil {
+			_ = lis.Close()
 		}
 	}
+	return err
 }
 
 // ready returns nil if the node is serving, or else the reason why the node is not serving.
 func (s *Server) ready() error {
-	if s.core.limiter.closed.Load() {
-		return errStopping
+	if s.control.Calls.Closed() {
+		return admit.ErrStopping
 	}
 	return s.cfg.Backend.Ready()
 }
@@ -124,51 +120,30 @@ func (s *Server) Start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
 	}
-	s.origins = origins
-	grpcLis, httpLis, err := s.listen(ctx)
+	grpcLis, httpLis, err := listen.Open(ctx, listen.Config{
+		GRPC: s.cfg.Listen, HTTP: s.cfg.HTTP, Bind: s.cfg.Bind, TLS: s.cfg.TLS, Logger: s.cfg.Logger,
+		MaxConns: s.cfg.MaxConns, HandshakeTimeout: s.cfg.HandshakeTimeout, WriteTimeout: s.cfg.WriteTimeout,
+	})
 	if err != nil {
 		return err
 	}
 	s.life.started = true
-	s.gauge("quern_server_calls_in_flight", func() float64 { return float64(s.core.limiter.inFlight.Load()) })
-	s.gauge("quern_server_watches", func() float64 { return float64(s.core.watches.count()) })
+	s.gauge("quern_server_calls_in_flight", s.control.Calls.InFlight)
+	s.gauge("quern_server_watches", func() int64 { return int64(s.control.Watches.Count()) })
 	if grpcLis != nil {
 		s.serveGRPC(ctx, grpcLis)
 	}
 	if httpLis != nil {
-		s.serveHTTP(ctx, httpLis)
+		s.serveHTTP(ctx, httpLis, origins)
 	}
 	return nil
 }
 
-// listen binds the configured addresses. A listener that is not configured is nil.
-func (s *Server) listen(ctx context.Context) (grpcLis, httpLis *listener, err error) {
-	all := newDescriptors(descriptorLimit())
-	if share := all.share(s.cfg.MaxConns); share < int64(s.cfg.MaxConns) {
-		s.cfg.Logger.InfoContext(ctx, "connection limit lowered to fit the open file limit",
-			slog.Int64("connections", share), slog.Int64("open_files", descriptorLimit()))
-	}
-	if s.cfg.Listen != "" {
-		if grpcLis, err = listen(ctx, s.cfg.Listen, "gRPC", "--listen", &s.cfg, all); err != nil {
-			return nil, nil, err
-		}
-	}
-	if s.cfg.HTTP != "" {
-		if httpLis, err = listen(ctx, s.cfg.HTTP, "HTTP", "--http", &s.cfg, all); err != nil {
-			if grpcLis != nil {
-				_ = grpcLis.Close()
-			}
-			return nil, nil, err
-		}
-	}
-	return grpcLis, httpLis, nil
-}
-
 // serveGRPC starts serving gRPC on lis. s.mu must be held.
-func (s *Server) serveGRPC(ctx context.Context, lis *listener) {
-	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(), lis, lis.Addr().String()
-	s.countConns("grpc", func() int64 { return lis.open.Load() - lis.framed.Load() })
-	s.countConns("frames", lis.framed.Load)
+func (s *Server) serveGRPC(ctx context.Context, lis *listen.Listener) {
+	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(lis), lis, lis.Addr().String()
+	s.countConns("grpc", func() int64 { return lis.Conns() - s.framedConns.Load() })
+	s.countConns("frames", s.framedConns.Load)
 	g := s.life.grpc
 	s.serving.Go(func() {
 		if err := g.Serve(lis); err != nil {
@@ -179,15 +154,12 @@ func (s *Server) serveGRPC(ctx context.Context, lis *listener) {
 }
 
 // serveHTTP starts serving HTTP on lis. s.mu must be held.
-func (s *Server) serveHTTP(ctx context.Context, lis *listener) {
-	s.life.http, s.life.webAddr = s.newHTTP(lis.Addr().String()), lis.Addr().String()
+func (s *Server) serveHTTP(ctx context.Context, lis *listen.Listener, origins []string) {
+	s.life.http, s.life.webAddr = s.newHTTP(lis.Addr().String(), origins), lis.Addr().String()
 	s.life.httpLis = lis
-	s.countConns("http", lis.open.Load)
+	s.countConns("http", lis.Conns)
 	h := s.life.http
-	var accepting net.Listener = lis
-	if s.cfg.TLS != nil {
-		accepting = s.newMixedListener(lis)
-	}
+	accepting := lis.ForHTTP(&s.serving)
 	s.serving.Go(func() {
 		if err := h.Serve(accepting); !errors.Is(err, http.ErrServerClosed) {
 			s.cfg.Logger.Error("HTTP listener failed", slog.Any("err", err)) //nolint:sloglint // outlives Start's context
@@ -197,13 +169,13 @@ func (s *Server) serveHTTP(ctx context.Context, lis *listener) {
 }
 
 func (s *Server) countConns(transport string, open func() int64) {
-	s.gauge(fmt.Sprintf("quern_server_connections{transport=%q}", transport), func() float64 { return float64(open()) })
+	s.gauge(fmt.Sprintf("quern_server_connections{transport=%q}", transport), open)
 }
 
 // gauge registers a gauge, which Stop unregisters. s.mu must be held.
-func (s *Server) gauge(name string, value func() float64) {
+func (s *Server) gauge(name string, value func() int64) {
 	s.cfg.Metrics.UnregisterMetric(name) // left over from an earlier server on this set
-	s.cfg.Metrics.NewGauge(name, value)
+	s.cfg.Metrics.NewGauge(name, func() float64 { return float64(value()) })
 	s.life.gauges = append(s.life.gauges, name)
 }
 
@@ -236,36 +208,28 @@ func (s *Server) Stop(ctx context.Context) error {
 	s.life.ended = true
 	s.mu.Unlock()
 	if first {
-		err := s.stop(ctx)
-		s.mu.Lock()
-		s.life.stopErr = err
-		s.mu.Unlock()
+		s.stopErr = s.stop(ctx)
 		close(s.stopped)
-		return err
+		return s.stopErr
 	}
 	select {
 	case <-s.stopped:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.life.stopErr
+		return s.stopErr
 	case <-ctx.Done():
 		return fmt.Errorf("server: wait for an earlier Stop call: %w", ctx.Err())
 	}
 }
 
 func (s *Server) stop(ctx context.Context) error {
-	s.core.limiter.closed.Store(true)
+	s.control.Calls.Close()
 	close(s.stopping)
+	s.streams.Drain()
 	s.cfg.Backend.EndWaits()
-	s.core.watches.close()
-	s.grains.idle.wakeAll()
-	s.mu.Lock()
-	g, lis, h, httpLis, gauges := s.life.grpc, s.life.grpcLis, s.life.http, s.life.httpLis, s.life.gauges
-	s.mu.Unlock()
-	cut := s.core.limiter.drain(ctx)
-	s.intercepting.stop()
-	s.closeAll(ctx, g, lis, h, httpLis)
-	for _, name := range gauges {
+	s.control.Watches.Close()
+	cut := s.control.Calls.Drain(ctx)
+	s.streams.CancelInterceptors()
+	s.closeAll(ctx)
+	for _, name := range s.life.gauges {
 		s.cfg.Metrics.UnregisterMetric(name)
 	}
 	if cut > 0 {
@@ -277,55 +241,44 @@ func (s *Server) stop(ctx context.Context) error {
 
 // closeAll closes the gRPC and HTTP servers, gracefully until ctx ends or closeGrace has passed,
 // and then by force. It returns when all goroutines of both servers have exited.
-func (s *Server) closeAll(ctx context.Context, g *grpc.Server, lis *listener, h *http.Server, httpLis *listener) {
+func (s *Server) closeAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, closeGrace)
 	defer cancel()
 	var closing sync.WaitGroup
-	if g != nil {
-		closing.Go(func() { stopGRPC(ctx, g, lis) })
-		closing.Go(func() { s.stopFramed(ctx, lis) })
+	if g := s.life.grpc; g != nil {
+		closing.Go(func() {
+			await(ctx, g.GracefulStop, func() {
+				s.life.grpcLis.CloseConns()
+				g.Stop()
+			})
+		})
+		closing.Go(func() { await(ctx, s.framed.Wait, s.life.grpcLis.CloseConns) })
 	}
-	if h != nil {
+	if h := s.life.http; h != nil {
 		closing.Go(func() {
 			if h.Shutdown(ctx) != nil {
 				_ = h.Close()
 			}
-			httpLis.closeConns() // connections that h does not track yet
+			s.life.httpLis.CloseConns() // connections that h does not track yet
 		})
 	}
 	closing.Wait()
 	s.handlers.Wait()
+	s.streams.Wait()
 	s.serving.Wait()
 }
 
-// stopGRPC stops g gracefully until ctx ends, and then by force.
-func stopGRPC(ctx context.Context, g *grpc.Server, lis *listener) {
-	gone := make(chan struct{})
+// await returns when wait has returned. If ctx ends first, it calls force, which must make wait return.
+func await(ctx context.Context, wait, force func()) {
+	done := make(chan struct{})
 	go func() {
-		defer close(gone)
-		g.GracefulStop()
+		defer close(done)
+		wait()
 	}()
 	select {
-	case <-gone:
+	case <-done:
 	case <-ctx.Done():
-		lis.closeConns()
-		g.Stop()
-		<-gone
-	}
-}
-
-// stopFramed waits for the streams on dedicated connections, each of which ends once it has no
-// operation in flight. Streams that are still open when ctx ends are aborted.
-func (s *Server) stopFramed(ctx context.Context, lis *listener) {
-	gone := make(chan struct{})
-	go func() {
-		defer close(gone)
-		s.framed.Wait()
-	}()
-	select {
-	case <-gone:
-	case <-ctx.Done():
-		lis.closeConns()
-		<-gone
+		force()
+		<-done
 	}
 }

@@ -2,207 +2,150 @@ package server
 
 import (
 	"context"
-	"errors"
-	"sync"
-	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/stream"
+	"github.com/quern-io/quern/server/internal/web"
 )
 
-// A sink receives a watch's messages on any transport. Send may block for as long as the client
-// does not read. No messages are queued while Send is blocked.
-type sink interface {
-	Send(m proto.Message) error
+// watcher is the client of a watch that has been admitted. Only the watch's goroutine uses it.
+type watcher struct {
+	transport admit.Transport
+	write     func(any) error
+	announced bool
 }
 
-// sharedMessage wraps an event's message so that the codecs encode it only once for all watchers
-// of the key.
-type sharedMessage struct {
-	proto.Message
-
-	event *handles.Event
-}
-
-func shared(e *handles.Event) *sharedMessage { return &sharedMessage{e.Message(), e} }
-
-// encoded returns the message in the given encoding, which is cached in the event.
-func (m *sharedMessage) encoded(encoding string, encode func(proto.Message) ([]byte, error)) ([]byte, error) {
-	return m.event.Encoded(encoding, encode)
-}
-
-// watchTable limits the number of watches on a server, and ends the watches when the server stops.
-type watchTable struct {
-	limit, perConn int
-	full           *failure.Error // rejects the watches beyond limit
-	warnings       rateLimit      // limits warnings about streams that cannot be served
-
-	mu     sync.Mutex // guards the fields below
-	open   map[*openWatch]struct{}
-	conns  map[string]int // number of watches per connection, by remote address
-	closed bool
-}
-
-type openWatch struct {
-	conn string
-	end  context.CancelCauseFunc
-}
-
-var (
-	errManyWatches = failure.New(failure.Overloaded, "watch limit reached on this node").After(time.Second)
-	errConnWatches = failure.New(failure.Overloaded, "watch limit reached on this connection; open another connection").After(time.Second)
-)
-
-func newWatchTable(limit, perConn int) *watchTable {
-	return &watchTable{limit: limit, perConn: perConn, full: errManyWatches, open: make(map[*openWatch]struct{}), conns: make(map[string]int)}
-}
-
-// enter registers a watch or returns the reason for rejecting it. A registered watch must call
-// leave when it ends.
-func (t *watchTable) enter(w *openWatch) *failure.Error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	switch {
-	case t.closed:
-		return errStopping
-	case len(t.open) >= t.limit:
-		return t.full
-	case t.conns[w.conn] >= t.perConn:
-		return errConnWatches
+// announce tells the client which node serves the watch, unless it has been told or the node is unknown.
+func (w *watcher) announce(ctx context.Context, o handles.Origin) {
+	if !w.announced && o.Node != "" {
+		w.announced = true
+		w.transport.Answered(ctx, o)
 	}
-	t.open[w] = struct{}{}
-	t.conns[w.conn]++
+}
+
+// send sends a message. It queues nothing, and blocks for as long as the client does not read.
+func (w *watcher) send(m proto.Message) error {
+	if err := w.write(m); err != nil {
+		return admit.SendError{Err: err}
+	}
 	return nil
 }
 
-func (t *watchTable) leave(w *openWatch) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.open, w)
-	if t.conns[w.conn]--; t.conns[w.conn] == 0 {
-		delete(t.conns, w.conn)
-	}
+// watchRequest is a pointer to the request of a watch.
+type watchRequest[Q any] interface {
+	stream.Message[Q]
+	admit.Keyed
 }
 
-// close ends all watches with STOPPING and rejects new watches.
-func (t *watchTable) close() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.closed = true
-	for w := range t.open {
-		w.end(errStopping)
-	}
-}
+// watchFunc sends events until the client disconnects, the backend ends the watch or ctx ends.
+type watchFunc[Q any] = func(ctx context.Context, c *core, in *Q, to *watcher) error
 
-func (t *watchTable) count() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(t.open)
-}
-
-// watchCaller runs the watches of one method on one transport.
-type watchCaller struct {
-	*caller
-
-	method *handles.WatchMethod
-	serve  serveWatch
-}
-
-// serveWatch serves a watch that has been admitted.
-type serveWatch func(ctx context.Context, b Backend, c *watchCaller, in keyedMessage, to sink) error
-
-// request returns an empty request message.
-func (c *watchCaller) request() keyedMessage {
-	return c.method.Request("").(keyedMessage) //nolint:errcheck // every such request has a key
-}
-
-// sendError wraps a transport error, which cannot be reported to the client.
-type sendError struct{ error }
-
-// watch sends a key's events until the client disconnects, the backend ends the watch or the
-// server stops. The argument conn is the remote address of the client's connection.
-func (c *watchCaller) watch(ctx context.Context, conn string, in keyedMessage, to sink) error {
-	w := workFunc(func(ctx context.Context, b Backend) error { return c.serve(ctx, b, c, in, to) })
-	if c.intercept != nil && (c.method.Kind == handles.KindGrain || c.method == handles.LockHolding || !c.forwarded(ctx)) { // nodes forward only the watches of built-in kinds
-		w = c.intercepted(watchTarget(c.method.Method, in), w)
-	}
-	return c.runWatch(ctx, conn, in, w)
-}
-
-// runWatch is like run for a long-lived call. It ends the work if the caller loses the permission
-// or the server stops.
-func (c *caller) runWatch(ctx context.Context, conn string, in proto.Message, w workFunc) error {
-	if refused := c.verifyTarget(ctx); refused != nil {
-		c.metrics.fail(refused.Reason)
-		return c.transport.fail(ctx, refused)
-	}
-	ctx, done, refused := c.follow(ctx, c.need, in)
-	defer done()
-	if refused == nil {
-		ctx, refused = c.withInfo(ctx)
-	}
-	if refused != nil {
-		c.metrics.fail(refused.Reason)
-		return c.transport.fail(ctx, refused)
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	if stream, ok := ctx.Value(responseStreamKey{}).(*responseStream); ok {
-		stream.begin(ctx)
-	}
-	open := &openWatch{conn: conn, end: cancel}
-	if refused := c.watches.enter(open); refused != nil {
-		c.metrics.fail(refused.Reason)
-		return c.transport.fail(ctx, refused)
-	}
-	defer c.watches.leave(open)
-	if c.tracer != nil {
-		w = c.tracedWatch(in, w)
-	} else {
-		ctx = untraced(ctx)
-	}
-	return c.ended(ctx, whyEnded(ctx, c.guarded(ctx, w)))
-}
-
-// serveEvents sends the events of a key.
-func serveEvents(ctx context.Context, b Backend, c *watchCaller, in keyedMessage, to sink) error {
-	announced, hops := false, watchHops(ctx)
-	if hops > 0 && !c.fromNode(ctx) {
-		return c.errNotNode()
-	}
-	w := &handles.Watch{Method: c.method, Key: in.GetKey(), Idle: c.heartbeat, Hops: hops}
-	announce := func() {
-		if !announced && w.Origin.Node != "" {
-			c.transport.answered(ctx, w.Origin)
-			announced = true
+// watching returns the binding for a method that replies with a stream of events.
+func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) binding {
+	mayBeForwarded := m.Kind != handles.KindGrain && m != handles.LockHolding.Method
+	run := func(c *core) web.WatchFunc[Q] {
+		return func(ctx context.Context, e *admit.Endpoint, conn string, in *Q, send func(any) error) error {
+			if refused := c.verifyTarget(ctx); refused != nil {
+				return e.Refuse(ctx, refused)
+			}
+			work := func(ctx context.Context) error {
+				return serve(ctx, c, in, &watcher{transport: e.Transport, write: send})
+			}
+			if mayBeForwarded && c.control.Forwarded(ctx) { // the other node has intercepted the watch
+				return e.RunWatch(ctx, conn, PQ(in), work)
+			}
+			return e.RunWatch(ctx, conn, PQ(in), func(ctx context.Context) error {
+				return c.control.Around(ctx, admit.WatchTarget(m, PQ(in)), work)
+			})
 		}
 	}
-	w.Each = func(e *handles.Event) error {
-		announce()
-		if err := to.Send(shared(e)); err != nil {
-			return sendError{err}
-		}
-		return nil
+	return binding{
+		method: m,
+		grpc: func(c *core, e *admit.Endpoint, into *grpc.ServiceDesc) {
+			into.Streams = append(into.Streams, grpcWatch[Q, PQ](e, run(c)))
+		},
+		http: func(c *core, into *web.Routes) { web.Watch[Q, PQ](into, m, run(c)) },
 	}
-	err := b.Watch(ctx, w)
-	announce()
-	return err
 }
 
-// ended records the end of a watch in the metrics, and converts the watch's error for the
-// transport.
-func (c *caller) ended(ctx context.Context, err error) error {
-	if lost, ok := errors.AsType[sendError](err); ok {
-		c.metrics.ok.Inc() // the client has disconnected
-		return lost.error
+// grpcWatch returns the gRPC description of a watch method.
+func grpcWatch[Q any, PQ watchRequest[Q]](e *admit.Endpoint, run web.WatchFunc[Q]) grpc.StreamDesc {
+	return grpc.StreamDesc{
+		StreamName: e.Method.Name, ServerStreams: true,
+		Handler: func(_ any, call grpc.ServerStream) error {
+			in, err := receive[Q, PQ](call.RecvMsg)
+			if err != nil {
+				return err
+			}
+			conn := ""
+			if p, ok := peer.FromContext(call.Context()); ok {
+				conn = p.Addr.String()
+			}
+			return run(call.Context(), e, conn, in, call.SendMsg)
+		},
 	}
-	e := c.failure(ctx, c.method.Procedure, err)
-	if e.Reason == failure.Canceled {
-		c.metrics.ok.Inc()
-	} else {
-		c.metrics.fail(e.Reason)
+}
+
+// serveEvents returns a function that sends the events of a key of a built-in kind.
+func serveEvents[Q any, PQ watchRequest[Q]](m *handles.WatchMethod) watchFunc[Q] {
+	return func(ctx context.Context, c *core, in *Q, to *watcher) error {
+		w := &handles.Watch{Method: m, Key: PQ(in).GetKey(), Idle: c.cfg.Heartbeat, Hops: watchHops(ctx)}
+		if w.Hops > 0 && !c.control.FromNode(ctx) {
+			return c.control.NotNode()
+		}
+		w.Each = func(e *handles.Event) error {
+			to.announce(ctx, w.Origin)
+			return to.send(&sharedMessage{e.Message(), e})
+		}
+		err := c.cfg.Backend.Watch(ctx, w)
+		to.announce(ctx, w.Origin)
+		return err
 	}
-	return c.transport.fail(ctx, e)
+}
+
+// sharedMessage is an event's message together with the event, whose method Encoded lets the codecs
+// encode the message only once for all watchers of the key.
+type sharedMessage struct {
+	proto.Message
+	*handles.Event
+}
+
+// liveMethods are the methods of GrainService that stream a feed's entries or a read's replies.
+// Both listeners serve them. Package handles does the work on top of the backend, so a stream
+// continues when its grain moves to another node.
+var liveMethods = []binding{
+	watching(&handles.Method{Kind: "grain", Name: "Follow", Procedure: quernv1.GrainService_Follow_FullMethodName}, serveFollow),
+	watching(&handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}, serveWatchRead),
+}
+
+func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
+	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, func(u *handles.Update) error {
+		to.announce(ctx, u.Origin)
+		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
+	})
+}
+
+func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
+	return handles.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, func(u *handles.Update) error {
+		to.announce(ctx, u.Origin)
+		return to.send(followResponse(u))
+	})
+}
+
+func followResponse(u *handles.Update) *quernv1.GrainServiceFollowResponse {
+	out := &quernv1.GrainServiceFollowResponse{Cursor: u.Cursor, Entries: make([]*quernv1.FeedEntry, len(u.Entries))}
+	if !u.CursorTime.IsZero() {
+		out.CursorTime = timestamppb.New(u.CursorTime)
+	}
+	for i, e := range u.Entries {
+		out.Entries[i] = &quernv1.FeedEntry{Seq: e.Seq, Time: timestamppb.New(e.Time), Value: e.Value}
+	}
+	return out
 }

@@ -158,7 +158,7 @@ func TestThousandNodes(t *testing.T) {
 	answer, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(a)
 	must(t, err)
 	mux := http.NewServeMux()
-	mux.Handle("/", http.FileServer(http.Dir("../../../server/console")))
+	mux.Handle("/", http.FileServer(http.Dir("../../../server/internal/web/console")))
 	mux.HandleFunc("/activity", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer) })
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)

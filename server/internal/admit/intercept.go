@@ -1,0 +1,96 @@
+package admit
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/tracing"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Interceptor wraps a client's operation or watch, whose caller and metadata are in ctx. The function
+// next does the work, with the caller and the metadata of the context that it is given. An
+// Interceptor must not panic, must call next at most once, and must not return before next has.
+type Interceptor func(ctx context.Context, to Target, next func(context.Context) error) error
+
+// Target describes an operation or a watch to an Interceptor.
+type Target struct {
+	Kind, Key string
+	// Method is the method as the client has named it, or empty if the client has named only a feed.
+	Method string
+	// Feed is set if the request reads a feed.
+	Feed string
+	// ReadOnly is true if the request's form rules out any change.
+	ReadOnly bool
+	// Watch is true if the request waits for changes.
+	Watch bool
+}
+
+// TargetOf returns the target of an operation.
+func TargetOf(o *handles.Operation) Target {
+	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == handles.GrainPoll}
+	if o.Method.Kind == handles.KindGrain {
+		to.setMethod(o.Request)
+	}
+	return to
+}
+
+// Keyed is a request that addresses a key.
+type Keyed interface {
+	proto.Message
+	GetKey() string
+}
+
+// WatchTarget returns the target of a watch or a follow.
+func WatchTarget(m *handles.Method, in Keyed) Target {
+	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != handles.LockHolding.Method, Watch: true}
+	switch in := in.(type) {
+	case *quernv1.GrainServiceFollowRequest:
+		to.Kind, to.Method, to.Feed = in.GetKind(), "", in.GetFeed()
+	case *quernv1.GrainServiceWatchRequest:
+		to.Kind = in.GetKind()
+		to.setMethod(in)
+	}
+	return to
+}
+
+// setMethod takes the method from a request to a user-defined kind. If that method reads a page of a
+// feed, setMethod also sets the feed.
+func (to *Target) setMethod(request proto.Message) {
+	q, ok := request.(interface {
+		GetMethod() string
+		GetRequest() []byte
+	})
+	if !ok {
+		return
+	}
+	if to.Method = q.GetMethod(); to.Method == handles.GrainFollow {
+		page, _ := feedpage.ParseRequest(q.GetRequest()) // the grain refuses a malformed request
+		to.Feed = page.Feed
+	}
+}
+
+// OperationWork is work that consists of one operation. Only such calls are intercepted and traced.
+type OperationWork interface {
+	Work
+	Operation() *handles.Operation
+}
+
+// intercepted returns work that passes w through the interceptor.
+func (c *Control) intercepted(to Target, w Work) WorkFunc {
+	return func(ctx context.Context) error {
+		return c.Around(ctx, to, func(ctx context.Context) error { return w.Run(ctx) })
+	}
+}
+
+// Around calls next, through the interceptor if there is one.
+func (c *Control) Around(ctx context.Context, to Target, next func(context.Context) error) error {
+	if c.Intercept == nil {
+		return next(ctx)
+	}
+	return c.Intercept(tracing.JoinUnsampled(ctx, callinfo.From(ctx)), to, next)
+}

@@ -1,0 +1,224 @@
+package listen
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/machine"
+)
+
+// WriteChunk is the number of bytes written under one deadline, so that a slow but steady reader
+// is not disconnected just because the reply is large.
+const WriteChunk = 64 << 10
+
+// Config configures the listeners. Its fields are those of server.Config, with the defaults applied.
+type Config struct {
+	GRPC, HTTP       string
+	Bind             func(ctx context.Context, addr string) (net.Listener, error)
+	TLS              *certs.Source
+	MaxConns         int
+	HandshakeTimeout time.Duration
+	WriteTimeout     time.Duration // for each chunk; zero means no limit
+	Logger           *slog.Logger
+}
+
+// Listener counts and limits the connections that it accepts.
+type Listener struct {
+	net.Listener
+	cfg      Config
+	limit    int64
+	all      *descriptors // shared by both listeners
+	warnings *RateLimit   // shared by both listeners
+
+	open  atomic.Int64
+	conns sync.Map // set of open connections, keyed by *conn
+}
+
+// Open binds both addresses or neither, waiting briefly if a process that is exiting still holds one.
+// The listener of an empty address is nil.
+func Open(ctx context.Context, cfg Config) (grpcLis, httpLis *Listener, err error) {
+	if cfg.Bind == nil {
+		cfg.Bind = bindTCP
+	}
+	all, warnings := newDescriptors(descriptorLimit()), new(RateLimit)
+	share := all.share(cfg.MaxConns)
+	if share < int64(cfg.MaxConns) {
+		cfg.Logger.InfoContext(ctx, "connection limit lowered to fit the open file limit",
+			slog.Int64("connections", share), slog.Int64("open_files", descriptorLimit()))
+	}
+	open := func(addr, purpose, flag string) (*Listener, error) {
+		if addr == "" {
+			return nil, nil
+		}
+		lis, err := machine.TakeOver(func() (net.Listener, error) { return cfg.Bind(ctx, addr) }, syscall.EADDRINUSE)
+		if err != nil {
+			return nil, fmt.Errorf("server: listen for %s on %s (use %s to choose another address): %w", purpose, addr, flag, err)
+		}
+		return &Listener{Listener: lis, cfg: cfg, limit: share, all: all, warnings: warnings}, nil
+	}
+	if grpcLis, err = open(cfg.GRPC, "gRPC", "--listen"); err != nil {
+		return nil, nil, err
+	}
+	if httpLis, err = open(cfg.HTTP, "HTTP", "--http"); err != nil {
+		if grpcLis != nil {
+			_ = grpcLis.Close()
+		}
+		return nil, nil, err
+	}
+	return grpcLis, httpLis, nil
+}
+
+func bindTCP(ctx context.Context, addr string) (net.Listener, error) {
+	return new(net.ListenConfig).Listen(ctx, "tcp", addr)
+}
+
+// Accept implements net.Listener. A connection above the limit is closed immediately, before
+// anything is read from it.
+func (l *Listener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if l.enter() {
+			counted := &conn{Conn: c, of: l}
+			counted.tcp, _ = c.(*net.TCPConn)
+			l.conns.Store(counted, nil)
+			return counted, nil
+		}
+		_ = c.Close()
+	}
+}
+
+// enter counts a new connection. It returns false if a limit has been reached.
+func (l *Listener) enter() bool {
+	if l.open.Add(1) <= l.limit && l.all.take() {
+		return true
+	}
+	l.open.Add(-1)
+	return false
+}
+
+func (l *Listener) leave() {
+	l.open.Add(-1)
+	l.all.release()
+}
+
+// CloseConns closes all open connections, including those that gRPC does not track yet because
+// they have not sent their preface.
+func (l *Listener) CloseConns() {
+	for c := range l.conns.Range {
+		if c, ok := c.(*conn); ok {
+			_ = c.Close()
+		}
+	}
+}
+
+// Disconnect closes the connection from a remote address, and reports whether there was one.
+func (l *Listener) Disconnect(remote net.Addr) bool {
+	for c := range l.conns.Range {
+		if c, ok := c.(*conn); ok && c.RemoteAddr().String() == remote.String() {
+			_ = c.Close()
+			return true
+		}
+	}
+	return false
+}
+
+// Conns returns the number of open connections.
+func (l *Listener) Conns() int64 { return l.open.Load() }
+
+// conn is an accepted connection that updates its listener's counts when it is closed, and that
+// closes itself if its client stops reading. The type does not embed the *net.TCPConn, because
+// net/http would then bypass Write by calling ReadFrom.
+type conn struct {
+	net.Conn
+	tcp  *net.TCPConn // nil if Config.Bind uses another network
+	of   *Listener
+	once sync.Once
+
+	ready *readyReader // created by the first call to ReadOnReady
+	// trying is normally zero. If it is set to a file descriptor plus one, Read does a
+	// non-blocking read from that descriptor; see secureConn.TryRead.
+	trying uintptr
+	// peeked holds bytes that were read to detect the protocol. Read returns those bytes first.
+	peeked []byte
+	// taken is true once the connection has been taken away from the gRPC server.
+	taken atomic.Bool
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(p []byte) (int, error) {
+	if c.trying != 0 {
+		return tryRead(c.trying-1, p)
+	}
+	if len(c.peeked) > 0 {
+		n := copy(p, c.peeked)
+		c.peeked = c.peeked[n:]
+		return n, nil
+	}
+	return c.Conn.Read(p)
+}
+
+// SetDeadline implements net.Conn. It does nothing on a connection that has been taken from gRPC.
+// gRPC still clears its handshake deadline on such a connection, which would remove the new
+// owner's deadline.
+func (c *conn) SetDeadline(t time.Time) error {
+	if c.taken.Load() {
+		return nil
+	}
+	return c.Conn.SetDeadline(t)
+}
+
+// Write implements net.Conn. It closes the connection if the client reads nothing for the
+// listener's WriteTimeout. Returning an error is not enough, because the gRPC and HTTP servers
+// would keep reading from the connection.
+func (c *conn) Write(p []byte) (n int, err error) {
+	if c.taken.Load() { // the stream sets its own deadlines
+		return c.Conn.Write(p)
+	}
+	for {
+		chunk := p[n:min(len(p), n+WriteChunk)]
+		if c.of.cfg.WriteTimeout > 0 {
+			if err := c.SetWriteDeadline(time.Now().Add(c.of.cfg.WriteTimeout)); err != nil {
+				return n, err
+			}
+		}
+		m, err := c.Conn.Write(chunk)
+		n += m
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			_ = c.Close()
+		}
+		if err != nil || n == len(p) {
+			return n, err
+		}
+	}
+}
+
+// CloseWrite closes the sending side of the connection. net/http calls CloseWrite to end a
+// connection whose request it has not fully read.
+func (c *conn) CloseWrite() error {
+	half, ok := c.Conn.(interface{ CloseWrite() error })
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	return half.CloseWrite()
+}
+
+// Close implements net.Conn.
+func (c *conn) Close() error {
+	c.once.Do(func() {
+		c.of.leave()
+		c.of.conns.Delete(c)
+	})
+	return c.Conn.Close()
+}

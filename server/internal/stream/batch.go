@@ -1,0 +1,293 @@
+package stream
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire"
+)
+
+// batch is a batch in progress on a stream. The backend runs the commands and reports them as
+// they finish. The batch is answered with one reply when its last command has finished. If that
+// takes long, the commands that have finished get a partial reply, so that a slow shard does not
+// hold back the others. Commands that the backend leaves continue as single operations.
+type batch struct {
+	op.Commands
+
+	stream   *stream
+	id       uint64
+	wide     bool      // the client accepts partial replies
+	admitted bool      // the limiter counts the batch, as one call
+	bytes    int       // the size that is charged to the stream
+	encoded  []byte    // a copy of the batch, because the requests may outlive their frame
+	specs    []*Method // by place; nil for an unknown method
+	// The remaining fields above mu belong to the goroutine that holds the batch.
+	// These fields count the unanswered commands whose replies may be large, and the size of the
+	// unanswered requests. They are valid once the reader has released a batch that is in progress.
+	large, requestBytes int
+	answered            int // the commands in finished before this index have been answered
+	timer               *time.Timer
+	armed               bool     // the timer has been set, and has not taken hold of the batch since
+	places              []uint32 // scratch space
+
+	mu       sync.Mutex // guards the fields below
+	finished []uint32   // the places of the commands that have finished, in that order
+	// held is true while a goroutine works on the batch: the reader, the timer, or the goroutine
+	// that has finished the last command.
+	held bool
+}
+
+const (
+	// batchPatience is how long the finished commands of a batch wait for the others.
+	batchPatience = 25 * time.Millisecond
+	// flushAfter is the number of commands that the reader starts before it checks whether to send
+	// replies.
+	flushAfter = 256
+	// keptBatch is the largest total capacity of the buffers of a batch that is kept for reuse.
+	keptBatch = 512 << 10
+	// smallReply is the capacity of the reply buffer with which each command starts.
+	smallReply = 32
+)
+
+// allPlaces lists the places of the largest batch. It is read-only.
+var allPlaces = func() (all [wire.MaxBatch]uint32) {
+	for i := range all {
+		all[i] = uint32(i)
+	}
+	return all
+}()
+
+// Batch implements wire.RequestVisitor.
+func (s *stream) Batch(encoded []byte) error {
+	b, ok := s.service.batches.Get().(*batch)
+	if !ok {
+		b = new(batch)
+		b.Done = b
+	}
+	b.encoded = append(b.encoded[:0], encoded...)
+	in, err := s.readBatch(b)
+	if err != nil {
+		return err
+	}
+	n := len(in.Requests)
+	if refused := s.beginSome(n, len(encoded)); refused != nil {
+		return refused
+	}
+	if len(s.shards) > 0 {
+		s.submit() // submit earlier operations first
+	}
+	s.startBatch(b, in)
+	if s.batched += n; s.batched >= flushAfter {
+		s.batched = 0
+		s.flushBatches()
+	}
+	return nil
+}
+
+// flushBatches sends the replies in the middle of a frame if they have waited for batchCork, or if
+// they would soon outgrow the buffers that the stream keeps.
+func (s *stream) flushBatches() {
+	after := batchCork
+	s.mu.Lock()
+	if len(s.out.replies) >= keptBuffer/4 {
+		after = 0
+	}
+	s.mu.Unlock()
+	s.flushEarly(time.Now(), after)
+}
+
+// readBatch decodes b.encoded. It converts a batch for one shard, which clients of earlier releases
+// send, to a wide batch. The result is valid until the next call.
+func (s *stream) readBatch(b *batch) (*wire.Batch, error) {
+	if s.incoming == nil {
+		s.incoming = new(wire.Batch)
+	}
+	in := s.incoming
+	if err := wire.ReadBatch(b.encoded, in); err != nil {
+		return nil, err
+	}
+	if b.wide = in.Wide(); b.wide {
+		return in, nil
+	}
+	if in.Shard >= s.service.backend.Shards() {
+		return nil, failure.New(failure.InvalidField, "shard %d does not exist", in.Shard)
+	}
+	in.Widen(func(ref uint32) bool {
+		spec := s.methodOf(ref)
+		return spec != nil && spec.method.Write
+	})
+	return in, nil
+}
+
+// methodOf returns the method with the given reference number, or nil if there is none.
+func (s *stream) methodOf(ref uint32) *Method {
+	if ref < uint32(len(s.methods)) {
+		return s.methods[ref]
+	}
+	return nil
+}
+
+// startBatch submits the commands of a batch that may run, and answers the batch if they all finish
+// immediately.
+func (s *stream) startBatch(b *batch, in *wire.Batch) {
+	places := b.fill(s, in)
+	var refused *failure.Error
+	if in.Hops > 0 && !s.fromNode {
+		refused = s.service.control.NotNode()
+	} else if b.Info, refused = s.infoOf(in.Info); refused == nil {
+		refused = s.admit(false)
+	}
+	defer b.releaseFromReader() // also if the backend panics
+	switch b.admitted = refused == nil; {
+	case refused != nil:
+		for i := range b.List {
+			b.List[i].Err, b.List[i].Left = refused, false
+		}
+		b.Finished(places)
+	case len(places) == 0:
+	case s.service.commands == nil:
+		b.Leave(places)
+	default:
+		s.service.commands.SubmitCommands(&b.Commands, places)
+	}
+}
+
+// fill initializes b from a decoded batch, and returns the places of the commands that the backend
+// may run. The other commands have finished.
+func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
+	n, shards := len(in.Requests), s.service.backend.Shards()
+	b.stream, b.id, b.bytes, b.answered, b.finished, b.held = s, in.ID, len(b.encoded), 0, b.finished[:0], true
+	b.Hops, b.Deadline = in.Hops, s.deadline(in.TimeoutMS)
+	b.resize(n)
+	numbered := true
+	for i := range b.List {
+		from, cmd := &in.Commands[i], &b.List[i]
+		spec := s.methodOf(uint32(from.Method))
+		b.specs[i] = spec
+		*cmd = op.Command{Request: in.Requests[i], Shard: from.Shard(shards), Hash: from.Hash, Reply: cmd.Reply[:0]}
+		_ = s.shardState(cmd.Shard) // allocates the shard's state
+		if spec == nil {
+			cmd.Err, numbered = errNoMethod(uint32(from.Method)), b.wide
+		} else if cmd.Method = spec.method; s.who != nil {
+			s.checkCommand(spec, cmd)
+		}
+		if cmd.Err == nil && from.Number != 0 && spec.method.Write {
+			switch session := s.session(cmd.Shard, uint32(from.Session)); {
+			case !numbered:
+				cmd.Err, cmd.Left = errUnnumbered, false
+			case session == nil:
+				cmd.Err, cmd.Left = errNoSession(cmd.Shard), false
+			default:
+				cmd.Session, cmd.Number, cmd.Settled, cmd.SettledOther = &session.Session, from.Number, from.Settled, from.SettledOther
+			}
+		}
+		if cmd.Err != nil || cmd.Left {
+			b.finished = append(b.finished, uint32(i))
+		}
+	}
+	if len(b.finished) == 0 {
+		return allPlaces[:n]
+	}
+	b.places = slices.DeleteFunc(append(b.places[:0], allPlaces[:n]...), func(place uint32) bool {
+		return b.List[place].Err != nil || b.List[place].Left
+	})
+	return b.places
+}
+
+// errUnnumbered rejects a write that follows a command with an unknown method in a batch for one
+// shard. The node cannot tell whether the unknown command is a write, so the node cannot compute
+// the later sequence numbers.
+var errUnnumbered = failure.New(failure.Overloaded, "the batch contains a method that this node does not know; retry without that method")
+
+// resize gives the batch n commands, each with a reply buffer.
+func (b *batch) resize(n int) {
+	if n > cap(b.List) {
+		size := min(max(n, 2*cap(b.List)), wire.MaxBatch)
+		b.List, b.specs = make([]op.Command, size), make([]*Method, size)
+		replies := make([]byte, size*smallReply)
+		for i := range b.List {
+			b.List[i].Reply = replies[i*smallReply : i*smallReply : (i+1)*smallReply]
+		}
+	}
+	b.List, b.specs = b.List[:n], b.specs[:n]
+}
+
+// Finished implements op.Finisher.
+func (b *batch) Finished(places []uint32) {
+	b.mu.Lock()
+	b.finished = append(b.finished, places...)
+	last := len(b.finished) == len(b.List) && !b.held
+	if last {
+		b.held = true
+	}
+	b.mu.Unlock()
+	if last {
+		b.complete()
+	}
+}
+
+// releaseFromReader is like release for the reader. If the batch stays in progress, it first
+// reserves room for the replies that may be large. The reader then starts nothing more until the
+// stream has room again.
+func (b *batch) releaseFromReader() {
+	b.mu.Lock()
+	done := len(b.finished) == len(b.List)
+	b.mu.Unlock()
+	if done {
+		b.complete()
+		return
+	}
+	b.stream.expectBatch(b)
+	b.release()
+}
+
+// release ends the caller's hold on the batch, or completes the batch if all commands have finished.
+func (b *batch) release() {
+	b.mu.Lock()
+	if len(b.finished) == len(b.List) {
+		b.mu.Unlock()
+		b.complete()
+		return
+	}
+	if b.held, b.armed = false, b.wide && len(b.List) > 1; b.armed {
+		if b.timer == nil {
+			b.timer = time.AfterFunc(batchPatience, b.answerSome)
+		} else {
+			b.timer.Reset(batchPatience)
+		}
+	}
+	b.mu.Unlock()
+}
+
+// answerSome runs on the timer's goroutine, and answers the commands that have finished so far.
+func (b *batch) answerSome() {
+	b.mu.Lock()
+	if b.held { // the batch is complete
+		b.mu.Unlock()
+		return
+	}
+	b.held, b.armed = true, false
+	places := b.finished[b.answered:]
+	b.mu.Unlock()
+	defer b.release()
+	b.answer(places, false)
+}
+
+// complete answers the remaining commands of a batch whose commands have all finished, and recycles
+// the batch.
+func (b *batch) complete() {
+	reusable := !b.armed || b.timer.Stop() // if the timer has fired, its goroutine may still look at the batch
+	b.answer(b.finished[b.answered:], true)
+	size := cap(b.encoded)
+	for i := range b.List {
+		size += cap(b.List[i].Reply)
+	}
+	if reusable && size <= keptBatch {
+		pool := &b.stream.service.batches
+		b.stream, b.armed = nil, false
+		pool.Put(b)
+	}
+}

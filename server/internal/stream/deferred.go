@@ -1,0 +1,104 @@
+package stream
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
+)
+
+// deferredOps holds the commands that batches have left, which continue as single operations. The
+// reader cannot wait for room on their behalf, so they wait here, in order, while the stream has no
+// room for their replies. They count against the stream's window. The stream's mu guards the fields.
+type deferredOps struct {
+	waiting []*operation
+	large   int // the number of started operations whose replies may be large and have not arrived
+}
+
+// startDeferred starts commands as single operations. Their requests have been charged to the stream.
+func (b *batch) startDeferred(places []uint32) {
+	s, ops := b.stream, make([]*operation, 0, len(places))
+	defer func() { // also if the backend panics
+		for _, place := range places {
+			b.operation(place).Completed(0, ErrCutOff)
+		}
+		s.mu.Lock()
+		s.deferred.waiting = append(s.deferred.waiting, ops...)
+		s.resumeDeferred()
+	}()
+	for ; len(places) > 0; places = places[1:] {
+		o := b.operation(places[0])
+		if refused := o.adopt(b, &b.List[places[0]]); refused != nil {
+			o.Completed(0, refused)
+		} else {
+			ops = append(ops, o)
+		}
+	}
+}
+
+// resumeDeferred starts the waiting operations for whose replies there is room, or fails all of them
+// if the stream has ended. It must be called whenever replies have been sent. s.mu must be held, and
+// this method unlocks it.
+func (s *stream) resumeDeferred() {
+	d := &s.deferred
+	if len(d.waiting) == 0 {
+		s.mu.Unlock()
+		return
+	}
+	n, buffered, ended := 0, s.out.len()+s.sealedBytes(), s.ended
+	for _, o := range d.waiting {
+		if o.spec.large && !ended {
+			if buffered+d.large*streamReply >= streamBytes {
+				break
+			}
+			d.large++
+			o.reserved, o.bytes, s.bytes = true, o.bytes+streamReply, s.bytes+streamReply
+		}
+		n++
+	}
+	ops := d.waiting[:n]
+	if d.waiting = d.waiting[n:]; len(d.waiting) == 0 {
+		d.waiting = nil
+	}
+	s.mu.Unlock()
+	defer func() { // fails the operations that remain because the stream has ended or the backend has panicked
+		for _, o := range ops {
+			o.Completed(0, ErrCutOff)
+		}
+	}()
+	for len(ops) > 0 && !ended { // consecutive operations of one shard are submitted together
+		first, last := &ops[0].sub, &ops[0].sub
+		for ops = ops[1:]; len(ops) > 0 && ops[0].sub.Op.Origin.Shard == first.Op.Origin.Shard; ops = ops[1:] {
+			last.Next, last = &ops[0].sub, &ops[0].sub
+		}
+		s.submitList(first)
+	}
+}
+
+// operation returns an empty operation that is answered in place of a command.
+func (b *batch) operation(place uint32) *operation {
+	o, _ := b.specs[place].calls.Get().(*operation)
+	o.stream, o.id, o.index, o.bytes, o.batched = b.stream, b.id, place, len(b.List[place].Request), true
+	return o
+}
+
+// adopt fills in the operation from a command, which has already been authorized.
+func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
+	o.passage.MaybeApplied = cmd.MaybeApplied
+	shard, refused := o.decode(cmd.Request)
+	switch {
+	case refused != nil:
+		return refused
+	case shard != cmd.Shard:
+		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch names shard %d", shard, cmd.Shard)
+	case o.sub.Op.MayWait():
+		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
+	}
+	o.passage.Request = nil // the operation may outlive the batch
+	to := &o.sub.Op
+	to.Origin, to.Placed, to.Info, o.sub.Deadline = handles.Origin{Shard: shard}, true, b.Info, b.Deadline
+	if cmd.Session != nil {
+		to.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther}
+		to.Memo = &cmd.Session.Memo
+	}
+	return nil
+}

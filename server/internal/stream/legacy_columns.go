@@ -1,0 +1,238 @@
+package stream
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+)
+
+// This file exists only to support 0.1.0 clients. Later clients send batches instead; see
+// batch.go.
+//
+// A 0.1.0 client sends columns. A column combines the counter adds or map puts of several callers,
+// split into parts by shard. Each part runs as one multi-key operation under the part's sequence
+// number. A part's result is stored in the same format as in 0.1.0, so that a retry finds the
+// result on any node.
+
+// These are the size limits of a column.
+const (
+	maxColumnParts = 1024
+	maxColumnKeys  = handles.MaxManyKeys
+)
+
+// putMany is the method for a part that consists of map puts.
+var putMany = &handles.Method{Kind: handles.KindMany, Name: "PutMany", Procedure: handles.MapPut.Procedure, Write: true, Many: true}
+
+// column is a column in progress. The goroutine that completes the column's last part sends
+// the reply.
+type column struct {
+	stream    *stream
+	id        uint64
+	metrics   *admit.Metrics
+	bytes     int
+	parts     []columnPart
+	remaining atomic.Int32 // number of parts that have not completed
+}
+
+// columnPart is one part of a column. It implements op.Completer.
+type columnPart struct {
+	of       *column
+	op       handles.Operation
+	passage  handles.Passage
+	deadline time.Time
+	reply    []byte
+	err      *failure.Error
+}
+
+// Column implements wire.RequestVisitor.
+func (s *stream) Column(encoded []byte) error {
+	var in quernv1.StreamColumn
+	if err := proto.Unmarshal(encoded, &in); err != nil {
+		return failure.New(failure.InvalidField, "cannot decode column: %v", err)
+	}
+	if !fits(&in) {
+		return failure.New(failure.InvalidField, "invalid column: missing ID, lists of inconsistent length, or too many parts or keys")
+	}
+	n := len(in.GetCounts())
+	if refused := s.beginSome(n, len(encoded)); refused != nil {
+		return refused
+	}
+	c := &column{stream: s, id: in.GetId(), bytes: len(encoded), parts: make([]columnPart, n)}
+	c.remaining.Store(int32(n))
+	refused := s.enterColumn(&in, c)
+	key := 0
+	for i, count := range in.GetCounts() {
+		p := &c.parts[i]
+		p.of = c
+		if p.err = refused; refused == nil {
+			p.err = s.columnOperation(&in, i, key, key+int(count), p)
+		}
+		key += int(count)
+	}
+	begun := 0
+	defer func() { // fails the remaining parts if the backend panics
+		for ; begun < n; begun++ {
+			c.parts[begun].err = ErrCutOff
+			c.arrive()
+		}
+	}()
+	for begun < n {
+		p := &c.parts[begun]
+		if begun++; p.err != nil {
+			c.arrive()
+		} else {
+			s.service.backend.Submit(&p.op, p.deadline, p)
+		}
+	}
+	return nil
+}
+
+// fits reports whether a column has an ID, is within the size limits, and has lists of consistent
+// length.
+func fits(c *quernv1.StreamColumn) bool {
+	parts, keys, all := len(c.GetCounts()), len(c.GetKeys()), 0
+	for _, n := range c.GetCounts() {
+		if n == 0 || n > maxColumnKeys {
+			return false
+		}
+		all += int(n)
+	}
+	one := func(n int) bool { return n == 0 || n == parts }
+	each := func(n int) bool { return n == 0 || n == keys }
+	return c.GetId() != 0 && parts > 0 && parts <= maxColumnParts && keys <= maxColumnKeys && keys == all && len(c.GetShards()) == parts &&
+		one(len(c.GetNumbers())) && one(len(c.GetSettled())) && one(len(c.GetSettledOther())) &&
+		each(len(c.GetDeltas())) && each(len(c.GetValues())) && (len(c.GetDeltas()) == 0 || len(c.GetValues()) == 0)
+}
+
+// enterColumn admits a column through the limiter. If enterColumn returns an error, all parts fail
+// with that error.
+func (s *stream) enterColumn(in *quernv1.StreamColumn, c *column) *failure.Error {
+	var spec *Method
+	if in.GetMethod() < uint32(len(s.methods)) {
+		spec = s.methods[in.GetMethod()]
+	}
+	switch {
+	case spec == nil:
+		return errNoMethod(in.GetMethod())
+	case spec.method != handles.CounterAddMany && (spec.method != handles.MapPut || !s.service.takesPuts() || len(in.GetValues()) == 0):
+		return failure.New(failure.UnknownMethod, "method %s does not support columns", spec.method.Procedure)
+	}
+	refused := s.admit(false)
+	if refused == nil {
+		c.metrics = spec.metrics
+	}
+	return refused
+}
+
+// takesPuts reports whether this node accepts columns of puts. A cluster node does not accept
+// them, because a node can forward bulk adds but not bulk puts.
+func (g *Service) takesPuts() bool { return g.cfg.Peer == nil }
+
+// columnOperation builds the operation for a part, whose keys are in.Keys[from:to].
+func (s *stream) columnOperation(in *quernv1.StreamColumn, part, from, to int, p *columnPart) *failure.Error {
+	shard := in.GetShards()[part]
+	if shard >= s.service.backend.Shards() {
+		return failure.New(failure.InvalidField, "shard %d does not exist", shard)
+	}
+	op, need := &p.op, access.NeedOf(handles.CounterAddMany.Procedure)
+	if len(in.GetValues()) > 0 {
+		need = access.PutMany
+		op.Method, op.Reply = putMany, &quernv1.StreamPuts{}
+		op.Request = &quernv1.StreamColumn{Keys: in.GetKeys()[from:to], Values: in.GetValues()[from:to]}
+	} else {
+		q := &quernv1.CounterServiceAddManyRequest{Keys: in.GetKeys()[from:to]}
+		if len(in.GetDeltas()) > 0 {
+			q.Deltas = in.GetDeltas()[from:to]
+		}
+		op.Method, op.Request, op.Reply = handles.CounterAddMany, q, &quernv1.CounterServiceAddManyResponse{}
+	}
+	if refused := s.check(need, op.Request); refused != nil {
+		return refused
+	}
+	op.Info = s.user()
+	op.Key, op.Placed, op.Passage, op.Origin = in.GetKeys()[from], true, &p.passage, handles.Origin{Shard: shard}
+	if in.GetTimeoutMs() != 0 {
+		p.deadline = s.now.Add(time.Duration(in.GetTimeoutMs()) * time.Millisecond)
+	}
+	session := s.shardState(shard).session
+	if len(in.GetNumbers()) == 0 || in.GetNumbers()[part] == 0 {
+		return nil
+	}
+	if session == nil {
+		return errNoSession(shard)
+	}
+	op.Session, op.Memo = handles.Session{ID: session.ID, Number: in.GetNumbers()[part]}, &session.Memo
+	if len(in.GetSettled()) > 0 {
+		op.Session.Settled = in.GetSettled()[part]
+	}
+	if len(in.GetSettledOther()) > 0 {
+		op.Session.SettledOther = in.GetSettledOther()[part]
+	}
+	return nil
+}
+
+// Completed implements op.Completer.
+func (p *columnPart) Completed(epoch uint64, err error) {
+	s := p.of.stream
+	if err != nil && s.service.cfg.Peer != nil {
+		if err = s.service.cfg.Peer.Again(&p.op, p.deadline, p, err); err == nil {
+			return
+		}
+	}
+	if epoch != 0 {
+		p.op.Origin.Epoch = epoch
+	}
+	if err == nil {
+		if p.reply = slices.Clone(p.passage.Reply); p.reply == nil { // cloned because a forwarded reply aliases the owner's frame
+			p.reply, err = codec.Append([]byte{}, p.op.Reply)
+		}
+	}
+	if err != nil {
+		p.err = s.failure(err)
+	}
+	p.of.arrive()
+}
+
+// arrive records that a part has completed. After the last part, arrive sends the column's reply.
+func (c *column) arrive() {
+	if c.remaining.Add(-1) != 0 {
+		return
+	}
+	s := c.stream
+	reply := &quernv1.StreamColumnReply{Id: c.id, Replies: make([][]byte, len(c.parts))}
+	for i := range c.parts {
+		p := &c.parts[i]
+		if reply.Replies[i] = p.reply; p.err != nil {
+			reply.Replies[i] = nil
+			reply.Errors = append(reply.Errors, &quernv1.StreamPartError{Part: uint32(i), Error: wire.NewStreamError(p.err)})
+			if c.metrics != nil {
+				c.metrics.Fail(p.err.Reason)
+			}
+		}
+	}
+	s.mu.Lock()
+	if c.metrics != nil {
+		s.countFinished(nil, false)
+		c.metrics.OK.Add(len(c.parts) - len(reply.GetErrors()))
+	}
+	for i := range c.parts {
+		if o := &c.parts[i].op.Origin; o.Epoch != 0 && o.Epoch >= s.shardStates.at(o.Shard).announced {
+			s.origin(o)
+		}
+	}
+	s.seal()
+	s.out.replies, _ = wire.AppendColumnReply(s.out.replies, reply) // cannot fail, because all strings are valid UTF-8
+	s.pending -= len(c.parts) - 1
+	s.unsent += len(c.parts) - 1
+	s.answered(c.bytes)
+}

@@ -1,0 +1,352 @@
+package stream
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/VictoriaMetrics/metrics"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+)
+
+// Method describes a method that can be called on a stream.
+type Method struct {
+	method  *handles.Method
+	need    *access.Need
+	metrics *admit.Metrics
+	large   bool      // the method's replies can be large
+	calls   sync.Pool // holds *operation values
+	// newRequest returns an empty request.
+	newRequest func() proto.Message
+}
+
+// operation is one operation on a stream, together with its request and reply messages.
+type operation struct {
+	sub      op.Submission // linked to the frame's other operations on the same shard
+	spec     *Method
+	stream   *stream
+	id       uint64
+	index    uint32 // position in the batch, if id identifies a batch
+	batched  bool   // came from a batch, so the limiter never counts it as a waiting call
+	reserved bool   // counted in deferredOps.large
+	bytes    int
+	waits    bool // registered in the stream's waits
+	in       admit.Keyed
+	once     interface{ GetIdempotencyKey() string } // nil for reads
+	reset    interface{ Reset() }
+	passage  handles.Passage
+	span     tracing.Span
+	// revocable is set only for polls and for operations that wait for a lock, and only if there is
+	// an access file.
+	revocable *revocable
+}
+
+// Message is a pointer to a message of type M.
+type Message[M any] interface {
+	*M
+	proto.Message
+	Reset()
+}
+
+// NewMethod returns the Method for m, with request type Q and reply type R.
+func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *metrics.Set) *Method {
+	spec := &Method{method: m, need: access.NeedOf(m.Procedure), metrics: admit.NewMetrics(set, "stream", m)}
+	spec.newRequest = func() proto.Message { return PQ(new(Q)) }
+	switch any(PR(new(R))).(type) {
+	case interface{ GetValue() []byte }, interface{ GetHolders() []*quernv1.LockHolder }, interface{ GetReply() []byte }:
+		spec.large = true
+	}
+	spec.calls.New = func() any {
+		c := new(struct {
+			operation
+			request Q
+			reply   R
+		})
+		o := &c.operation
+		o.spec, o.reset, o.sub.Done, o.sub.Op.Passage = spec, PR(&c.reply), o, &o.passage
+		o.sub.Op.Method, o.sub.Op.Request, o.sub.Op.Reply = m, PQ(&c.request), PR(&c.reply)
+		o.in, _ = o.sub.Op.Request.(admit.Keyed)
+		o.once, _ = o.sub.Op.Request.(interface{ GetIdempotencyKey() string })
+		return o
+	}
+	return spec
+}
+
+// Operations implements wire.RequestVisitor. It rejects a frame with more operations than the
+// window allows. Such a frame always violates the window, because the client cannot have received
+// any replies to the frame before sending the frame. Operations that may wait do not count against
+// the window, so the check is skipped if the stream has registered a method that may wait.
+func (s *stream) Operations(n int) error {
+	if n > s.most && !s.mayWait {
+		return errOverWindow
+	}
+	return nil
+}
+
+// Operation implements wire.RequestVisitor. It starts an operation, whose result is passed to
+// operation.Completed.
+func (s *stream) Operation(in *wire.Operation) error {
+	if in.ID == 0 {
+		return failure.New(failure.InvalidField, "operation has no ID")
+	}
+	if refused := s.begin(len(in.Request)); refused != nil {
+		return refused
+	}
+	if in.Method >= uint32(len(s.methods)) || s.methods[in.Method] == nil {
+		s.reply(in.ID, 0, len(in.Request), errNoMethod(in.Method))
+		return nil
+	}
+	spec := s.methods[in.Method]
+	if refused := s.admit(spec.method.Waits); refused != nil {
+		s.reply(in.ID, 0, len(in.Request), refused)
+		return nil
+	}
+	if s.admitted = admittedNormal; spec.method.Waits {
+		s.admitted = admittedWaits
+	}
+	return s.start(in, spec)
+}
+
+// start submits or gathers an operation that has been admitted.
+func (s *stream) start(in *wire.Operation, spec *Method) error {
+	o, _ := spec.calls.Get().(*operation)
+	o.stream, o.id, o.bytes = s, in.ID, len(in.Request)
+	shard, refused := o.prepare(in)
+	if refused != nil {
+		s.admitted = admittedNone
+		o.Completed(0, refused)
+		return nil
+	}
+	o.sub.Deadline = s.deadline(in.TimeoutMS)
+	if o.sub.Op.MayWait() {
+		s.submit() // submit earlier operations first
+		s.admitted = admittedNone
+		return s.beginWait(o)
+	}
+	if spec.large {
+		s.large = true
+		if !s.expect(o) { // may submit earlier operations
+			s.admitted = admittedNone
+			o.Completed(0, ErrCutOff)
+			return errEnded
+		}
+	}
+	s.admitted = admittedNone
+	s.gather(shard, &o.sub)
+	return nil
+}
+
+// deadline returns the time by which the operation must have had its turn, or zero if the
+// operation has no timeout.
+func (s *stream) deadline(timeoutMS uint32) time.Time {
+	if timeoutMS == 0 {
+		return time.Time{}
+	}
+	return s.now.Add(time.Duration(timeoutMS) * time.Millisecond)
+}
+
+// prepare decodes, authorizes and validates the operation, and returns the operation's shard.
+func (o *operation) prepare(in *wire.Operation) (shard uint32, refused *failure.Error) {
+	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
+		return 0, o.stream.service.control.NotNode()
+	}
+	if in.Hops > 0 {
+		o.sub.Op.KeptFor = in.KeptFor
+	}
+	if shard, refused = o.decode(in.Request); refused != nil {
+		return 0, refused
+	}
+	if refused = o.stream.check(o.spec.need, o.sub.Op.Request); refused != nil {
+		return 0, refused
+	}
+	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
+		return 0, refused
+	}
+	// The reply tells the forwarding node whether a handler has read the caller. Any forwarded call may
+	// come from a slow handler, whose calls do not name its grain if it passes the node as the invoker.
+	if in.Hops > 0 && o.spec.method != handles.GrainPoll {
+		o.sub.Op.Info = o.sub.Op.Info.Tracked()
+	}
+	if tracing.Carried(o.sub.Op.Info) {
+		o.startSpan()
+	}
+	o.sub.Op.Origin.Shard, o.sub.Op.Placed = shard, true
+	_ = o.stream.shardState(shard) // allocates the shard's state
+	if in.Number == 0 {
+		return shard, nil
+	}
+	session := o.stream.session(shard, in.Session)
+	if session == nil {
+		return 0, errNoSession(shard)
+	}
+	o.sub.Op.Session = handles.Session{
+		ID: session.ID, Number: in.Number, Settled: in.Settled, Waits: o.sub.Op.MayWait(), SettledOther: in.SettledOther,
+	}
+	o.sub.Op.Memo = &session.Memo
+	return shard, nil
+}
+
+// decode decodes the request and returns the operation's shard.
+func (o *operation) decode(request []byte) (shard uint32, refused *failure.Error) {
+	if err := proto.Unmarshal(request, o.sub.Op.Request); err != nil {
+		return 0, errUndecodable(err)
+	}
+	o.passage.Request = request
+	if o.spec.method.Waits {
+		o.sub.Op.Request.ProtoReflect().SetUnknown(nil) // drop unknown fields, because the request may be retained for a long time
+	}
+	if o.in != nil {
+		o.sub.Op.Key = o.in.GetKey()
+	}
+	if o.once != nil {
+		o.sub.Op.IdempotencyKey = o.once.GetIdempotencyKey()
+	}
+	return o.stream.shardOf(o.sub.Op.Request, o.sub.Op.Key), nil
+}
+
+// shardOf returns the shard of an operation. The shard also determines the session to which the
+// operation's sequence number belongs. All keys of a bulk operation with a sequence number must
+// therefore belong to one shard, which the backend checks.
+func (s *stream) shardOf(request proto.Message, key string) uint32 {
+	if many, ok := request.(interface{ GetKeys() []string }); ok && len(many.GetKeys()) > 0 {
+		key = many.GetKeys()[0]
+	}
+	return keyspace.Shard(key, s.service.backend.Shards())
+}
+
+// Completed implements op.Completer.
+func (o *operation) Completed(epoch uint64, err error) {
+	if err != nil && o.stream.service.cfg.Peer != nil {
+		if err = o.stream.service.cfg.Peer.Again(&o.sub.Op, o.sub.Deadline, o, err); err == nil {
+			return // the backend has taken o for a retry
+		}
+	}
+	o.sub.Op.Origin.Epoch = epoch
+	o.answer(o.revocable.ended(err))
+}
+
+// answer appends the operation's reply or error to the stream's buffers.
+func (o *operation) answer(err error) {
+	s := o.stream
+	if o.span.Started() {
+		o.span.Answered(o.sub.Op.Origin, err)
+		o.span = tracing.Span{}
+	}
+	var e *failure.Error
+	succeeded := o.spec.metrics
+	if err != nil {
+		e = s.failure(err)
+		succeeded.Fail(e.Reason)
+		succeeded = nil
+	}
+	s.mu.Lock()
+	poll := o.waits && o.spec.method == handles.GrainPoll
+	if !poll {
+		s.countFinished(succeeded, o.spec.method.Waits && !o.batched)
+	} else if e == nil { // the poll has left the limiter in beginWait
+		succeeded.OK.Inc()
+	}
+	s.origin(&o.sub.Op.Origin)
+	start := len(s.out.replies)
+	if e == nil && (!poll || !s.deferPoll(o)) {
+		s.seal()
+		start = len(s.out.replies)
+		var encodeErr error
+		if raw := o.passage.Reply; raw != nil {
+			s.out.replies = wire.AppendRawReply(s.out.replies, o.id, o.index, raw)
+		} else if s.out.replies, encodeErr = wire.AppendReply(s.out.replies, o.id, o.index, o.sub.Op.Reply); encodeErr != nil {
+			e = failure.Wrap(encodeErr, failure.Internal, "cannot encode reply")
+		}
+	}
+	if e != nil {
+		s.out.replies = wire.AppendFailure(s.out.replies, o.id, o.index, e)
+	}
+	if !poll && o.sub.Op.Info.Observed() {
+		s.out.replies = wire.MarkPersonal(s.out.replies, start)
+	}
+	if o.reserved {
+		o.reserved = false
+		s.deferred.large--
+	}
+	bytes := o.bytes
+	if o.waits {
+		s.endWait(o)
+		bytes = 0
+	}
+	o.recycle()
+	s.answered(bytes)
+}
+
+// frameReplies is the size of buffered replies at which a new frame is started, because clients
+// limit the size of the messages that they read.
+const frameReplies = 1 << 20
+
+// seal finishes the current frame if the frame has grown large. Callers seal just before they
+// append a reply, so that s.out is never empty while sealed frames are waiting. s.mu must be held.
+func (s *stream) seal() {
+	if len(s.out.replies) >= frameReplies {
+		s.sealed = append(s.sealed, s.out.take(nil))
+	}
+}
+
+// sealedBytes returns the total size of the sealed frames. s.mu must be held.
+func (s *stream) sealedBytes() (n int) {
+	for _, b := range s.sealed {
+		n += len(b)
+	}
+	return n
+}
+
+// recycle returns the operation to its pool. The request is not reset, because decoding the next
+// request overwrites the old contents.
+func (o *operation) recycle() {
+	o.reset.Reset()
+	op := &o.sub.Op
+	op.Key, op.IdempotencyKey, op.KeptFor, op.Origin, op.Session, op.Memo, op.Info = "", "", "", handles.Origin{}, handles.Session{}, nil, nil
+	o.stream, o.index, o.batched, o.waits, o.passage, o.revocable = nil, 0, false, false, handles.Passage{}, nil
+	o.spec.calls.Put(o)
+}
+
+// ErrCutOff is the error for operations that were never started because the reader panicked or the
+// stream ended.
+var ErrCutOff = failure.New(failure.Internal, "internal error; the operation was aborted before it started")
+
+func errUndecodable(err error) *failure.Error {
+	return failure.New(failure.InvalidField, "cannot decode request: %v", err)
+}
+
+func errNoSession(shard uint32) *failure.Error {
+	return failure.New(failure.SessionExpired, "the stream has no session for shard %d", shard)
+}
+
+func errNoMethod(ref uint32) *failure.Error {
+	return failure.New(failure.UnknownMethod, "method reference %d of this stream does not name a method of this node", ref)
+}
+
+// reply fails an operation that was not started.
+func (s *stream) reply(id uint64, index uint32, bytes int, e *failure.Error) {
+	s.mu.Lock()
+	s.out.replies = wire.AppendFailure(s.out.replies, id, index, e)
+	s.answered(bytes)
+}
+
+// startSpan starts the span of a stream's operation that carries a trace context. A node without a
+// tracer passes the context on unchanged.
+func (o *operation) startSpan() {
+	switch op, tracer := &o.sub.Op, o.stream.service.control.Tracer; {
+	case op.Method == handles.GrainPoll:
+		op.Info = tracing.Without(op.Info)
+	case tracer != nil && !tracing.Unsampled(op.Info):
+		o.span, op.Info = tracer.Serve(context.Background(), op.Info, op.Method, op.Request)
+	}
+}

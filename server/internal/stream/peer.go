@@ -1,0 +1,88 @@
+package stream
+
+import "github.com/quern-io/quern/failure"
+
+const (
+	// streamRefs is the maximum number of session references that a forwarding node may define on
+	// a stream.
+	streamRefs = 16_384
+	// peerOpens is the number of sessions per shard that another node may request in a minute. The
+	// limit is as high as the number of sessions that a shard can hold, because the other node
+	// already limits its own clients.
+	peerOpens = 8192
+)
+
+// forwardingPeer holds the state of a stream whose client is another node, which forwards the
+// operations of its own clients. Only the stream's reader goroutine uses this state.
+type forwardingPeer struct {
+	node string        // the node's name; empty for other clients
+	refs []*sessionRef // indexed by reference number
+}
+
+// Node implements wire.RequestVisitor.
+func (s *stream) Node(name string) error {
+	if !s.fromNode {
+		return s.service.control.NotNode()
+	}
+	s.peer.node = name
+	s.noteForwarder()
+	return nil
+}
+
+// refSession assigns a reference number to a session.
+func (s *stream) refSession(shard, ref uint32, id []byte) error {
+	if s.service.cfg.Peer == nil || s.peer.node == "" {
+		return failure.New(failure.InvalidField, "unexpected session reference %d: only cluster nodes may use session references", ref)
+	}
+	if ref > streamRefs {
+		return failure.New(failure.InvalidField, "session reference too large: %d, limit %d", ref, streamRefs)
+	}
+	for len(s.peer.refs) <= int(ref) {
+		s.peer.refs = append(s.peer.refs, nil)
+	}
+	s.service.sessions.release(s.peer.refs[ref])
+	s.peer.refs[ref] = nil
+	if len(id) > 0 {
+		s.peer.refs[ref] = s.service.sessions.take(shard, string(id))
+	}
+	return nil
+}
+
+// session returns the session for an operation on the given shard. It returns nil if ref names no
+// session, or a session of another shard.
+func (s *stream) session(shard, ref uint32) *sessionRef {
+	switch {
+	case ref == 0:
+		return s.shardState(shard).session
+	case int(ref) < len(s.peer.refs):
+		if n := s.peer.refs[ref]; n != nil && n.shard == shard {
+			return n
+		}
+	}
+	return nil
+}
+
+// mayOpen returns the number of sessions that the stream may request in a minute.
+func (s *stream) mayOpen() uint32 {
+	if s.peer.node != "" && s.service.cfg.Peer != nil {
+		return peerOpens * s.service.backend.Shards()
+	}
+	return streamOpens * s.service.backend.Shards()
+}
+
+// opener returns the function that opens sessions for this stream. If the stream's client is
+// another node, that function does not forward the request again. The method closer works in the
+// same way for closing sessions.
+func (s *stream) opener() func(uint32, func(string, uint64, error)) {
+	if s.peer.node != "" && s.service.cfg.Peer != nil {
+		return s.service.cfg.Peer.OpenSessionHere
+	}
+	return s.service.backend.OpenSession
+}
+
+func (s *stream) closer() func(uint32, string, func(uint64, error)) {
+	if s.peer.node != "" && s.service.cfg.Peer != nil {
+		return s.service.cfg.Peer.CloseSessionHere
+	}
+	return s.service.backend.CloseSession
+}

@@ -1,0 +1,282 @@
+package stream
+
+import (
+	"errors"
+	"runtime"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire"
+)
+
+// Method implements wire.RequestVisitor.
+func (s *stream) Method(ref uint32, procedure string) error {
+	if ref == 0 || ref > streamMethods {
+		return failure.New(failure.InvalidField, "invalid method reference %d: must be 1 to %d", ref, streamMethods)
+	}
+	for len(s.methods) <= int(ref) {
+		s.methods = append(s.methods, nil)
+	}
+	// An unknown method is not an error here. The operations that use the method fail instead.
+	m := s.service.cfg.Methods[procedure]
+	s.methods[ref] = m
+	s.mayWait = s.mayWait || m != nil && m.method.Waits
+	return nil
+}
+
+// Session implements wire.RequestVisitor.
+func (s *stream) Session(shard, ref uint32, id []byte, closing bool) error {
+	if shard >= s.service.backend.Shards() {
+		return failure.New(failure.InvalidField, "shard %d does not exist", shard)
+	}
+	if len(id) != 0 && len(id) != sessionIDBytes {
+		return failure.New(failure.InvalidField, "invalid session ID: %d bytes, want %d", len(id), sessionIDBytes)
+	}
+	if ref != 0 && !closing {
+		return s.refSession(shard, ref, id)
+	}
+	name, present := string(id), &s.shardState(shard).session
+	if !closing {
+		s.service.sessions.release(*present)
+		*present = nil
+		if name != "" {
+			*present = s.service.sessions.take(shard, name)
+		}
+		return nil
+	}
+	if name == "" && *present != nil {
+		name = (*present).ID
+	}
+	if ref == 0 {
+		s.service.sessions.release(*present)
+		*present = nil
+	}
+	if refused := s.begin(0); refused != nil {
+		return refused
+	}
+	if refused := s.check(access.Known, nil); refused != nil {
+		s.sessionDone(shard, name, true, refused)
+		return nil
+	}
+	s.closer()(shard, name, func(_ uint64, err error) { s.sessionDone(shard, name, true, err) })
+	return nil
+}
+
+// Open implements wire.RequestVisitor.
+func (s *stream) Open(shard uint32) error {
+	if shard >= s.service.backend.Shards() {
+		return failure.New(failure.InvalidField, "shard %d does not exist", shard)
+	}
+	if refused := s.begin(0); refused != nil {
+		return refused
+	}
+	if s.who != nil {
+		s.opening = append(s.opening, shard)
+		return nil
+	}
+	s.openSession(shard)
+	return nil
+}
+
+// openSession opens a session, unless the client has exceeded its rate limit.
+func (s *stream) openSession(shard uint32) {
+	if since := s.now.Sub(s.opensFrom); since > time.Minute {
+		s.opens, s.opensFrom = 0, s.now
+	}
+	if s.opens++; s.opens > s.mayOpen() {
+		s.refused++
+		s.sessionDone(shard, "", false, errManySessions)
+		return
+	}
+	s.opener()(shard, func(id string, _ uint64, err error) { s.sessionDone(shard, id, false, err) })
+}
+
+// gathered is a list of operations, oldest first.
+type gathered struct {
+	first, last *op.Submission
+	n           int
+}
+
+// gather adds an operation to its shard's queue. The queues are submitted when enough operations
+// have accumulated or the frame ends. At most streamBurst operations are queued for one shard, so
+// that other clients of the shard are not kept waiting.
+//
+// Gathering matters for operations that clients do not batch, such as the writes with idempotency
+// keys that clients of earlier releases send.
+func (s *stream) gather(shard uint32, o *op.Submission) {
+	l := s.gathered.at(shard)
+	if l.first == nil {
+		l.first = o
+		s.shards = append(s.shards, shard)
+	} else {
+		l.last.Next = o
+	}
+	l.last = o
+	l.n++
+	s.held++
+	if o.Op.Method.Many {
+		s.held += streamMany - 1
+	}
+	if s.held >= streamGather || l.n >= streamBurst {
+		s.submit()
+	}
+}
+
+// submit submits the gathered operations one shard at a time, so that each shard's data stays in
+// the CPU caches. If replies can be large, submit waits for buffer space between shards.
+func (s *stream) submit() {
+	for _, shard := range s.shards {
+		if s.large {
+			s.awaitReplies()
+		}
+		l := s.gathered.at(shard)
+		first, n := l.first, l.n
+		*l = gathered{}
+		s.submitList(first)
+		s.yield(n)
+	}
+	s.shards, s.held, s.large = s.shards[:0], 0, false
+}
+
+// submitList submits a list of operations on one shard.
+func (s *stream) submitList(first *op.Submission) {
+	if s.service.lists != nil {
+		s.service.lists.SubmitList(first)
+		return
+	}
+	defer func() { failList(first, ErrCutOff) }() // fails the remaining operations if the backend panics
+	for first != nil {
+		o := first
+		first, o.Next = o.Next, nil
+		s.service.backend.Submit(&o.Op, o.Deadline, o.Done)
+	}
+}
+
+// failList fails a list of operations that were not submitted.
+func failList(first *op.Submission, e *failure.Error) {
+	for first != nil {
+		o := first
+		first, o.Next = o.Next, nil
+		o.Done.Completed(0, e)
+	}
+}
+
+// awaitReplies waits until the buffers have room for more replies. It waits only for buffered
+// replies to be sent or for the stream to end, never for an operation.
+func (s *stream) awaitReplies() {
+	s.mu.Lock()
+	for !s.ended && s.out.len()+s.sealedBytes() > streamBytes {
+		s.stall()
+	}
+	s.stalled = false
+	s.mu.Unlock()
+}
+
+// drop fails the operations that were gathered but not submitted.
+func (s *stream) drop(e *failure.Error) {
+	for _, shard := range s.shards {
+		l := s.gathered.at(shard)
+		first := l.first
+		*l = gathered{}
+		failList(first, e)
+	}
+	s.shards = nil
+}
+
+// yield lets other goroutines run from time to time. The argument is the number of operations
+// processed since the last call.
+func (s *stream) yield(steps int) {
+	if s.steps += steps; s.steps < streamBurst {
+		return
+	}
+	s.steps = 0
+	now := time.Now()
+	if s.service.streams.Load() == 1 && now.Sub(s.turn) <= streamTurn {
+		return
+	}
+	s.flushEarly(now, streamCork)
+	runtime.Gosched()
+	s.turn = time.Now()
+}
+
+// yieldAfter adds the time spent on a frame to s.worked, and yields once the total reaches
+// streamTurn. Most streams block after a frame anyway to wait for the next frame, but a client
+// that sends continuously must not monopolize the processor.
+func (s *stream) yieldAfter(after time.Duration) {
+	if s.worked += after; s.worked < streamTurn {
+		return
+	}
+	runtime.Gosched()
+	s.worked, s.steps, s.turn = 0, 0, time.Now()
+}
+
+// errManySessions is returned if a stream exceeds its rate limit for opening sessions.
+var errManySessions = failure.New(failure.Overloaded, "too many sessions requested on this stream; a client needs only one per shard").After(10 * time.Second)
+
+// errEnded stops the processing of a frame after its stream has ended.
+var errEnded = errors.New("server: the stream has ended")
+
+func (s *stream) sessionDone(shard uint32, id string, closed bool, err error) {
+	var e *failure.Error
+	if err != nil {
+		e = s.failure(err)
+	}
+	s.mu.Lock()
+	s.out.sessions = wire.AppendSessionAnswer(s.out.sessions, shard, id, closed, e)
+	s.answered(0)
+}
+
+// Ping implements wire.RequestVisitor.
+func (s *stream) Ping(n uint64) error {
+	s.mu.Lock()
+	s.out.last = wire.AppendPong(s.out.last[:0], n)
+	s.mu.Unlock()
+	return nil
+}
+
+// answered accounts for a reply that was added to the buffers, and wakes the writer if necessary.
+// s.mu must be held, and this method unlocks it.
+func (s *stream) answered(bytes int) { s.answeredSome(1, bytes) }
+
+// answeredSome is like answered for the replies to n operations.
+func (s *stream) answeredSome(n, bytes int) {
+	s.pending -= n
+	s.unsent += n
+	s.bytes -= bytes
+	if s.ended {
+		s.out, s.sealed = outgoing{}, nil
+	}
+	wake := !s.corked && !s.sending
+	s.mu.Unlock()
+	if wake {
+		s.wakeWriter()
+	}
+}
+
+// origin sends the client the owner and epoch of a shard, unless the client already has that
+// information. s.mu must be held.
+func (s *stream) origin(o *handles.Origin) {
+	if o.Node == "" || o.Epoch == 0 {
+		return
+	}
+	if !s.shardStates.has(o.Shard) { // the stream has no state for the shard that replied, and only the reader may allocate that state
+		if len(s.out.replies) > 0 {
+			s.sealed = append(s.sealed, s.out.take(nil))
+		}
+		s.out.origins = wire.AppendOrigin(s.out.origins, o.Shard, o.Epoch, o.Node)
+		return
+	}
+	announced := &s.shardStates.at(o.Shard).announced
+	if *announced == o.Epoch {
+		return
+	}
+	if *announced != 0 && len(s.out.replies) > 0 {
+		// Replies from the previous epoch must be sent before the new origin.
+		s.sealed = append(s.sealed, s.out.take(nil))
+	}
+	*announced = o.Epoch
+	s.out.origins = wire.AppendOrigin(s.out.origins, o.Shard, o.Epoch, o.Node)
+}

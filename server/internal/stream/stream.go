@@ -1,0 +1,343 @@
+package stream
+
+import (
+	"cmp"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+)
+
+const (
+	// streamWindow is the maximum number of operations on a stream that are unanswered or whose
+	// replies have not been handed to the transport.
+	streamWindow = 4096
+	// streamMinShare is the number of operations that a stream may always have in flight, even on
+	// a heavily loaded node.
+	streamMinShare = 64
+	// streamBytes limits the total size of a stream's requests in flight and buffered replies. A
+	// single operation is always accepted, regardless of its size.
+	streamBytes = 4 << 20
+	// streamMethods is the maximum number of method references on a stream.
+	streamMethods = 1024
+	// streamOpens is the number of sessions per shard that a stream may request in a minute.
+	streamOpens = 4
+	// streamBurst is the number of operations that a stream decodes or starts before it yields the
+	// processor. If the node has only one stream, that stream runs for at least streamTurn before
+	// yielding, because each yield costs a wake-up.
+	streamBurst = 64
+	streamTurn  = 100 * time.Microsecond
+	// streamCork limits how long replies are held back while a frame is processed. A client that
+	// receives nothing for a second or more assumes that the node is dead.
+	streamCork = 50 * time.Millisecond
+	// batchCork replaces streamCork while batches are run. batchCork is shorter, so that a
+	// caller gets its replies early and can prepare its next batch while the node runs the batches
+	// of other callers.
+	batchCork = 200 * time.Microsecond
+	// streamGather is the number of operations that are decoded before they are submitted. The
+	// number is large enough that several operations share a shard, and small enough that the
+	// operations stay in the CPU caches. A multi-key operation counts as streamMany operations.
+	streamGather = 512
+	streamMany   = 8
+	// sessionIDBytes is the length of a session ID.
+	sessionIDBytes = 16
+	// keptBuffer is the capacity of the largest buffer that a stream keeps for reuse.
+	keptBuffer = 64 << 10
+)
+
+// A stream serves one client's stream. One goroutine, the reader, reads frames and starts their
+// operations. Whichever goroutine completes an operation appends the reply to the stream's buffers.
+// The reader flushes the buffers at the end of a frame, when most of the frame's operations have
+// completed. A second goroutine, the writer, sends the replies that arrive later.
+type stream struct {
+	service *Service
+	frames  wire.Stream
+	// most is the maximum number of unanswered requests: the client's window, plus one request to open
+	// and one to close a session for each shard.
+	most int
+	// The fields from here to mu belong to the reader.
+	methods     []*Method            // indexed by reference number
+	shardStates perShard[shardState] // pages are allocated under mu
+	peer        forwardingPeer
+	streamAccess
+	streamInfo
+	fromNode bool          // the client may act as a node
+	now      time.Time     // when the current frame was read
+	steps    int           // operations since the reader last yielded
+	turn     time.Time     // when the reader last yielded
+	worked   time.Duration // time spent on frames since yieldAfter last yielded
+	flushed  time.Time     // when replies last had a chance to be sent
+	// The field "asked" counts all requests in the current frame. The field "waited" counts only
+	// the operations that may wait, and the field "refused" counts only the rejected requests to
+	// open a session.
+	asked, waited, refused int
+	mayWait                bool // the stream has registered a method that may wait
+	empty, burst           frameCount
+	// opens counts the sessions requested since opensFrom.
+	opens     uint32
+	opensFrom time.Time
+	// gathered holds the operations of the current frame that have not been submitted yet, by
+	// shard. The field shards lists the shards that have such operations.
+	gathered perShard[gathered]
+	shards   []uint32
+	held     int  // number of gathered operations, weighted as described at streamGather
+	large    bool // a gathered operation may have a large reply
+	credit   credit
+	incoming *wire.Batch // the batch that is being decoded; nil while the stream is idle
+	batched  int         // commands of batches since the reader last checked whether to send replies
+	// This field is set from the moment that the limiter counts a call until an operation becomes
+	// responsible for releasing the call from the limiter. If the reader panics during that time,
+	// cutOff releases the call.
+	admitted admission
+
+	buffer []byte // belongs to the goroutine that is sending
+
+	wake chan struct{} // capacity 1; signals that there is something to send
+	room chan struct{} // capacity 1; signals that the reader may continue
+	read chan error    // receives the reader's result when it exits
+	lazyWriter
+
+	mu sync.Mutex // guards the fields below
+	// The field "pending" counts unanswered operations, and the field "unsent" counts the replies
+	// in the buffers.
+	pending, unsent int
+	bytes           int // total request size of the pending operations
+	// waits maps the ID of each operation that may wait to the function that cancels the operation.
+	// These operations are not counted in the field "pending".
+	waits    map[uint64]func(final bool)
+	polls    pollReplies
+	deferred deferredOps
+	out      outgoing
+	sealed   [][]byte // complete frames, which are sent before the contents of s.out
+	corked   bool     // the reader is about to add more replies
+	stalled  bool     // the reader is waiting for room
+	sending  bool     // a goroutine is sending the previous contents of the buffers
+	leaving  bool     // the writer is waiting for the operations in flight before exiting
+	tally    tally
+	ended    bool
+}
+
+// An admission records how the limiter has counted a call.
+type admission uint8
+
+const (
+	admittedNone admission = iota
+	admittedNormal
+	admittedWaits // counted as a call that may wait
+)
+
+// shardState holds a stream's state for one shard. The fields are kept together because every
+// operation needs all of the fields.
+type shardState struct {
+	session   *sessionRef // the stream's own session for the shard; belongs to the reader
+	announced uint64      // the last epoch sent to the client; guarded by mu
+}
+
+// shardState returns the stream's state for a shard, allocating the state if necessary. Only the
+// reader may call this method, and must call it before starting an operation on the shard.
+func (s *stream) shardState(shard uint32) *shardState {
+	if !s.shardStates.has(shard) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+	}
+	return s.shardStates.at(shard)
+}
+
+// perShard holds a small value for each shard, in pages that are allocated on demand.
+type perShard[T any] struct{ pages [][]T }
+
+const pageShards = 256
+
+// has reports whether the page for a shard has been allocated.
+func (p *perShard[T]) has(shard uint32) bool {
+	page := int(shard / pageShards)
+	return page < len(p.pages) && p.pages[page] != nil
+}
+
+func (p *perShard[T]) at(shard uint32) *T {
+	page := int(shard / pageShards)
+	for len(p.pages) <= page {
+		p.pages = append(p.pages, nil)
+	}
+	if p.pages[page] == nil {
+		p.pages[page] = make([]T, pageShards)
+	}
+	return &p.pages[page][shard%pageShards]
+}
+
+// end marks the stream as ended. It wakes the reader in case the reader is waiting for room, and
+// cancels the waiting operations.
+func (s *stream) end() {
+	s.mu.Lock()
+	s.ended = true
+	s.resumeDeferred()
+	s.signal(s.room)
+	s.cancelWaits()
+}
+
+func (s *stream) hello() error {
+	if s.service.backend.Shards() == 0 { // the node is waiting for its store, and the client will reconnect
+		return refuse(failure.New(failure.StoreUnavailable, "%v", s.service.backend.Ready()))
+	}
+	var cluster []byte
+	var storeCopy string
+	if s.service.cfg.Peer != nil {
+		cluster, storeCopy = s.service.cfg.Peer.ClusterID(), s.service.cfg.Peer.StoreCopy()
+	}
+	var err error
+	s.out.origins, err = wire.AppendHello(s.out.origins, &quernv1.StreamHello{
+		Node: s.service.backend.Name(), Shards: s.service.backend.Shards(),
+		Window: streamWindow, MaxFrameBytes: uint32(s.service.cfg.MaxFrame),
+		Columns: true, ColumnPuts: s.service.takesPuts(), ClusterId: cluster, StoreCopy: storeCopy, Polls: true,
+		Batches: s.service.commands != nil, WideBatches: s.service.commands != nil,
+	})
+	s.wakeWriter()
+	return err
+}
+
+// signal sends on c without blocking, because one pending signal is enough.
+func (*stream) signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// readAll reads frames until the stream ends. It recovers from panics, because a bug must not
+// crash the process. After a panic, the client gets no replies to the operations in flight.
+func (s *stream) readAll() (err error) {
+	finished := false
+	defer func() {
+		if !finished {
+			err = s.cutOff(recover())
+		}
+	}()
+	err = s.readFrames()
+	finished = true
+	return err
+}
+
+// cutOff ends a stream whose reader has panicked. A nil reason means that the reader has not
+// panicked, but is exiting because a handler that the reader was running has called
+// runtime.Goexit.
+func (s *stream) cutOff(reason any) error {
+	e := s.panicked(cmp.Or[any](reason, "the goroutine exited through runtime.Goexit"))
+	if s.admitted != admittedNone {
+		s.service.limiter.Leave(s.admitted == admittedWaits)
+	}
+	s.drop(e)
+	s.cork(false) // the writer flushes the buffers on learning that the reader has ended
+	err := refuse(e)
+	if reason == nil {
+		s.read <- err // readAll will not return, so deliver the reader's result here
+		s.wakeWriter()
+		if s.notifier != nil {
+			err = <-s.result
+		}
+	}
+	return err
+}
+
+// readFrames reads one frame at a time and starts its operations.
+func (s *stream) readFrames() error {
+	for {
+		if !s.waitForRoom(0) {
+			return nil
+		}
+		b, err := s.frames.Recv()
+		if err != nil {
+			return err
+		}
+		if len(b) > s.service.cfg.MaxFrame {
+			return refuse(admit.TooLarge(s.service.cfg.MaxFrame))
+		}
+		s.now = time.Now()
+		s.flushed, s.asked, s.waited, s.refused = s.now, 0, 0, 0
+		s.noteForwarder()
+		s.cork(true)
+		err = wire.ReadRequest(b, s)
+		s.openLate()
+		s.submit()
+		s.cork(false)
+		if err == errOverWindow { //nolint:errorlint // begin returns it unwrapped
+			s.wait(overWindowPause)
+		}
+		if err != nil {
+			return refuse(refusal(err))
+		}
+		if err := s.flush(); err != nil {
+			return err
+		}
+		if s.asked == s.refused {
+			s.throttleEmpty()
+		}
+		s.throttleRefused()
+		s.throttleBurst()
+		s.yieldAfter(time.Since(s.now))
+	}
+}
+
+// refusal returns the error that ends a stream because of a bad frame.
+func refusal(err error) *failure.Error {
+	if e, ok := errors.AsType[*failure.Error](err); ok {
+		return e
+	}
+	return failure.New(failure.InvalidField, "invalid frame: %v", err)
+}
+
+// refuse returns the error with which a stream ends for the given reason.
+func refuse(e *failure.Error) error { return wire.Status(e).Err() }
+
+// failure converts any error to the failure that the client sees.
+func (s *stream) failure(err error) *failure.Error {
+	return s.service.control.Failure(s.frames.Context(), quernv1.GrainService_Stream_FullMethodName, err)
+}
+
+// panicked is like failure for a recovered panic.
+func (s *stream) panicked(value any) *failure.Error {
+	return s.service.control.Panicked(s.frames.Context(), quernv1.GrainService_Stream_FullMethodName, value)
+}
+
+// waitForRoom waits until another operation may be started, and returns false if the stream has ended.
+// own is the number of operations that the caller has already counted as pending.
+func (s *stream) waitForRoom(own int) bool {
+	s.mu.Lock()
+	for !s.ended && s.full(own) {
+		if len(s.shards) > 0 {
+			s.mu.Unlock()
+			s.submit() // gathered operations must run before they can free any room
+			s.mu.Lock()
+			continue
+		}
+		s.stall()
+	}
+	s.stalled = false
+	ended := s.ended
+	s.mu.Unlock()
+	return !ended
+}
+
+// stall lets the writer send, and waits until the writer has sent something or the stream has
+// ended. s.mu must be held, and is released while waiting.
+func (s *stream) stall() {
+	s.stalled = true
+	corked := s.corked
+	s.corked = false
+	s.mu.Unlock()
+	s.wakeWriter()
+	<-s.room
+	s.mu.Lock()
+	s.corked = corked
+}
+
+// full reports whether the stream has no room for another operation. The argument is the number of
+// pending operations that belong to the caller, which are left out of the count. s.mu must be
+// held.
+func (s *stream) full(own int) bool {
+	n := s.pending + s.unsent - own
+	return n >= s.most && s.unsent > 0 || n > 0 && s.bytes+s.out.len()+s.sealedBytes() > streamBytes || n >= streamMinShare && n >= s.service.share()
+}

@@ -1,0 +1,11 @@
+// Package web serves a node over HTTP. [Routes] serves methods as JSON, Connect and gRPC-Web, and feeds
+// and watches also as server-sent events. [Routes.Site] adds what the node's own listener needs: the
+// console, the metrics, the probes, and the checks of origins and hosts.
+//
+// Request bodies are protobuf JSON, in any text encoding that package textfile reads. The value of
+// a map entry is base64, and the field "text" holds the same value as a plain string. A body is
+// treated as JSON only if its Content-Type says so. A body with a content type that any web page
+// could send, such as a form, is rejected with status 415.
+//
+// Every watch writes through a responseStream, which ends the response of a client that stops reading.
+package web

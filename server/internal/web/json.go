@@ -1,0 +1,113 @@
+package web
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/textfile"
+)
+
+// jsonCodec is a protojson codec that differs from Connect's own in four ways:
+//
+//   - It writes fields with zero values.
+//   - It rejects unknown fields by name, because a misspelled idempotency key field would
+//     otherwise let a retry be applied twice.
+//   - It accepts a body in any encoding that package textfile reads.
+//   - It also represents the value of a map entry as text.
+type jsonCodec struct{ name string }
+
+// jsonNames are the names that Connect uses for JSON.
+var jsonNames = []string{"json", "json; charset=utf-8"}
+
+// sharedMessage is an event for many watchers, which caches its encodings.
+type sharedMessage interface {
+	Encoded(encoding string, encode func(proto.Message) ([]byte, error)) ([]byte, error)
+}
+
+// Name implements connect.Codec.
+func (c jsonCodec) Name() string { return c.name }
+
+// Marshal implements connect.Codec. The output has no white space, which protojson would insert at
+// random.
+func (c jsonCodec) Marshal(message any) ([]byte, error) {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return nil, fmt.Errorf("server: %T is not a protobuf message", message)
+	}
+	if m, ok := m.(sharedMessage); ok {
+		return m.Encoded("json", marshalJSON)
+	}
+	return marshalJSON(m)
+}
+
+func marshalJSON(m proto.Message) ([]byte, error) {
+	raw, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(withText(m))
+	if err != nil {
+		return nil, fmt.Errorf("server: encode %T as JSON: %w", m, err)
+	}
+	return compact(raw), nil
+}
+
+// compact removes white space from JSON in place. Unlike json.Compact, compact skips each string
+// in one step, and strings make up most of a large reply.
+func compact(b []byte) []byte {
+	out := b[:0]
+	for inside := false; len(b) > 0; inside = !inside {
+		n := bytes.IndexByte(b, '"') + 1
+		if n == 0 {
+			n = len(b)
+		}
+		for inside && escaped(b[:n-1]) {
+			n += bytes.IndexByte(b[n:], '"') + 1
+		}
+		if inside {
+			out = append(out, b[:n]...)
+		} else {
+			for _, c := range b[:n] {
+				if c > ' ' {
+					out = append(out, c)
+				}
+			}
+		}
+		b = b[n:]
+	}
+	return out
+}
+
+// escaped reports whether s, the start of a JSON string, ends with a backslash that escapes the
+// next byte.
+func escaped(s []byte) bool {
+	return (len(s)-len(bytes.TrimRight(s, `\`)))%2 == 1
+}
+
+// Unmarshal implements connect.Codec. Most requests are plain protojson in UTF-8, so Unmarshal
+// tries that form first, and handles other encodings and text values only if protojson fails.
+func (c jsonCodec) Unmarshal(data []byte, message any) error {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return fmt.Errorf("server: %T is not a protobuf message", message)
+	}
+	if protojson.Unmarshal(data, m) == nil {
+		return nil
+	}
+	body, err := textfile.UTF8(data)
+	if err != nil {
+		return err
+	}
+	if len(bytes.TrimSpace(body)) == 0 {
+		return errors.New("empty body: expected a JSON object, such as {}")
+	}
+	if body, err = textAsValue(body, m.ProtoReflect().Descriptor()); err != nil {
+		return err
+	}
+	err = protojson.Unmarshal(body, m)
+	if err != nil && strings.Contains(err.Error(), "bytes field value") {
+		return fmt.Errorf("%w: bytes must be base64 in JSON; use the field text for a plain string", err)
+	}
+	return err
+}

@@ -1,0 +1,154 @@
+package web
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// withText fills in the text fields of the map values in a reply that is about to be encoded as
+// JSON. A reply belongs to one call and is modified in place, whereas an event is shared and is
+// copied first.
+//
+// Requests have no text field in the schema, and accept "text" only in JSON, as another way to
+// write the value. If the schema had such a field, an older node would ignore it in a gRPC request
+// and store an empty value.
+func withText(m proto.Message) proto.Message {
+	switch m := m.(type) {
+	case *quernv1.MapServiceGetResponse:
+		m.Text = textOf(m)
+	case *quernv1.TransactionServiceCommitResponse:
+		for _, r := range m.GetResults() {
+			if a := r.GetMapGet(); a != nil {
+				a.Text = textOf(a)
+			}
+		}
+	case interface{ GetKeys() []*quernv1.ListedKey }:
+		for _, k := range m.GetKeys() {
+			if a := k.GetMap(); a != nil {
+				a.Text = textOf(a)
+			}
+		}
+	case *quernv1.MapServiceWatchResponse:
+		if m.GetEvent() != nil {
+			m = proto.CloneOf(m)
+			m.Event.Text = textOf(m.GetEvent())
+			return m
+		}
+	}
+	return m
+}
+
+// textOf returns an entry's value as a string, or nil if the entry does not exist or its value is
+// not valid UTF-8.
+func textOf(entry interface {
+	GetValue() []byte
+	GetFound() bool
+},
+) *string {
+	if !entry.GetFound() || !utf8.Valid(entry.GetValue()) {
+		return nil
+	}
+	return new(string(entry.GetValue()))
+}
+
+var errValueTwice = errors.New("the value is set more than once: set either value (base64) or text")
+
+// textAsValue rewrites a JSON object of message type m, replacing the "text" field of each map
+// entry with the equivalent base64 "value" field. Malformed input is returned in a form that
+// protojson also rejects.
+func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error) {
+	d := json.NewDecoder(bytes.NewReader(object))
+	if open, err := d.Token(); err != nil || open != json.Delim('{') {
+		return object, nil //nolint:nilerr // protojson reports the error with its position
+	}
+	entry := m.ParentFile() == quernv1.File_quern_v1_map_proto && m.Fields().ByName("value") != nil
+	out, valued := []byte{'{'}, false
+	for d.More() {
+		var value json.RawMessage
+		token, err := d.Token()
+		if err == nil {
+			err = d.Decode(&value)
+		}
+		name, named := token.(string)
+		if err != nil || !named {
+			return object, nil //nolint:nilerr // as above
+		}
+		if entry && (name == "value" || name == "text") {
+			if string(value) == "null" {
+				continue // null is the same as an absent field
+			}
+			if valued {
+				return nil, errValueTwice
+			}
+			valued = true
+			if name == "text" {
+				name = "value"
+				value, err = base64Of(value)
+			}
+		} else {
+			value, err = textInside(value, fieldOf(m, name))
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(out) > 1 {
+			out = append(out, ',')
+		}
+		out = append(append(append(out, quoted(name)...), ':'), value...)
+	}
+	return append(out, object[d.InputOffset():]...), nil
+}
+
+// quoted returns s as a JSON string.
+func quoted(s string) []byte {
+	b, _ := json.Marshal(s)
+	return b
+}
+
+// fieldOf returns the field of m with the given JSON or protobuf name, or nil if there is none.
+func fieldOf(m protoreflect.MessageDescriptor, name string) protoreflect.FieldDescriptor {
+	if f := m.Fields().ByJSONName(name); f != nil {
+		return f
+	}
+	return m.Fields().ByTextName(name)
+}
+
+// textInside applies textAsValue to the messages in a field, if the field contains messages.
+func textInside(value json.RawMessage, f protoreflect.FieldDescriptor) (json.RawMessage, error) {
+	if f == nil || f.Message() == nil {
+		return value, nil
+	}
+	if !f.IsList() {
+		return textAsValue(value, f.Message())
+	}
+	var items []json.RawMessage
+	if err := json.Unmarshal(value, &items); err != nil {
+		return value, nil //nolint:nilerr // as above
+	}
+	for i, item := range items {
+		var err error
+		if items[i], err = textAsValue(item, f.Message()); err != nil {
+			return nil, err
+		}
+	}
+	return json.Marshal(items)
+}
+
+// base64Of converts a JSON string to a JSON string that holds the same bytes in base64.
+func base64Of(text json.RawMessage) (json.RawMessage, error) {
+	var s wrapperspb.StringValue
+	if err := protojson.Unmarshal(text, &s); err != nil {
+		return nil, fmt.Errorf("the field text must be a string: %w", err)
+	}
+	return json.Marshal([]byte(s.GetValue()))
+}

@@ -1,0 +1,82 @@
+package web
+
+import (
+	"mime"
+	"net/http"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// jsonType is the media type of JSON.
+const jsonType = "application/json"
+
+// typed rejects a request with an explanatory error if the request is not a POST or has a content
+// type that Connect does not serve. Any web page can send a body with no content type or a form
+// content type to any address without a CORS preflight, so JSON must be declared explicitly.
+func typed(service http.Handler) http.Handler {
+	refused := connectFailure(failure.New(failure.InvalidField,
+		"call methods with POST, a JSON object as the body, and the header Content-Type: application/json "+
+			"(curl -H 'Content-Type: application/json' -d '{…}'); a missing or different content type is rejected because any web page could send such a request; "+
+			"to follow a feed or watch a read method, use GET with the header Accept: "+eventsType))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method != http.MethodPost:
+			if w.Header().Get("Allow") == "" {
+				w.Header().Set("Allow", http.MethodPost)
+			}
+			_ = errorWriter.Write(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
+		case !served(r.Header):
+			w.Header().Set("Accept-Post", jsonType)
+			_ = errorWriter.Write(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)
+		default:
+			service.ServeHTTP(withReason{w}, r)
+		}
+	})
+}
+
+// served reports whether Connect serves a request with these headers. The only JSON charset that
+// Connect recognizes is UTF-8, so this function removes other parameters from the header. The
+// codec detects the encoding from the body itself.
+func served(h http.Header) bool {
+	header := h.Get("Content-Type")
+	if header == jsonType {
+		return true
+	}
+	kind, parameters, err := mime.ParseMediaType(header)
+	if err != nil {
+		return false
+	}
+	if kind != jsonType {
+		return kind == "application/proto" || strings.HasPrefix(kind, "application/connect+") || strings.HasPrefix(kind, "application/grpc")
+	}
+	charset := strings.ToLower(parameters["charset"])
+	if charset != "utf-8" || len(parameters) > 1 {
+		h.Set("Content-Type", jsonType)
+	}
+	return charset == "" || charset == "us-ascii" || strings.HasPrefix(charset, "utf-")
+}
+
+// withReason adds the reason header to the 400 responses that Connect generates itself for
+// requests that Connect cannot decode.
+type withReason struct{ http.ResponseWriter }
+
+// WriteHeader implements http.ResponseWriter.
+func (w withReason) WriteHeader(status int) {
+	if status == http.StatusBadRequest && w.Header()[httpReason] == nil {
+		w.Header()[httpReason] = []string{failure.InvalidField.String()}
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Unwrap returns the underlying writer, for use by http.ResponseController.
+func (w withReason) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// withStatus overrides the status code of a response.
+type withStatus struct {
+	http.ResponseWriter
+	status int
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (w withStatus) WriteHeader(int) { w.ResponseWriter.WriteHeader(w.status) }

@@ -1,0 +1,144 @@
+package web
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Clients in any language can call user-defined kinds through the stubs generated for their own
+// services. The procedure is /Kind/Method, and the grain's key is in the metadata. Requests pass
+// through as bytes and are decoded by the shard's owner, so the receiving node does not need to
+// know the kind.
+
+// rawMessage is an encoded message of a user-defined type.
+type rawMessage struct {
+	bytes []byte
+	json  bool
+}
+
+// ownKinds serves POST /Kind/Method as JSON, Connect or gRPC-Web, serves GET /Kind/name as server-sent
+// events, and passes all other requests to next. It submits every method as a write, because only a
+// node that has the kind can tell whether the method is a read.
+func (rt *Routes) ownKinds(next http.Handler) http.Handler {
+	write, events := rt.endpoint(handles.GrainWrite), rt.endpoint(eventsMethod)
+	options := slices.Clone(rt.options)
+	for _, name := range append([]string{"proto"}, jsonNames...) {
+		options = append(options, connect.WithCodec(rawCodec(name)))
+	}
+	handler := typed(connect.NewUnaryHandlerSimple("", func(ctx context.Context, in *rawMessage) (*rawMessage, error) {
+		to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+		if to.err != nil {
+			return nil, write.Transport.Fail(ctx, to.err)
+		}
+		command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
+		command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
+		if in.json {
+			command.Encoding, command.Strict = quernv1.Encoding_ENCODING_JSON, true
+		}
+		out, err := rt.cfg.Command(ctx, write, command)
+		if err != nil {
+			return nil, err
+		}
+		return &rawMessage{bytes: out.GetReply()}, nil
+	}, options...))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch _, _, own := wire.OwnKind(r.URL.Path); {
+		case !own:
+			next.ServeHTTP(w, r)
+		case rt.wantsEvents(r):
+			rt.sendEvents(events, w, r)
+		case r.Method != http.MethodPost:
+			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
+			handler.ServeHTTP(w, r) // refuses the request
+		default:
+			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))
+		}
+	})
+}
+
+// calledGrain holds the target of a call, parsed from the request's URL and headers.
+type calledGrain struct {
+	procedure, key, once string
+	err                  *failure.Error
+}
+
+func grainOf(r *http.Request) *calledGrain {
+	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header.Values(wire.HeaderIdempotencyKey), ",")}
+	encoded := r.Header.Values(wire.HeaderKey + "-bin")
+	for i, name := range encoded {
+		b, err := connect.DecodeBinaryHeader(name)
+		if err != nil {
+			to.err = failure.New(failure.InvalidKey, "metadata %s-bin is not base64: %v", wire.HeaderKey, err)
+			return to
+		}
+		encoded[i] = string(b)
+	}
+	inHeaders := slices.Concat(r.Header.Values(wire.HeaderKey), encoded)
+	inQuery, wrong := keysInQuery(r.Method, r.URL.RawQuery)
+	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
+		to.err = failure.New(failure.InvalidKey, "the URL's query is malformed: %v; percent-encode the grain's key (write '&' as %%26, '%%' as %%25 and ';' as %%3B)", wrong)
+		return to
+	}
+	to.key, to.err = wire.OnlyKey(inQuery, inHeaders)
+	return to
+}
+
+// keysInQuery returns the values of the parameter "key". It rejects a parameter without "=", which
+// is usually the rest of a key whose "&" was not escaped. Only a GET may have a cache buster.
+func keysInQuery(method, query string) ([]string, error) {
+	for parameter := range strings.SplitSeq(query, "&") {
+		if method == http.MethodGet && bareCacheBuster.MatchString(parameter) {
+			continue
+		}
+		if parameter != "" && !strings.Contains(parameter, "=") {
+			return nil, fmt.Errorf("parameter %.40q has no value", parameter)
+		}
+	}
+	values, err := url.ParseQuery(query)
+	return values["key"], err
+}
+
+// rawCodec passes messages through Connect without decoding them. The string value is the name of
+// the messages' encoding.
+type rawCodec string
+
+// Name implements connect.Codec.
+func (c rawCodec) Name() string { return string(c) }
+
+// Marshal implements connect.Codec.
+func (c rawCodec) Marshal(message any) ([]byte, error) {
+	if status, ok := message.(proto.Message); ok && c == "proto" { // gRPC and gRPC-Web encode errors with this codec
+		return proto.Marshal(status)
+	}
+	m, ok := message.(*rawMessage)
+	if !ok {
+		return nil, fmt.Errorf("server: cannot marshal %T: not a raw message", message)
+	}
+	return m.bytes, nil
+}
+
+// Unmarshal implements connect.Codec.
+func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
+	m, ok := message.(*rawMessage)
+	if !ok {
+		return fmt.Errorf("server: cannot unmarshal into %T: not a raw message", message)
+	}
+	if m.json = c != "proto"; m.json {
+		data, err = textfile.UTF8(data)
+	}
+	m.bytes = append([]byte(nil), data...)
+	return err
+}

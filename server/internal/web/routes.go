@@ -1,0 +1,183 @@
+package web
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
+)
+
+// These are the header names in canonical form.
+var (
+	httpNode   = http.CanonicalHeaderKey(wire.HeaderNode)
+	httpShard  = http.CanonicalHeaderKey(wire.HeaderShard)
+	httpEpoch  = http.CanonicalHeaderKey(wire.HeaderEpoch)
+	httpReason = http.CanonicalHeaderKey(wire.HeaderReason)
+	httpCode   = http.CanonicalHeaderKey(wire.HeaderCode)
+)
+
+// compressFrom is the minimum size of a reply that is compressed for clients that accept
+// compression. For smaller replies, compression costs more than it saves.
+const compressFrom = 1024
+
+// Config configures Routes. The fields without a comment are those of server.Config, with the defaults
+// applied.
+type Config struct {
+	// Control admits the requests.
+	Control *admit.Control
+	// Invoker runs the reads behind server-sent events.
+	Invoker handles.Invoker
+	// Command runs a method of a user-defined kind through the given endpoint.
+	Command func(context.Context, *admit.Endpoint, *quernv1.GrainCommand) (*quernv1.GrainReply, error)
+
+	APIs                    []kind.API
+	Watches                 func(kind, name string) bool
+	TimedCursors            func() bool
+	MaxMessageBytes         int
+	Heartbeat, WriteTimeout time.Duration
+}
+
+// Routes maps paths to methods. It always has the user-defined kinds and their OpenAPI document.
+// [Unary] and [Watch] add other methods, and then either Site or Mounted returns the handler.
+type Routes struct {
+	cfg     Config
+	mux     *http.ServeMux
+	options []connect.HandlerOption
+}
+
+// New returns the routes of the user-defined kinds.
+func New(cfg Config) *Routes {
+	rt := &Routes{cfg: cfg, mux: http.NewServeMux()}
+	rt.options = []connect.HandlerOption{boundedGzip(cfg.MaxMessageBytes), connect.WithCompressMinBytes(compressFrom)}
+	for _, name := range jsonNames {
+		rt.options = append(rt.options, connect.WithCodec(jsonCodec{name}))
+	}
+	rt.mux.Handle("GET /openapi.json", rt.needs(access.Known, rt.serveOpenAPI))
+	return rt
+}
+
+func (rt *Routes) endpoint(m *handles.Method) *admit.Endpoint {
+	return rt.cfg.Control.Endpoint(m, connectTransport{}, "http")
+}
+
+// Unary adds a method with one request and one reply. call must run it through the given endpoint.
+func Unary[Q, R any](rt *Routes, m *handles.Method, call func(context.Context, *admit.Endpoint, *Q) (*R, error)) {
+	e := rt.endpoint(m)
+	serve := func(ctx context.Context, in *Q) (*R, error) { return call(ctx, e, in) }
+	rt.mux.Handle(m.Procedure, typed(connect.NewUnaryHandlerSimple(m.Procedure, serve, rt.options...)))
+}
+
+// Mounted returns the handler for a program's own server. The handler takes the user from a request's
+// context.
+func (rt *Routes) Mounted() http.Handler {
+	next := rt.bounded(rt.ownKinds(orNotFound(rt.mux)))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		own := callinfo.From(r.Context()).Copy()
+		own.Kind, own.Key = "", callinfo.Anonymous.Key // a request never comes from a grain, and the mark does not affect a user
+		next.ServeHTTP(w, rt.cfg.Control.WithHeaders(r.WithContext(callinfo.With(r.Context(), &own))))
+	})
+}
+
+// orNotFound answers the requests for which mux has no pattern with an error that explains the paths.
+func orNotFound(mux *http.ServeMux) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, pattern := mux.Handler(r); pattern != "" {
+			mux.ServeHTTP(w, r)
+			return
+		}
+		_ = errorWriter.Write(withStatus{w, http.StatusNotFound}, r, connectFailure(failure.New(failure.UnknownMethod,
+			"this handler serves only paths of the form /Kind/Method, but got %.200q; if the handler is mounted under a prefix, wrap it in http.StripPrefix", r.URL.Path)))
+	})
+}
+
+// needs rejects a request in plain text if its caller lacks a permission.
+func (rt *Routes) needs(n *access.Need, next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if refused := rt.cfg.Control.Check(r.Context(), n); refused != nil {
+			setChallenge(w.Header(), refused)
+			writeText(w, refused.Reason.HTTP(), refused.Error())
+			return
+		}
+		next(w, r)
+	}
+}
+
+// errorWriter writes an error in the protocol of its request.
+var errorWriter = connect.NewErrorWriter()
+
+func writeText(w http.ResponseWriter, code int, text string) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.WriteHeader(code)
+	_, _ = io.WriteString(w, text+"\n")
+}
+
+// connectTransport implements admit.Transport for Connect, gRPC-Web and JSON.
+type connectTransport struct{}
+
+func (connectTransport) Answered(ctx context.Context, o handles.Origin) {
+	info, ok := connect.CallInfoForHandlerContext(ctx)
+	if !ok {
+		return
+	}
+	setOrigin(info.ResponseHeader(), o)
+}
+
+func setOrigin(h http.Header, o handles.Origin) {
+	h[httpNode] = []string{o.Node}
+	h[httpShard] = []string{strconv.FormatUint(uint64(o.Shard), 10)}
+	h[httpEpoch] = []string{strconv.FormatUint(o.Epoch, 10)}
+}
+
+func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
+	if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
+		info.ResponseHeader()[httpReason] = []string{e.Reason.String()}
+		setChallenge(info.ResponseHeader(), e)
+		if refusal := string(e.Refusal()); refusal != "" {
+			info.ResponseHeader()[httpCode] = []string{refusal}
+		}
+	}
+	return connectError(e)
+}
+
+// connectFailure is like connectError, but also sets the reason header. connectFailure is used for
+// errors that occur outside a call.
+func connectFailure(e *failure.Error) *connect.Error {
+	c := connectError(e)
+	c.Meta()[httpReason] = []string{e.Reason.String()}
+	setChallenge(c.Meta(), e)
+	return c
+}
+
+// connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and
+// maps the codes to the HTTP statuses that package failure documents.
+func connectError(e *failure.Error) *connect.Error {
+	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(e.Message))
+	for _, d := range wire.Details(e) {
+		if detail, err := connect.NewErrorDetail(d); err == nil {
+			c.AddDetail(detail)
+		}
+	}
+	return c
+}
+
+// setChallenge adds the WWW-Authenticate header that HTTP requires in a 401 response.
+func setChallenge(h http.Header, e *failure.Error) {
+	if e.Reason == failure.Unauthenticated && !slices.Contains(h["Www-Authenticate"], "Bearer") {
+		h["Www-Authenticate"] = []string{"Bearer"}
+	}
+}
