@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/memnet"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -226,6 +227,19 @@ func start(tb testing.TB, b server.Backend, change ...func(*server.Config)) *ser
 	}
 	tb.Cleanup(func() { stop(tb, s) })
 	return s
+}
+
+// These are the addresses of a server that startInMemory has started.
+const (
+	memoryGRPC = "127.0.0.1:1"
+	memoryHTTP = "127.0.0.1:2"
+)
+
+// startInMemory is like start for a test in a bubble. Clients connect through the returned host.
+func startInMemory(t *testing.T, b server.Backend, change ...func(*server.Config)) (*server.Server, *memnet.Host) {
+	t.Helper()
+	host := memnet.New(1, time.Millisecond).Host("127.0.0.1")
+	return start(t, b, append(change, func(c *server.Config) { c.Listen, c.HTTP, c.Bind = memoryGRPC, memoryHTTP, host.Listen })...), host
 }
 
 func stop(tb testing.TB, s *server.Server) {

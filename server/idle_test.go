@@ -1,3 +1,5 @@
+//go:build long
+
 package server_test
 
 import (
@@ -7,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"runtime"
@@ -26,6 +27,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server"
 )
@@ -108,22 +110,7 @@ func greet(tb testing.TB, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := http2.NewFramer(c, c)
-	if _, err := io.WriteString(c, http2.ClientPreface); err != nil {
-		return nil, err
-	}
-	if err := f.WriteSettings(); err != nil {
-		return nil, err
-	}
-	for {
-		frame, err := f.ReadFrame()
-		if err != nil {
-			return nil, err
-		}
-		if s, ok := frame.(*http2.SettingsFrame); ok && s.IsAck() {
-			return c, f.WriteSettingsAck()
-		}
-	}
+	return c, exchangeSettings(c)
 }
 
 // answerPings acts as an idle client until the connection closes.
@@ -277,8 +264,8 @@ func idleOnes(t *testing.T, transport string, maxBytes int, maxGoroutines float6
 
 func idleServer(t *testing.T, n int, transport string, maxBytes int, maxGoroutines float64, change func(*server.Config), env ...string) {
 	t.Helper()
-	if raced {
-		t.Skip("measures memory; make test runs it")
+	if tier.Race {
+		t.Skip("measures memory, which the race detector distorts")
 	}
 	s := start(t, new(together), func(c *server.Config) { c.KeepAlive = 3 * time.Second }, change)
 	c := dial(t, s)
@@ -364,23 +351,6 @@ func usage() usedMemory {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return usedMemory{heap: int(m.HeapAlloc), stack: int(m.StackInuse), goroutines: runtime.NumGoroutine()}
-}
-
-// connections returns the server's own count of connections.
-func connections(t *testing.T, s *server.Server, transport string) int {
-	t.Helper()
-	name := fmt.Sprintf("quern_server_connections{transport=%q} ", transport)
-	for line := range strings.Lines(do(t, s, http.MethodGet, "/metrics", nil).body) {
-		if rest, ok := strings.CutPrefix(line, name); ok {
-			n, err := strconv.Atoi(strings.TrimSpace(rest))
-			if err != nil {
-				t.Fatal(err)
-			}
-			return n
-		}
-	}
-	t.Fatalf("no metric %s", name)
-	return 0
 }
 
 // BenchmarkReturn has 10,000 clients connect at the same time, as clients do after a node

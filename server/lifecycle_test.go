@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -225,10 +226,17 @@ func TestTooManyConnections(t *testing.T) {
 
 func TestStartStopUnderLoad(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testStartStopUnderLoad) // in real time, Stop would cut off the clients of a busy machine
+}
+
+func testStartStopUnderLoad(t *testing.T) {
 	for range 25 {
 		b := &fake{}
-		s := start(t, b)
-		c := dial(t, s)
+		s, from := startInMemory(t, b)
+		c, err := client.DialWith(t.Context(), s.GRPCAddr(), client.Options{Unary: true, Dial: from.Dial})
+		if err != nil {
+			t.Fatal(err)
+		}
 		var (
 			callers sync.WaitGroup
 			mu      sync.Mutex
@@ -262,6 +270,7 @@ func TestStartStopUnderLoad(t *testing.T) {
 		}
 		stop(t, s)
 		callers.Wait()
+		_ = c.Close()
 		if unknown != 0 || b.values["k"] != acked {
 			t.Fatalf("acknowledged %d, applied %d, unknown %d: a graceful stop must leave nothing open", acked, b.values["k"], unknown)
 		}

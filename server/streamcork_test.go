@@ -17,14 +17,11 @@ func TestLongFrame(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	heard := make(chan struct{})
-	turn, began := 0, time.Now()
+	turn := 0
 	b := &fake{answer: func(context.Context, *handles.Operation) error {
 		switch turn++; turn {
-		case 1:
-			began = time.Now()
 		case 100:
-			for time.Since(began) < 200*time.Millisecond {
-			}
+			time.Sleep(200 * time.Millisecond)
 		case 400:
 			select {
 			case <-heard:

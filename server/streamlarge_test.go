@@ -2,48 +2,36 @@ package server_test
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
-	"time"
+	"testing/synctest"
 
-	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
 
 // TestLargeRepliesAreBounded covers a client that reads nothing. The server must start only as
-// many operations with large replies as the buffers of the server, the client and the kernel can
-// hold.
-func TestLargeRepliesAreBounded(t *testing.T) { overBoth(t, largeRepliesAreBounded) }
-
-func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
-	t.Helper()
-	const (
-		writeTimeout = time.Second
-		asked        = 2000
-		most         = 320 // each reply has 64 KiB, so 320 replies take 20 MiB
-	)
-	answer := answerLarge(make([]byte, 64<<10))
-	var begun, last, before atomic.Int64 // the third variable counts the operations started before the first pause
-	started := time.Now()
-	s := start(t, &fake{answer: func(ctx context.Context, op *handles.Operation) error {
-		now := int64(time.Since(started))
-		if then := last.Swap(now); then != 0 && time.Duration(now-then) > writeTimeout/2 {
-			before.CompareAndSwap(0, begun.Load())
+// many operations with large replies as its buffers can hold.
+func TestLargeRepliesAreBounded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const asked, most = 2000, 256 // each reply has 64 KiB, so 256 replies take 16 MiB
+		b := &fake{answer: answerLarge(make([]byte, 64<<10))}
+		openInMemory(t, b).send(readsOf(t, asked))
+		synctest.Wait()
+		if n := b.calls.Load(); n == 0 || n > most {
+			t.Errorf("%d operations were begun for a client that reads nothing", n)
 		}
-		begun.Add(1)
-		return answer(ctx, op)
-	}}, func(c *server.Config) { c.WriteTimeout = writeTimeout })
-	k := openStream(t, s)
-	k.send(readsOf(t, asked))
-	for k.trySend(&quernv1.GrainServiceStreamRequest{}) == nil && time.Since(started) < testTimeout {
-	}
-	if n := begun.Load(); before.Load() == 0 {
-		before.Store(n)
-	}
-	if n := before.Load(); n == 0 || n > most {
-		t.Errorf("%d operations were begun for a client that reads nothing", n)
-	}
+	})
+}
+
+// openInMemory opens a stream to a new server, for a test in a bubble.
+func openInMemory(t *testing.T, b server.Backend) *testStream {
+	t.Helper()
+	f := &frames{up: make(chan []byte), down: make(chan []byte, 1)}
+	f.ctx, f.end = context.WithCancel(t.Context())
+	s := start(t, b, func(c *server.Config) { c.Listen, c.HTTP = "", "" })
+	go func() { _ = s.ServeStream(f) }()
+	return openStream(t, f)
 }
 
 // TestLargeRepliesToCome is like TestLargeRepliesAreBounded for reads that the backend completes

@@ -82,9 +82,6 @@ func TestUnreadPollRepliesAreBounded(t *testing.T) {
 // TestPollsHaveTheirOwnLimit fills a stream with polls. The stream must refuse another poll, but
 // still let a call wait for a lock.
 func TestPollsHaveTheirOwnLimit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the test sends 65,536 polls")
-	}
 	t.Parallel()
 	stream, err := quernv1.NewGrainServiceClient(plain(t, start(t, &patient{}).GRPCAddr())).Stream(t.Context())
 	if err != nil {

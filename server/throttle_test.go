@@ -3,6 +3,7 @@ package server_test
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -95,13 +96,14 @@ func largeRequestOfALargeReply(t *testing.T, openStream streamOpener) {
 
 // TestLeavesAreNoEmptyFrames checks that a forwarding node is not throttled for sending one
 // cancellation for each client that disconnects.
-func TestLeavesAreNoEmptyFrames(t *testing.T) { overBoth(t, leavesAreNoEmptyFrames) }
+func TestLeavesAreNoEmptyFrames(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, testLeavesAreNoEmptyFrames)
+}
 
-func leavesAreNoEmptyFrames(t *testing.T, openStream streamOpener) {
-	t.Helper()
+func testLeavesAreNoEmptyFrames(t *testing.T) {
 	const waits = 2000
-	const asEmpty = (waits - 100) * 10 * time.Millisecond
-	k := openStream(t, start(t, new(patient)))
+	k := openInMemory(t, new(patient))
 	b, err := proto.Marshal(&quernv1.LockServiceAcquireRequest{Key: "a", Wait: durationpb.New(time.Minute)})
 	if err != nil {
 		t.Fatal(err)
@@ -115,11 +117,11 @@ func leavesAreNoEmptyFrames(t *testing.T, openStream streamOpener) {
 	began := time.Now()
 	for id := range uint64(waits) {
 		k.send(&quernv1.GrainServiceStreamRequest{Leaves: []uint64{id + 1}})
+		if r := k.receive().GetReplies(); len(r) != 1 {
+			t.Fatalf("got %v", r)
+		}
 	}
-	for n := 0; n < waits; {
-		n += len(k.receive().GetReplies())
-	}
-	if took := time.Since(began); took >= asEmpty {
+	if took := time.Since(began); took > 0 {
 		t.Errorf("%d leaves took %v", waits, took)
 	}
 }

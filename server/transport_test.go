@@ -3,8 +3,12 @@ package server_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -191,4 +195,21 @@ func TestFramesToANodeThatEnds(t *testing.T) {
 	if err := <-stopped; err != nil {
 		t.Error(err)
 	}
+}
+
+// connections returns the server's own count of connections.
+func connections(t *testing.T, s *server.Server, transport string) int {
+	t.Helper()
+	name := fmt.Sprintf("quern_server_connections{transport=%q} ", transport)
+	for line := range strings.Lines(do(t, s, http.MethodGet, "/metrics", nil).body) {
+		if rest, ok := strings.CutPrefix(line, name); ok {
+			n, err := strconv.Atoi(strings.TrimSpace(rest))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return n
+		}
+	}
+	t.Fatalf("no metric %s", name)
+	return 0
 }

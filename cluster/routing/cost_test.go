@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -78,8 +79,8 @@ func TestLocalCallsCostNothing(t *testing.T) {
 // TestPassingOnAllocatesNothing checks that neither the forwarding node nor its link allocates per
 // operation.
 func TestPassingOnAllocatesNothing(t *testing.T) {
-	if raced {
-		t.Skip("counts allocations; make test runs it")
+	if tier.Race {
+		t.Skip("counts allocations, which the race detector distorts")
 	}
 	w := newTestCluster()
 	w.echo = true

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -73,13 +74,14 @@ func TestOwnersChangeUnderLoad(t *testing.T) {
 		})
 	}
 	names := []string{"a", "b", "c"}
+	random := rand.New(rand.NewPCG(seeds.One(t), 0))
 	for range 60 {
-		shard := rand.N(uint32(shards))
+		shard := random.Uint32N(shards)
 		w.take(shard) // the owner rejects calls before any view has changed
 		a.breakStreams()
 		before := w.applied()
 		until(t, func() bool { return w.applied() > before+20 || a.Queued()+b.Queued()+c.Queued() > 0 })
-		w.give(names[rand.N(3)], shard)
+		w.give(names[random.IntN(3)], shard)
 	}
 	until(t, func() bool { return a.Forwarded() > 0 && a.local.added.Load() > 0 })
 	close(stop)

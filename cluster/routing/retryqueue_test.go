@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -363,9 +364,10 @@ func TestTable(t *testing.T) {
 			t.Fatalf("step %d: %v, want %v", i, got, step.want)
 		}
 	}
+	random := rand.New(rand.NewPCG(seeds.One(t), 0))
 	var highest uint64
 	for range 10_000 {
-		n.Learn(4, owner(string(rune('b'+rand.N(3))), rand.N[uint64](1000)), rand.N(2) == 0)
+		n.Learn(4, owner(string(rune('b'+random.IntN(3))), random.Uint64N(1000)), random.IntN(2) == 0)
 		if got := n.At(4).Epoch; got < highest {
 			t.Fatalf("%d after %d", got, highest)
 		} else {

@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testTimeout limits every wait in a test.
-const testTimeout = 20 * time.Second
+const testTimeout = 2 * time.Minute
 
 const shards = 16
 

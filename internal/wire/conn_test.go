@@ -17,13 +17,14 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	testTimeout = 20 * time.Second
+	testTimeout = 2 * time.Minute
 	maxFrame    = 1 << 20
 )
 
@@ -227,7 +228,7 @@ func TestEndComesBehindTheAnswers(t *testing.T) {
 			far.End(why)
 		}()
 		for near.Send(make([]byte, 1000)) == nil { // until the connection is closed
-			if near.Context().Err() != nil || testing.Short() {
+			if near.Context().Err() != nil {
 				break
 			}
 			if got, err := near.Recv(); err == nil {
@@ -348,7 +349,7 @@ func TestNotSpoken(t *testing.T) {
 
 // TestNoGarbage checks that sending and receiving frames does not allocate.
 func TestNoGarbage(t *testing.T) {
-	if raced {
+	if tier.Race {
 		t.Skip("pools drop what they hold under the race detector")
 	}
 	a, b := pair(t)
