@@ -179,7 +179,7 @@ func (r *Router) Offer(ctx context.Context, node, addr string, in *quernv1.PeerS
 	return err
 }
 
-// Copy sends one part of a shard's states to a node. It returns the same errors as Offer, and
+// Copy sends one chunk of a shard's states to a node. It returns the same errors as Offer, and
 // errors.ErrUnsupported if the node's release does not accept copies.
 func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerServiceCopyRequest) error {
 	known := true // a node that lacks the method does not identify itself, so the function call would hide that node's status code

@@ -14,10 +14,10 @@ func DialTCP(ctx context.Context, addr string) (wire.Stream, error) {
 }
 
 const (
-	MaxRetryTasks = maxRetryTasks
-	MaxRetryTime  = maxRetryTime
-	LinkRefs      = linkRefs
-	Silence       = pingAfter + pingTimeout
+	MaxRetryJobs = maxRetryJobs
+	MaxRetryTime = maxRetryTime
+	LinkRefs     = linkRefs
+	Silence      = pingAfter + pingTimeout
 )
 
 // Queued returns the number of operations that are waiting for an owner. The next method returns

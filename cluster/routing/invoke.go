@@ -14,7 +14,7 @@ import (
 
 // invocation is an operation whose caller blocks until it completes.
 type invocation struct {
-	task task
+	job  job
 	op   handles.Operation // a copy, because the caller may reuse the original after giving up
 	err  error
 	over chan struct{}
@@ -40,19 +40,19 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 	}
 	i := &invocation{op: *op, over: make(chan struct{})}
 	i.op.Placed, i.op.Origin, i.op.Passage = true, handles.Origin{Shard: shard}, nil
-	t := &i.task
-	t.router, t.op, t.shard, t.done, t.unpooled, t.canceler = r, &i.op, shard, i, true, new(canceler)
-	t.deadline, _ = ctx.Deadline()
+	j := &i.job
+	j.router, j.op, j.shard, j.done, j.unpooled, j.canceler = r, &i.op, shard, i, true, new(canceler)
+	j.deadline, _ = ctx.Deadline()
 	if refused != nil {
-		t.noteRefusal(r, r.self, refused)
-		r.requeue(t)
+		j.noteRefusal(r, r.self, refused)
+		r.requeue(j)
 	} else {
-		r.forward(t)
+		r.forward(j)
 	}
 	select {
 	case <-i.over:
 	case <-ctx.Done():
-		t.cancel(true)
+		j.cancel(true)
 		op.Origin = handles.Origin{Shard: shard}
 		return contextError(ctx)
 	}
@@ -87,7 +87,7 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 			continue
 		}
 		item.op.Placed = true
-		r.begin(r.newTask(&item.op, keyspace.Shard(o.Key, r.shards), deadline, item))
+		r.begin(r.newJob(&item.op, keyspace.Shard(o.Key, r.shards), deadline, item))
 	}
 	g.itemDone()
 	select {
@@ -110,7 +110,7 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 // if the shard moves.
 func (r *Router) submitOwn(op *handles.Operation, deadline time.Time, done op.Completer) {
 	op.Placed = true
-	r.begin(r.newTask(op, keyspace.Shard(op.Key, r.shards), deadline, done))
+	r.begin(r.newJob(op, keyspace.Shard(op.Key, r.shards), deadline, done))
 }
 
 // operationGroup holds the operations of one InvokeAll call, which may return before the

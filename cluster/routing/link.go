@@ -24,8 +24,8 @@ const (
 	pingAfter   = time.Second
 	pingTimeout = 2 * time.Second
 	pingCheck   = 250 * time.Millisecond
-	// queueTasks and queueBytes limit the tasks that wait for room in the owner's window.
-	queueTasks = 16_384
+	// queueJobs and queueBytes limit the jobs that wait for room in the owner's window.
+	queueJobs  = 16_384
 	queueBytes = 8 << 20
 	// linkRefs is the maximum number of session references on a stream. The value matches the
 	// limit that the other node enforces.
@@ -51,19 +51,19 @@ type link struct {
 	wake         chan struct{}
 	done         chan struct{} // closed when the link has ended
 
-	// answers holds the tasks that the current frame has answered. Only the reader uses it.
-	answers taskList
+	// answers holds the jobs that the current frame has answered. Only the reader uses it.
+	answers jobList
 
 	mu    sync.Mutex // guards the fields below
 	ended bool
-	tasks []*task  // indexed by ID - 1
+	jobs  []*job   // indexed by ID - 1
 	free  []uint64 // unused IDs
-	// inFlight counts the tasks and commands in the owner's window.
+	// inFlight counts the jobs and commands in the owner's window.
 	inFlight   int
-	cancelable map[*task]uint64 // IDs of the tasks that can be canceled
-	queue      taskList         // tasks waiting for room in the window
-	opens      map[uint32]*taskList
-	closes     map[sessionKey]*taskList
+	cancelable map[*job]uint64 // IDs of the jobs that can be canceled
+	queue      jobList         // jobs waiting for room in the window
+	opens      map[uint32]*jobList
+	closes     map[sessionKey]*jobList
 	methods    map[*handles.Method]uint32
 	refs       map[sessionKey]uint32
 	refResets  uint64 // how often the numbers in refs have been discarded
@@ -109,8 +109,8 @@ type cancelled struct {
 func newLink(p *peer, f wire.Stream, hello *quernv1.StreamHello) *link {
 	l := &link{
 		peer: p, router: p.router, frames: f, hello: hello, wake: make(chan struct{}, 1), done: make(chan struct{}),
-		opens: make(map[uint32]*taskList), closes: make(map[sessionKey]*taskList),
-		cancelable: make(map[*task]uint64), methods: make(map[*handles.Method]uint32), refs: make(map[sessionKey]uint32),
+		opens: make(map[uint32]*jobList), closes: make(map[sessionKey]*jobList),
+		cancelable: make(map[*job]uint64), methods: make(map[*handles.Method]uint32), refs: make(map[sessionKey]uint32),
 		origins: make([]handles.Origin, p.router.shards), lastRefs: make([]sessionRef, p.router.shards),
 	}
 	l.lastReceived.Store(time.Now().UnixNano())
@@ -145,94 +145,94 @@ func (l *link) run(ctx context.Context) error {
 	return err
 }
 
-// enqueue adds a task to the next frame, or to the queue if the owner's window is full. It returns
-// errBroken if the link has ended; any other error applies only to the task. l.mu must be held.
-func (l *link) enqueue(t *task) *failure.Error {
+// enqueue adds a job to the next frame, or to the queue if the owner's window is full. It returns
+// errBroken if the link has ended; any other error applies only to the job. l.mu must be held.
+func (l *link) enqueue(j *job) *failure.Error {
 	if l.ended {
 		return errBroken
 	}
-	t.sentTo = l.peer.addr
-	if w := t.canceler; w != nil {
+	j.sentTo = l.peer.addr
+	if w := j.canceler; w != nil {
 		w.moveTo(l)
 	}
-	if !t.outsideWindow() && l.inFlight >= int(l.hello.GetWindow()) {
-		if t.bytes == 0 {
-			t.bytes = t.size()
+	if !j.outsideWindow() && l.inFlight >= int(l.hello.GetWindow()) {
+		if j.bytes == 0 {
+			j.bytes = j.size()
 		}
-		if l.queue.n >= queueTasks || l.queue.bytes+t.bytes > queueBytes {
+		if l.queue.n >= queueJobs || l.queue.bytes+j.bytes > queueBytes {
 			return errQueue
 		}
-		t.dropRawRequest()
-		l.queue.push(t)
+		j.dropRawRequest()
+		l.queue.push(j)
 		return nil
 	}
-	return l.encode(t)
+	return l.encode(j)
 }
 
-// encode adds a task to the next frame. l.mu must be held.
-func (l *link) encode(t *task) *failure.Error {
-	switch t.kind {
-	case taskOpen:
-		l.head = wire.AppendOpen(l.head, t.shard)
-		listOf(l.opens, t.shard).push(t)
+// encode adds a job to the next frame. l.mu must be held.
+func (l *link) encode(j *job) *failure.Error {
+	switch j.kind {
+	case jobOpen:
+		l.head = wire.AppendOpen(l.head, j.shard)
+		listOf(l.opens, j.shard).push(j)
 		l.inFlight++
-	case taskClose:
-		l.head = wire.AppendSession(l.head, t.shard, t.session, true)
-		listOf(l.closes, sessionKey{t.shard, t.session}).push(t)
+	case jobClose:
+		l.head = wire.AppendSession(l.head, j.shard, j.session, true)
+		listOf(l.closes, sessionKey{j.shard, j.session}).push(j)
 		l.inFlight++
 	default:
-		if err := l.encodeOperation(t); err != nil {
+		if err := l.encodeOperation(j); err != nil {
 			return err
 		}
 	}
-	t.frame = l.framesSealed
+	j.frame = l.framesSealed
 	l.router.counts.forwarded.Inc()
 	if len(l.operations) >= frameBytes {
 		l.seal()
 	}
-	if w := t.canceler; w != nil && w.requested.Load() != cancelNone { // the task was canceled in the meantime
-		l.cancels = append(l.cancels, cancelled{id: t.id, final: w.requested.Load() == cancelFinal})
+	if w := j.canceler; w != nil && w.requested.Load() != cancelNone { // the job was canceled in the meantime
+		l.cancels = append(l.cancels, cancelled{id: j.id, final: w.requested.Load() == cancelFinal})
 	}
 	return nil
 }
 
-func listOf[K comparable](lists map[K]*taskList, key K) *taskList {
+func listOf[K comparable](lists map[K]*jobList, key K) *jobList {
 	l := lists[key]
 	if l == nil {
-		l = new(taskList)
+		l = new(jobList)
 		lists[key] = l
 	}
 	return l
 }
 
 // encodeOperation adds an operation to the next frame. l.mu must be held.
-func (l *link) encodeOperation(t *task) *failure.Error {
-	op := t.op
-	o := wire.Operation{Method: l.methodNumber(op.Method), Hops: t.hops + 1, KeptFor: op.KeptFor}
+func (l *link) encodeOperation(j *job) *failure.Error {
+	op := j.op
+	o := wire.Operation{Method: l.methodNumber(op.Method), Hops: j.hops + 1, KeptFor: op.KeptFor}
 	if op.Info != nil {
 		l.info = op.Info.Append(l.info[:0])
 		o.Info = l.info
 	}
 	if s := &op.Session; s.ID != "" {
-		o.Session = l.sessionNumber(t.shard, s.ID)
+		o.Session = l.sessionNumber(j.shard, s.ID)
 		o.Number, o.Settled, o.SettledOther = s.Number, s.Settled, s.SettledOther
 	}
-	o.TimeoutMS = l.timeout(t.deadline)
-	o.ID = l.assignID(t)
+	o.TimeoutMS = l.timeout(j.deadline)
+	o.ID = l.assignID(j)
 	before := len(l.operations)
 	if p := op.Passage; p != nil && p.Request != nil {
 		o.Request = p.Request
 		l.operations = wire.AppendRawOperation(l.operations, &o)
-		t.dropRawRequest()
+		j.dropRawRequest()
 	} else {
 		b, err := appendOperation(l.operations, &o, op.Request)
 		if err != nil {
-			l.releaseID(t)
+			l.releaseID(j)
 			return failure.Wrap(err, failure.InvalidField, "cannot encode request: %v", err)
 		}
 		l.operations = b
 	}
-	return l.limitFrame(t, before)
+	return l.limitFrame(j, before)
 }
 
 // timeout returns the time until a deadline in milliseconds, or 0 if the deadline is zero. l.mu
@@ -260,7 +260,7 @@ var errPanicked = errors.New("routing: panic")
 // limitFrame checks whether the last operation has made the current frame too large, and if so
 // moves that operation to a new frame. The argument named "before" is the offset at which the
 // operation starts. limitFrame fails if the operation alone exceeds the limit. l.mu must be held.
-func (l *link) limitFrame(t *task, before int) *failure.Error {
+func (l *link) limitFrame(j *job, before int) *failure.Error {
 	limit := int(l.hello.GetMaxFrameBytes())
 	if len(l.head)+len(l.operations)+len(l.last) <= limit {
 		return nil
@@ -268,7 +268,7 @@ func (l *link) limitFrame(t *task, before int) *failure.Error {
 	alone := slices.Clone(l.operations[before:])
 	l.operations = l.operations[:before]
 	if len(alone) > limit {
-		l.releaseID(t)
+		l.releaseID(j)
 		return failure.New(failure.Limit, "operation too large for the shard's owner: %d bytes, limit %d", len(alone), limit)
 	}
 	l.seal()
@@ -332,46 +332,46 @@ func (l *link) sessionNumber(shard uint32, id string) uint32 {
 	return n
 }
 
-// assignID assigns an unused ID to the task and counts the task against the window.
-func (l *link) assignID(t *task) uint64 {
+// assignID assigns an unused ID to the job and counts the job against the window.
+func (l *link) assignID(j *job) uint64 {
 	if n := len(l.free); n > 0 {
-		t.id = l.free[n-1]
+		j.id = l.free[n-1]
 		l.free = l.free[:n-1]
-		l.tasks[t.id-1] = t
+		l.jobs[j.id-1] = j
 	} else {
-		l.tasks = append(l.tasks, t)
-		t.id = uint64(len(l.tasks))
+		l.jobs = append(l.jobs, j)
+		j.id = uint64(len(l.jobs))
 	}
-	if t.inWindow = !t.outsideWindow(); t.inWindow {
+	if j.inWindow = !j.outsideWindow(); j.inWindow {
 		l.inFlight++
 	}
-	if t.canceler != nil {
-		l.cancelable[t] = t.id
+	if j.canceler != nil {
+		l.cancelable[j] = j.id
 	}
-	return t.id
+	return j.id
 }
 
-// releaseID frees the task's ID. It also drops any pending cancellation, which would otherwise
-// cancel the next task that gets this ID.
-func (l *link) releaseID(t *task) {
-	if t.inWindow {
+// releaseID frees the job's ID. It also drops any pending cancellation, which would otherwise
+// cancel the next job that gets this ID.
+func (l *link) releaseID(j *job) {
+	if j.inWindow {
 		l.inFlight--
 	}
-	delete(l.cancelable, t)
-	l.tasks[t.id-1] = nil
-	l.free = append(l.free, t.id)
+	delete(l.cancelable, j)
+	l.jobs[j.id-1] = nil
+	l.free = append(l.free, j.id)
 	if len(l.cancels) > 0 {
-		l.cancels = slices.DeleteFunc(l.cancels, func(c cancelled) bool { return c.id == t.id })
+		l.cancels = slices.DeleteFunc(l.cancels, func(c cancelled) bool { return c.id == j.id })
 	}
-	t.id = 0
+	j.id = 0
 }
 
 // cancel cancels an operation that may wait, for example for a lock. It does nothing if the link
 // no longer holds the operation.
-func (l *link) cancel(t *task, final bool) {
+func (l *link) cancel(j *job, final bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if id, ok := l.cancelable[t]; ok && !l.ended {
+	if id, ok := l.cancelable[j]; ok && !l.ended {
 		l.cancels = append(l.cancels, cancelled{id: id, final: final})
 		l.signal()
 	}
@@ -381,21 +381,21 @@ func (l *link) cancel(t *task, final bool) {
 // owner's lock queues, and the owner's replies to the operations are dropped.
 func (l *link) endWaits() {
 	l.mu.Lock()
-	var all []*task
-	for t, id := range l.cancelable {
-		if t.inWindow {
+	var all []*job
+	for j, id := range l.cancelable {
+		if j.inWindow {
 			continue
 		}
-		t.maybeApplied = t.maybeApplied || t.frame < l.framesSent // the reply may be in flight
-		l.tasks[id-1] = &task{router: l.router, op: &handles.Operation{Method: t.op.Method}, abandoned: true, id: id, shard: t.shard}
+		j.maybeApplied = j.maybeApplied || j.frame < l.framesSent // the reply may be in flight
+		l.jobs[id-1] = &job{router: l.router, op: &handles.Operation{Method: j.op.Method}, abandoned: true, id: id, shard: j.shard}
 		l.cancels = append(l.cancels, cancelled{id: id})
-		all = append(all, t)
-		delete(l.cancelable, t)
+		all = append(all, j)
+		delete(l.cancelable, j)
 	}
 	l.mu.Unlock()
 	l.signal()
-	for _, t := range all {
-		t.finish(0, t.localError(errStopping))
+	for _, j := range all {
+		j.finish(0, j.localError(errStopping))
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // This file forwards commands to their owner as a wide batch, and delivers the owner's replies.
 
 const (
-	// firstBatchID is the lowest ID of a batch on a link. The IDs of tasks are lower.
+	// firstBatchID is the lowest ID of a batch on a link. The IDs of jobs are lower.
 	firstBatchID = 1 << 32
 	// commandOverhead is an upper bound on what a command adds to a frame besides its request,
 	// including the announcement of its session. batchOverhead is the same for a batch, including
@@ -43,7 +43,7 @@ type forwardedBatch struct {
 	// places maps each index in the forwarded batch to the command's place in commands.List.
 	places    []uint32
 	remaining int    // commands without a reply
-	frame     uint64 // as in task
+	frame     uint64 // as in job
 }
 
 // finishedPlaces lists commands of one batch that have their results.

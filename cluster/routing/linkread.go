@@ -10,7 +10,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// read receives the node's replies and completes their tasks.
+// read receives the node's replies and completes their jobs.
 func (l *link) read() error {
 	for {
 		b, err := l.frames.Recv()
@@ -26,8 +26,8 @@ func (l *link) read() error {
 		if more {
 			l.signal()
 		}
-		for t := l.answers.pop(); t != nil; t = l.answers.pop() {
-			t.handleAnswer()
+		for j := l.answers.pop(); j != nil; j = l.answers.pop() {
+			j.handleAnswer()
 		}
 		l.finishCommands()
 		if err != nil {
@@ -36,23 +36,23 @@ func (l *link) read() error {
 	}
 }
 
-// sendQueued moves queued tasks into the next frame while the owner's window has room. l.mu must
+// sendQueued moves queued jobs into the next frame while the owner's window has room. l.mu must
 // be held.
 func (l *link) sendQueued() {
 	for l.queue.first != nil && l.inFlight < int(l.hello.GetWindow()) {
-		t := l.queue.pop()
+		j := l.queue.pop()
 		var refused *failure.Error
 		switch {
-		case t.canceled():
+		case j.canceled():
 			refused = errCanceled
-		case t.expired(l.now()):
+		case j.expired(l.now()):
 			refused = failure.New(failure.DeadlineExceeded, "deadline exceeded before the operation started")
 		default:
-			refused = l.encode(t)
+			refused = l.encode(j)
 		}
 		if refused != nil {
-			t.err, t.origin = t.localError(refused), l.origins[t.shard]
-			l.answers.push(t)
+			j.err, j.origin = j.localError(refused), l.origins[j.shard]
+			l.answers.push(j)
 		}
 	}
 }
@@ -79,36 +79,36 @@ func (l *link) Session(shard uint32, id []byte, closed bool, err *failure.Error)
 	if int(shard) >= len(l.origins) {
 		return fmt.Errorf("shard %d does not exist", shard)
 	}
-	var t *task
+	var j *job
 	if closed {
-		t = first(l.closes, sessionKey{shard, string(id)})
+		j = first(l.closes, sessionKey{shard, string(id)})
 	} else {
-		t = first(l.opens, shard)
+		j = first(l.opens, shard)
 	}
-	if t == nil {
-		return nil // no task is waiting for this reply
+	if j == nil {
+		return nil // no job is waiting for this reply
 	}
 	l.inFlight--
-	t.err, t.origin = err, l.origins[shard]
+	j.err, j.origin = err, l.origins[shard]
 	if err == nil && !closed {
-		t.session = string(id)
+		j.session = string(id)
 	}
-	l.answers.push(t)
+	l.answers.push(j)
 	return nil
 }
 
-// first removes and returns the first task of the list for key. It deletes the list once the list
+// first removes and returns the first job of the list for key. It deletes the list once the list
 // is empty.
-func first[K comparable](lists map[K]*taskList, key K) *task {
+func first[K comparable](lists map[K]*jobList, key K) *job {
 	list := lists[key]
 	if list == nil {
 		return nil
 	}
-	t := list.pop()
+	j := list.pop()
 	if list.first == nil {
 		delete(lists, key)
 	}
-	return t
+	return j
 }
 
 // noReply is the encoding of an empty reply message. The slice is not nil, because nil means that
@@ -117,100 +117,100 @@ var noReply = []byte{}
 
 // Reply implements wire.ResponseVisitor.
 func (l *link) Reply(id uint64, _ uint32, reply []byte, err *failure.Error) error {
-	t := l.taskOf(id)
-	if t == nil {
+	j := l.jobOf(id)
+	if j == nil {
 		return fmt.Errorf("unexpected reply to operation %d", id)
 	}
-	l.releaseID(t)
+	l.releaseID(j)
 	if reply == nil {
 		reply = noReply
 	}
-	if err != nil && t.op.Method == handles.GrainPoll && !l.hello.GetPolls() {
+	if err != nil && j.op.Method == handles.GrainPoll && !l.hello.GetPolls() {
 		err = wire.NoPolls(l.hello.GetNode())
 	}
-	t.reply, t.err, t.origin = reply, err, l.origins[t.shard]
-	t.origin.Shard = t.shard
-	l.answers.push(t)
+	j.reply, j.err, j.origin = reply, err, l.origins[j.shard]
+	j.origin.Shard = j.shard
+	l.answers.push(j)
 	return nil
 }
 
 // Personal implements wire.PersonalVisitor.
 func (l *link) Personal(id uint64) {
-	if t := l.taskOf(id); t != nil {
-		t.op.Info.Observe()
+	if j := l.jobOf(id); j != nil {
+		j.op.Info.Observe()
 	}
 }
 
-// taskOf returns the task with the given ID, or nil.
-func (l *link) taskOf(id uint64) *task {
-	if id == 0 || id > uint64(len(l.tasks)) {
+// jobOf returns the job with the given ID, or nil.
+func (l *link) jobOf(id uint64) *job {
+	if id == 0 || id > uint64(len(l.jobs)) {
 		return nil
 	}
-	return l.tasks[id-1]
+	return l.jobs[id-1]
 }
 
 // Pong implements wire.ResponseVisitor. It does nothing, because any frame shows that the node is
 // alive.
 func (*link) Pong(uint64) error { return nil }
 
-// returnTasks retries or fails the link's remaining tasks and commands. The link's goroutines must
+// returnJobs retries or fails the link's remaining jobs and commands. The link's goroutines must
 // have exited.
-func (l *link) returnTasks() {
+func (l *link) returnJobs() {
 	l.mu.Lock()
 	l.ended = true
-	var all []*task
-	written := func(t *task) {
-		if t.frame < l.framesSent {
-			t.maybeApplied = true
+	var all []*job
+	written := func(j *job) {
+		if j.frame < l.framesSent {
+			j.maybeApplied = true
 		}
-		all = append(all, t)
+		all = append(all, j)
 	}
-	for _, t := range l.tasks {
-		if t != nil {
-			written(t)
-			t.id = 0
+	for _, j := range l.jobs {
+		if j != nil {
+			written(j)
+			j.id = 0
 		}
 	}
 	for _, list := range l.opens {
-		for t := list.pop(); t != nil; t = list.pop() {
-			written(t)
+		for j := list.pop(); j != nil; j = list.pop() {
+			written(j)
 		}
 	}
 	for _, list := range l.closes {
-		for t := list.pop(); t != nil; t = list.pop() {
-			written(t)
+		for j := list.pop(); j != nil; j = list.pop() {
+			written(j)
 		}
 	}
-	for t := l.queue.pop(); t != nil; t = l.queue.pop() {
-		all = append(all, t)
+	for j := l.queue.pop(); j != nil; j = l.queue.pop() {
+		all = append(all, j)
 	}
 	batches, sent := l.batches.all, l.framesSent
-	l.tasks, l.free, l.cancelable, l.batches = nil, nil, nil, linkBatches{}
+	l.jobs, l.free, l.cancelable, l.batches = nil, nil, nil, linkBatches{}
 	l.mu.Unlock()
 	for _, b := range batches {
 		b.lose(b.frame < sent)
 	}
-	for _, t := range all {
-		l.router.handleLost(t)
+	for _, j := range all {
+		l.router.handleLost(j)
 	}
 }
 
-// handleLost retries a task whose link has failed, or fails the task with OUTCOME_UNKNOWN if a
+// handleLost retries a job whose link has failed, or fails the job with OUTCOME_UNKNOWN if a
 // retry is unsafe.
-func (r *Router) handleLost(t *task) {
+func (r *Router) handleLost(j *job) {
 	switch {
-	case t.abandoned:
-	case t.maybeApplied && !t.repeatable():
-		t.finish(0, errLost(t.shard))
-	case t.hops > 0:
-		r.requeueOrReject(t)
+	case j.abandoned:
+	case j.maybeApplied && !j.repeatable():
+		j.finish(0, errLost(j.shard))
+	case j.hops > 0:
+		r.requeueOrReject(j)
 	default:
-		if t.maybeApplied {
+		if j.maybeApplied {
 			r.counts.repeated.Inc()
 		}
-		if t.outsideWindow() { // only operations that may wait for a lock get more time, so that other operations are not retried forever
-			t.renewRetryTime(time.Now())
+		if j.outsideWindow() { // only operations that may wait for a lock get more time, so that other operations are not retried forever
+			j.renewRetryTime(time.Now())
 		}
-		r.requeue(t)
+		r.requeue(j)
 	}
 }

@@ -113,7 +113,7 @@ func (p *peer) run() {
 		r.log.Log(ctx, p.levelOf(err), "cannot connect to a node", slog.String("node", p.node), slog.String("addr", p.addr), slog.Any("err", err))
 	} else {
 		r.log.Info("lost the connection to a node", slog.String("addr", p.addr), slog.Any("err", err))
-		l.returnTasks()
+		l.returnJobs()
 	}
 	r.retryQueue.signal()
 }

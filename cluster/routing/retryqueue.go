@@ -11,23 +11,23 @@ import (
 )
 
 const (
-	// maxRetryTasks and maxRetryBytes limit the size of the retry queue.
-	maxRetryTasks = 16_384
+	// maxRetryJobs and maxRetryBytes limit the size of the retry queue.
+	maxRetryJobs  = 16_384
 	maxRetryBytes = 16 << 20
 	// pollShare divides both limits for polls. A move fails all polls of a shard at once, and they
 	// must leave room for writes. The client of a rejected poll sends it again.
 	pollShare = 4
 	// retryPoll is the interval at which the router checks whether the local runtime has started
-	// serving the shard of a queued task. Changes to the table are signaled instead of polled.
+	// serving the shard of a queued job. Changes to the table are signaled instead of polled.
 	retryPoll = 10 * time.Millisecond
 )
 
-// retryQueue holds the tasks whose shard is not currently served by any node.
+// retryQueue holds the jobs whose shard is not currently served by any node.
 type retryQueue struct {
 	wake chan struct{} // capacity 1
 
 	mu     sync.Mutex // guards the fields below
-	tasks  taskList
+	jobs   jobList
 	closed bool
 }
 
@@ -39,93 +39,93 @@ func (h *retryQueue) signal() {
 	}
 }
 
-// add appends a task and reports whether there was room for the task. If the task was added, the
-// caller must not use the task afterwards.
-func (h *retryQueue) add(t *task) bool {
+// add appends a job and reports whether there was room for the job. If the job was added, the
+// caller must not use the job afterwards.
+func (h *retryQueue) add(j *job) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	share := 1
-	if t.kind == taskOperation && t.op.Method == handles.GrainPoll {
+	if j.kind == jobOperation && j.op.Method == handles.GrainPoll {
 		share = pollShare
 	}
-	if h.closed || h.tasks.n >= maxRetryTasks/share || h.tasks.bytes+t.bytes > maxRetryBytes/share {
+	if h.closed || h.jobs.n >= maxRetryJobs/share || h.jobs.bytes+j.bytes > maxRetryBytes/share {
 		return false
 	}
-	h.tasks.push(t)
-	if h.tasks.n == 1 {
+	h.jobs.push(j)
+	if h.jobs.n == 1 {
 		h.signal()
 	}
 	return true
 }
 
-// take removes and returns the tasks for which the given function returns true.
-func (h *retryQueue) take(want func(*task) bool) []*task {
+// take removes and returns the jobs for which the given function returns true.
+func (h *retryQueue) take(want func(*job) bool) []*job {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.tasks.n == 0 {
+	if h.jobs.n == 0 {
 		return nil
 	}
-	return h.tasks.remove(want)
+	return h.jobs.remove(want)
 }
 
-// drain closes the queue and returns its tasks.
-func (h *retryQueue) drain() []*task {
+// drain closes the queue and returns its jobs.
+func (h *retryQueue) drain() []*job {
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()
-	return h.take(func(*task) bool { return true })
+	return h.take(func(*job) bool { return true })
 }
 
-// remove removes a task and reports whether it was in the queue.
-func (h *retryQueue) remove(t *task) bool {
-	return len(h.take(func(other *task) bool { return other == t })) > 0
+// remove removes a job and reports whether it was in the queue.
+func (h *retryQueue) remove(j *job) bool {
+	return len(h.take(func(other *job) bool { return other == j })) > 0
 }
 
 func (h *retryQueue) count() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.tasks.n
+	return h.jobs.n
 }
 
-// requeue adds a task to the retry queue. It fails the task instead if the task was canceled or
+// requeue adds a job to the retry queue. It fails the job instead if the job was canceled or
 // has waited too long, if the queue is full, or if the router is stopping.
-func (r *Router) requeue(t *task) {
-	t.dropRawRequest()
-	if t.kind == taskOperation {
-		t.op.Origin = handles.Origin{Shard: t.shard}
+func (r *Router) requeue(j *job) {
+	j.dropRawRequest()
+	if j.kind == jobOperation {
+		j.op.Origin = handles.Origin{Shard: j.shard}
 	}
 	now := time.Now()
-	if t.retryUntil.IsZero() {
-		t.retryUntil = now.Add(maxRetryTime)
-		if !t.deadline.IsZero() && t.deadline.Before(t.retryUntil) {
-			t.retryUntil = t.deadline
+	if j.retryUntil.IsZero() {
+		j.retryUntil = now.Add(maxRetryTime)
+		if !j.deadline.IsZero() && j.deadline.Before(j.retryUntil) {
+			j.retryUntil = j.deadline
 		}
-		t.bytes = t.size()
+		j.bytes = j.size()
 		r.startRetries.Do(func() { r.spawn(r.runRetries) })
 		r.counts.queued.Inc()
 	}
-	w := t.canceler
+	w := j.canceler
 	if w != nil {
 		w.moveTo(nil)
 	}
 	switch {
-	case t.canceled():
-		t.finish(0, t.localError(errCanceled))
+	case j.canceled():
+		j.finish(0, j.localError(errCanceled))
 	case r.ctx.Err() != nil || r.noWaits.Load():
-		t.finish(0, t.localError(r.stopping()))
-	case !now.Before(t.retryUntil) || !r.retryQueue.add(t):
-		r.reject(t)
-	case r.noWaits.Load() && r.retryQueue.remove(t): // EndWaits was called in the meantime
-		t.finish(0, t.localError(r.stopping()))
-	case w != nil && w.requested.Load() != cancelNone && r.retryQueue.remove(t): // the task was canceled in the meantime
-		t.finish(0, t.localError(errCanceled))
+		j.finish(0, j.localError(r.stopping()))
+	case !now.Before(j.retryUntil) || !r.retryQueue.add(j):
+		r.reject(j)
+	case r.noWaits.Load() && r.retryQueue.remove(j): // EndWaits was called in the meantime
+		j.finish(0, j.localError(r.stopping()))
+	case w != nil && w.requested.Load() != cancelNone && r.retryQueue.remove(j): // the job was canceled in the meantime
+		j.finish(0, j.localError(errCanceled))
 	}
 }
 
-// reject fails a task with MOVING because no node served its shard in time.
-func (r *Router) reject(t *task) {
+// reject fails a job with MOVING because no node served its shard in time.
+func (r *Router) reject(j *job) {
 	r.counts.rejected.Inc()
-	t.finish(0, r.explain(t.shard, t.localError(r.noOwner(t.shard))))
+	j.finish(0, r.explain(j.shard, j.localError(r.noOwner(j.shard))))
 }
 
 // noOwner returns the error for a shard to which this node has no route. The reason is always MOVING,
@@ -152,7 +152,7 @@ func (r *Router) excluded(reason failure.Reason) *failure.Error {
 	return failure.New(reason, "node %s neither serves nor forwards calls: %v", r.self, why).After(movingRetry)
 }
 
-// runRetries routes queued tasks as soon as a node serves their shard.
+// runRetries routes queued jobs as soon as a node serves their shard.
 func (r *Router) runRetries() {
 	timer := time.NewTimer(retryPoll)
 	defer timer.Stop()
@@ -161,19 +161,19 @@ func (r *Router) runRetries() {
 		case <-r.retryQueue.wake:
 		case <-timer.C:
 		case <-r.ctx.Done():
-			for _, t := range r.retryQueue.drain() {
-				t.finish(0, t.localError(r.stopping()))
+			for _, j := range r.retryQueue.drain() {
+				j.finish(0, j.localError(r.stopping()))
 			}
 			return
 		}
 		now := time.Now()
-		for _, t := range r.retryQueue.take(func(t *task) bool { return !now.Before(t.retryUntil) || r.ready(t, now) }) {
-			if !now.Before(t.retryUntil) && !r.ready(t, now) {
-				r.reject(t)
+		for _, j := range r.retryQueue.take(func(j *job) bool { return !now.Before(j.retryUntil) || r.ready(j, now) }) {
+			if !now.Before(j.retryUntil) && !r.ready(j, now) {
+				r.reject(j)
 				continue
 			}
-			t.dequeuedAt = now
-			r.route(t)
+			j.dequeuedAt = now
+			r.route(j)
 		}
 		r.flush()
 		if timer.Stop(); r.retryQueue.count() > 0 {
@@ -182,15 +182,15 @@ func (r *Router) runRetries() {
 	}
 }
 
-// ready reports whether a queued task can be routed now. It does not block.
-func (r *Router) ready(t *task, now time.Time) bool {
-	if t.canceled() {
+// ready reports whether a queued job can be routed now. It does not block.
+func (r *Router) ready(j *job, now time.Time) bool {
+	if j.canceled() {
 		return true
 	}
-	if epoch, ok := r.local.Serving(t.shard); ok {
-		return t.refusedBy != r.self || epoch != t.refusedEpoch || !now.Before(t.retryAt)
+	if epoch, ok := r.local.Serving(j.shard); ok {
+		return j.refusedBy != r.self || epoch != j.refusedEpoch || !now.Before(j.retryAt)
 	}
-	to := r.table.at(t.shard)
+	to := r.table.at(j.shard)
 	if to.peer == nil {
 		return false
 	}
@@ -198,70 +198,70 @@ func (r *Router) ready(t *task, now time.Time) bool {
 		to.peer.connect()
 		return false
 	}
-	return t.refusedBy != to.peer.addr || to.owner.Epoch != t.refusedEpoch || !now.Before(t.retryAt)
+	return j.refusedBy != to.peer.addr || to.owner.Epoch != j.refusedEpoch || !now.Before(j.retryAt)
 }
 
-// route runs a task locally or forwards it to the owner of its shard.
-func (r *Router) route(t *task) {
+// route runs a job locally or forwards it to the owner of its shard.
+func (r *Router) route(j *job) {
 	switch {
-	case t.canceled():
-		t.finish(0, t.localError(errCanceled))
-	case r.Serving(t.shard):
-		t.submitLocal()
+	case j.canceled():
+		j.finish(0, j.localError(errCanceled))
+	case r.Serving(j.shard):
+		j.submitLocal()
 	default:
-		r.forwardUnflushed(t)
+		r.forwardUnflushed(j)
 	}
 }
 
-// forward sends a task to its shard's owner.
-func (r *Router) forward(t *task) {
-	if l := r.forwardUnflushed(t); l != nil {
+// forward sends a job to its shard's owner.
+func (r *Router) forward(j *job) {
+	if l := r.forwardUnflushed(j); l != nil {
 		l.signal()
 	}
 }
 
-// forwardUnflushed adds a task to the next frame for its shard's owner, or requeues the task.
+// forwardUnflushed adds a job to the next frame for its shard's owner, or requeues the job.
 // forwardUnflushed returns the link whose writer the caller must signal, or nil.
-func (r *Router) forwardUnflushed(t *task) *link {
-	to := r.table.at(t.shard)
-	if t.hops >= MaxHops || to.peer == nil {
-		r.requeueOrReject(t)
+func (r *Router) forwardUnflushed(j *job) *link {
+	to := r.table.at(j.shard)
+	if j.hops >= MaxHops || to.peer == nil {
+		r.requeueOrReject(j)
 		return nil
 	}
 	l := to.peer.link.Load()
 	if l == nil {
 		to.peer.connect()
-		r.requeueOrReject(t)
+		r.requeueOrReject(j)
 		return nil
 	}
 	l.mu.Lock()
-	refused := l.enqueue(t)
+	refused := l.enqueue(j)
 	l.unlock()
 	if refused != nil {
-		r.handleNotQueued(t, refused)
+		r.handleNotQueued(j, refused)
 		return nil
 	}
 	return l
 }
 
-// handleNotQueued retries or fails a task that a link did not accept.
-func (r *Router) handleNotQueued(t *task, refused *failure.Error) {
+// handleNotQueued retries or fails a job that a link did not accept.
+func (r *Router) handleNotQueued(j *job, refused *failure.Error) {
 	if refused == errBroken {
-		r.requeueOrReject(t)
+		r.requeueOrReject(j)
 		return
 	}
-	t.finish(0, t.localError(refused))
+	j.finish(0, j.localError(refused))
 }
 
-// requeueOrReject requeues a task that cannot be forwarded right now. A task that came from
-// another node is rejected instead, so that the sending node requeues the task.
-func (r *Router) requeueOrReject(t *task) {
-	if t.hops == 0 {
-		r.requeue(t)
+// requeueOrReject requeues a job that cannot be forwarded right now. A job that came from
+// another node is rejected instead, so that the sending node requeues the job.
+func (r *Router) requeueOrReject(j *job) {
+	if j.hops == 0 {
+		r.requeue(j)
 		return
 	}
-	t.finish(0, r.explain(t.shard, t.localError(
-		failure.New(failure.NotOwner, "this node does not own shard %d", t.shard).After(minRetryDelay))))
+	j.finish(0, r.explain(j.shard, j.localError(
+		failure.New(failure.NotOwner, "this node does not own shard %d", j.shard).After(minRetryDelay))))
 }
 
 // flush signals the writers of all links.
@@ -283,7 +283,7 @@ func (r *Router) forwardList(first *op.Submission, shard uint32) {
 		l = to.peer.link.Load()
 	}
 	var (
-		back    taskList
+		back    jobList
 		reasons []*failure.Error
 	)
 	if l != nil {
@@ -292,13 +292,13 @@ func (r *Router) forwardList(first *op.Submission, shard uint32) {
 	for s := first; s != nil; {
 		next := s.Next
 		s.Next = nil
-		t := r.newTask(&s.Op, shard, s.Deadline, s.Done)
+		j := r.newJob(&s.Op, shard, s.Deadline, s.Done)
 		refused := errBroken
-		if l != nil && t.hops < MaxHops {
-			refused = l.enqueue(t)
+		if l != nil && j.hops < MaxHops {
+			refused = l.enqueue(j)
 		}
 		if refused != nil {
-			back.push(t)
+			back.push(j)
 			reasons = append(reasons, refused)
 		}
 		s = next

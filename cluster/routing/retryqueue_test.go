@@ -91,7 +91,7 @@ func TestHoldIsBounded(t *testing.T) {
 			mu      sync.Mutex
 			answers = make(map[failure.Reason]int)
 		)
-		for range routing.MaxRetryTasks + 10 {
+		for range routing.MaxRetryJobs + 10 {
 			n.Submit(addOf(keyOf(1, 0)), time.Time{}, completer(func(_ uint64, err error) {
 				e, _ := errors.AsType[*failure.Error](err)
 				mu.Lock()
@@ -100,12 +100,12 @@ func TestHoldIsBounded(t *testing.T) {
 			}))
 		}
 		mu.Lock()
-		if n.Queued() != routing.MaxRetryTasks || answers[failure.Moving] != 10 {
+		if n.Queued() != routing.MaxRetryJobs || answers[failure.Moving] != 10 {
 			t.Errorf("%d are held, answered were %v", n.Queued(), answers)
 		}
 		mu.Unlock()
 		n.end(t)
-		if answers[failure.Stopping] != routing.MaxRetryTasks {
+		if answers[failure.Stopping] != routing.MaxRetryJobs {
 			t.Errorf("answered were %v", answers)
 		}
 	})
@@ -115,7 +115,7 @@ func TestPollsLeaveRoomInTheRetryQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, key := alone(t, nil), keyOf(2, 0) // this shard never gets an owner
-		for range routing.MaxRetryTasks {
+		for range routing.MaxRetryJobs {
 			poll := &handles.Operation{Method: handles.GrainPoll, Key: key, Request: &quernv1.GrainServicePollRequest{Key: key}}
 			n.SubmitWait(poll, time.Time{}, completer(func(uint64, error) {}))
 		}

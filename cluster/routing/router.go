@@ -78,7 +78,7 @@ type Router struct {
 	shards     uint32
 	table      *table
 	retryQueue retryQueue
-	tasks      sync.Pool
+	jobs       sync.Pool
 	splits     sync.Pool
 	counts     *counts
 	log        *slog.Logger
@@ -101,13 +101,13 @@ type Router struct {
 const (
 	// MaxHops is the maximum number of times that an operation is forwarded.
 	MaxHops = 3
-	// maxRetryTime limits how long a task waits for its shard to have an owner.
+	// maxRetryTime limits how long a job waits for its shard to have an owner.
 	maxRetryTime = 5 * time.Second
-	// A task that has spent more than retryTimeReset outside the retry queue gets a new time limit
+	// A job that has spent more than retryTimeReset outside the retry queue gets a new time limit
 	// of maxRetryTime when it returns to the queue.
 	retryTimeReset = time.Second
 	// minRetryDelay and maxRetryDelay bound the backoff after the presumed owner has rejected a
-	// task.
+	// job.
 	minRetryDelay = 5 * time.Millisecond
 	maxRetryDelay = 200 * time.Millisecond
 	// movingRetry is the retry delay suggested by a MOVING error.
@@ -171,8 +171,8 @@ func (r *Router) Stop(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	for _, t := range r.retryQueue.drain() {
-		t.finish(0, t.localError(r.stopping()))
+	for _, j := range r.retryQueue.drain() {
+		j.finish(0, j.localError(r.stopping()))
 	}
 	r.counts.unregister()
 	return nil
@@ -222,7 +222,7 @@ func (r *Router) applyView(v View) {
 	}
 }
 
-// tableChanged retries queued tasks, ends the watches on former owners and connects to new owners.
+// tableChanged retries queued jobs, ends the watches on former owners and connects to new owners.
 func (r *Router) tableChanged() {
 	r.retryQueue.signal()
 	r.endWatches()
@@ -332,9 +332,9 @@ func (r *Router) Submit(o *handles.Operation, deadline time.Time, done op.Comple
 	shard := r.shardOf(o)
 	switch {
 	case !r.Serving(shard):
-		r.forward(r.newTask(o, shard, deadline, done))
+		r.forward(r.newJob(o, shard, deadline, done))
 	case maybeApplied(o):
-		r.newTask(o, shard, deadline, done).submitLocal()
+		r.newJob(o, shard, deadline, done).submitLocal()
 	default:
 		r.local.Submit(o, deadline, done)
 	}
@@ -391,14 +391,14 @@ func (r *Router) SubmitWait(op *handles.Operation, deadline time.Time, done op.C
 		done.Completed(0, r.stopping())
 		return nil
 	}
-	t := r.newTask(op, shard, deadline, done)
-	t.canceler = new(canceler)
+	j := r.newJob(op, shard, deadline, done)
+	j.canceler = new(canceler)
 	if here {
-		t.submitLocal()
+		j.submitLocal()
 	} else {
-		r.forward(t)
+		r.forward(j)
 	}
-	return t.cancel
+	return j.cancel
 }
 
 // EndWaits fails every operation that is waiting for a lock or for an owner, with the reason
@@ -418,8 +418,8 @@ func (r *Router) EndWaits() {
 			l.endWaits()
 		}
 	}
-	for _, t := range r.retryQueue.take(func(*task) bool { return true }) {
-		t.finish(0, t.localError(r.stopping()))
+	for _, j := range r.retryQueue.take(func(*job) bool { return true }) {
+		j.finish(0, j.localError(r.stopping()))
 	}
 }
 
@@ -438,9 +438,9 @@ func (r *Router) Again(op *handles.Operation, deadline time.Time, done op.Comple
 	if p.Hops > 0 {
 		return r.explain(shard, err)
 	}
-	t := r.newTask(op, shard, deadline, done)
-	t.noteRefusal(r, r.self, err)
-	r.requeue(t)
+	j := r.newJob(op, shard, deadline, done)
+	j.noteRefusal(r, r.self, err)
+	r.requeue(j)
 	return nil
 }
 

@@ -4,20 +4,20 @@ import "github.com/quern-io/quern/failure"
 
 // OpenSession opens a session for a shard on whichever node owns the shard.
 func (r *Router) OpenSession(shard uint32, done func(id string, epoch uint64, err error)) {
-	r.begin(&task{router: r, kind: taskOpen, shard: shard, opened: done})
+	r.begin(&job{router: r, kind: jobOpen, shard: shard, opened: done})
 }
 
 // CloseSession closes a session on whichever node owns the session's shard.
 func (r *Router) CloseSession(shard uint32, id string, done func(epoch uint64, err error)) {
-	r.begin(&task{router: r, kind: taskClose, shard: shard, session: id, closed: done})
+	r.begin(&job{router: r, kind: jobClose, shard: shard, session: id, closed: done})
 }
 
-// begin runs a new task locally or forwards it.
-func (r *Router) begin(t *task) {
-	if r.Serving(t.shard) {
-		t.submitLocal()
+// begin runs a new job locally or forwards it.
+func (r *Router) begin(j *job) {
+	if r.Serving(j.shard) {
+		j.submitLocal()
 	} else {
-		r.forward(t)
+		r.forward(j)
 	}
 }
 

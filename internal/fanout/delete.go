@@ -6,7 +6,7 @@ import (
 )
 
 // Delete ends all subscriptions after the newest entry, because the publisher is being deleted. If
-// there are too many subscribers for one turn, Delete only records the deletion for the next pass.
+// there are too many subscribers for one turn, Delete only records the deletion for the next sweep.
 func (p *Publisher) Delete() error {
 	switch n := p.subscribers.Len(); {
 	case n == 0: // as in Publish
@@ -20,7 +20,7 @@ func (p *Publisher) Delete() error {
 	}
 	progress.Deletions++
 	progress.DeletedAfter = append(progress.DeletedAfter, p.feed.Last())
-	return p.passAgain(progress)
+	return p.sweepAgain(progress)
 }
 
 func (p *Publisher) unsubscribeAll() error {

@@ -15,9 +15,9 @@
 // The position of a subscriber is the last entry that it has been sent. Subscribers that keep up
 // share the position in FEED.progress, so sending them an entry does not change their records.
 //
-// # Passes
+// # Sweeps
 //
-// The publisher sends entries in passes over FEED.subscribers. A pass takes as many turns as it
+// The publisher sends entries in sweeps over FEED.subscribers. A sweep takes as many turns as it
 // needs, and each turn is caused by a [MethodPublish] message. The table is ordered so that the
 // subscribers in one shard are adjacent, and one [MethodEnvelope] message carries the entries to
 // all of them. The receiving shard unpacks the envelope into a [MethodEntry] message for each entry
@@ -29,8 +29,8 @@
 // Twice per window, a [MethodCheckpoint] message follows the entries. When it reaches the front of
 // the subscriber's inbox, the subscriber's shard confirms it with a [MethodReceipts] message. A
 // subscriber whose window is full falls behind: it gets a position of its own and a last
-// checkpoint, and passes skip it until that checkpoint is confirmed. It returns to the shared
-// position once it has caught up. The end of each pass tells the feed which trimmed entries are
+// checkpoint, and sweeps skip it until that checkpoint is confirmed. It returns to the shared
+// position once it has caught up. The end of each sweep tells the feed which trimmed entries are
 // still needed.
 //
 // The windows of many subscriptions would not fit into one inbox. A failing subscriber with a backlog
@@ -39,14 +39,14 @@
 // # Entries that cannot be converted
 //
 // If the program cannot turn an entry into a request, the subscribers that need the entry fall
-// behind, and the pass continues. A separate [MethodPublish] message retries the conversion. It
-// fails like any message, so an operator sees it, and it starts a pass once it succeeds.
+// behind, and the sweep continues. A separate [MethodPublish] message retries the conversion. It
+// fails like any message, so an operator sees it, and it starts a sweep once it succeeds.
 //
 // # Deletion
 //
 // Deleting a publisher that has unsent entries unsubscribes everyone and trims the feed. If the
 // subscribers are too many for one turn, the deletion is numbered and recorded in FEED.progress,
-// and the next pass applies it to the subscriptions that carry a lower number.
+// and the next sweep applies it to the subscriptions that carry a lower number.
 //
 // # Refusals
 //

@@ -130,10 +130,10 @@ func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 		p.entries.Publishing().MarkDue(p.name)
 		return nil
 	}
-	return p.passAgain(progress)
+	return p.sweepAgain(progress)
 }
 
-// hold makes a subscriber wait as if its window were full. The first pass that has another entry or a
+// hold makes a subscriber wait as if its window were full. The first sweep that has another entry or a
 // deletion for it sends the checkpoint that ends the wait; see step.lagDoubles.
 func (p *Publisher) hold(of Subscriber) error {
 	key, s, err := p.find(of)
@@ -152,8 +152,8 @@ func (p *Publisher) hold(of Subscriber) error {
 	return put(p.subscribers, key, s)
 }
 
-// passAgain stores the progress, and makes sure that a whole pass follows.
-func (p *Publisher) passAgain(progress *storev1.SubscriptionProgress) error {
+// sweepAgain stores the progress, and makes sure that a whole sweep follows.
+func (p *Publisher) sweepAgain(progress *storev1.SubscriptionProgress) error {
 	p.entries.Publishing().MarkDue(p.name)
 	progress.Again = true
 	return put(p.progress, progressKey, progress)
@@ -200,7 +200,7 @@ func (p *Publisher) find(of Subscriber) (key []byte, _ *storev1.Subscription, er
 	return key, s, nil
 }
 
-// findCurrent is like find, but applies a deletion that no pass has applied to the record yet.
+// findCurrent is like find, but applies a deletion that no sweep has applied to the record yet.
 func (p *Publisher) findCurrent(of Subscriber) (key []byte, s *storev1.Subscription, progress *storev1.SubscriptionProgress, err error) {
 	if key, s, err = p.find(of); err != nil {
 		return nil, nil, nil, err
@@ -295,7 +295,7 @@ func position(s *storev1.Subscription, shared uint64) uint64 {
 	return max(s.GetAfter(), shared)
 }
 
-// sharedPosition returns the shared position for the subscriber with the given key, which a pass in
+// sharedPosition returns the shared position for the subscriber with the given key, which a sweep in
 // progress may have visited already.
 func sharedPosition(key []byte, progress *storev1.SubscriptionProgress) uint64 {
 	if bytes.Compare(key, progress.GetNext()) < 0 {

@@ -11,7 +11,7 @@ import (
 // valuesSuffix ends the name of a Job whose entry is needed as a bare value.
 const valuesSuffix = ".value"
 
-// Job is the request and the name of a [MethodPublish] message. Its text is FEED for a pass, and
+// Job is the request and the name of a [MethodPublish] message. Its text is FEED for a sweep, and
 // FEED@SEQ for the retry of an entry that could not be converted.
 type Job struct {
 	Feed   string
@@ -25,7 +25,7 @@ func ParseJob(text string) Job {
 	job := Job{Feed: feed}
 	if retries {
 		entry, job.values = strings.CutSuffix(entry, valuesSuffix)
-		job.seq, _ = strconv.ParseUint(entry, 10, 64) // a malformed retry only causes a pass
+		job.seq, _ = strconv.ParseUint(entry, 10, 64) // a malformed retry only causes a sweep
 	}
 	return job
 }
@@ -39,7 +39,7 @@ func (p *Publisher) retryLater(seq uint64, values bool) {
 	p.entries.Publishing().MarkDue(job)
 }
 
-// retry fails for as long as the job's entry cannot be converted, and then starts a pass.
+// retry fails for as long as the job's entry cannot be converted, and then starts a sweep.
 func (p *Publisher) retry(job Job, convert Converter) error {
 	record, ok, err := p.feed.Read(job.seq)
 	if err != nil {
@@ -54,7 +54,7 @@ func (p *Publisher) retry(job Job, convert Converter) error {
 	if err != nil {
 		return err
 	}
-	return p.passAgain(progress)
+	return p.sweepAgain(progress)
 }
 
 // toRequest converts an entry, and checks the size of the result.

@@ -4,8 +4,8 @@
 //
 // # Frames
 //
-// The Append functions write the parts of a frame one by one, and the Read functions pass the
-// parts to a visitor one by one. No protobuf message is ever built for a whole frame, because
+// The Append functions write the fields of a frame one by one, and the Read functions pass the
+// fields to a visitor one by one. No protobuf message is ever built for a whole frame, because
 // nodes and clients under load spend most of their time encoding and decoding frames. The encoding
 // is the same as that of package proto.
 //

@@ -123,7 +123,7 @@ func AppendCancel(b []byte, id uint64) []byte {
 	return protowire.AppendVarint(appendTag(b, requestCancels, protowire.VarintType), id)
 }
 
-// RequestVisitor receives the parts of a client's frame. If a method returns an error, reading
+// RequestVisitor receives the fields of a client's frame. If a method returns an error, reading
 // stops.
 type RequestVisitor interface {
 	Method(ref uint32, procedure string) error
@@ -153,7 +153,7 @@ type RequestVisitor interface {
 	Token(token []byte) error
 }
 
-// ReadRequest decodes a client's frame and passes the frame's parts to v. A malformed frame is
+// ReadRequest decodes a client's frame and passes the frame's fields to v. A malformed frame is
 // detected before the first operation is visited, except for errors inside an operation, column,
 // batch or list of cancellations.
 func ReadRequest(b []byte, v RequestVisitor) error {

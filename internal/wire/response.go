@@ -165,7 +165,7 @@ func failureOf(m *quernv1.StreamError) *failure.Error {
 	return e
 }
 
-// ResponseVisitor receives the parts of a node's frame. If a method returns an error, reading
+// ResponseVisitor receives the fields of a node's frame. If a method returns an error, reading
 // stops.
 type ResponseVisitor interface {
 	Hello(h *quernv1.StreamHello) error
@@ -186,7 +186,7 @@ type PersonalVisitor interface {
 	Personal(id uint64)
 }
 
-// ReadResponse decodes a node's frame and passes its parts to v in the order in which they appear.
+// ReadResponse decodes a node's frame and passes its fields to v in the order in which they appear.
 func ReadResponse(b []byte, v ResponseVisitor) error {
 	c := cursor{rest: b}
 	for c.next() {

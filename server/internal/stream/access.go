@@ -52,7 +52,7 @@ func (s *stream) noteForwarder() {
 	s.fromPeer = s.who != nil && s.peer.node != "" && s.service.cfg.Peer != nil && s.service.control.FromNode(s.frames.Context())
 }
 
-// check authorizes an operation or another part of a frame.
+// check authorizes an operation or another request in a frame.
 func (s *stream) check(n *access.Need, request proto.Message) *failure.Error {
 	if s.who == nil || s.fromPeer {
 		return nil

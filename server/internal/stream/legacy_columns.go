@@ -20,32 +20,33 @@ import (
 // batch.go.
 //
 // A 0.1.0 client sends columns. A column combines the counter adds or map puts of several callers,
-// split into parts by shard. Each part runs as one multi-key operation under the part's sequence
-// number. A part's result is stored in the same format as in 0.1.0, so that a retry finds the
+// split into slices by shard, which the protocol calls parts.
+// Each slice runs as one multi-key operation under the slice's sequence
+// number. A slice's result is stored in the same format as in 0.1.0, so that a retry finds the
 // result on any node.
 
 // These are the size limits of a column.
 const (
-	maxColumnParts = 1024
-	maxColumnKeys  = handles.MaxManyKeys
+	maxColumnSlices = 1024
+	maxColumnKeys   = handles.MaxManyKeys
 )
 
-// putMany is the method for a part that consists of map puts.
+// putMany is the method for a slice that consists of map puts.
 var putMany = &handles.Method{Kind: handles.KindMany, Name: "PutMany", Procedure: handles.MapPut.Procedure, Write: true, Many: true}
 
-// column is a column in progress. The goroutine that completes the column's last part sends
+// column is a column in progress. The goroutine that completes the column's last slice sends
 // the reply.
 type column struct {
 	stream    *stream
 	id        uint64
 	metrics   *admit.Metrics
 	bytes     int
-	parts     []columnPart
-	remaining atomic.Int32 // number of parts that have not completed
+	slices    []columnSlice
+	remaining atomic.Int32 // number of slices that have not completed
 }
 
-// columnPart is one part of a column. It implements op.Completer.
-type columnPart struct {
+// columnSlice is one slice of a column. It implements op.Completer.
+type columnSlice struct {
 	of       *column
 	op       handles.Operation
 	passage  handles.Passage
@@ -67,12 +68,12 @@ func (s *stream) Column(encoded []byte) error {
 	if refused := s.beginSome(n, len(encoded)); refused != nil {
 		return refused
 	}
-	c := &column{stream: s, id: in.GetId(), bytes: len(encoded), parts: make([]columnPart, n)}
+	c := &column{stream: s, id: in.GetId(), bytes: len(encoded), slices: make([]columnSlice, n)}
 	c.remaining.Store(int32(n))
 	refused := s.enterColumn(&in, c)
 	key := 0
 	for i, count := range in.GetCounts() {
-		p := &c.parts[i]
+		p := &c.slices[i]
 		p.of = c
 		if p.err = refused; refused == nil {
 			p.err = s.columnOperation(&in, i, key, key+int(count), p)
@@ -80,14 +81,14 @@ func (s *stream) Column(encoded []byte) error {
 		key += int(count)
 	}
 	begun := 0
-	defer func() { // fails the remaining parts if the backend panics
+	defer func() { // fails the remaining slices if the backend panics
 		for ; begun < n; begun++ {
-			c.parts[begun].err = ErrCutOff
+			c.slices[begun].err = ErrCutOff
 			c.arrive()
 		}
 	}()
 	for begun < n {
-		p := &c.parts[begun]
+		p := &c.slices[begun]
 		if begun++; p.err != nil {
 			c.arrive()
 		} else {
@@ -100,21 +101,21 @@ func (s *stream) Column(encoded []byte) error {
 // fits reports whether a column has an ID, is within the size limits, and has lists of consistent
 // length.
 func fits(c *quernv1.StreamColumn) bool {
-	parts, keys, all := len(c.GetCounts()), len(c.GetKeys()), 0
+	slices, keys, all := len(c.GetCounts()), len(c.GetKeys()), 0
 	for _, n := range c.GetCounts() {
 		if n == 0 || n > maxColumnKeys {
 			return false
 		}
 		all += int(n)
 	}
-	one := func(n int) bool { return n == 0 || n == parts }
+	one := func(n int) bool { return n == 0 || n == slices }
 	each := func(n int) bool { return n == 0 || n == keys }
-	return c.GetId() != 0 && parts > 0 && parts <= maxColumnParts && keys <= maxColumnKeys && keys == all && len(c.GetShards()) == parts &&
+	return c.GetId() != 0 && slices > 0 && slices <= maxColumnSlices && keys <= maxColumnKeys && keys == all && len(c.GetShards()) == slices &&
 		one(len(c.GetNumbers())) && one(len(c.GetSettled())) && one(len(c.GetSettledOther())) &&
 		each(len(c.GetDeltas())) && each(len(c.GetValues())) && (len(c.GetDeltas()) == 0 || len(c.GetValues()) == 0)
 }
 
-// enterColumn admits a column through the limiter. If enterColumn returns an error, all parts fail
+// enterColumn admits a column through the limiter. If enterColumn returns an error, all slices fail
 // with that error.
 func (s *stream) enterColumn(in *quernv1.StreamColumn, c *column) *failure.Error {
 	var spec *Method
@@ -138,9 +139,9 @@ func (s *stream) enterColumn(in *quernv1.StreamColumn, c *column) *failure.Error
 // them, because a node can forward bulk adds but not bulk puts.
 func (g *Service) takesPuts() bool { return g.cfg.Peer == nil }
 
-// columnOperation builds the operation for a part, whose keys are in.Keys[from:to].
-func (s *stream) columnOperation(in *quernv1.StreamColumn, part, from, to int, p *columnPart) *failure.Error {
-	shard := in.GetShards()[part]
+// columnOperation builds the operation for a slice, whose keys are in.Keys[from:to].
+func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, p *columnSlice) *failure.Error {
+	shard := in.GetShards()[slice]
 	if shard >= s.service.backend.Shards() {
 		return failure.New(failure.InvalidField, "shard %d does not exist", shard)
 	}
@@ -165,24 +166,24 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, part, from, to int, p
 		p.deadline = s.now.Add(time.Duration(in.GetTimeoutMs()) * time.Millisecond)
 	}
 	session := s.shardState(shard).session
-	if len(in.GetNumbers()) == 0 || in.GetNumbers()[part] == 0 {
+	if len(in.GetNumbers()) == 0 || in.GetNumbers()[slice] == 0 {
 		return nil
 	}
 	if session == nil {
 		return errNoSession(shard)
 	}
-	op.Session, op.Memo = handles.Session{ID: session.ID, Number: in.GetNumbers()[part]}, &session.Memo
+	op.Session, op.Memo = handles.Session{ID: session.ID, Number: in.GetNumbers()[slice]}, &session.Memo
 	if len(in.GetSettled()) > 0 {
-		op.Session.Settled = in.GetSettled()[part]
+		op.Session.Settled = in.GetSettled()[slice]
 	}
 	if len(in.GetSettledOther()) > 0 {
-		op.Session.SettledOther = in.GetSettledOther()[part]
+		op.Session.SettledOther = in.GetSettledOther()[slice]
 	}
 	return nil
 }
 
 // Completed implements op.Completer.
-func (p *columnPart) Completed(epoch uint64, err error) {
+func (p *columnSlice) Completed(epoch uint64, err error) {
 	s := p.of.stream
 	if err != nil && s.service.cfg.Peer != nil {
 		if err = s.service.cfg.Peer.Again(&p.op, p.deadline, p, err); err == nil {
@@ -193,7 +194,7 @@ func (p *columnPart) Completed(epoch uint64, err error) {
 		p.op.Origin.Epoch = epoch
 	}
 	if err == nil {
-		if p.reply = slices.Clone(p.passage.Reply); p.reply == nil { // cloned because a forwarded reply aliases the owner's frame
+		if p.reply = bytes.Clone(p.passage.Reply); p.reply == nil { // cloned because a forwarded reply aliases the owner's frame
 			p.reply, err = codec.Append([]byte{}, p.op.Reply)
 		}
 	}
@@ -203,15 +204,15 @@ func (p *columnPart) Completed(epoch uint64, err error) {
 	p.of.arrive()
 }
 
-// arrive records that a part has completed. After the last part, arrive sends the column's reply.
+// arrive records that a slice has completed. After the last slice, arrive sends the column's reply.
 func (c *column) arrive() {
 	if c.remaining.Add(-1) != 0 {
 		return
 	}
 	s := c.stream
-	reply := &quernv1.StreamColumnReply{Id: c.id, Replies: make([][]byte, len(c.parts))}
-	for i := range c.parts {
-		p := &c.parts[i]
+	reply := &quernv1.StreamColumnReply{Id: c.id, Replies: make([][]byte, len(c.slices))}
+	for i := range c.slices {
+		p := &c.slices[i]
 		if reply.Replies[i] = p.reply; p.err != nil {
 			reply.Replies[i] = nil
 			reply.Errors = append(reply.Errors, &quernv1.StreamPartError{Part: uint32(i), Error: wire.NewStreamError(p.err)})
@@ -223,16 +224,16 @@ func (c *column) arrive() {
 	s.mu.Lock()
 	if c.metrics != nil {
 		s.countFinished(nil, false)
-		c.metrics.OK.Add(len(c.parts) - len(reply.GetErrors()))
+		c.metrics.OK.Add(len(c.slices) - len(reply.GetErrors()))
 	}
-	for i := range c.parts {
-		if o := &c.parts[i].op.Origin; o.Epoch != 0 && o.Epoch >= s.shardStates.at(o.Shard).announced {
+	for i := range c.slices {
+		if o := &c.slices[i].op.Origin; o.Epoch != 0 && o.Epoch >= s.shardStates.at(o.Shard).announced {
 			s.origin(o)
 		}
 	}
 	s.seal()
 	s.out.replies, _ = wire.AppendColumnReply(s.out.replies, reply) // cannot fail, because all strings are valid UTF-8
-	s.pending -= len(c.parts) - 1
-	s.unsent += len(c.parts) - 1
+	s.pending -= len(c.slices) - 1
+	s.unsent += len(c.slices) - 1
 	s.answered(c.bytes)
 }

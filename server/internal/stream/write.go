@@ -12,20 +12,20 @@ import (
 
 // This file contains the code that sends a stream's replies.
 
-// outgoing holds the parts of the next frame.
+// outgoing holds the sections of the next frame.
 type outgoing struct{ origins, sessions, replies, last []byte }
 
 func (o *outgoing) len() int {
 	return len(o.origins) + len(o.sessions) + len(o.replies) + len(o.last)
 }
 
-// take appends all parts to b and empties them.
+// take appends all sections to b and empties them.
 func (o *outgoing) take(b []byte) []byte {
 	b = slices.Grow(b, o.len())
-	for _, part := range []*[]byte{&o.origins, &o.sessions, &o.replies, &o.last} {
-		b = append(b, *part...)
-		if *part = (*part)[:0]; cap(*part) > keptBuffer {
-			*part = nil
+	for _, section := range []*[]byte{&o.origins, &o.sessions, &o.replies, &o.last} {
+		b = append(b, *section...)
+		if *section = (*section)[:0]; cap(*section) > keptBuffer {
+			*section = nil
 		}
 	}
 	return b

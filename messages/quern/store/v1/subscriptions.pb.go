@@ -180,23 +180,23 @@ func (x *SubscriptionGap) GetThrough() uint64 {
 }
 
 // SubscriptionProgress is the only entry of the table FEED.progress. The publisher sends entries in
-// passes over its subscribers.
+// sweeps over its subscribers.
 type SubscriptionProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All subscribers that are not behind have been sent the entries up to this one.
 	Sent uint64 `protobuf:"varint,1,opt,name=sent,proto3" json:"sent,omitempty"`
-	// The key at which the current pass continues, or empty between passes. The subscribers before
+	// The key at which the current sweep continues, or empty between sweeps. The subscribers before
 	// that key have been sent the entries up to `target`, unless they are behind.
 	Next   []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	Target uint64 `protobuf:"varint,3,opt,name=target,proto3" json:"target,omitempty"`
-	// The lowest position of any subscriber that the current pass has visited.
+	// The lowest position of any subscriber that the current sweep has visited.
 	Lowest uint64 `protobuf:"varint,4,opt,name=lowest,proto3" json:"lowest,omitempty"`
-	// Set if another pass is needed, because a subscriber that is behind is ready for more entries.
+	// Set if another sweep is needed, because a subscriber that is behind is ready for more entries.
 	Again bool `protobuf:"varint,5,opt,name=again,proto3" json:"again,omitempty"`
-	// The number of deletions of the publisher that have left it to a pass to end the subscriptions.
+	// The number of deletions of the publisher that have left it to a sweep to end the subscriptions.
 	Deletions uint64 `protobuf:"varint,6,opt,name=deletions,proto3" json:"deletions,omitempty"`
 	// The feed's last entry at each of the latest of these deletions, oldest first. The list is
-	// emptied once a pass has applied it to all subscriptions.
+	// emptied once a sweep has applied it to all subscriptions.
 	DeletedAfter  []uint64 `protobuf:"varint,7,rep,packed,name=deleted_after,json=deletedAfter,proto3" json:"deleted_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,12 +29,12 @@ const (
 // subscribers that need the entry wait.
 type Converter func(seq uint64, record []byte, values bool) (request []byte, err error)
 
-// step is the part of a pass that runs in one turn.
+// step is the part of a sweep that runs in one turn.
 type step struct {
 	*Publisher
 
 	convert  Converter
-	pass     *storev1.SubscriptionProgress
+	sweep    *storev1.SubscriptionProgress
 	weight   int
 	requests map[requestKey][]byte
 	failed   map[requestKey]bool
@@ -73,7 +73,7 @@ var (
 	errMissing = errors.New("the entry is missing from the imported feed")
 )
 
-// Publish continues the current pass, or starts a pass if one is needed, and returns the envelopes
+// Publish continues the current sweep, or starts a sweep if one is needed, and returns the envelopes
 // to send. If work remains, Publish marks the feed as due. A job that is a retry sends nothing.
 func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) {
 	if p.subscribers.Len() == 0 {
@@ -82,18 +82,18 @@ func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) 
 	if job.seq != 0 {
 		return nil, p.retry(job, convert)
 	}
-	pass, err := p.readProgress()
+	sweep, err := p.readProgress()
 	if err != nil {
 		return nil, err
 	}
-	if len(pass.GetNext()) == 0 {
-		if !p.needsPass(pass) {
+	if len(sweep.GetNext()) == 0 {
+		if !p.needsSweep(sweep) {
 			return nil, nil
 		}
-		pass.Target, pass.Lowest, pass.Again = p.feed.Last(), p.feed.Last(), false
+		sweep.Target, sweep.Lowest, sweep.Again = p.feed.Last(), p.feed.Last(), false
 	}
 	st := &step{
-		Publisher: p, convert: convert, pass: pass,
+		Publisher: p, convert: convert, sweep: sweep,
 		requests: make(map[requestKey][]byte), failed: make(map[requestKey]bool), open: make(map[batch]*storev1.FeedEnvelope),
 	}
 	if err := st.run(); err != nil {
@@ -107,23 +107,23 @@ func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) 
 	return st.envelopes(), nil
 }
 
-func (p *Publisher) needsPass(pass *storev1.SubscriptionProgress) bool {
-	return pass.GetSent() < p.feed.Last() || pass.GetAgain()
+func (p *Publisher) needsSweep(sweep *storev1.SubscriptionProgress) bool {
+	return sweep.GetSent() < p.feed.Last() || sweep.GetAgain()
 }
 
-// run visits the next subscribers, and sets the key at which the pass continues.
+// run visits the next subscribers, and sets the key at which the sweep continues.
 func (st *step) run() error {
 	var s storev1.Subscription
-	from, direction := st.pass.GetNext(), kind.AtOrAbove
+	from, direction := st.sweep.GetNext(), kind.AtOrAbove
 	for n := 0; ; n++ {
 		key, record, ok, err := st.subscribers.Seek(from, direction)
 		if err != nil {
 			return err
 		}
 		if !ok || n == stepSubscribers || st.weight >= stepBytes {
-			st.pass.Next = nil
+			st.sweep.Next = nil
 			if ok {
-				st.pass.Next = bytes.Clone(key)
+				st.sweep.Next = bytes.Clone(key)
 			}
 			return nil
 		}
@@ -138,22 +138,22 @@ func (st *step) run() error {
 	}
 }
 
-// save stores the progress of the pass.
+// save stores the progress of the sweep.
 func (st *step) save() error {
-	pass := st.pass
-	if len(pass.GetNext()) == 0 {
-		if err := st.feed.Need(pass.GetLowest() + 1); err != nil {
+	sweep := st.sweep
+	if len(sweep.GetNext()) == 0 {
+		if err := st.feed.Need(sweep.GetLowest() + 1); err != nil {
 			return err
 		}
-		pass.Sent, pass.Target, pass.Lowest = pass.GetTarget(), 0, 0
-		if !pass.GetAgain() { // otherwise a deletion may have happened during the pass
-			pass.DeletedAfter = nil
+		sweep.Sent, sweep.Target, sweep.Lowest = sweep.GetTarget(), 0, 0
+		if !sweep.GetAgain() { // otherwise a deletion may have happened during the sweep
+			sweep.DeletedAfter = nil
 		}
 	}
-	if st.needsPass(pass) || len(pass.GetNext()) > 0 {
+	if st.needsSweep(sweep) || len(sweep.GetNext()) > 0 {
 		st.entries.Publishing().MarkDue(st.name)
 	}
-	return put(st.progress, progressKey, pass)
+	return put(st.progress, progressKey, sweep)
 }
 
 // visit sends a subscriber the entries that it has yet to receive, as far as its window allows.
@@ -162,14 +162,14 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	if err != nil {
 		return st.unreadable(err)
 	}
-	deleted := applyDeletion(s, st.pass)
-	from := position(s, st.pass.GetSent())
+	deleted := applyDeletion(s, st.sweep)
+	from := position(s, st.sweep.GetSent())
 	if last := st.feed.Last(); last > from && last-from > st.settings.Lag {
 		return st.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, st.settings.Lag))
 	}
 	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, st.settings.Shards), from: from}
 	if waiting(s) {
-		st.pass.Lowest = min(st.pass.GetLowest(), from)
+		st.sweep.Lowest = min(st.sweep.GetLowest(), from)
 		b.to, b.checkpoint = from, from
 		st.add(b, to.Key, deleted || st.lagDoubles(from))
 		if deleted {
@@ -182,7 +182,7 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	case errors.Is(err, errMissing) && b.to == from:
 		return st.end(key, to, from+1, err.Error())
 	case errors.Is(err, errUnconverted) && b.to == from && s.GetBehind() && !deleted:
-		st.pass.Lowest = min(st.pass.GetLowest(), from)
+		st.sweep.Lowest = min(st.sweep.GetLowest(), from)
 		return nil
 	case errors.Is(err, errMissing), errors.Is(err, errUnconverted): // the subscriber gets the earlier entries, and falls behind
 	case err != nil:
@@ -197,8 +197,8 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 		}
 		b.checkpoint, s.Gaps, changed = gaps[0].GetThrough(), gaps[1:], true
 	}
-	st.pass.Lowest = min(st.pass.GetLowest(), b.checkpoint)
-	if s.Behind, s.Sent = b.checkpoint != max(st.pass.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
+	st.sweep.Lowest = min(st.sweep.GetLowest(), b.checkpoint)
+	if s.Behind, s.Sent = b.checkpoint != max(st.sweep.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
 		s.Sent, changed = b.checkpoint, true
 	}
 	// The subscribers get their regular checkpoints after different entries, so that their receipts
@@ -211,11 +211,11 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	return put(st.subscribers, key, s)
 }
 
-// lagDoubles reports whether the pass takes the lag of a subscriber with the given position past a
+// lagDoubles reports whether the sweep takes the lag of a subscriber with the given position past a
 // power of two. The subscriber's last checkpoint is then sent again, because a partial import or an
 // operator may have removed that checkpoint or its receipt.
 func (st *step) lagDoubles(position uint64) bool {
-	before, after := max(st.pass.GetSent(), position)-position, max(st.pass.GetTarget(), position)-position
+	before, after := max(st.sweep.GetSent(), position)-position, max(st.sweep.GetTarget(), position)-position
 	return bits.Len64(before) != bits.Len64(after)
 }
 
@@ -223,7 +223,7 @@ func (st *step) lagDoubles(position uint64) bool {
 // that applies to those entries. If the error is errMissing or errUnconverted, both results are
 // valid, and the error is about the entry after b.to.
 func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
-	end, size := st.pass.GetTarget(), 0
+	end, size := st.sweep.GetTarget(), 0
 	if gaps := s.GetGaps(); len(gaps) > 0 {
 		end = min(end, gaps[0].GetAfter())
 	}
