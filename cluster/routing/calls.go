@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire"
@@ -126,20 +127,29 @@ func callFailure(addr string, err error) error {
 }
 
 // call makes a unary call to a node. The call is canceled when ctx ends or after callTimeout.
-func call[R any](ctx context.Context, r *Router, to peerKey, do func(context.Context, *grpc.ClientConn, grpc.CallOption) (*R, error)) (*R, error) {
+func call[R any](ctx context.Context, r *Router, to peerKey, procedure string, in proto.Message) (*R, error) {
+	out, _, err := tryCall[R](ctx, r, to, procedure, in)
+	return out, err
+}
+
+// tryCall is like call, but known is false if the node lacks the method. The error cannot tell that,
+// because such a node does not identify itself.
+func tryCall[R any](ctx context.Context, r *Router, to peerKey, procedure string, in proto.Message) (out *R, known bool, err error) {
 	conn, done, err := r.conn(to.addr, false)
 	if err != nil {
-		return nil, err
+		return nil, true, err
 	}
 	defer done()
 	ctx, cancel := context.WithTimeout(r.withTarget(ctx, to), callTimeout)
 	defer cancel()
 	var header metadata.MD
-	out, err := do(ctx, conn, grpc.Header(&header))
+	out = new(R)
+	err = conn.Invoke(ctx, procedure, in, out, grpc.Header(&header))
+	known = status.Code(err) != codes.Unimplemented
 	if err := r.verifyResponder(header, to, err); err != nil {
-		return nil, callFailure(to.addr, err)
+		return nil, known, callFailure(to.addr, err)
 	}
-	return out, nil
+	return out, known, nil
 }
 
 // withTarget adds the identity of the intended node to the call's metadata.
@@ -173,21 +183,14 @@ func isAnswer(err error) bool {
 // returns that node's error, or UNREACHABLE if the node does not respond or a different node
 // responds.
 func (r *Router) Offer(ctx context.Context, node, addr string, in *quernv1.PeerServiceOfferRequest) error {
-	_, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceOfferResponse, error) {
-		return quernv1.NewPeerServiceClient(c).Offer(ctx, in, o)
-	})
+	_, err := call[quernv1.PeerServiceOfferResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_Offer_FullMethodName, in)
 	return err
 }
 
 // Copy sends one chunk of a shard's states to a node. It returns the same errors as Offer, and
 // errors.ErrUnsupported if the node's release does not accept copies.
 func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerServiceCopyRequest) error {
-	known := true // a node that lacks the method does not identify itself, so the function call would hide that node's status code
-	_, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceCopyResponse, error) {
-		out, err := quernv1.NewPeerServiceClient(c).Copy(ctx, in, o)
-		known = status.Code(err) != codes.Unimplemented
-		return out, err
-	})
+	_, known, err := tryCall[quernv1.PeerServiceCopyResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_Copy_FullMethodName, in)
 	if !known {
 		return fmt.Errorf("routing: %w: %w", errors.ErrUnsupported, err)
 	}
@@ -197,27 +200,26 @@ func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerSe
 // Highest asks a node for the highest epochs that the node has seen. Highest returns the same
 // errors as Offer.
 func (r *Router) Highest(ctx context.Context, node, addr string, in *quernv1.PeerServiceHighestRequest) ([]uint64, error) {
-	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceHighestResponse, error) {
-		return quernv1.NewPeerServiceClient(c).Highest(ctx, in, o)
-	})
+	out, err := call[quernv1.PeerServiceHighestResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_Highest_FullMethodName, in)
 	return out.GetEpochs(), err
 }
 
 // Describe asks a node for the parts of that node's status that other nodes do not know. Describe
 // returns the same errors as Offer.
 func (r *Router) Describe(ctx context.Context, node, addr string) (*quernv1.ClusterNode, error) {
-	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDescribeResponse, error) {
-		return quernv1.NewPeerServiceClient(c).Describe(ctx, &quernv1.PeerServiceDescribeRequest{}, o)
-	})
+	out, err := r.describe(ctx, peerKey{node, addr}, &quernv1.PeerServiceDescribeRequest{})
 	return out.GetNode(), err
+}
+
+func (r *Router) describe(ctx context.Context, to peerKey, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
+	return call[quernv1.PeerServiceDescribeResponse](ctx, r, to, quernv1.PeerService_Describe_FullMethodName, in)
 }
 
 // PauseShards pauses or resumes the grains of the shards that a node owns, and returns those
 // shards. It returns the same errors as Offer.
 func (r *Router) PauseShards(ctx context.Context, node, addr string, resume bool) ([]uint32, error) {
-	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServicePauseShardsResponse, error) {
-		return quernv1.NewPeerServiceClient(c).PauseShards(ctx, &quernv1.PeerServicePauseShardsRequest{Resume: resume}, o)
-	})
+	in := &quernv1.PeerServicePauseShardsRequest{Resume: resume}
+	out, err := call[quernv1.PeerServicePauseShardsResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_PauseShards_FullMethodName, in)
 	return out.GetShards(), err
 }
 
@@ -232,10 +234,8 @@ func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, m
 }
 
 func (r *Router) deliver(ctx context.Context, owner *peer, to, from uint32, numbers []uint64, messages [][]byte) error {
-	_, err := call(ctx, r, owner.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDeliverResponse, error) {
-		in := &quernv1.PeerServiceDeliverRequest{Shard: to, FromShard: from, Numbers: numbers, Messages: messages}
-		return quernv1.NewPeerServiceClient(c).Deliver(ctx, in, o)
-	})
+	in := &quernv1.PeerServiceDeliverRequest{Shard: to, FromShard: from, Numbers: numbers, Messages: messages}
+	_, err := call[quernv1.PeerServiceDeliverResponse](ctx, r, owner.peerKey, quernv1.PeerService_Deliver_FullMethodName, in)
 	return err
 }
 
@@ -246,12 +246,7 @@ func (r *Router) ReadAtOwner(ctx context.Context, in *quernv1.PeerServiceReadReq
 	if owner.peer == nil {
 		return nil, r.notOwner(in.GetShard())
 	}
-	known := true // set as in Copy
-	out, err := call(ctx, r, owner.peer.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceReadResponse, error) {
-		out, err := quernv1.NewPeerServiceClient(c).Read(ctx, in, o)
-		known = status.Code(err) != codes.Unimplemented
-		return out, err
-	})
+	out, known, err := tryCall[quernv1.PeerServiceReadResponse](ctx, r, owner.peer.peerKey, quernv1.PeerService_Read_FullMethodName, in)
 	if !known {
 		return nil, failure.New(failure.UnknownMethod, "node %s runs a release that cannot list the keys of the memory store: upgrade it", owner.peer.node)
 	}
@@ -260,7 +255,21 @@ func (r *Router) ReadAtOwner(ctx context.Context, in *quernv1.PeerServiceReadReq
 
 // routesOf fetches a node's routing table.
 func (r *Router) routesOf(ctx context.Context, to peerKey, version uint64) (*quernv1.ClusterServiceRoutesResponse, error) {
-	return call(ctx, r, to, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.ClusterServiceRoutesResponse, error) {
-		return quernv1.NewClusterServiceClient(c).Routes(ctx, &quernv1.ClusterServiceRoutesRequest{Version: version}, o)
-	})
+	in := &quernv1.ClusterServiceRoutesRequest{Version: version}
+	return call[quernv1.ClusterServiceRoutesResponse](ctx, r, to, quernv1.ClusterService_Routes_FullMethodName, in)
+}
+
+// AskActivity fetches a node's recent activity. The argument "after" is the end time of the newest
+// data point that the caller already has. The result is nil if the node runs an older release that
+// does not report activity. AskActivity returns the same errors as Offer.
+func (r *Router) AskActivity(ctx context.Context, node, addr string, after int64) (*quernv1.NodeActivity, error) {
+	out, err := r.describe(ctx, peerKey{node, addr}, &quernv1.PeerServiceDescribeRequest{Activity: true, AfterMs: after})
+	return out.GetActivity(), err
+}
+
+// StuckInboxes asks a node where the stuck messages of its shards are. A node that runs an older
+// release reports no shards. StuckInboxes returns the same errors as Offer.
+func (r *Router) StuckInboxes(ctx context.Context, node, addr string) ([]*quernv1.StuckInboxes, error) {
+	out, err := r.describe(ctx, peerKey{node, addr}, &quernv1.PeerServiceDescribeRequest{Stuck: true})
+	return out.GetStuck(), err
 }

@@ -28,7 +28,7 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 	for shard := range r.shards {
 		known := r.table.at(shard)
 		viewed, ok := v.Owner(shard)
-		if !ok || viewed.Node == known.owner.Node && viewed.Addr == known.owner.Addr {
+		if !ok || (viewed.Node == known.owner.Node && viewed.Addr == known.owner.Addr) {
 			continue
 		}
 		if now == nil {

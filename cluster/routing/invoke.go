@@ -41,7 +41,7 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 	i := &invocation{op: *op, over: make(chan struct{})}
 	i.op.Placed, i.op.Origin, i.op.Passage = true, handles.Origin{Shard: shard}, nil
 	j := &i.job
-	j.router, j.op, j.shard, j.done, j.unpooled, j.canceler = r, &i.op, shard, i, true, new(canceler)
+	*j = job{router: r, op: &i.op, shard: shard, done: i, canceler: new(canceler)}
 	j.deadline, _ = ctx.Deadline()
 	if refused != nil {
 		j.noteRefusal(r, r.self, refused)
@@ -81,13 +81,11 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		switch {
 		case o.Method.Waits:
 			go func() { item.complete(r.Invoke(ctx, &item.op)) }()
-			continue
 		case o.Method.Many && o.Session.ID == "":
 			op.SubmitEach(&item.op, r.submitOwn, deadline, item)
-			continue
+		default:
+			r.submitOwn(&item.op, deadline, item)
 		}
-		item.op.Placed = true
-		r.begin(r.newJob(&item.op, keyspace.Shard(o.Key, r.shards), deadline, item))
 	}
 	g.itemDone()
 	select {

@@ -39,7 +39,6 @@ type job struct {
 	done      op.Completer
 	deadline  time.Time // zero if there is none
 	canceler  *canceler // nil unless the operation can be canceled
-	unpooled  bool      // the job must not be returned to the pool
 	abandoned bool      // the job was completed without waiting for the owner's reply
 	inWindow  bool      // the job counts against its link's window
 
@@ -53,14 +52,12 @@ type job struct {
 	retryUntil   time.Time // zero until the job first enters the retry queue
 	dequeuedAt   time.Time // when the job last left the retry queue
 	bytes        int       // estimated size, counted against queue limits
-	// These fields describe the last rejection: the node that rejected the job (its address, or
-	// this node's name), the epoch at that time, and when the same owner may be tried again.
-	refusedBy    string
-	refusedEpoch uint64
-	retryAt      time.Time
+	refusedBy    string    // the node that last rejected the job: its address, or this node's name
+	refusedEpoch uint64    // the epoch at that time
+	retryAt      time.Time // when the same owner may be tried again
 
-	// These fields are used while a link holds the job: the job's ID on the link, the frame that
-	// carries the job, and the reply.
+	// id and the fields below are used while a link holds the job: its ID on the link, the frame that
+	// carries it, and the reply.
 	id     uint64
 	frame  uint64
 	sentTo string // address of the node to which the job was last sent
@@ -102,7 +99,8 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 	if !ok {
 		j = new(job)
 	}
-	j.router, j.op, j.shard, j.deadline, j.done = r, op, shard, deadline, done
+	j.router, j.shard = r, shard
+	j.op, j.deadline, j.done = op, deadline, done
 	op.Origin = handles.Origin{Shard: shard}
 	if p := op.Passage; p != nil {
 		j.hops, j.maybeApplied, p.Routed = p.Hops, p.MaybeApplied, true
@@ -128,7 +126,7 @@ func (j *job) finish(epoch uint64, err error) {
 	case jobOperation:
 	}
 	r, done := j.router, j.done
-	if !j.unpooled && j.canceler == nil {
+	if j.canceler == nil { // otherwise the caller may still cancel the job
 		*j = job{}
 		r.jobs.Put(j)
 	}

@@ -67,8 +67,8 @@ type link struct {
 	methods    map[*handles.Method]uint32
 	refs       map[sessionKey]uint32
 	refResets  uint64 // how often the numbers in refs have been discarded
-	// These fields cache the last method and the last session of each shard, because the next
-	// operation usually uses the same ones.
+	// lastMethod and lastRefs cache the last method and the last session of each shard, because the
+	// next operation usually uses the same ones.
 	lastMethod *handles.Method
 	lastNumber uint32
 	lastRefs   []sessionRef
@@ -276,7 +276,7 @@ func (l *link) limitFrame(j *job, before int) *failure.Error {
 	return nil
 }
 
-// This method returns the current time, cached until unlock is called, so that many operations
+// now returns the current time, cached until unlock is called, so that many operations
 // share one clock read. l.mu must be held.
 func (l *link) now() time.Time {
 	if l.clock.IsZero() {

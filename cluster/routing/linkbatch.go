@@ -79,7 +79,7 @@ func (l *link) forward(c *op.Commands, places []uint32) bool {
 	}
 	l.draftBatch(c, places)
 	b := l.batches.take()
-	b.commands, b.places, b.remaining, b.frame = c, append(b.places[:0], places...), len(places), l.framesSealed
+	*b = forwardedBatch{id: b.id, commands: c, places: append(b.places[:0], places...), remaining: len(places), frame: l.framesSealed}
 	header := wire.Batch{ID: b.id, TimeoutMS: l.timeout(c.Deadline), Hops: c.Hops + 1}
 	if c.Info != nil {
 		l.info = c.Info.Append(l.info[:0])
@@ -143,7 +143,7 @@ func (l *link) Batch(encoded []byte) error {
 	if at := r.ID - firstBatchID; at < uint64(len(bs.all)) {
 		b = bs.all[at]
 	}
-	if b == nil || b.commands == nil || len(r.Places) == 0 && len(r.Replies) != len(b.places) {
+	if b == nil || b.commands == nil || (len(r.Places) == 0 && len(r.Replies) != len(b.places)) {
 		return fmt.Errorf("unexpected reply to batch %d with %d operations", r.ID, len(r.Replies))
 	}
 	first := len(bs.places)
@@ -172,7 +172,7 @@ func (l *link) setResult(cmd *op.Command, reply []byte, e *failure.Error, later 
 	if e != nil && e.Owner != nil {
 		l.batches.owners = append(l.batches.owners, e.Owner)
 	}
-	if later || e != nil && elsewhere(e) {
+	if later || (e != nil && elsewhere(e)) {
 		cmd.Left = true
 		return
 	}

@@ -185,7 +185,8 @@ func (l *link) returnJobs() {
 		all = append(all, j)
 	}
 	batches, sent := l.batches.all, l.framesSent
-	l.jobs, l.free, l.cancelable, l.batches = nil, nil, nil, linkBatches{}
+	l.jobs, l.free, l.cancelable = nil, nil, nil
+	l.batches = linkBatches{}
 	l.mu.Unlock()
 	for _, b := range batches {
 		b.lose(b.frame < sent)

@@ -1,36 +1,37 @@
 package routing
 
-import "github.com/VictoriaMetrics/metrics"
+import (
+	"cmp"
+
+	"github.com/VictoriaMetrics/metrics"
+)
 
 // counts holds the router's metrics.
 type counts struct {
-	set                                   *metrics.Set // nil if the metrics are not registered
+	set                                   *metrics.Set
 	forwarded, repeated, queued, rejected *metrics.Counter
 	polls                                 *metrics.Counter
 	names                                 []string
 }
 
 func newCounts(set *metrics.Set, r *Router) *counts {
-	c := &counts{set: set}
-	for name, of := range map[string]**metrics.Counter{
-		"quern_routing_forwarded_total": &c.forwarded, "quern_routing_repeated_total": &c.repeated,
-		"quern_routing_queued_total": &c.queued, "quern_routing_refused_total": &c.rejected,
-		"quern_routing_polls_total": &c.polls,
-	} {
-		if *of = new(metrics.Counter); set != nil {
-			*of = set.GetOrCreateCounter(name)
-		}
+	set = cmp.Or(set, metrics.NewSet())
+	c := &counts{
+		set:       set,
+		forwarded: set.GetOrCreateCounter("quern_routing_forwarded_total"),
+		repeated:  set.GetOrCreateCounter("quern_routing_repeated_total"),
+		queued:    set.GetOrCreateCounter("quern_routing_queued_total"),
+		rejected:  set.GetOrCreateCounter("quern_routing_refused_total"),
+		polls:     set.GetOrCreateCounter("quern_routing_polls_total"),
 	}
-	if set != nil {
-		queued := func() float64 { return float64(r.retryQueue.count()) }
-		c.gauge("quern_routing_queued", queued)
-		c.gauge("quern_routing_peers", func() float64 { return float64(r.connected()) })
-		// The following metrics are deprecated aliases. The aliases stay, because released metric
-		// names are never removed.
-		c.gauge("quern_routing_held", queued)
-		c.gauge("quern_routing_passed_total", func() float64 { return float64(c.forwarded.Get()) })
-		c.gauge("quern_routing_held_total", func() float64 { return float64(c.queued.Get()) })
-	}
+	queued := func() float64 { return float64(r.retryQueue.count()) }
+	c.gauge("quern_routing_queued", queued)
+	c.gauge("quern_routing_peers", func() float64 { return float64(r.connected()) })
+	// The following metrics are deprecated aliases. The aliases stay, because released metric
+	// names are never removed.
+	c.gauge("quern_routing_held", queued)
+	c.gauge("quern_routing_passed_total", func() float64 { return float64(c.forwarded.Get()) })
+	c.gauge("quern_routing_held_total", func() float64 { return float64(c.queued.Get()) })
 	return c
 }
 

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -292,7 +294,7 @@ func (r *Router) retire(v View) {
 	}
 }
 
-// Serving implements server.Peer. It reports whether this node serves a shard.
+// Serving reports whether this node serves a shard.
 func (r *Router) Serving(shard uint32) bool {
 	_, ok := r.local.Serving(shard)
 	return ok
@@ -358,7 +360,7 @@ func (r *Router) SubmitList(first *op.Submission) {
 	shard := first.Op.Origin.Shard
 	here := r.Serving(shard)
 	for s := first; s != nil; s = s.Next {
-		if s.Op.Method.Many && s.Op.Session.ID == "" || maybeApplied(&s.Op) {
+		if (s.Op.Method.Many && s.Op.Session.ID == "") || maybeApplied(&s.Op) {
 			r.submitEach(first)
 			return
 		}
@@ -408,10 +410,7 @@ func (r *Router) EndWaits() {
 	r.noWaits.Store(true)
 	r.local.EndWaits()
 	r.mu.Lock()
-	all := make([]*peer, 0, len(r.peers))
-	for _, p := range r.peers {
-		all = append(all, p)
-	}
+	all := slices.Collect(maps.Values(r.peers))
 	r.mu.Unlock()
 	for _, p := range all {
 		if l := p.link.Load(); l != nil {

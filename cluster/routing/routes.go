@@ -67,10 +67,7 @@ func (r *Router) Owner(shard uint32) (Owner, bool) {
 func WithVersion(table *quernv1.ClusterServiceRoutesResponse, known uint64) *quernv1.ClusterServiceRoutesResponse {
 	h := fnv.New64a()
 	var number [8]byte
-	add := func(n uint64) {
-		binary.LittleEndian.PutUint64(number[:], n)
-		_, _ = h.Write(number[:])
-	}
+	add := func(n uint64) { _, _ = h.Write(binary.LittleEndian.AppendUint64(number[:0], n)) }
 	text := func(s string) {
 		add(uint64(len(s)))
 		_, _ = io.WriteString(h, s)

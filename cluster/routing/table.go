@@ -46,8 +46,7 @@ var noRoute route
 
 // A table maps each shard to its owner.
 type table struct {
-	routes  []atomic.Pointer[route]
-	changes atomic.Uint64
+	routes []atomic.Pointer[route]
 
 	mu sync.Mutex // serializes changes to routes
 }
@@ -89,8 +88,7 @@ func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *pe
 		}
 		return false
 	}
-	t.routes[shard].Store(&route{owner: o, peer: peerOf(o), fromView: viewed || o.Epoch == now.owner.Epoch && now.fromView})
-	t.changes.Add(1)
+	t.routes[shard].Store(&route{owner: o, peer: peerOf(o), fromView: viewed || (o.Epoch == now.owner.Epoch && now.fromView)})
 	return true
 }
 
@@ -103,7 +101,6 @@ func (t *table) overrule(shard uint32, old *route, o Owner, peerOf func(Owner) *
 		return false
 	}
 	t.routes[shard].Store(&route{owner: o, peer: peerOf(o), fromView: true})
-	t.changes.Add(1)
 	return true
 }
 
@@ -117,6 +114,5 @@ func (t *table) vacate(shard uint32) bool {
 		return false
 	}
 	t.routes[shard].Store(&route{owner: Owner{Epoch: now.owner.Epoch}, fromView: true})
-	t.changes.Add(1)
 	return true
 }

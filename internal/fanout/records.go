@@ -159,7 +159,7 @@ func gapsAscend(s *storev1.Subscription) bool {
 	at := s.GetAfter()
 	for i, gap := range s.GetGaps() {
 		open := gap.GetThrough() == 0 && i == len(s.GetGaps())-1
-		if gap.GetAfter() < at || !open && gap.GetThrough() <= gap.GetAfter() {
+		if gap.GetAfter() < at || (!open && gap.GetThrough() <= gap.GetAfter()) {
 			return false
 		}
 		at = gap.GetThrough()

@@ -238,7 +238,7 @@ func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err er
 			return smallest, err
 		}
 		window := min(max(uint64(windowBytes/len(request)), 1), st.settings.Window)
-		if size += len(request); unconfirmed >= window || size > windowBytes && b.to > b.from {
+		if size += len(request); unconfirmed >= window || (size > windowBytes && b.to > b.from) {
 			break
 		}
 		smallest = min(smallest, window)

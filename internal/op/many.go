@@ -47,7 +47,8 @@ func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time
 	all.remaining.Store(int32(len(all.adds)))
 	for i, key := range in.GetKeys() {
 		a := &all.adds[i]
-		a.all, a.request.Key, a.request.IdempotencyKey, a.request.Guard = all, key, in.GetIdempotencyKey(), in.GetGuard()
+		a.all = all
+		a.request = quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
 		if len(in.GetDeltas()) > 0 {
 			a.request.Delta = &in.GetDeltas()[i]
 		}

@@ -16,8 +16,7 @@ const (
 // cursor iterates over the fields of an encoded message.
 type cursor struct {
 	rest []byte
-	// These fields describe the current protobuf field: its tag (field number and wire type), and
-	// its value as a number or as bytes.
+	// tag is the current protobuf field's number and wire type. Its value is in number or in value.
 	tag    uint64
 	number uint64
 	value  []byte
@@ -47,7 +46,7 @@ func (c *cursor) next() bool {
 	return c.any()
 }
 
-// This method is the slow path of cursor.next, and handles every field encoding.
+// any is the slow path of cursor.next, and handles every field encoding.
 func (c *cursor) any() bool {
 	var n int
 	if c.rest[0] < 1<<7 {

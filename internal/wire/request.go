@@ -157,7 +157,7 @@ type RequestVisitor interface {
 // detected before the first operation is visited, except for errors inside an operation, column,
 // batch or list of cancellations.
 func ReadRequest(b []byte, v RequestVisitor) error {
-	operations, columns, batches, cancels := 0, 0, 0, 0
+	var operations, columns, batches, cancels int
 	c := cursor{rest: b}
 	for c.next() {
 		switch c.tag {

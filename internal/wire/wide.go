@@ -30,7 +30,7 @@ func (c *Command) Shard(shards uint32) uint32 { return uint32(c.Hash) & (shards 
 // Encodable reports whether a wide batch can carry the command's numbers. It is true of all numbers
 // that a shard can accept.
 func (c *Command) Encodable() bool {
-	return c.Number == 0 || c.Settled <= c.Number && c.Number-c.Settled <= math.MaxUint16
+	return c.Number == 0 || (c.Settled <= c.Number && c.Number-c.Settled <= math.MaxUint16)
 }
 
 // Wide reports whether the batch has an entry in Commands for each request.
@@ -47,7 +47,8 @@ func (in *Batch) Widen(isWrite func(ref uint32) bool) {
 		ref := in.Methods[min(i, len(in.Methods)-1)]
 		c := Command{Hash: narrow(in.Shard), Method: narrow(ref)}
 		if in.Number != 0 && isWrite(ref) {
-			c.Number, c.Settled, c.SettledOther, c.Session = number, in.Settled, in.SettledOther, narrow(in.Session)
+			c.Session, c.Number = narrow(in.Session), number
+			c.Settled, c.SettledOther = in.Settled, in.SettledOther
 			number++
 		}
 		in.Commands = append(in.Commands, c)

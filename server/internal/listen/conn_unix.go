@@ -84,7 +84,8 @@ func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) 
 
 // wait implements ReadOnReady.
 func (r *readyReader) wait(size int, pool mem.BufferPool) (*[]byte, int, error) {
-	r.size, r.pool, r.n, r.err = size, pool, 0, nil
+	r.size, r.pool = size, pool
+	r.n, r.err = 0, nil
 	if err := r.raw.Read(r.step); err != nil { // the connection is closed or its deadline has passed
 		r.drop()
 		r.err = err

@@ -2,7 +2,7 @@ package listen
 
 import "sync/atomic"
 
-// These constants bound the number of file descriptors that are reserved for uses other than
+// minReserve and maxReserve bound the file descriptors that are reserved for uses other than
 // client connections, such as the store's files (Pebble alone uses up to 1,000) and connections to
 // other services.
 const (

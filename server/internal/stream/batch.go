@@ -25,7 +25,7 @@ type batch struct {
 	encoded  []byte    // a copy of the batch, because the requests may outlive their frame
 	specs    []*Method // by place; nil for an unknown method
 	// The remaining fields above mu belong to the goroutine that holds the batch.
-	// These fields count the unanswered commands whose replies may be large, and the size of the
+	// large counts the unanswered commands whose replies may be large, and requestBytes is the size of the
 	// unanswered requests. They are valid once the reader has released a batch that is in progress.
 	large, requestBytes int
 	answered            int // the commands in finished before this index have been answered
@@ -159,7 +159,9 @@ func (s *stream) startBatch(b *batch, in *wire.Batch) {
 // may run. The other commands have finished.
 func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 	n, shards := len(in.Requests), s.service.backend.Shards()
-	b.stream, b.id, b.bytes, b.answered, b.finished, b.held = s, in.ID, len(b.encoded), 0, b.finished[:0], true
+	b.stream, b.id, b.bytes = s, in.ID, len(b.encoded)
+	b.answered, b.finished = 0, b.finished[:0]
+	b.held = true
 	b.Hops, b.Deadline = in.Hops, s.deadline(in.TimeoutMS)
 	b.resize(n)
 	numbered := true
@@ -181,7 +183,8 @@ func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 			case session == nil:
 				cmd.Err, cmd.Left = errNoSession(cmd.Shard), false
 			default:
-				cmd.Session, cmd.Number, cmd.Settled, cmd.SettledOther = &session.Session, from.Number, from.Settled, from.SettledOther
+				cmd.Session, cmd.Number = &session.Session, from.Number
+				cmd.Settled, cmd.SettledOther = from.Settled, from.SettledOther
 			}
 		}
 		if cmd.Err != nil || cmd.Left {

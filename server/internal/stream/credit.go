@@ -21,9 +21,11 @@ const (
 const streamReply = 16 << 10
 
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
-// The field "entered" is the number of calls that the limiter has admitted in advance. The field
-// "replies" counts the large replies that have space reserved, which is streamReply bytes for each.
-type credit struct{ operations, bytes, entered, replies int }
+type credit struct {
+	operations, bytes int
+	entered           int // calls that the limiter has admitted in advance
+	replies           int // large replies that have streamReply bytes reserved
+}
 
 // errOverWindow ends the stream of a client that ignores its window.
 var errOverWindow = failure.New(failure.Overloaded, "stream window exceeded: more than %d operations in flight", streamWindow)
@@ -66,7 +68,7 @@ func (s *stream) beginSome(n, bytes int) error {
 // the stream's limits. s.mu must be held.
 func (s *stream) grant() {
 	n := s.pending + s.unsent + creditOperations
-	if n >= min(streamWindow, s.service.share()) || s.bytes+creditBytes+s.out.len()+s.sealedBytes() > streamBytes/2 {
+	if n >= min(streamWindow, s.service.share()) || s.bytes+creditBytes+s.buffered() > streamBytes/2 {
 		return
 	}
 	s.credit.operations, s.credit.bytes = creditOperations, creditBytes
@@ -96,7 +98,7 @@ func (s *stream) expect(o *operation) bool {
 	}
 	s.mu.Lock()
 	s.bytes += streamReply
-	free := s.bytes+creditReplies*streamReply+s.out.len()+s.sealedBytes() <= streamBytes/2
+	free := s.bytes+creditReplies*streamReply+s.buffered() <= streamBytes/2
 	if free {
 		s.credit.replies = creditReplies
 		s.bytes += creditReplies * streamReply

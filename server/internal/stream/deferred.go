@@ -44,7 +44,7 @@ func (s *stream) resumeDeferred() {
 		s.mu.Unlock()
 		return
 	}
-	n, buffered, ended := 0, s.out.len()+s.sealedBytes(), s.ended
+	n, buffered, ended := 0, s.buffered(), s.ended
 	for _, o := range d.waiting {
 		if o.spec.large && !ended {
 			if buffered+d.large*streamReply >= streamBytes {
@@ -77,7 +77,7 @@ func (s *stream) resumeDeferred() {
 // operation returns an empty operation that is answered in place of a command.
 func (b *batch) operation(place uint32) *operation {
 	o, _ := b.specs[place].calls.Get().(*operation)
-	o.stream, o.id, o.index, o.bytes, o.batched = b.stream, b.id, place, len(b.List[place].Request), true
+	o.use = use{stream: b.stream, id: b.id, index: place, bytes: len(b.List[place].Request), batched: true}
 	return o
 }
 
@@ -95,7 +95,8 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	}
 	o.passage.Request = nil // the operation may outlive the batch
 	to := &o.sub.Op
-	to.Origin, to.Placed, to.Info, o.sub.Deadline = handles.Origin{Shard: shard}, true, b.Info, b.Deadline
+	to.Origin, to.Placed = handles.Origin{Shard: shard}, true
+	to.Info, o.sub.Deadline = b.Info, b.Deadline
 	if cmd.Session != nil {
 		to.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther}
 		to.Memo = &cmd.Session.Memo

@@ -55,7 +55,7 @@ func (s *stream) writeWhileAwake() {
 		s.writing.Store(false)
 		// From here on, a call to wakeWriter starts a new writer. Any earlier call has only left a
 		// signal in s.wake, so this writer must check for that signal before it exits.
-		if len(s.wake) == 0 && !s.service.limiter.Closed() || !s.writing.CompareAndSwap(false, true) {
+		if (len(s.wake) == 0 && !s.service.limiter.Closed()) || !s.writing.CompareAndSwap(false, true) {
 			return
 		}
 	}

@@ -1,7 +1,7 @@
 package stream
 
 import (
-	"slices"
+	"bytes"
 	"sync/atomic"
 	"time"
 
@@ -118,10 +118,7 @@ func fits(c *quernv1.StreamColumn) bool {
 // enterColumn admits a column through the limiter. If enterColumn returns an error, all slices fail
 // with that error.
 func (s *stream) enterColumn(in *quernv1.StreamColumn, c *column) *failure.Error {
-	var spec *Method
-	if in.GetMethod() < uint32(len(s.methods)) {
-		spec = s.methods[in.GetMethod()]
-	}
+	spec := s.methodOf(in.GetMethod())
 	switch {
 	case spec == nil:
 		return errNoMethod(in.GetMethod())
@@ -161,10 +158,9 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, 
 		return refused
 	}
 	op.Info = s.user()
-	op.Key, op.Placed, op.Passage, op.Origin = in.GetKeys()[from], true, &p.passage, handles.Origin{Shard: shard}
-	if in.GetTimeoutMs() != 0 {
-		p.deadline = s.now.Add(time.Duration(in.GetTimeoutMs()) * time.Millisecond)
-	}
+	op.Key, op.Passage = in.GetKeys()[from], &p.passage
+	op.Origin, op.Placed = handles.Origin{Shard: shard}, true
+	p.deadline = s.deadline(in.GetTimeoutMs())
 	session := s.shardState(shard).session
 	if len(in.GetNumbers()) == 0 || in.GetNumbers()[slice] == 0 {
 		return nil

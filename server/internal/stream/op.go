@@ -32,20 +32,25 @@ type Method struct {
 
 // operation is one operation on a stream, together with its request and reply messages.
 type operation struct {
-	sub      op.Submission // linked to the frame's other operations on the same shard
-	spec     *Method
+	sub   op.Submission // linked to the frame's other operations on the same shard
+	spec  *Method
+	in    admit.Keyed
+	once  interface{ GetIdempotencyKey() string } // nil for reads
+	reset interface{ Reset() }
+	span  tracing.Span
+	use
+}
+
+// use holds the fields of an operation that are zero while it is in its pool.
+type use struct {
 	stream   *stream
 	id       uint64
 	index    uint32 // position in the batch, if id identifies a batch
 	batched  bool   // came from a batch, so the limiter never counts it as a waiting call
 	reserved bool   // counted in deferredOps.large
+	waits    bool   // registered in the stream's waits
 	bytes    int
-	waits    bool // registered in the stream's waits
-	in       admit.Keyed
-	once     interface{ GetIdempotencyKey() string } // nil for reads
-	reset    interface{ Reset() }
 	passage  handles.Passage
-	span     tracing.Span
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -73,8 +78,8 @@ func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *m
 			reply   R
 		})
 		o := &c.operation
-		o.spec, o.reset, o.sub.Done, o.sub.Op.Passage = spec, PR(&c.reply), o, &o.passage
-		o.sub.Op.Method, o.sub.Op.Request, o.sub.Op.Reply = m, PQ(&c.request), PR(&c.reply)
+		o.spec, o.reset, o.sub.Done = spec, PR(&c.reply), o
+		o.sub.Op = handles.Operation{Method: m, Request: PQ(&c.request), Reply: PR(&c.reply), Passage: &o.passage}
 		o.in, _ = o.sub.Op.Request.(admit.Keyed)
 		o.once, _ = o.sub.Op.Request.(interface{ GetIdempotencyKey() string })
 		return o
@@ -102,13 +107,13 @@ func (s *stream) Operation(in *wire.Operation) error {
 	if refused := s.begin(len(in.Request)); refused != nil {
 		return refused
 	}
-	if in.Method >= uint32(len(s.methods)) || s.methods[in.Method] == nil {
-		s.reply(in.ID, 0, len(in.Request), errNoMethod(in.Method))
+	spec := s.methodOf(in.Method)
+	if spec == nil {
+		s.reply(in.ID, len(in.Request), errNoMethod(in.Method))
 		return nil
 	}
-	spec := s.methods[in.Method]
 	if refused := s.admit(spec.method.Waits); refused != nil {
-		s.reply(in.ID, 0, len(in.Request), refused)
+		s.reply(in.ID, len(in.Request), refused)
 		return nil
 	}
 	if s.admitted = admittedNormal; spec.method.Waits {
@@ -275,7 +280,6 @@ func (o *operation) answer(err error) {
 		s.out.replies = wire.MarkPersonal(s.out.replies, start)
 	}
 	if o.reserved {
-		o.reserved = false
 		s.deferred.large--
 	}
 	bytes := o.bytes
@@ -299,8 +303,9 @@ func (s *stream) seal() {
 	}
 }
 
-// sealedBytes returns the total size of the sealed frames. s.mu must be held.
-func (s *stream) sealedBytes() (n int) {
+// buffered returns the size of the sealed frames and the next frame. s.mu must be held.
+func (s *stream) buffered() int {
+	n := s.out.len()
 	for _, b := range s.sealed {
 		n += len(b)
 	}
@@ -312,8 +317,10 @@ func (s *stream) sealedBytes() (n int) {
 func (o *operation) recycle() {
 	o.reset.Reset()
 	op := &o.sub.Op
-	op.Key, op.IdempotencyKey, op.KeptFor, op.Origin, op.Session, op.Memo, op.Info = "", "", "", handles.Origin{}, handles.Session{}, nil, nil
-	o.stream, o.index, o.batched, o.waits, o.passage, o.revocable = nil, 0, false, false, handles.Passage{}, nil
+	op.Key, op.IdempotencyKey, op.KeptFor = "", "", ""
+	op.Session, op.Memo = handles.Session{}, nil
+	op.Origin, op.Info = handles.Origin{}, nil
+	o.use = use{}
 	o.spec.calls.Put(o)
 }
 
@@ -334,9 +341,9 @@ func errNoMethod(ref uint32) *failure.Error {
 }
 
 // reply fails an operation that was not started.
-func (s *stream) reply(id uint64, index uint32, bytes int, e *failure.Error) {
+func (s *stream) reply(id uint64, bytes int, e *failure.Error) {
 	s.mu.Lock()
-	s.out.replies = wire.AppendFailure(s.out.replies, id, index, e)
+	s.out.replies = wire.AppendFailure(s.out.replies, id, 0, e)
 	s.answered(bytes)
 }
 

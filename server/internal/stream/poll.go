@@ -56,7 +56,7 @@ type deferredReply struct {
 func (s *stream) deferPoll(o *operation) bool {
 	p := &s.polls
 	out, ok := o.sub.Op.Reply.(*quernv1.GrainServicePollResponse)
-	if !ok || s.ended || len(p.deferred) == 0 && s.out.len()+s.sealedBytes() < pollBuffer {
+	if !ok || s.ended || (len(p.deferred) == 0 && s.buffered() < pollBuffer) {
 		return false
 	}
 	d := deferredReply{id: o.id, raw: o.passage.Reply, reply: out.GetReply(), digest: out.GetDigest(), version: out.GetVersion()}

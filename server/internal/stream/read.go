@@ -23,7 +23,7 @@ func (s *stream) Method(ref uint32, procedure string) error {
 	// An unknown method is not an error here. The operations that use the method fail instead.
 	m := s.service.cfg.Methods[procedure]
 	s.methods[ref] = m
-	s.mayWait = s.mayWait || m != nil && m.method.Waits
+	s.mayWait = s.mayWait || (m != nil && m.method.Waits)
 	return nil
 }
 
@@ -168,7 +168,7 @@ func failList(first *op.Submission, e *failure.Error) {
 // replies to be sent or for the stream to end, never for an operation.
 func (s *stream) awaitReplies() {
 	s.mu.Lock()
-	for !s.ended && s.out.len()+s.sealedBytes() > streamBytes {
+	for !s.ended && s.buffered() > streamBytes {
 		s.stall()
 	}
 	s.stalled = false

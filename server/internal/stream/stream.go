@@ -65,18 +65,17 @@ type stream struct {
 	peer        forwardingPeer
 	streamAccess
 	streamInfo
-	fromNode bool          // the client may act as a node
-	now      time.Time     // when the current frame was read
-	steps    int           // operations since the reader last yielded
-	turn     time.Time     // when the reader last yielded
-	worked   time.Duration // time spent on frames since yieldAfter last yielded
-	flushed  time.Time     // when replies last had a chance to be sent
-	// The field "asked" counts all requests in the current frame. The field "waited" counts only
-	// the operations that may wait, and the field "refused" counts only the rejected requests to
-	// open a session.
-	asked, waited, refused int
-	mayWait                bool // the stream has registered a method that may wait
-	empty, burst           frameCount
+	fromNode     bool          // the client may act as a node
+	now          time.Time     // when the current frame was read
+	steps        int           // operations since the reader last yielded
+	turn         time.Time     // when the reader last yielded
+	worked       time.Duration // time spent on frames since yieldAfter last yielded
+	flushed      time.Time     // when replies last had a chance to be sent
+	asked        int           // requests in the current frame
+	waited       int           // those of the requests that may wait
+	refused      int           // those that were denied a new session
+	mayWait      bool          // the stream has registered a method that may wait
+	empty, burst frameCount
 	// opens counts the sessions requested since opensFrom.
 	opens     uint32
 	opensFrom time.Time
@@ -89,7 +88,7 @@ type stream struct {
 	credit   credit
 	incoming *wire.Batch // the batch that is being decoded; nil while the stream is idle
 	batched  int         // commands of batches since the reader last checked whether to send replies
-	// This field is set from the moment that the limiter counts a call until an operation becomes
+	// admitted is set from the moment that the limiter counts a call until an operation becomes
 	// responsible for releasing the call from the limiter. If the reader panics during that time,
 	// cutOff releases the call.
 	admitted admission
@@ -101,13 +100,12 @@ type stream struct {
 	read chan error    // receives the reader's result when it exits
 	lazyWriter
 
-	mu sync.Mutex // guards the fields below
-	// The field "pending" counts unanswered operations, and the field "unsent" counts the replies
-	// in the buffers.
-	pending, unsent int
-	bytes           int // total request size of the pending operations
+	mu      sync.Mutex // guards the fields below
+	pending int        // unanswered operations
+	unsent  int        // replies in the buffers
+	bytes   int        // total request size of the pending operations
 	// waits maps the ID of each operation that may wait to the function that cancels the operation.
-	// These operations are not counted in the field "pending".
+	// These operations are not counted in pending.
 	waits    map[uint64]func(final bool)
 	polls    pollReplies
 	deferred deferredOps
@@ -256,7 +254,8 @@ func (s *stream) readFrames() error {
 			return refuse(admit.TooLarge(s.service.cfg.MaxFrame))
 		}
 		s.now = time.Now()
-		s.flushed, s.asked, s.waited, s.refused = s.now, 0, 0, 0
+		s.flushed = s.now
+		s.asked, s.waited, s.refused = 0, 0, 0
 		s.noteForwarder()
 		s.cork(true)
 		err = wire.ReadRequest(b, s)
@@ -339,5 +338,7 @@ func (s *stream) stall() {
 // held.
 func (s *stream) full(own int) bool {
 	n := s.pending + s.unsent - own
-	return n >= s.most && s.unsent > 0 || n > 0 && s.bytes+s.out.len()+s.sealedBytes() > streamBytes || n >= streamMinShare && n >= s.service.share()
+	return (n >= s.most && s.unsent > 0) ||
+		(n > 0 && s.bytes+s.buffered() > streamBytes) ||
+		(n >= streamMinShare && n >= s.service.share())
 }

@@ -77,7 +77,7 @@ func (s *stream) beginWait(o *operation) error {
 // separate limit. s.mu must be held.
 func (s *stream) refuseWait(poll bool) *failure.Error {
 	switch {
-	case s.ended || !poll && len(s.waits)-s.polls.waiting >= streamWaits:
+	case s.ended || (!poll && len(s.waits)-s.polls.waiting >= streamWaits):
 		return errStreamWaits
 	case poll && s.polls.weight >= streamPolls && (s.peer.node == "" || !s.fromNode):
 		return errStreamPolls

@@ -139,7 +139,7 @@ func (s *stream) flush() error {
 	s.unsent -= sent
 	s.sending = false
 	s.resumePolls()
-	stalled, more := s.stalled, s.leaving || !s.corked && s.out.len() > 0
+	stalled, more := s.stalled, s.leaving || (!s.corked && s.out.len() > 0)
 	s.resumeDeferred()
 	if stalled {
 		s.signal(s.room)

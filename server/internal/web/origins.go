@@ -57,7 +57,7 @@ func parseOrigin(origin string) (string, error) {
 		return "", errors.New("any site can use this origin; serve the page over HTTP, and allow the origin of that server")
 	case err != nil || slices.Contains(pagelessSchemes, u.Scheme) || u.Hostname() == "":
 		return "", errors.New("must be http://HOST[:PORT], https://HOST[:PORT], or the origin of an app, such as capacitor://localhost")
-	case u.User != nil || u.Path != "" && u.Path != "/" || strings.ContainsAny(origin, "?#"):
+	case u.User != nil || (u.Path != "" && u.Path != "/") || strings.ContainsAny(origin, "?#"):
 		return "", fmt.Errorf("an origin has no user, path, query or fragment; use %s://%s", u.Scheme, u.Host)
 	}
 	host, err := originHost(u.Hostname())
