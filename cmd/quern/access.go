@@ -15,8 +15,8 @@ type accessCommands struct {
 }
 
 type accessCheckCommand struct {
-	User  string `placeholder:"NAME" help:"Print the rights of this user only."`
-	JSON  bool   `name:"json" help:"Print the result as one line of JSON."`
+	User string `placeholder:"NAME" help:"Print the rights of this user only."`
+	format
 	File  string `arg:"" local:"" help:"The access file."`
 	Right string `arg:"" optional:"" help:"A right, such as \"write counter page:7\". Prints whether --user has it, and which line grants it."`
 }

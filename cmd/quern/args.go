@@ -74,26 +74,18 @@ func isFlag(arg string) bool {
 	return digits == "" || digits[0] < '0' || digits[0] > '9'
 }
 
-// valueFlags returns the names of all flags that take a value, in any command, with their leading
-// dashes. A given flag name takes a value either in all commands or in none; a test enforces this
+// valueFlags reports for each flag of the commands, with its leading dashes, whether it takes a
+// value. A given flag name takes a value either in all commands or in none; a test enforces this
 // rule.
 func valueFlags(node *kong.Node) map[string]bool {
 	takes := make(map[string]bool)
-	var walk func(*kong.Node)
-	walk = func(n *kong.Node) {
-		for _, f := range n.Flags {
-			if !f.IsBool() {
-				takes["--"+f.Name] = true
-				for _, alias := range f.Aliases {
-					takes["--"+alias] = true
-				}
+	for _, command := range node.Leaves(false) {
+		for _, f := range command.Flags {
+			for _, name := range append([]string{f.Name}, f.Aliases...) {
+				takes["--"+name] = !f.IsBool()
 			}
 		}
-		for _, c := range n.Children {
-			walk(c)
-		}
 	}
-	walk(node)
 	return takes
 }
 
@@ -138,4 +130,12 @@ func checkFlags(args []string) error {
 		}
 	}
 	return nil
+}
+
+// valueOf returns an optional flag or argument, or the zero value if it is absent.
+func valueOf[T any](optional *T) (value T) {
+	if optional != nil {
+		value = *optional
+	}
+	return value
 }

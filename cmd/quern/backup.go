@@ -45,22 +45,14 @@ func (k *backupCommand) Run(ctx context.Context, a *app) error {
 		return interrupted(ctx, err)
 	}
 	line.clear()
-	if k.JSON {
-		a.printJSON(made)
-		return nil
-	}
-	fmt.Fprintf(a.stdout, "backed up to %s: %s, of which %s is new\n", made.Path, size(made.Bytes), size(made.NewBytes))
+	plain := fmt.Sprintf("backed up to %s: %s, of which %s is new", made.Path, size(made.Bytes), size(made.NewBytes))
+	k.print(a, plain, made)
 	return nil
 }
 
 // viaNode asks a running node to create the backup, and polls until the backup is complete.
 func (k *backupCommand) viaNode(ctx context.Context, a *app, made *madeBackup, line *progress) error {
-	if k.Timeout <= 0 {
-		return cli.Usagef("--timeout %v: must be greater than 0", k.Timeout)
-	}
-	dialing, cancel := context.WithTimeout(ctx, k.Timeout)
-	defer cancel()
-	c, err := a.connect(dialing, "--addr", k.Addr, &k.identity, client.Options{Unary: true})
+	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout, client.Options{Unary: true})
 	if errors.Is(err, client.ErrUnreachable) {
 		return fmt.Errorf("%w; to back up a stopped node, pass its data directory with --data", err)
 	}

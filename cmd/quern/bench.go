@@ -25,8 +25,6 @@ type benchCommands struct {
 	Compare benchCompareCommand `cmd:"" help:"Compare the results of two runs."`
 }
 
-const embeddedTarget = bench.Embedded
-
 type benchRunCommand struct {
 	Target      string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure. The special value 'embedded' runs a node in this process."`
 	Store       string        `placeholder:"STORE" suggest:"memory,embedded" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
@@ -48,7 +46,7 @@ type benchRunCommand struct {
 	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
 	CPUProfile  string        `name:"cpu-profile" placeholder:"FILE" local:"" help:"Write a CPU profile of this process to FILE, for 'go tool pprof'."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
-	JSON        bool          `name:"json" help:"Print the result as one line of JSON."`
+	format
 	identity
 }
 
@@ -93,18 +91,7 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 		Target: clients[0], Clients: clients, TargetName: k.Target, Store: store, Connections: k.allConnections(),
 		Workload: k.Workload, Call: k.Call, Request: k.Request, Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
 		Dist: bench.Dist(k.Dist), Prefix: k.Prefix, Progress: bar.show,
-	}
-	if k.Pipeline != nil {
-		cfg.Pipeline = *k.Pipeline
-	}
-	if k.Keys != nil {
-		cfg.Keys = *k.Keys
-	}
-	if k.Payload != nil {
-		cfg.Payload = *k.Payload
-	}
-	if k.Rate != nil {
-		cfg.Rate = *k.Rate
+		Pipeline: valueOf(k.Pipeline), Keys: valueOf(k.Keys), Payload: valueOf(k.Payload), Rate: valueOf(k.Rate),
 	}
 	r, err := bench.Run(ctx, cfg)
 	bar.clear()
@@ -131,7 +118,7 @@ func profileCPU(path string) (finish func() error, err error) {
 
 func (k *benchRunCommand) check() error {
 	switch {
-	case k.Store != "" && k.Target != embeddedTarget:
+	case k.Store != "" && k.Target != bench.Embedded:
 		return cli.Usagef("--store %s: requires --target embedded", k.Store)
 	case k.Store != "" && k.Store != quern.StoreMemory && k.Store != quern.StoreEmbedded:
 		return cli.Usagef("--store %q: must be memory or embedded", k.Store)
@@ -157,8 +144,22 @@ func (k *benchRunCommand) check() error {
 		return cli.Usagef("--rate %v: must be greater than 0", *k.Rate)
 	case k.Timeout <= 0:
 		return cli.Usagef("--timeout %v: must be greater than 0", k.Timeout)
+	case k.Clients < 1 || k.Clients > maxClients:
+		return cli.Usagef("--clients %d: must be between 1 and %d", k.Clients, maxClients)
+	case k.Clients > 1 && k.Target == bench.Embedded:
+		return cli.Usagef("--clients %d: an embedded target does not use clients", k.Clients)
+	case k.Connections < 1 || k.Connections > maxConnections:
+		return cli.Usagef("--connections %d: must be between 1 and %d", k.Connections, maxConnections)
+	case k.Processes < 1 || k.Processes > maxProcesses:
+		return cli.Usagef("--processes %d: must be between 1 and %d", k.Processes, maxProcesses)
+	case k.Connections > 1 && k.Target == bench.Embedded:
+		return cli.Usagef("--connections %d: an embedded target does not use connections", k.Connections)
+	case k.Processes > 1 && k.Target == bench.Embedded:
+		return cli.Usagef("--processes %d: an embedded target runs in one process", k.Processes)
+	case k.allConnections() > k.Concurrency:
+		return cli.Usagef("--concurrency %d: too few workers for %d connections", k.Concurrency, k.allConnections())
 	}
-	return k.checkSpread()
+	return nil
 }
 
 // Limits for --clients, --connections and --processes.
@@ -170,32 +171,11 @@ const (
 
 func (k *benchRunCommand) allConnections() int { return k.Clients * k.Processes * k.Connections }
 
-// checkSpread validates the flags that spread the workers over clients and connections.
-func (k *benchRunCommand) checkSpread() error {
-	switch {
-	case k.Clients < 1 || k.Clients > maxClients:
-		return cli.Usagef("--clients %d: must be between 1 and %d", k.Clients, maxClients)
-	case k.Clients > 1 && k.Target == embeddedTarget:
-		return cli.Usagef("--clients %d: an embedded target does not use clients", k.Clients)
-	case k.Connections < 1 || k.Connections > maxConnections:
-		return cli.Usagef("--connections %d: must be between 1 and %d", k.Connections, maxConnections)
-	case k.Processes < 1 || k.Processes > maxProcesses:
-		return cli.Usagef("--processes %d: must be between 1 and %d", k.Processes, maxProcesses)
-	case k.Connections > 1 && k.Target == embeddedTarget:
-		return cli.Usagef("--connections %d: an embedded target does not use connections", k.Connections)
-	case k.Processes > 1 && k.Target == embeddedTarget:
-		return cli.Usagef("--processes %d: an embedded target runs in one process", k.Processes)
-	case k.allConnections() > k.Concurrency:
-		return cli.Usagef("--concurrency %d: too few workers for %d connections", k.Concurrency, k.allConnections())
-	}
-	return nil
-}
-
 // open connects all clients to the target, or starts an embedded node. The caller must call the
 // returned function stop afterwards.
 func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
-	if k.Target == embeddedTarget {
-		return k.openEmbedded(ctx, a)
+	if k.Target == bench.Embedded {
+		return k.openEmbedded(ctx)
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.Timeout)
 	defer cancel()
@@ -220,7 +200,7 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoke
 	return to, cmp.Or(s.GetStore(), "unknown"), stop, nil
 }
 
-func (k *benchRunCommand) openEmbedded(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
+func (k *benchRunCommand) openEmbedded(ctx context.Context) (to []handles.Invoker, store string, stop func() error, err error) {
 	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
 	clean := func() error { return nil }
 	if k.Store == quern.StoreEmbedded {
@@ -231,7 +211,7 @@ func (k *benchRunCommand) openEmbedded(ctx context.Context, a *app) (to []handle
 		cfg.Store, cfg.DataDir = quern.StoreEmbedded, dir
 		clean = func() error { return os.RemoveAll(dir) }
 	}
-	n, err := a.open(ctx, cfg)
+	n, err := quern.Open(ctx, cfg)
 	if err != nil {
 		return nil, "", nil, errors.Join(err, clean())
 	}
@@ -278,30 +258,19 @@ func (k *benchRunCommand) command() []string {
 			out = append(out, flag[0], shellWord(flag[1]))
 		}
 	}
-	if k.Pipeline != nil {
-		out = append(out, "--pipeline", fmt.Sprint(*k.Pipeline))
+	add := func(flag string, value, absent any) {
+		if value != absent {
+			out = append(out, flag, fmt.Sprint(value))
+		}
 	}
-	if k.Warmup != 0 {
-		out = append(out, "--warmup", k.Warmup.String())
-	}
-	if k.Clients != 1 {
-		out = append(out, "--clients", fmt.Sprint(k.Clients))
-	}
-	if k.Connections != 1 {
-		out = append(out, "--connections", fmt.Sprint(k.Connections))
-	}
-	if k.Processes != 1 {
-		out = append(out, "--processes", fmt.Sprint(k.Processes))
-	}
-	if k.Keys != nil {
-		out = append(out, "--keys", fmt.Sprint(*k.Keys))
-	}
-	if k.Payload != nil {
-		out = append(out, "--payload", fmt.Sprint(*k.Payload))
-	}
-	if k.Rate != nil {
-		out = append(out, "--rate", fmt.Sprint(*k.Rate))
-	}
+	add("--pipeline", valueOf(k.Pipeline), 0)
+	add("--warmup", k.Warmup, time.Duration(0))
+	add("--clients", k.Clients, 1)
+	add("--connections", k.Connections, 1)
+	add("--processes", k.Processes, 1)
+	add("--keys", valueOf(k.Keys), 0)
+	add("--payload", valueOf(k.Payload), 0)
+	add("--rate", valueOf(k.Rate), 0.0)
 	return out
 }
 
@@ -318,7 +287,7 @@ func shellWord(text string) string {
 type benchCompareCommand struct {
 	Before string `arg:"" local:"" help:"The first run: a directory from 'bench run --out', or a file with the output of 'bench run --json'."`
 	After  string `arg:"" local:"" help:"The second run."`
-	JSON   bool   `name:"json" help:"Print the result as one line of JSON."`
+	format
 }
 
 // Run prints the figures of both runs side by side.

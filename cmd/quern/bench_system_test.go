@@ -20,7 +20,7 @@ func TestBenchOfGrains(t *testing.T) {
 		code int
 		says string
 	}{
-		embeddedTarget: {exitDone, "lost 0 doubled 0\n"},
+		bench.Embedded: {exitDone, "lost 0 doubled 0\n"},
 		file.GRPC:      {exitFailed, "quern: UNKNOWN_KIND: the target lacks the kind Bench"},
 	} {
 		p := program(t, strings.Fields("bench run --workload grain --duration 1s --keys 10 --concurrency 2 --target "+target)...)

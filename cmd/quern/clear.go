@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 
 	"github.com/quern-io/quern/client"
@@ -27,14 +26,14 @@ type (
 // Run removes counters.
 func (k *counterClearCommand) Run(ctx context.Context, a *app) error {
 	return k.clear(ctx, a, handles.KindCounter, func(key string) *handles.Operation {
-		return &handles.Operation{Method: handles.CounterReset, Key: key, Request: &quernv1.CounterServiceResetRequest{Key: key}, Reply: new(quernv1.CounterServiceResetResponse)}
+		return operation(handles.CounterReset, &quernv1.CounterServiceResetRequest{Key: key}, new(quernv1.CounterServiceResetResponse))
 	})
 }
 
 // Run removes map entries.
 func (k *mapClearCommand) Run(ctx context.Context, a *app) error {
 	return k.clear(ctx, a, handles.KindMap, func(key string) *handles.Operation {
-		return &handles.Operation{Method: handles.MapDelete, Key: key, Request: &quernv1.MapServiceDeleteRequest{Key: key}, Reply: new(quernv1.MapServiceDeleteResponse)}
+		return operation(handles.MapDelete, &quernv1.MapServiceDeleteRequest{Key: key}, new(quernv1.MapServiceDeleteResponse))
 	})
 }
 
@@ -48,12 +47,7 @@ func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(k
 	if k.Prefix == "" { // an empty prefix would match every key
 		return cli.Usagef("<prefix>: %w", errEmpty)
 	}
-	if k.Timeout <= 0 {
-		return cli.Usagef("--timeout %v: must be greater than 0", k.Timeout)
-	}
-	dialing, cancel := context.WithTimeout(ctx, k.Timeout)
-	defer cancel()
-	c, err := a.connect(dialing, "--addr", k.Addr, &k.identity, client.Options{Patience: k.Timeout})
+	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout, client.Options{Patience: k.Timeout})
 	if err != nil {
 		return err
 	}
@@ -65,15 +59,11 @@ func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(k
 	case err != nil:
 		return err
 	}
-	if k.JSON {
-		a.printJSON(struct {
-			Prefix string `json:"prefix"`
-			Keys   int    `json:"keys"`
-			DryRun bool   `json:"dry_run"`
-		}{k.Prefix, n, k.DryRun})
-		return nil
-	}
-	fmt.Fprintln(a.stdout, n)
+	k.print(a, n, struct {
+		Prefix string `json:"prefix"`
+		Keys   int    `json:"keys"`
+		DryRun bool   `json:"dry_run"`
+	}{k.Prefix, n, k.DryRun})
 	return nil
 }
 

@@ -232,11 +232,8 @@ func (k *whereCommand) Run(ctx context.Context, a *app) error {
 		if err != nil {
 			return err
 		}
-		if !k.JSON {
-			fmt.Fprintf(a.stdout, "shard %d on %s at %s, epoch %d\n", w.GetShard(), w.GetNode(), w.GetAddr(), w.GetEpoch())
-			return nil
-		}
-		a.printJSON(struct {
+		plain := fmt.Sprintf("shard %d on %s at %s, epoch %d", w.GetShard(), w.GetNode(), w.GetAddr(), w.GetEpoch())
+		k.print(a, plain, struct {
 			Key   string `json:"key"`
 			Shard uint32 `json:"shard"`
 			Node  string `json:"node"`

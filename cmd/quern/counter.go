@@ -37,6 +37,12 @@ type counted struct {
 	AppliedText int64 `json:"applied_text,string"`
 }
 
+// expiringCounter is the --json output of the commands that read.
+type expiringCounter struct {
+	counted
+	TTLMillis int64 `json:"ttl_ms"` // the time until the counter expires, or 0 if it never does
+}
+
 func newCounted(key string, value, applied int64) counted {
 	return counted{key, value, applied, value, applied}
 }
@@ -58,15 +64,6 @@ func (k *writeKey) handle(c connection) handles.Counter {
 		counter = counter.Guarded(handles.Guard(*k.Guard))
 	}
 	return counter
-}
-
-// print prints the result as JSON if --json is set. Without --json, it prints only the value.
-func (k *counterKey) print(a *app, value int64, result any) {
-	if k.JSON {
-		a.printJSON(result)
-		return
-	}
-	fmt.Fprintln(a.stdout, value)
 }
 
 type addCommand struct {
@@ -94,7 +91,7 @@ func (k *addCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("--ttl %v: must not be negative", duration.Format(k.TTL))
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		o := handles.AddOptions{Min: k.Min.pointer(), Max: k.Max.pointer(), Saturate: k.Saturate}
+		o := handles.AddOptions{Min: (*int64)(k.Min), Max: (*int64)(k.Max), Saturate: k.Saturate}
 		var added handles.Added
 		var err error
 		if k.TTL == 0 {
@@ -117,16 +114,14 @@ func (k *addCommand) Run(ctx context.Context, a *app) error {
 func (k *addCommand) addFor(ctx context.Context, c connection, delta int64, o handles.AddOptions) (added handles.Added, err error) {
 	add := &quernv1.CounterServiceAddRequest{Key: k.Key, Delta: &delta, Min: o.Min, Max: o.Max, Saturate: o.Saturate}
 	end := &quernv1.CounterServiceExpireRequest{Key: k.Key, Ttl: durationpb.New(k.TTL)}
-	var reply quernv1.TransactionServiceCommitResponse
-	err = c.Invoke(ctx, &handles.Operation{
-		Method: handles.TransactionCommit, Key: k.Key, IdempotencyKey: k.ID, Reply: &reply,
-		Request: &quernv1.TransactionServiceCommitRequest{
-			Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Operations: []*quernv1.TransactionOperation{
-				{Operation: &quernv1.TransactionOperation_CounterAdd{CounterAdd: add}},
-				{Operation: &quernv1.TransactionOperation_CounterExpire{CounterExpire: end}},
-			},
+	q := &quernv1.TransactionServiceCommitRequest{
+		Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Operations: []*quernv1.TransactionOperation{
+			{Operation: &quernv1.TransactionOperation_CounterAdd{CounterAdd: add}},
+			{Operation: &quernv1.TransactionOperation_CounterExpire{CounterExpire: end}},
 		},
-	})
+	}
+	var reply quernv1.TransactionServiceCommitResponse
+	err = c.Invoke(ctx, operation(handles.TransactionCommit, q, &reply))
 	if err == nil && len(reply.GetResults()) > 0 {
 		sum := reply.GetResults()[0].GetCounterAdd()
 		added = handles.Added{Value: sum.GetValue(), Applied: sum.GetApplied()}
@@ -143,11 +138,7 @@ func (k *getCommand) Run(ctx context.Context, a *app) error {
 		if err != nil {
 			return err
 		}
-		k.print(a, value, struct {
-			counted
-			// TTLMillis is the time until the counter expires, or 0 if the counter never expires.
-			TTLMillis int64 `json:"ttl_ms"`
-		}{newCounted(k.Key, value, 0), millis(ttl)})
+		k.print(a, value, expiringCounter{newCounted(k.Key, value, 0), millis(ttl)})
 		return nil
 	})
 }
@@ -225,24 +216,17 @@ func (k *expireCommand) Run(ctx context.Context, a *app) error {
 	if k.After < 0 {
 		return cli.Usagef("<d> %v: must not be negative", duration.Format(k.After))
 	}
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.CounterServiceExpireResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.CounterExpire, Key: k.Key, IdempotencyKey: k.ID, Reply: &reply,
-			Request: &quernv1.CounterServiceExpireRequest{
-				Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Ttl: durationpb.New(k.After),
-			},
-		})
-		if err != nil {
-			return err
-		}
-		k.print(a, reply.GetValue(), struct {
-			counted
-			Found bool `json:"found"`
-		}{newCounted(k.Key, reply.GetValue(), 0), reply.GetFound()})
-		if !k.JSON && !reply.GetFound() {
-			fmt.Fprintln(a.stderr, "quern: the counter does not exist, so no expiry was set")
-		}
-		return nil
-	})
+	q := &quernv1.CounterServiceExpireRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Ttl: durationpb.New(k.After)}
+	var reply quernv1.CounterServiceExpireResponse
+	if err := k.invoke(ctx, a, handles.CounterExpire, q, &reply); err != nil {
+		return err
+	}
+	k.print(a, reply.GetValue(), struct {
+		counted
+		Found bool `json:"found"`
+	}{newCounted(k.Key, reply.GetValue(), 0), reply.GetFound()})
+	if !k.JSON && !reply.GetFound() {
+		fmt.Fprintln(a.stderr, "quern: the counter does not exist, so no expiry was set")
+	}
+	return nil
 }

@@ -37,7 +37,7 @@ func (k *debugCommand) Run(ctx context.Context, a *app) (err error) {
 	}
 	file, err := os.OpenFile(k.File, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("%w", err)
+		return err
 	}
 	defer func() {
 		if err != nil {
@@ -49,14 +49,11 @@ func (k *debugCommand) Run(ctx context.Context, a *app) (err error) {
 	if err != nil {
 		return err
 	}
-	if k.JSON {
-		a.printJSON(struct {
-			File  string `json:"file"`
-			Nodes int    `json:"nodes"`
-		}{k.File, len(status.GetNodes())})
-		return nil
-	}
-	fmt.Fprintf(a.stdout, "wrote %s with diagnostics from %d nodes; the logs contain keys, so review them before you share the file\n", k.File, len(status.GetNodes()))
+	plain := fmt.Sprintf("wrote %s with diagnostics from %d nodes; the logs contain keys, so review them before you share the file", k.File, len(status.GetNodes()))
+	k.print(a, plain, struct {
+		File  string `json:"file"`
+		Nodes int    `json:"nodes"`
+	}{k.File, len(status.GetNodes())})
 	return nil
 }
 

@@ -14,24 +14,20 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A fake acts both as a node and as a connection to that node. If its err field is set, every call
-// returns that error.
+// A fake acts as a node. If its err field is set, every call returns that error.
 type fake struct {
 	mu       sync.Mutex
 	values   map[string]int64
 	ids      []string
 	err      error
-	told     []string     // the calls to SetNodeState, as "node state"
-	addr     string       // the address that was dialed
-	cfg      quern.Config // the configuration with which the node was opened
-	drain    func(ctx context.Context) error
+	told     []string // the calls to SetNodeState, as "node state"
+	addr     string   // the address that was dialed
 	activity *quernv1.MaintenanceServiceActivityResponse
 }
 
@@ -149,11 +145,8 @@ func (f *fake) Where(_ context.Context, key string) (*quernv1.ClusterServiceWher
 	return &quernv1.ClusterServiceWhereResponse{Key: key, Shard: 7, Node: "n1", Addr: "127.0.0.1:7411", Epoch: 1 << 60}, f.err
 }
 
-// These types extend the fake with the methods that differ between a connection and a node.
-type (
-	fakeConnection struct{ *fake }
-	fakeNode       struct{ *fake }
-)
+// fakeConnection is a connection to a fake.
+type fakeConnection struct{ *fake }
 
 // Watch sends an event with the key's current state and an event for the key's removal, and then
 // returns an error.
@@ -184,16 +177,6 @@ func (fakeConnection) Watch(_ context.Context, w *handles.Watch) error {
 
 func (fakeConnection) Close() error { return nil }
 
-func (fakeNode) Name() string     { return "n1" }
-func (fakeNode) GRPCAddr() string { return "127.0.0.1:1" }
-func (fakeNode) HTTPAddr() string { return "127.0.0.1:2" }
-func (n fakeNode) Close(ctx context.Context) error {
-	if n.drain != nil {
-		return n.drain(ctx)
-	}
-	return nil
-}
-
 // ran holds the result of a command.
 type ran struct {
 	code           int
@@ -210,10 +193,6 @@ func (f *fake) try(t *testing.T, args ...string) ran {
 		dial: func(_ context.Context, addr string, _ client.Options) (connection, error) {
 			f.addr = addr
 			return fakeConnection{f}, nil
-		},
-		open: func(_ context.Context, cfg quern.Config) (node, error) {
-			f.cfg = cfg
-			return fakeNode{f}, nil
 		},
 	}
 	code := a.run(t.Context(), args)

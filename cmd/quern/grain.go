@@ -74,14 +74,10 @@ func (k *grainCallCommand) Run(ctx context.Context, a *app) error {
 			Key: k.Key, IdempotencyKey: k.ID, Kind: k.Method.Kind, Method: k.Method.Method,
 			Request: []byte(k.Request), Strict: true, Guard: k.message(),
 		})
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case k.JSON:
-			a.printJSON(grainReply{k.Method.Kind, k.Key, reply})
-		default:
-			fmt.Fprintf(a.stdout, "%s\n", reply)
 		}
+		k.print(a, string(reply), grainReply{k.Method.Kind, k.Key, reply})
 		return nil
 	})
 }
@@ -258,9 +254,7 @@ type grainReply struct {
 func invokeGrain(ctx context.Context, c connection, way *handles.Method, command *quernv1.GrainCommand) (json.RawMessage, error) {
 	command.Encoding = quernv1.Encoding_ENCODING_JSON
 	var reply quernv1.GrainReply
-	err := c.Invoke(ctx, &handles.Operation{
-		Method: way, Key: command.GetKey(), IdempotencyKey: command.GetIdempotencyKey(), Request: command, Reply: &reply,
-	})
+	err := c.Invoke(ctx, operation(way, command, &reply))
 	return bytes.TrimSpace(reply.GetReply()), err
 }
 
@@ -271,29 +265,20 @@ type (
 
 // Run pauses message delivery.
 func (k *grainPauseCommand) Run(ctx context.Context, a *app) error {
-	return k.setPause(ctx, a, true, connection.PauseGrains)
+	return k.setPause(ctx, a, true, connection.PauseGrains, "paused; run quern grain resume to deliver messages again")
 }
 
 // Run resumes message delivery.
 func (k *grainResumeCommand) Run(ctx context.Context, a *app) error {
-	return k.setPause(ctx, a, false, connection.ResumeGrains)
+	return k.setPause(ctx, a, false, connection.ResumeGrains, "resumed")
 }
 
-func (r *remote) setPause(ctx context.Context, a *app, paused bool, set func(connection, context.Context) error) error {
+func (r *remote) setPause(ctx context.Context, a *app, paused bool, set func(connection, context.Context) error, done string) error {
 	return r.call(ctx, a, func(ctx context.Context, c connection) error {
 		if err := set(c, ctx); err != nil {
 			return err
 		}
-		switch {
-		case r.JSON:
-			a.printJSON(struct {
-				Paused bool `json:"paused"`
-			}{paused})
-		case paused:
-			fmt.Fprintln(a.stdout, "paused; run quern grain resume to deliver messages again")
-		default:
-			fmt.Fprintln(a.stdout, "resumed")
-		}
+		r.print(a, done, map[string]bool{"paused": paused})
 		return nil
 	})
 }

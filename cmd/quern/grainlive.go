@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"strconv"
 
 	"github.com/alecthomas/kong"
@@ -30,11 +29,8 @@ func (k *grainWatchCommand) Run(ctx context.Context, a *app) error {
 	return k.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {
 		return handles.WatchRead(ctx, c, in, 0, func(u *handles.Update) error {
 			begun()
-			if reply := compactJSON(u.Reply); k.JSON {
-				a.printJSON(grainReply{k.Method.Kind, k.Key, reply})
-			} else {
-				fmt.Fprintf(a.stdout, "%s\n", reply)
-			}
+			reply := compactJSON(u.Reply)
+			k.print(a, string(reply), grainReply{k.Method.Kind, k.Key, reply})
 			return a.out.err
 		})
 	})

@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
@@ -132,14 +133,6 @@ type messageSelection struct {
 	Message *string `arg:"" optional:"" help:"The message's ID, as printed by 'quern grain show' or 'quern grain list --stuck'."`
 }
 
-// valueOf returns an optional argument, or "" if it is absent.
-func valueOf(argument *string) string {
-	if argument == nil {
-		return ""
-	}
-	return *argument
-}
-
 // checkOptional is like cli.CheckName for optional arguments, which may be absent but not empty.
 func checkOptional(arguments ...*string) error {
 	for _, argument := range arguments {
@@ -215,7 +208,7 @@ const messagesPerCall = 200
 func (k *messageSelection) changeAll(ctx context.Context, a *app, verb string, approve func(selected) error,
 	change func(connection, context.Context, []*quernv1.MessageRef) (*quernv1.MessageResults, error),
 ) error {
-	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
+	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout, client.Options{Unary: true})
 	if err != nil {
 		return err
 	}
@@ -251,12 +244,10 @@ func (k *messageSelection) printResults(a *app, verb string, sum *quernv1.Messag
 	for _, f := range sum.GetFailures() {
 		fmt.Fprintf(a.stderr, "quern: message %s at %s: %s: %s\n", f.GetRef().GetId(), printable(f.GetRef().GetKind()+"/"+f.GetRef().GetKey()), f.GetReason(), oneLine(f.GetMessage()))
 	}
-	if failed := len(sum.GetFailures()); k.JSON {
-		a.printJSON(map[string]int{verb: int(sum.GetDone()), "gone": int(sum.GetGone()), "failed": failed})
-	} else {
-		fmt.Fprintf(a.stdout, "%d %s, %d already gone, %d failed\n", sum.GetDone(), verb, sum.GetGone(), failed)
-	}
-	if len(sum.GetFailures()) > 0 {
+	done, gone, failed := int(sum.GetDone()), int(sum.GetGone()), len(sum.GetFailures())
+	plain := fmt.Sprintf("%d %s, %d already gone, %d failed", done, verb, gone, failed)
+	k.print(a, plain, map[string]int{verb: done, "gone": gone, "failed": failed})
+	if failed > 0 {
 		return errReported
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 
 type importCommand struct {
 	transferFlags
-	JSON      bool   `name:"json" help:"Print the result as one line of JSON."`
+	format
 	DryRun    bool   `help:"Count the keys that would be written, without writing them."`
 	Overwrite bool   `help:"Replace existing keys that have different contents."`
 	Cut       bool   `help:"Accept a truncated file, and import the keys that it contains."`
@@ -57,11 +57,7 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	if k.JSON {
-		a.printJSON(n)
-	} else {
-		fmt.Fprintln(a.stdout, importSummary(n))
-	}
+	k.print(a, importSummary(n), n)
 	if n.Kept > 0 && !k.DryRun {
 		return failure.New(failure.ConditionFailed, "%d keys, such as %s, changed during the import and were not replaced; use --overwrite to replace them", n.Kept, strings.Join(n.FirstKept, ", "))
 	}

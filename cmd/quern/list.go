@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -16,12 +17,12 @@ import (
 
 // lister holds the flags of the commands that list keys.
 type lister struct {
-	Addr     string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
-	Timeout  time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
-	JSON     bool          `name:"json" help:"Print the result as one line of JSON."`
-	Prefix   string        `type:"name" placeholder:"P" help:"List only keys with the prefix P."`
-	KeysOnly bool          `help:"Print only the keys, one per line. Special characters in keys are not escaped unless the output is a terminal or JSON."`
-	Limit    int           `placeholder:"N" help:"Print at most N entries, or all entries if N is 0 (default: all)."`
+	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
+	Timeout time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
+	format
+	Prefix   string `type:"name" placeholder:"P" help:"List only keys with the prefix P."`
+	KeysOnly bool   `help:"Print only the keys, one per line. Special characters in keys are not escaped unless the output is a terminal or JSON."`
+	Limit    int    `placeholder:"N" help:"Print at most N entries, or all entries if N is 0 (default: all)."`
 	identity
 }
 
@@ -30,7 +31,7 @@ func (k *lister) connect(ctx context.Context, a *app) (connection, error) {
 	if k.Limit < 0 {
 		return nil, cli.Usagef("--limit %d: must not be negative", k.Limit)
 	}
-	return a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
+	return a.connectFor(ctx, k.Addr, &k.identity, k.Timeout, client.Options{Unary: true})
 }
 
 type (
@@ -49,10 +50,7 @@ type (
 func (k *counterListCommand) Run(ctx context.Context, a *app) error {
 	return k.list(ctx, a, handles.KindCounter, func(one *quernv1.ListedKey) (string, any) {
 		c := one.GetCounter()
-		return strconv.FormatInt(c.GetValue(), 10), struct {
-			counted
-			TTLMillis int64 `json:"ttl_ms"`
-		}{newCounted(one.GetKey(), c.GetValue(), 0), millis(c.GetTtl().AsDuration())}
+		return strconv.FormatInt(c.GetValue(), 10), expiringCounter{newCounted(one.GetKey(), c.GetValue(), 0), millis(c.GetTtl().AsDuration())}
 	})
 }
 
@@ -60,10 +58,7 @@ func (k *counterListCommand) Run(ctx context.Context, a *app) error {
 func (k *mapListCommand) Run(ctx context.Context, a *app) error {
 	return k.list(ctx, a, handles.KindMap, func(one *quernv1.ListedKey) (string, any) {
 		e := one.GetMap()
-		return string(e.GetValue()), struct {
-			entry
-			TTLMillis int64 `json:"ttl_ms"`
-		}{newEntry(one.GetKey(), e.GetValue(), e.GetVersion(), true), millis(e.GetTtl().AsDuration())}
+		return string(e.GetValue()), expiringEntry{newEntry(one.GetKey(), e.GetValue(), e.GetVersion(), true), millis(e.GetTtl().AsDuration())}
 	})
 }
 

@@ -77,15 +77,6 @@ type lockWrite struct {
 	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
 }
 
-// print prints the result as JSON if --json is set. Without --json, it prints the given text.
-func (k *lockKey) print(a *app, text string, result any) {
-	if k.JSON {
-		a.printJSON(result)
-		return
-	}
-	fmt.Fprintln(a.stdout, text)
-}
-
 // lockTerms holds the flags that describe a lock request.
 type lockTerms struct {
 	TTL     time.Duration `name:"ttl" default:"30s" placeholder:"D" help:"Lease duration: how long the lock is held without a renewal, at most 24h."`
@@ -133,7 +124,7 @@ func (k *lockAcquireCommand) Run(ctx context.Context, a *app) error {
 		switch {
 		case g.Held:
 			result.TTLMillis = millis(g.TTL)
-			k.print(a, strconv.FormatUint(g.Token, 10), result)
+			k.print(a, g.Token, result)
 			return nil
 		case k.JSON:
 			a.printJSON(result)
@@ -156,23 +147,16 @@ func (k *lockRenewCommand) Run(ctx context.Context, a *app) error {
 	if k.TTL <= 0 {
 		return cli.Usagef("--ttl %v: must be greater than 0", k.TTL)
 	}
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.LockServiceRenewResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.LockRenew, Key: k.Key, IdempotencyKey: k.ID, Reply: &reply,
-			Request: &quernv1.LockServiceRenewRequest{
-				Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Token: uint64(k.Token), Ttl: durationpb.New(k.TTL),
-			},
-		})
-		if err != nil {
-			return err
-		}
-		ttl := reply.GetTtl().AsDuration()
-		k.print(a, "renewed for "+ttl.String(), lockState{
-			k.Key, true, reply.GetOwner(), reply.GetToken(), millis(ttl), int(reply.GetWaiters()),
-		})
-		return nil
+	q := &quernv1.LockServiceRenewRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Token: uint64(k.Token), Ttl: durationpb.New(k.TTL)}
+	var reply quernv1.LockServiceRenewResponse
+	if err := k.invoke(ctx, a, handles.LockRenew, q, &reply); err != nil {
+		return err
+	}
+	ttl := reply.GetTtl().AsDuration()
+	k.print(a, "renewed for "+ttl.String(), lockState{
+		k.Key, true, reply.GetOwner(), reply.GetToken(), millis(ttl), int(reply.GetWaiters()),
 	})
+	return nil
 }
 
 type lockReleaseCommand struct {
@@ -191,19 +175,14 @@ func (k *lockReleaseCommand) Run(ctx context.Context, a *app) error {
 	if k.Owner != nil {
 		q.Owner = *k.Owner
 	}
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.LockServiceReleaseResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.LockRelease, Key: k.Key, IdempotencyKey: k.ID, Request: q, Reply: &reply,
-		})
-		if err != nil {
-			return err
-		}
-		k.print(a, "released", lockState{
-			Key: k.Key, Owner: reply.GetOwner(), Token: q.GetToken(), Waiters: int(reply.GetWaiters()),
-		})
-		return nil
+	var reply quernv1.LockServiceReleaseResponse
+	if err := k.invoke(ctx, a, handles.LockRelease, q, &reply); err != nil {
+		return err
+	}
+	k.print(a, "released", lockState{
+		Key: k.Key, Owner: reply.GetOwner(), Token: q.GetToken(), Waiters: int(reply.GetWaiters()),
 	})
+	return nil
 }
 
 type lockForceCommand struct {
@@ -214,26 +193,21 @@ type lockForceCommand struct {
 // Run takes the lock away from all holders. It invokes the method directly instead of through
 // package handles, whose API does not return the former holders.
 func (k *lockForceCommand) Run(ctx context.Context, a *app) error {
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.LockServiceForceReleaseResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.LockForceRelease, Key: k.Key, IdempotencyKey: k.ID, Reply: &reply,
-			Request: &quernv1.LockServiceForceReleaseRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Reason: k.Reason},
-		})
-		if err != nil {
-			return err
-		}
-		result := struct {
-			lockState
-			// Released is the number of holds that were released. Owner and Token describe the
-			// first of those holds.
-			Released uint32       `json:"released"`
-			Holders  []lockHolder `json:"holders"`
-		}{lockState{Key: k.Key, Waiters: int(reply.GetWaiters())}, reply.GetReleased(), holdersOf(reply.GetHolders())}
-		if len(result.Holders) > 0 {
-			result.Owner, result.Token = result.Holders[0].Owner, result.Holders[0].Token
-		}
-		k.print(a, fmt.Sprintf("released from %d", result.Released), result)
-		return nil
-	})
+	q := &quernv1.LockServiceForceReleaseRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Reason: k.Reason}
+	var reply quernv1.LockServiceForceReleaseResponse
+	if err := k.invoke(ctx, a, handles.LockForceRelease, q, &reply); err != nil {
+		return err
+	}
+	result := struct {
+		lockState
+		// Released is the number of holds that were released. Owner and Token describe the
+		// first of those holds.
+		Released uint32       `json:"released"`
+		Holders  []lockHolder `json:"holders"`
+	}{lockState{Key: k.Key, Waiters: int(reply.GetWaiters())}, reply.GetReleased(), holdersOf(reply.GetHolders())}
+	if len(result.Holders) > 0 {
+		result.Owner, result.Token = result.Holders[0].Owner, result.Holders[0].Token
+	}
+	k.print(a, fmt.Sprintf("released from %d", result.Released), result)
+	return nil
 }

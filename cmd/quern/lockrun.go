@@ -100,8 +100,7 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	case k.Timeout <= 0:
 		return cli.Usagef("--timeout %v: must be greater than 0", k.Timeout)
 	case k.Grace == nil:
-		grace := min(k.TTL/6, maxGrace)
-		k.Grace = &grace
+		k.Grace = new(min(k.TTL/6, maxGrace))
 	case *k.Grace < 0 || *k.Grace > k.TTL/2:
 		return cli.Usagef("--grace %v: must be between 0 and half of --ttl %v", duration.Format(*k.Grace), duration.Format(k.TTL))
 	}

@@ -39,11 +39,16 @@ type entry struct {
 	Found bool `json:"found"`
 }
 
+// expiringEntry is the --json output of the commands that read.
+type expiringEntry struct {
+	entry
+	TTLMillis int64 `json:"ttl_ms"` // the time until the entry expires, or 0 if it never does
+}
+
 func newEntry(key string, value []byte, version uint64, found bool) entry {
 	e := entry{Key: key, Version: version, Found: found}
 	if utf8.Valid(value) {
-		text := string(value)
-		e.Value = &text
+		e.Value = new(string(value))
 	} else {
 		e.ValueBase64 = value
 	}
@@ -67,14 +72,6 @@ func (v *version) Decode(ctx *kong.DecodeContext) error {
 	return nil
 }
 
-func (v *version) pointer() *uint64 {
-	if v == nil {
-		return nil
-	}
-	n := uint64(*v)
-	return &n
-}
-
 type entryKey struct {
 	remote
 	Key string `arg:"" type:"name" help:"The entry's key, 1 to 512 bytes of UTF-8."`
@@ -85,15 +82,6 @@ type entryWrite struct {
 	guarded
 	IfVersion *version `placeholder:"N" help:"Fail unless the entry has this version; 0 means that it must not exist."`
 	ID        string   `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
-}
-
-// print prints the result as JSON if --json is set. Without --json, it prints the given text.
-func (k *entryKey) print(a *app, text string, result any) {
-	if k.JSON {
-		a.printJSON(result)
-		return
-	}
-	fmt.Fprintln(a.stdout, text)
 }
 
 type mapPutCommand struct {
@@ -117,22 +105,17 @@ func (k *mapPutCommand) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	q := &quernv1.MapServicePutRequest{
-		Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Value: value, IfVersion: k.IfVersion.pointer(), IfAbsent: k.IfAbsent,
+		Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Value: value, IfVersion: (*uint64)(k.IfVersion), IfAbsent: k.IfAbsent,
 	}
 	if k.TTL != 0 {
 		q.Ttl = durationpb.New(k.TTL)
 	}
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.MapServicePutResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.MapPut, Key: k.Key, IdempotencyKey: k.ID, Request: q, Reply: &reply,
-		})
-		if err != nil {
-			return err
-		}
-		k.print(a, strconv.FormatUint(reply.GetVersion(), 10), newEntry(k.Key, value, reply.GetVersion(), reply.GetFound()))
-		return nil
-	})
+	var reply quernv1.MapServicePutResponse
+	if err := k.invoke(ctx, a, handles.MapPut, q, &reply); err != nil {
+		return err
+	}
+	k.print(a, reply.GetVersion(), newEntry(k.Key, value, reply.GetVersion(), reply.GetFound()))
+	return nil
 }
 
 // maxStdin limits how much is read from stdin. The limit is more than any node accepts.
@@ -170,11 +153,7 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 		}
 		switch {
 		case k.JSON:
-			a.printJSON(struct {
-				entry
-				// TTLMillis is the time until the entry expires, or 0 if the entry never expires.
-				TTLMillis int64 `json:"ttl_ms"`
-			}{newEntry(k.Key, v.Value, v.Version, v.Found()), millis(v.TTL)})
+			a.printJSON(expiringEntry{newEntry(k.Key, v.Value, v.Version, v.Found()), millis(v.TTL)})
 		case !v.Found():
 			fmt.Fprintln(a.stderr, "quern: the entry does not exist")
 		case !k.Raw && a.out.terminal:
@@ -196,19 +175,14 @@ type mapDeleteCommand struct{ entryWrite }
 // Run deletes the entry. It invokes the method directly instead of through package handles, whose
 // API does not return the version.
 func (k *mapDeleteCommand) Run(ctx context.Context, a *app) error {
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		var reply quernv1.MapServiceDeleteResponse
-		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.MapDelete, Key: k.Key, IdempotencyKey: k.ID, Reply: &reply,
-			Request: &quernv1.MapServiceDeleteRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), IfVersion: k.IfVersion.pointer()},
-		})
-		if err != nil {
-			return err
-		}
-		k.print(a, strconv.FormatUint(reply.GetVersion(), 10), newEntry(k.Key, nil, reply.GetVersion(), reply.GetFound()))
-		if !k.JSON && !reply.GetFound() {
-			fmt.Fprintln(a.stderr, "quern: the entry does not exist, so nothing was deleted")
-		}
-		return nil
-	})
+	q := &quernv1.MapServiceDeleteRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), IfVersion: (*uint64)(k.IfVersion)}
+	var reply quernv1.MapServiceDeleteResponse
+	if err := k.invoke(ctx, a, handles.MapDelete, q, &reply); err != nil {
+		return err
+	}
+	k.print(a, reply.GetVersion(), newEntry(k.Key, nil, reply.GetVersion(), reply.GetFound()))
+	if !k.JSON && !reply.GetFound() {
+		fmt.Fprintln(a.stderr, "quern: the entry does not exist, so nothing was deleted")
+	}
+	return nil
 }

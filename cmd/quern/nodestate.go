@@ -13,23 +13,17 @@ import (
 )
 
 type (
-	drainCommand struct {
+	namedNode struct {
 		remote
-		Node string           `arg:"" help:"The node's name."`
+		Node string `arg:"" help:"The node's name."`
+	}
+	drainCommand struct {
+		namedNode
 		Wait optionalDuration `placeholder:"[D]" help:"Wait until the node has no shards, and print the progress. Give up after D, or after 1h if D is omitted."`
 	}
-	cordonCommand struct {
-		remote
-		Node string `arg:"" help:"The node's name."`
-	}
-	uncordonCommand struct {
-		remote
-		Node string `arg:"" help:"The node's name."`
-	}
-	removeCommand struct {
-		remote
-		Node string `arg:"" help:"The node's name."`
-	}
+	cordonCommand   struct{ namedNode }
+	uncordonCommand struct{ namedNode }
+	removeCommand   struct{ namedNode }
 )
 
 const (
@@ -63,7 +57,7 @@ func (p *optionalDuration) Decode(ctx *kong.DecodeContext) error {
 // Run moves a node's shards to other nodes.
 func (k *drainCommand) Run(ctx context.Context, a *app) error {
 	if k.Wait == 0 {
-		return k.setState(ctx, a, k.Node, "draining", k.Node+" is draining, and accepts no shards until it restarts or you run quern cluster uncordon")
+		return k.setState(ctx, a, "draining", k.Node+" is draining, and accepts no shards until it restarts or you run quern cluster uncordon")
 	}
 	return k.within(ctx, a, time.Duration(k.Wait), client.Options{Unary: true}, func(ctx context.Context, c connection) error {
 		if err := c.SetNodeState(ctx, k.Node, "draining"); err != nil {
@@ -72,7 +66,7 @@ func (k *drainCommand) Run(ctx context.Context, a *app) error {
 		if err := a.awaitDrained(ctx, c, k.Node); err != nil {
 			return err
 		}
-		k.printState(a, k.Node, "draining", k.Node+" has no shards")
+		k.print(a, k.Node+" has no shards", nodeState{k.Node, "draining"})
 		return nil
 	})
 }
@@ -114,36 +108,31 @@ func shardsOf(s *quernv1.ClusterServiceStatusResponse, name string) uint32 {
 
 // Run stops the assignment of new shards to a node.
 func (k *cordonCommand) Run(ctx context.Context, a *app) error {
-	return k.setState(ctx, a, k.Node, "cordoned", k.Node+" is cordoned, and accepts no new shards until you run quern cluster uncordon")
+	return k.setState(ctx, a, "cordoned", k.Node+" is cordoned, and accepts no new shards until you run quern cluster uncordon")
 }
 
 // Run lets a node accept shards again.
 func (k *uncordonCommand) Run(ctx context.Context, a *app) error {
-	return k.setState(ctx, a, k.Node, "ready", k.Node+" accepts shards again")
+	return k.setState(ctx, a, "ready", k.Node+" accepts shards again")
 }
 
 // Run removes a node's replica.
 func (k *removeCommand) Run(ctx context.Context, a *app) error {
-	return k.setState(ctx, a, k.Node, "removed", k.Node+" was removed; if it starts again, it joins as a new member")
+	return k.setState(ctx, a, "removed", k.Node+" was removed; if it starts again, it joins as a new member")
 }
 
-func (r *remote) setState(ctx context.Context, a *app, node, state, done string) error {
-	return r.call(ctx, a, func(ctx context.Context, c connection) error {
-		if err := c.SetNodeState(ctx, node, state); err != nil {
+func (k *namedNode) setState(ctx context.Context, a *app, state, done string) error {
+	return k.call(ctx, a, func(ctx context.Context, c connection) error {
+		if err := c.SetNodeState(ctx, k.Node, state); err != nil {
 			return err
 		}
-		r.printState(a, node, state, done)
+		k.print(a, done, nodeState{k.Node, state})
 		return nil
 	})
 }
 
-func (r *remote) printState(a *app, node, state, done string) {
-	if !r.JSON {
-		fmt.Fprintln(a.stdout, done)
-		return
-	}
-	a.printJSON(struct {
-		Node  string `json:"node"`
-		State string `json:"state"`
-	}{node, state})
+// nodeState is the --json output of the commands that change the state of a node.
+type nodeState struct {
+	Node  string `json:"node"`
+	State string `json:"state"`
 }

@@ -72,3 +72,17 @@ func (a *app) outputFailed(code int) int {
 	}
 	return exitFailed
 }
+
+// format adds the --json flag to a command.
+type format struct {
+	JSON bool `name:"json" help:"Print the result as one line of JSON."`
+}
+
+// print prints result as JSON if --json is set, and otherwise prints plain on a line.
+func (f format) print(a *app, plain, result any) {
+	if f.JSON {
+		a.printJSON(result)
+		return
+	}
+	fmt.Fprintln(a.stdout, plain)
+}

@@ -7,7 +7,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 )
 
@@ -30,7 +29,6 @@ func TestOutputThatCannotBeWritten(t *testing.T) {
 			f := newFake()
 			a := &app{stdout: full{err}, stderr: &stderr}
 			a.dial = func(context.Context, string, client.Options) (connection, error) { return fakeConnection{f}, nil }
-			a.open = func(context.Context, quern.Config) (node, error) { return fakeNode{f}, nil }
 			if got := a.run(t.Context(), strings.Fields(args)); got != want {
 				t.Errorf("%s with %v: exit code %d, want %d\n%s", args, err, got, want, &stderr)
 			}

@@ -1,6 +1,10 @@
 package main
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/quern-io/quern/bench"
+)
 
 func TestALoadLeavesANodeOnThisMachineItsProcessors(t *testing.T) {
 	t.Parallel()
@@ -16,7 +20,7 @@ func TestALoadLeavesANodeOnThisMachineItsProcessors(t *testing.T) {
 		{"127.0.0.1:7411", 1, 1},
 		{"10.0.0.1:7411", 8, 8},
 		{"node.example:7411", 8, 8},
-		{embeddedTarget, 8, 8},
+		{bench.Embedded, 8, 8},
 	} {
 		if got := loadProcessors(tt.target, tt.all); got != tt.want {
 			t.Errorf("%s: %d of %d processors, want %d", tt.target, got, tt.all, tt.want)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
@@ -20,7 +21,7 @@ import (
 type remote struct {
 	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
 	Timeout time.Duration `default:"10s" placeholder:"D" help:"Timeout for the call."`
-	JSON    bool          `name:"json" help:"Print the result as one line of JSON."`
+	format
 	identity
 }
 
@@ -30,7 +31,24 @@ func (r *remote) call(ctx context.Context, a *app, f func(context.Context, conne
 	return r.within(ctx, a, 0, client.Options{Unary: true}, f)
 }
 
-// This method is like remote.call, but adds the given wait time to the timeout, and uses the given
+// invoke is like call for a single operation, whose key and idempotency key are those of the request.
+func (r *remote) invoke(ctx context.Context, a *app, method *handles.Method, in writeRequest, reply proto.Message) error {
+	return r.call(ctx, a, func(ctx context.Context, c connection) error {
+		return c.Invoke(ctx, operation(method, in, reply))
+	})
+}
+
+type writeRequest interface {
+	proto.Message
+	GetKey() string
+	GetIdempotencyKey() string
+}
+
+func operation(method *handles.Method, in writeRequest, reply proto.Message) *handles.Operation {
+	return &handles.Operation{Method: method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: reply}
+}
+
+// within is like remote.call, but adds the given wait time to the timeout, and uses the given
 // client options.
 func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o client.Options, f func(context.Context, connection) error) error {
 	if r.Timeout <= 0 {
@@ -90,15 +108,15 @@ func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o cl
 	return a.dial(ctx, addr, o)
 }
 
-// connectFor is like app.connect, for a command that makes many unary calls. The timeout applies
+// connectFor is like app.connect, for a command that makes many calls. The timeout applies
 // only to connecting.
-func (a *app) connectFor(ctx context.Context, addr string, as *identity, timeout time.Duration) (connection, error) {
+func (a *app) connectFor(ctx context.Context, addr string, as *identity, timeout time.Duration, o client.Options) (connection, error) {
 	if timeout <= 0 {
 		return nil, cli.Usagef("--timeout %v: must be greater than 0", timeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return a.connect(ctx, "--addr", addr, as, client.Options{Unary: true})
+	return a.connect(ctx, "--addr", addr, as, o)
 }
 
 // integer is a 64-bit decimal number. Unlike the parser's own integers, this type accepts no other
@@ -117,12 +135,4 @@ func (i *integer) Decode(ctx *kong.DecodeContext) error {
 	}
 	*i = integer(n)
 	return nil
-}
-
-func (i *integer) pointer() *int64 {
-	if i == nil {
-		return nil
-	}
-	n := int64(*i)
-	return &n
 }

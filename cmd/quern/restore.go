@@ -19,8 +19,8 @@ type restoreCommand struct {
 	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
 	DryRun bool     `help:"Verify the whole backup without restoring it."`
 	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
-	JSON   bool     `name:"json" help:"Print the result as one line of JSON."`
-	Backup string   `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
+	format
+	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
 }
 
 // restored is the --json output of a restore.
@@ -126,10 +126,7 @@ func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	if k.JSON {
-		a.printJSON(restored{Records: n})
-		return nil
-	}
-	fmt.Fprintf(a.stdout, "The store is ready, and you can start its nodes. Records: %d.\n%s\n", n, resumeHint)
+	plain := fmt.Sprintf("The store is ready, and you can start its nodes. Records: %d.\n%s", n, resumeHint)
+	k.print(a, plain, restored{Records: n})
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
@@ -53,12 +52,12 @@ type app struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
 	dial           func(ctx context.Context, addr string, o client.Options) (connection, error)
-	open           func(ctx context.Context, cfg quern.Config) (node, error)
 	txn            connection // if set, the command is part of a transaction and uses this connection instead of dialing
 	named          int        // the number of arguments before "--", or noDashes
 	writes         bool       // the command has sent a write to a node
 	anonymous      bool       // the command has called a node without a token
 	out            *output
+	parsers        map[string]*kong.Kong // nil outside of a transaction
 	retried        atomic.Pointer[error] // the error of the last attempt that was retried
 }
 
@@ -84,15 +83,6 @@ type connection interface {
 	Close() error
 }
 
-// node is a node in this process.
-type node interface {
-	handles.Invoker
-	Name() string
-	GRPCAddr() string
-	HTTPAddr() string
-	Close(ctx context.Context) error
-}
-
 // run executes one command line and returns the exit code. It writes results to stdout and
 // everything else to stderr.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -107,13 +97,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 				return nil, err
 			}
 			return c, nil
-		},
-		open: func(ctx context.Context, cfg quern.Config) (node, error) {
-			n, err := quern.Open(ctx, cfg)
-			if err != nil {
-				return nil, err
-			}
-			return n, nil
 		},
 	}
 	return a.run(ctx, args)
@@ -132,15 +115,41 @@ func (a *app) run(ctx context.Context, args []string) int {
 	return code
 }
 
+// execute runs a command line. Every call on an app must pass the same context.
 func (a *app) execute(ctx context.Context, args []string) error {
-	p, err := a.newParser(ctx, new(commands), otherCommands(args)...)
+	if len(args) == 0 {
+		args = []string{"--help"}
+	}
+	omit := otherCommands(args)
+	if a.txn != nil {
+		omit = append(omit, `^commands\.ShowVer$`) // the lines of a transaction have no --version
+	}
+	p, err := a.parser(ctx, omit)
 	if err != nil {
 		return err
 	}
 	if cli.IsCompletionRequest(args) {
-		return cli.Complete(a.stdout, p.kong.Model, args)
+		return cli.Complete(a.stdout, p.Model, args)
 	}
-	return p.execute(args)
+	args, a.named = arrange(p.Model.Node, args)
+	if err := checkFlags(args); err != nil {
+		return err
+	}
+	helped := false
+	p.Exit = func(int) { helped = true } // kong calls Exit after it has printed help
+	restore := cli.TidyVariables("QUERN_")
+	parsed, err := p.Parse(args)
+	restore()
+	switch {
+	case helped:
+		return nil
+	case err != nil:
+		return cli.UsageOf(err, "quern")
+	}
+	if err := cli.ResolvePaths(cli.Selected(parsed)); err != nil {
+		return err
+	}
+	return parsed.Run()
 }
 
 // otherCommands returns patterns for the commands that the first words of args rule out. Building
@@ -169,21 +178,18 @@ func otherCommands(args []string) (patterns []string) {
 	return patterns
 }
 
-// parser runs command lines, one at a time. Creating a parser costs much more than running a line.
-type parser struct {
-	kong   *kong.Kong
-	app    *app
-	helped bool // the last line asked for help, which has been printed
-}
-
-// newParser returns a parser for a grammar, without the fields that match the patterns in omit.
-func (a *app) newParser(ctx context.Context, grammar any, omit ...string) (_ *parser, err error) {
-	p := &parser{app: a}
-	p.kong, err = kong.New(grammar, append(cli.Options(a.stdout, a.stderr),
+// parser returns a parser without the commands that match the given patterns. The lines of a
+// transaction share parsers, because creating one costs much more than running a line.
+func (a *app) parser(ctx context.Context, omit []string) (*kong.Kong, error) {
+	name := strings.Join(omit, "")
+	if p := a.parsers[name]; p != nil {
+		reset(p)
+		return p, nil
+	}
+	p, err := kong.New(new(commands), append(cli.Options(a.stdout, a.stderr),
 		kong.Name("quern"),
 		kong.Description("Quern is a durable virtual-actor runtime. It stores a state for each key, applies one call to it at a time, and replies once the change is durable."),
 		kong.Help(printHelp),
-		kong.Exit(func(int) { p.helped = true }), // kong calls this function after it has printed help
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(a),
 		kong.IgnoreFields(omit...),
@@ -192,38 +198,16 @@ func (a *app) newParser(ctx context.Context, grammar any, omit ...string) (_ *pa
 	if err != nil {
 		return nil, fmt.Errorf("quern: invalid command definitions: %w", err)
 	}
+	if a.parsers != nil {
+		a.parsers[name] = p
+	}
 	return p, nil
-}
-
-func (p *parser) execute(args []string) error {
-	if len(args) == 0 {
-		args = []string{"--help"}
-	}
-	args, p.app.named = arrange(p.kong.Model.Node, args)
-	if err := checkFlags(args); err != nil {
-		return err
-	}
-	p.reset()
-	restore := cli.TidyVariables("QUERN_")
-	parsed, err := p.kong.Parse(args)
-	restore()
-	switch {
-	case p.helped:
-		return nil
-	case err != nil:
-		return cli.UsageOf(err, "quern")
-	}
-	if err := cli.ResolvePaths(cli.Selected(parsed)); err != nil {
-		return err
-	}
-	return parsed.Run()
 }
 
 // reset clears the state that the previous command line has left in the parser. Kong resets the
 // values itself, but not its record of which values were set.
-func (p *parser) reset() {
-	p.helped = false
-	_ = kong.Visit(p.kong.Model.Node, func(visited kong.Visitable, next kong.Next) error { // the visitor cannot fail
+func reset(p *kong.Kong) {
+	_ = kong.Visit(p.Model.Node, func(visited kong.Visitable, next kong.Next) error { // the visitor cannot fail
 		if v, ok := visited.(*kong.Value); ok {
 			v.Set = false
 		}

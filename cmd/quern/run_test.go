@@ -276,23 +276,22 @@ func TestAFlagTakesAValueInAllCommandsOrInNone(t *testing.T) {
 func TestOtherCommandsAreOmitted(t *testing.T) {
 	var help strings.Builder
 	a := &app{stdout: &help, stderr: &help}
-	whole, err := a.newParser(t.Context(), new(commands))
+	whole, err := a.parser(t.Context(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range whole.kong.Model.Leaves(true) {
+	whole.Exit = func(int) {}
+	for _, command := range whole.Model.Leaves(true) {
 		args := strings.Fields(command.Path() + " --help")
-		p, err := a.newParser(t.Context(), new(commands), otherCommands(args)...)
+		p, err := a.parser(t.Context(), otherCommands(args))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := len(p.kong.Model.Leaves(true)); n != 1 {
+		if n := len(p.Model.Leaves(true)); n != 1 {
 			t.Errorf("%v: the parser has %d commands, want 1", args, n)
 		}
 		help.Reset()
-		if err := whole.execute(args); err != nil {
-			t.Fatal(err)
-		}
+		_, _ = whole.Parse(args) // prints the help before it misses any arguments
 		if got := newFake().try(t, args...); got.stdout != help.String() {
 			t.Errorf("%v: %v\nwant %s", args, got, &help)
 		}

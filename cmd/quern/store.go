@@ -25,6 +25,10 @@ type storeCommands struct {
 }
 
 type (
+	namedServer struct {
+		remote
+		Server string `arg:"" help:"The server's name."`
+	}
 	storeStatusCommand struct{ remote }
 	storeAddCommand    struct {
 		remote
@@ -36,18 +40,11 @@ type (
 		Wait optionalDuration `placeholder:"[D]" help:"Wait until the shards have moved, and print the progress. Give up after D, or after 1h if D is omitted."`
 	}
 	storeDrainCommand struct {
-		remote
-		Server string           `arg:"" help:"The server's name."`
-		Wait   optionalDuration `placeholder:"[D]" help:"Wait until the shards have moved, and print the progress. Give up after D, or after 1h if D is omitted."`
+		namedServer
+		Wait optionalDuration `placeholder:"[D]" help:"Wait until the shards have moved, and print the progress. Give up after D, or after 1h if D is omitted."`
 	}
-	storeRemoveCommand struct {
-		remote
-		Server string `arg:"" help:"The server's name."`
-	}
-	storeAcceptCommand struct {
-		remote
-		Server string `arg:"" help:"The server's name."`
-	}
+	storeRemoveCommand struct{ namedServer }
+	storeAcceptCommand struct{ namedServer }
 )
 
 // storeResult is the --json output of all store commands.

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,12 +52,6 @@ the exit code is 1.`
 // maxTxnFile limits the size of the input. The limit is more than any node accepts.
 const maxTxnFile = 4 << 20
 
-// txnCommands defines the commands that a transaction can contain.
-type txnCommands struct {
-	Counter counterCommands `cmd:""`
-	Map     mapCommands     `cmd:""`
-}
-
 // Run commits all lines as one transaction. Each command runs twice. The first run uses a
 // connection that only records the command's operations. The second run, after the commit, uses a
 // connection that replays the results of those operations, so that the command prints its normal
@@ -66,24 +61,15 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	inner := &app{stdin: noInput{}, stdout: io.Discard, stderr: io.Discard, out: newOutput(io.Discard)}
-	p, err := inner.newParser(ctx, new(txnCommands))
-	if err != nil {
-		return err
-	}
-	q, commands, err := compose(p, lines)
+	inner := newTxnApp()
+	q, commands, err := compose(ctx, inner, lines)
 	if err != nil {
 		return err
 	}
 	q.IdempotencyKey = k.ID
 	q.Key = keyOf(q)
 	var reply quernv1.TransactionServiceCommitResponse
-	err = k.call(ctx, a, func(ctx context.Context, c connection) error {
-		return c.Invoke(ctx, &handles.Operation{
-			Method: handles.TransactionCommit, Key: q.GetKey(), IdempotencyKey: k.ID, Request: q, Reply: &reply,
-		})
-	})
-	if err != nil {
+	if err := k.invoke(ctx, a, handles.TransactionCommit, q, &reply); err != nil {
 		return err
 	}
 	inner.stdout, inner.stderr, inner.out = a.stdout, a.stderr, a.out
@@ -93,18 +79,24 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 			return failure.New(failure.OutcomeUnknown, "received %d results for %d operations", len(reply.GetResults()), len(q.GetOperations()))
 		}
 		if k.JSON {
-			l.words = append(l.words[:2:2], append([]string{"--json"}, l.words[2:]...)...)
+			l.words = slices.Insert(l.words, 2, "--json")
 		}
-		_ = l.run(p, &replayer{results: results[:l.operations]}) // ignore errors, such as "map get" of an absent entry, because the commit succeeded
+		inner.txn = &replayer{results: results[:l.operations]}
+		_ = inner.execute(ctx, l.words) // ignore errors, such as "map get" of an absent entry, because the commit succeeded
 		results = results[l.operations:]
 	}
 	return nil
 }
 
+// newTxnApp returns an app for the lines of a transaction, which prints nothing.
+func newTxnApp() *app {
+	return &app{stdin: noInput{}, stdout: io.Discard, stderr: io.Discard, out: newOutput(io.Discard), parsers: make(map[string]*kong.Kong)}
+}
+
 // compose builds the transaction that the lines describe. It also returns the lines that are
 // commands rather than conditions. compose stops with an error at the first line that exceeds a
 // limit.
-func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
+func compose(ctx context.Context, a *app, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
 	q = new(quernv1.TransactionServiceCommitRequest)
 	for _, l := range lines {
 		var count int
@@ -117,7 +109,7 @@ func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitReq
 			q.Conditions = append(q.Conditions, c)
 			what, count = "conditions", len(q.GetConditions())
 		} else {
-			recorded, err := l.record(p)
+			recorded, err := l.record(ctx, a)
 			if err != nil {
 				return nil, nil, l.lineError(err)
 			}
@@ -191,8 +183,8 @@ func (l txnLine) lineError(err error) error { return cli.Usagef("line %d: %w", l
 var transactionFlags = []string{"--addr", "--timeout", "--json", "--id"}
 
 // record returns the operations that the line's command would send.
-func (l txnLine) record(p *parser) ([]*quernv1.TransactionOperation, error) {
-	if len(l.words) < 2 || l.words[0] != "counter" && l.words[0] != "map" || slices.Contains([]string{"watch", "list", "clear"}, l.words[1]) {
+func (l txnLine) record(ctx context.Context, a *app) ([]*quernv1.TransactionOperation, error) {
+	if len(l.words) < 2 || (l.words[0] != "counter" && l.words[0] != "map") || slices.Contains([]string{"watch", "list", "clear"}, l.words[1]) {
 		return nil, fmt.Errorf("%q cannot be part of a transaction; see quern txn --help", strings.Join(l.words[:min(2, len(l.words))], " "))
 	}
 	for _, word := range l.words {
@@ -204,36 +196,11 @@ func (l txnLine) record(p *parser) ([]*quernv1.TransactionOperation, error) {
 		}
 	}
 	var recorded recorder
-	if err := l.run(p, &recorded); len(recorded.operations) == 0 {
-		if err == nil {
-			err = errors.New("the command does nothing")
-		}
-		return nil, err
+	a.txn = &recorded
+	if err := a.execute(ctx, l.words); len(recorded.operations) == 0 {
+		return nil, cmp.Or(err, errors.New("the command does nothing"))
 	}
 	return recorded.operations, recorded.err
-}
-
-// run runs the line's command against a connection.
-func (l txnLine) run(p *parser, to connection) error {
-	p.app.txn = to
-	defer narrow(p.kong.Model.Node, l.words)()
-	return p.execute(l.words)
-}
-
-// narrow hides all commands of a grammar except the one that the given words select, until the
-// returned function is called. Hiding the commands makes parsing faster, because the cost of
-// parsing a line grows with the size of the grammar.
-func narrow(node *kong.Node, words []string) (restore func()) {
-	if len(words) == 0 || child(node, words[0]) == nil {
-		return func() {}
-	}
-	all, selected := node.Children, child(node, words[0])
-	node.Children = []*kong.Node{selected}
-	below := narrow(selected, words[1:])
-	return func() {
-		below()
-		node.Children = all
-	}
 }
 
 // noInput is the standard input of a command in a transaction.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -20,17 +19,13 @@ func FuzzTransaction(f *testing.F) {
 	} {
 		f.Add(text)
 	}
-	a := &app{stdin: noInput{}, stdout: io.Discard, stderr: io.Discard, out: newOutput(io.Discard)}
-	p, err := a.newParser(f.Context(), new(txnCommands))
-	if err != nil {
-		f.Fatal(err)
-	}
+	a, ctx := newTxnApp(), f.Context()
 	read := func(text string) (*quernv1.TransactionServiceCommitRequest, error) {
 		lines, err := splitLines([]byte(text))
 		if err != nil {
 			return nil, err
 		}
-		q, _, err := compose(p, lines)
+		q, _, err := compose(ctx, a, lines)
 		return q, err
 	}
 	const plain = "counter add a\nmap put b c"

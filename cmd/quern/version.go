@@ -8,9 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-type versionCommand struct {
-	JSON bool `name:"json" help:"Print the result as one line of JSON."`
-}
+type versionCommand struct{ format }
 
 // build is the build information that the Go tool embedded in this binary.
 type build struct {
@@ -44,11 +42,7 @@ func thisBuild() build {
 // Run prints the version.
 func (k *versionCommand) Run(a *app) error { //nolint:unparam // kong requires this signature
 	b := thisBuild()
-	if k.JSON {
-		a.printJSON(b)
-		return nil
-	}
-	fmt.Fprintf(a.stdout, "quern %s (%s, %s)\n", b.Version, b.Go, b.Platform)
+	k.print(a, fmt.Sprintf("quern %s (%s, %s)", b.Version, b.Go, b.Platform), b)
 	return nil
 }
 

@@ -57,7 +57,7 @@ func (r *remote) untilStopped(ctx context.Context, a *app, f func(ctx context.Co
 	ctx, release := untilSignal(ctx)
 	defer release()
 	err := r.untilInterrupted(ctx, a, f)
-	if a.out.err != nil || ctx.Err() != nil && errors.Is(err, context.Canceled) {
+	if a.out.err != nil || (ctx.Err() != nil && errors.Is(err, context.Canceled)) {
 		return nil
 	}
 	return err
@@ -154,10 +154,7 @@ func watchedText(v handles.MapValue, terminal bool) string {
 	}
 }
 
-type lockWatchCommand struct {
-	remote
-	Key string `arg:"" type:"name" help:"The lock's key, 1 to 512 bytes of UTF-8."`
-}
+type lockWatchCommand struct{ lockKey }
 
 // Run prints the lock's holder and every later change to the lock.
 func (k *lockWatchCommand) Run(ctx context.Context, a *app) error {
@@ -166,7 +163,7 @@ func (k *lockWatchCommand) Run(ctx context.Context, a *app) error {
 			return handles.NewLock(c, k.Key).Watch(ctx)
 		},
 		func(e handles.LockEvent) any { return holdersText(e) },
-		func(e handles.LockEvent) { k.print(a, e) })
+		func(e handles.LockEvent) { k.printEvent(a, e) })
 }
 
 // holdersText summarizes a lock event, leaving out the event's position and the remaining lease
@@ -179,7 +176,7 @@ func holdersText(e handles.LockEvent) string {
 	return fmt.Sprint(e)
 }
 
-func (k *lockWatchCommand) print(a *app, e handles.LockEvent) {
+func (k *lockWatchCommand) printEvent(a *app, e handles.LockEvent) {
 	first := handles.LockHold{}
 	if len(e.Holders) > 0 {
 		first = e.Holders[0]

@@ -62,7 +62,7 @@ func mirror(n *kong.Node) *cobra.Command {
 	c.Run = func(*cobra.Command, []string) {} // cobra does not offer a command that cannot run
 	c.ValidArgsFunction = func(_ *cobra.Command, before []string, word string) ([]string, cobra.ShellCompDirective) {
 		last := len(n.Positional) - 1
-		if last < 0 || len(before) > last && !n.Positional[last].IsCumulative() {
+		if last < 0 || (len(before) > last && !n.Positional[last].IsCumulative()) {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		return candidates(n, n.Positional[min(len(before), last)], word)

@@ -21,7 +21,7 @@ func ResolvePaths(command *kong.Node) error {
 		values = append(values, f.Value)
 	}
 	for _, v := range values {
-		if !IsPath(v) || v.Tag.Get("local") == "or-bucket" && localpath.IsBucket(v.Target.String()) {
+		if !IsPath(v) || (v.Tag.Get("local") == "or-bucket" && localpath.IsBucket(v.Target.String())) {
 			continue
 		}
 		path, err := localpath.Resolve(v.Target.String())

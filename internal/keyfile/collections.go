@@ -81,27 +81,27 @@ func appendCollectionEntry(b []byte, e *quernv1.KeyEntry) []byte {
 // openKey is the key whose lines are being read.
 type openKey struct {
 	kind, key string
-	parts     int // the number of lines read, or 0 between keys
+	lines     int // the number of lines read, or 0 between keys
 	tally     kind.Tally
 }
 
-// The method parts reads the JSON members that describe collections, and those that link the lines
+// link reads the JSON members that describe collections, and those that link the lines
 // of a key that spans several lines. It checks that a key's lines are consecutive, and that the
 // entries are in order.
-func (r *Reader) parts(to *quernv1.KeyRecord) (err error) {
+func (r *Reader) link(to *quernv1.KeyRecord) (err error) {
 	m, o := &r.members, &r.open
-	if o.parts == 0 && m.part == nil && m.more == nil && m.changed == nil && m.collections == nil {
+	if o.lines == 0 && m.part == nil && m.more == nil && m.changed == nil && m.collections == nil {
 		return nil
 	}
 	if to.Part, err = parseUint32("part", m.part); err != nil {
 		return err
 	}
 	switch {
-	case o.parts == 0 && to.GetPart() != 0:
+	case o.lines == 0 && to.GetPart() != 0:
 		return fmt.Errorf("this is part %d of %s %.512q, but its earlier parts are missing", to.GetPart(), r.kind, to.GetKey())
-	case o.parts == 0:
+	case o.lines == 0:
 		*o = openKey{kind: r.kind, key: to.GetKey()}
-	case o.kind != r.kind || o.key != to.GetKey() || o.parts != int(to.GetPart()):
+	case o.kind != r.kind || o.key != to.GetKey() || o.lines != int(to.GetPart()):
 		return o.missing()
 	case len(to.GetState()) > 0 || m.guards != nil || m.messages != nil:
 		return errors.New("only the first part of a key may have a state, guards or messages")
@@ -115,15 +115,15 @@ func (r *Reader) parts(to *quernv1.KeyRecord) (err error) {
 	if err := o.collections(to, m.collections); err != nil {
 		return err
 	}
-	if o.parts++; to.GetMore() {
+	if o.lines++; to.GetMore() {
 		return nil
 	}
-	o.parts = 0
+	o.lines = 0
 	return o.finish(to)
 }
 
 func (o *openKey) missing() error {
-	return fmt.Errorf("part %d of %s %.512q is missing; a filter may have dropped it", o.parts, o.kind, o.key)
+	return fmt.Errorf("part %d of %s %.512q is missing; a filter may have dropped it", o.lines, o.kind, o.key)
 }
 
 // collections parses the collections of one line into the given record.

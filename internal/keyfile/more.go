@@ -149,7 +149,9 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 		if info, invalid := callinfo.DecodeExtended(m.GetInfo()); invalid != nil {
 			return b, invalid
 		} else if info != nil {
-			one.User, one.Meta, one.TraceParent, one.TraceState = info.User, maps.Collect(info.Meta.All()), info.TraceParent, info.TraceState
+			one.User = info.User
+			one.Meta = maps.Collect(info.Meta.All())
+			one.TraceParent, one.TraceState = info.TraceParent, info.TraceState
 			one.Anonymous = info.IsAnonymous()
 		}
 		if t := m.GetTask(); t != nil {

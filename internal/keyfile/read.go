@@ -52,16 +52,17 @@ type Reader struct {
 	// declares.
 	Keys, Told int
 
-	in          io.Reader
-	buffer      []byte // buffer[at:] has not been parsed yet
-	at          int
-	line        int
-	inside, end bool // Reader.inside is true between the first and the last line of an export, and Reader.end is true at the end of the input
-	begun       bool // the first line of an export has been read
-	members     members
-	open        openKey
-	kind        string // the kind of the previous key
-	states      []byte // preallocated space for the states of the next keys
+	in      io.Reader
+	buffer  []byte // buffer[at:] has not been parsed yet
+	at      int
+	line    int
+	inside  bool // between the first and the last line of an export
+	end     bool // at the end of the input
+	begun   bool // the first line of an export has been read
+	members members
+	open    openKey
+	kind    string // the kind of the previous key
+	states  []byte // preallocated space for the states of the next keys
 }
 
 // NewReader returns a reader for a file, which may be compressed with gzip.
@@ -96,7 +97,7 @@ func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 			return "", line, err
 		case err != nil:
 			return "", line, &LineError{line, err}
-		case r.members.export != nil && r.open.parts > 0:
+		case r.members.export != nil && r.open.lines > 0:
 			return "", line, &LineError{line, r.open.missing()}
 		case r.members.export != nil:
 			if err := r.mark(); err != nil {
@@ -109,7 +110,7 @@ func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 		if err := r.record(to); err != nil {
 			return "", line, &LineError{line, err}
 		}
-		if err := r.parts(to); err != nil {
+		if err := r.link(to); err != nil {
 			return "", line, &LineError{line, err}
 		}
 		if to.GetPart() == 0 {
@@ -214,9 +215,7 @@ func (r *Reader) mark() error {
 	if err != nil {
 		return err
 	}
-	if epoch > r.Header.Epoch {
-		r.Header.Epoch = epoch
-	}
+	r.Header.Epoch = max(r.Header.Epoch, epoch)
 	if at > 0 {
 		r.Header.Time = time.UnixMilli(at)
 	}

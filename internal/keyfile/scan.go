@@ -68,13 +68,6 @@ func (m *members) named(name []byte) *[]byte {
 		return &m.stateType
 	case "state_version":
 		return &m.stateVersion
-	default:
-		return m.namedInVersion2(name)
-	}
-}
-
-func (m *members) namedInVersion2(name []byte) *[]byte {
-	switch string(name) {
 	case "collections":
 		return &m.collections
 	case "part":
@@ -151,7 +144,7 @@ func (s *scanner) next() byte {
 func space(b []byte) (n int) {
 	for n < len(b) {
 		switch c := b[n]; {
-		case c == ' ' || c >= '\t' && c <= '\r':
+		case c == ' ' || (c >= '\t' && c <= '\r'):
 			n++
 		case c < utf8.RuneSelf:
 			return n
