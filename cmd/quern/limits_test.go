@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -49,7 +50,7 @@ func TestCommandsEndIfTheNodeIsSilent(t *testing.T) {
 	} {
 		a := &app{stdout: io.Discard, stderr: io.Discard}
 		a.dial = func(context.Context, string, client.Options) (connection, error) { return silent{}, nil }
-		if got := a.run(t.Context(), append([]string{"--timeout", "20ms"}, strings.Fields(args)...)); got != code {
+		if got := a.run(t.Context(), slices.Insert(strings.Fields(args), 2, "--timeout", "20ms")); got != code {
 			t.Errorf("%s: exit code %d, want %d", args, got, code)
 		}
 	}
@@ -64,7 +65,7 @@ func TestTimeoutReportsThePreviousError(t *testing.T) {
 			o.Hooks.Retried("", failure.New(failure.StoreUnavailable, "no server:\n\ta: refused\n\tb: refused"))
 			return silent{}, nil
 		}
-		a.run(t.Context(), append([]string{"--timeout", "20ms"}, strings.Fields(args)...))
+		a.run(t.Context(), slices.Insert(strings.Fields(args), 2, "--timeout", "20ms"))
 		if !strings.Contains(stderr.String(), "STORE_UNAVAILABLE: no server: a: refused; b: refused\n") {
 			t.Errorf("%s: %s", args, &stderr)
 		}

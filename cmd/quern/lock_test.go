@@ -25,7 +25,7 @@ func TestLockCommands(t *testing.T) {
 		{"acquire k --owner b --wait 1ms", 1, "", "held by another owner, with 0 waiting"},
 		{"get k --json", 0, `{"key":"k","held":true,"owner":"a","token":"LAST","ttl_ms":TTL,"waiters":0,"permits":1,"holds":1,` +
 			`"holders":[{"owner":"a","token":"LAST","shared":false,"ttl_ms":TTL}],"queue":[]}`, ""},
-		{"renew k --token LAST --ttl 10s --json", 0, `{"key":"k","held":true,"owner":"a","token":"LAST","ttl_ms":10000,"waiters":0}`, ""},
+		{"renew k --token LAST --ttl 100s --json", 0, `{"key":"k","held":true,"owner":"a","token":"LAST","ttl_ms":100000,"waiters":0}`, ""},
 		{"renew k --token LAST", 0, "renewed for 30s", ""},
 		{"renew k --token 7", 1, "", "NOT_HOLDER"},
 		{"renew k --token 7 --json", 1, `{"error":`, ""},

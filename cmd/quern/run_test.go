@@ -323,7 +323,8 @@ func TestArrange(t *testing.T) {
 
 func TestBenchRun(t *testing.T) {
 	dir := t.TempDir()
-	got := newFake().try(t, strings.Fields("bench run --duration 50ms --concurrency 2 --keys 5 --rate 1000 --out "+dir)...)
+	// The workload ends when it has used its keys, so the result does not depend on the time.
+	got := newFake().try(t, strings.Fields("bench run --workload spawn --duration 1m --concurrency 2 --keys 5 --rate 1000 --out "+dir)...)
 	lines := strings.Split(strings.TrimSpace(got.stdout), "\n")
 	var acked, applied int
 	last := lines[len(lines)-1]
@@ -338,7 +339,7 @@ func TestBenchRun(t *testing.T) {
 	if got = newFake().try(t, "bench", "compare", dir, dir+"/result.json", "--json"); got.code != 0 || !strings.HasPrefix(got.stdout, `{"changes":[{"name":"ops_per_sec","before":`) {
 		t.Errorf("bench compare: %v", got)
 	}
-	got = newFake().try(t, strings.Fields("bench run --duration 50ms --json --target embedded --workload spawn --keys 3")...)
+	got = newFake().try(t, strings.Fields("bench run --duration 1m --json --target embedded --workload spawn --keys 3")...)
 	var result map[string]any
 	if err := json.Unmarshal([]byte(got.stdout), &result); err != nil || got.code != 0 || got.stderr != "" {
 		t.Fatalf("%v: %v", err, got)

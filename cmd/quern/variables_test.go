@@ -24,11 +24,8 @@ func TestEmptyVariablesAreNotSet(t *testing.T) {
 			return next(nil)
 		})
 		f := newFake()
-		for _, command := range []string{"counter get k", "lock get k", "bench run --duration 1ms"} {
+		for _, command := range []string{"counter get k", "lock get k", "bench run --duration 1ms --keys 1"} {
 			got := f.try(t, strings.Fields(command)...)
-			if got.code == 1 && strings.HasPrefix(command, "bench") {
-				got.code = 0 // such a short run may fail because the run completed no operation
-			}
 			if got.code != 0 || f.addr != "127.0.0.1:7411" {
 				t.Errorf("%q: %s: at %q, %v", empty, command, f.addr, got)
 			}

@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a connection whose watch sends the given events, one second apart.
+// told is a connection whose watch sends the given events, one second apart.
 type told struct {
 	fakeConnection
 

@@ -81,6 +81,7 @@ func TestSecretsAreReplaced(t *testing.T) {
 					return
 				}
 				done.Add(1)
+				time.Sleep(5 * time.Millisecond) // leave CPU for the other tests
 			}
 		})
 	}
@@ -94,7 +95,7 @@ func TestSecretsAreReplaced(t *testing.T) {
 	})
 	until := func(what string, is func() bool) {
 		t.Helper()
-		for end := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("not within a minute: %s", what)
 			}
@@ -283,7 +284,7 @@ func TestClusterEnforcesRights(t *testing.T) {
 					select {
 					case <-stop:
 						return
-					default:
+					case <-time.After(20 * time.Millisecond): // leave CPU for the other tests
 					}
 					if _, err := c.Counter(fmt.Sprint("k", k)).Add(ctx, 1); err != nil {
 						t.Errorf("while node %d is replaced: %v", i+1, err)

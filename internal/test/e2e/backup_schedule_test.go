@@ -1,4 +1,4 @@
-//go:build system
+//go:build long
 
 package e2e
 

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/VictoriaMetrics/metrics"
-
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
@@ -23,8 +21,6 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
-
-const clusterPatience = 5 * time.Minute
 
 // openCluster opens a cluster of nodes named n1, n2 and so on, and waits until the nodes own all
 // shards.
@@ -63,34 +59,6 @@ func openCluster(tb testing.TB, nodes int, store string, kinds ...*grains.Kind) 
 		settle(ctx, tb, n, nodes)
 	}
 	return all
-}
-
-// settle waits until n sees all shards spread evenly over the given number of nodes.
-func settle(ctx context.Context, tb testing.TB, n *quern.Node, nodes int) {
-	tb.Helper()
-	look := time.NewTicker(20 * time.Millisecond)
-	defer look.Stop()
-	for {
-		s, err := n.Status(ctx)
-		if err != nil {
-			tb.Fatal(err)
-		}
-		ready, least := 0, s.GetShardsTotal()
-		for _, m := range s.GetNodes() {
-			if m.GetShards() > 0 {
-				ready++
-				least = min(least, m.GetShards())
-			}
-		}
-		if ready == nodes && s.GetShardsOwned() == s.GetShardsTotal() && least >= s.GetShardsTotal()/uint32(nodes) {
-			return
-		}
-		select {
-		case <-look.C:
-		case <-ctx.Done():
-			tb.Fatalf("the cluster does not settle: %v", s)
-		}
-	}
 }
 
 // TestClusterOfThree checks that every key has one owner, and can be used through any node and
@@ -180,22 +148,6 @@ func TestClusterOfThree(t *testing.T) {
 	if err := lease.Release(ctx); err != nil {
 		t.Error(err)
 	}
-}
-
-// metric returns the value of a metric in set.
-func metric(t *testing.T, set *metrics.Set, name string) int {
-	t.Helper()
-	var b bytes.Buffer
-	set.WritePrometheus(&b)
-	value := 0
-	for line := range strings.SplitSeq(b.String(), "\n") {
-		if rest, ok := strings.CutPrefix(line, name+" "); ok {
-			if _, err := fmt.Sscan(rest, &value); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	return value
 }
 
 // TestLeavingNode checks that a closing node hands its shards to the other nodes, and that no

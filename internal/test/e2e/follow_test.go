@@ -7,49 +7,14 @@ import (
 	"errors"
 	"iter"
 	"path/filepath"
-	"runtime"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/feedpage"
-	"github.com/quern-io/quern/internal/test/rig/tier"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
-
-// The kind Ticker keeps a feed in which each entry's value is its sequence number.
-var (
-	tickerFeed = grains.NewFeed[uint64]("Ticker", "ticks").Public()
-	tickerTick = grains.Write[struct{}, uint64]("Ticker", "Tick")
-	tickerLast = grains.Read[struct{}, uint64]("Ticker", "Last")
-)
-
-// openTickers opens a node that serves the kind Ticker.
-func openTickers(t *testing.T, cfg quern.Config) *quern.Node {
-	t.Helper()
-	cfg.Kinds = []*grains.Kind{grains.New("Ticker",
-		grains.OnWrite(tickerTick, func(_ *struct{}, t *grains.Turn, _ struct{}) (uint64, error) {
-			return tickerFeed.Append(t, tickerFeed.Last(t)+1), nil
-		}),
-		grains.OnRead(tickerLast, func(_ *struct{}, t *grains.View, _ struct{}) (uint64, error) { return tickerFeed.Last(t), nil }),
-	).Keeps(tickerFeed)}
-	n, err := quern.Open(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = n.Close(context.WithoutCancel(t.Context())) })
-	return n
-}
 
 func dialTickers(t *testing.T, addr string, o client.Options) *client.Client {
 	t.Helper()
@@ -59,16 +24,6 @@ func dialTickers(t *testing.T, addr string, o client.Options) *client.Client {
 	}
 	t.Cleanup(func() { _ = c.Close() })
 	return c
-}
-
-// awaitFollowers waits until the given number of polls is waiting on a node.
-func awaitFollowers(t *testing.T, n *quern.Node, want int) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); metric(t, n.Metrics(), "quern_shard_followers") != want; time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("the node has %d followers, want %d", metric(t, n.Metrics(), "quern_shard_followers"), want)
-		}
-	}
 }
 
 // endOf returns the error with which a watcher or a follower ends.
@@ -170,54 +125,4 @@ func TestFollowersNeedTheRightToRead(t *testing.T) {
 		}
 	}
 	awaitFollowers(t, n, 0)
-}
-
-// TestIdleFollowersAreSmall gives each follower its own grain, which is the most expensive case.
-// The polls come from a plain stream, so that the only memory that the followers use on the heap
-// is the node's.
-func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measures the heap
-	if tier.Race {
-		t.Skip("the race detector changes the sizes of objects")
-	}
-	const followers, perFrame = 10_000, 500
-	n := openTickers(t, quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Shards: 16})
-	conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	stream, err := quernv1.NewGrainServiceClient(conn).Stream(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	measure := func() (heap int64, goroutines int) {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.GC() // the second collection empties the pools
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc), runtime.NumGoroutine()
-	}
-	heapBefore, goroutinesBefore := measure()
-	for first := 1; first <= followers; first += perFrame {
-		m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.GrainPoll.Procedure}}}
-		for id := first; id < first+perFrame; id++ {
-			request, _ := proto.Marshal(&quernv1.GrainServicePollRequest{
-				Kind: "Ticker", Key: "room-" + strconv.Itoa(id), Method: handles.GrainFollow,
-				Request: feedpage.Request{Feed: "ticks"}.Append(nil), Digest: handles.PollDigest(nil),
-			})
-			m.Operations = append(m.Operations, &quernv1.StreamOperation{Id: uint64(id), Method: 1, Request: request})
-		}
-		if err := stream.Send(m); err != nil {
-			t.Fatal(err)
-		}
-	}
-	awaitFollowers(t, n, followers)
-	for end := time.Now().Add(20 * time.Second); metric(t, n.Metrics(), "quern_shard_follower_reads_total") < followers && time.Now().Before(end); {
-		time.Sleep(2 * time.Millisecond)
-	}
-	heap, goroutines := measure()
-	each := (heap - heapBefore) / followers
-	if t.Logf("%d bytes per follower", each); each > 2048 || goroutines > goroutinesBefore+followers/10 {
-		t.Errorf("%d idle followers take %d bytes each and %d goroutines, want at most 2,048 bytes and few goroutines", followers, each, goroutines-goroutinesBefore)
-	}
 }

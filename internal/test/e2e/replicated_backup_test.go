@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -21,29 +20,6 @@ import (
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
-
-const trioKeys = 3000
-
-// addToAll increments counters in all shards, and checks that each counter reaches the given
-// value.
-func (w *trio) addToAll(want int64) {
-	w.Helper()
-	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
-	defer cancel()
-	b := handles.NewBatch(w.dial())
-	answers := make([]handles.CounterResult, trioKeys)
-	for i := range answers {
-		answers[i] = b.CounterAdd(fmt.Sprint("key", i), 1)
-	}
-	if err := b.Do(ctx); err != nil {
-		w.Fatal(err)
-	}
-	for i, a := range answers {
-		if value, err := a.Value(); err != nil || value != want {
-			w.Fatalf("key%d is %d, want %d: %v", i, value, want, err)
-		}
-	}
-}
 
 // TestReplicatedBackup checks that one node's backup contains the writes that all nodes have
 // acknowledged. The restored directory starts a new cluster, which rejects the data directories of

@@ -16,25 +16,6 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This method polls the cluster status from the named node, and returns when the status satisfies
-// the given predicate.
-func (w *trio) until(ctx context.Context, by string, wanted func(*quernv1.ClusterServiceStatusResponse) bool) {
-	w.Helper()
-	look := time.NewTicker(20 * time.Millisecond)
-	defer look.Stop()
-	for {
-		s, err := w.nodes[by].Status(ctx)
-		if err == nil && wanted(s) {
-			return
-		}
-		select {
-		case <-look.C:
-		case <-ctx.Done():
-			w.Fatalf("the status stays %v, %v", s, err)
-		}
-	}
-}
-
 // TestWatchAndHoldOverDrains drains each node in turn, so that every key moves. A watch must
 // continue, and a lock must keep its holder, its token and its queue.
 func TestWatchAndHoldOverDrains(t *testing.T) {
