@@ -22,7 +22,7 @@
 //
 // Two workers speak the stream's protocol themselves. They send wide batches, and the batches that
 // clients of release 0.2.0 send, to any node, and repeat them. The replies show which commands ran
-// in their batches, and the test fails if the fixed seeds run too few commands of any sort that way.
+// in their batches.
 // Every third seed gives the nodes ample memory, because a batch only uses resident grains.
 //
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
@@ -77,16 +77,21 @@
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
 // the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
 //
-// The test fails if the fixed seeds miss any of the paths that these variations exist for.
+// # Tiers
+//
+// Without a build tag, one fixed seed runs in the test's process. The tag system adds fixed seeds for
+// the variations. Neither tier requires that a run takes a particular path. The tag long runs new
+// seeds. It also chooses seeds until they have taken every path that the variations exist for, and
+// have run every sort of command in a batch.
 //
 // # Reproducing a failure
 //
 //	make sim            # run new seeds for SIMTIME
 //	make sim SEED=17    # repeat one seed until it fails
 //
-// A seed determines the settings and the schedule, but not the order in which goroutines run. Each
-// seed runs in its own process, so a panic or a hang affects only that seed. If a seed fails, the
-// nodes' logs are kept in a file.
+// A seed determines the settings and the schedule, but not the order in which goroutines run. These
+// commands run each seed in its own process, so a panic or a hang affects only that seed. If a seed
+// fails, the nodes' logs are kept in a file.
 //
 // # The model
 //

@@ -44,5 +44,3 @@ func (o *operator) forgetNode() (spare *machine, check func() bool) {
 		return w.eventually("the cluster is healthy beside a forgotten node", o.healthy)
 	}
 }
-
-const forgottenNode path = "restore with a forgotten node"

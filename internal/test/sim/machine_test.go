@@ -146,7 +146,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	}
 	var store storage.Store
 	if w.servers != nil {
-		cfg.Store, store = serversURL, &serversClient{servers: w.servers, process: p}
+		cfg.Store, store = serversURL, w.servers.connect(p)
 	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,

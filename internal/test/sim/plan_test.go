@@ -31,6 +31,10 @@ type plan struct {
 	// must then recover without any calls from the clients. Such calls cause traffic between the
 	// nodes, which could mask a bug.
 	idleFrom time.Duration
+	// ampleMemory is true if no limit on memory keeps commands out of their batches.
+	ampleMemory bool
+	// faultyRelease is true if the run ends with a faulty release and its fix.
+	faultyRelease bool
 }
 
 // A plannedOutage is the failure of a server that stays down; see world.stormWithOutage.
@@ -126,9 +130,11 @@ func drawPlan(seed uint64) plan {
 	p.mail.Window = oneOf(d, 1, 4, 16, 0)
 	// A command runs in its batch only if its grain is resident and its idempotency key is known to be
 	// new. Any one of these three limits can prevent that, so few plans would allow it by chance.
-	if seed%3 == 0 {
+	p.ampleMemory = seed%3 == 0
+	if p.ampleMemory {
 		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
 	}
+	p.faultyRelease = seed%4 == 3
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
 		p.schedule = append(p.schedule, drawServerFaults(own)...)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -143,6 +144,7 @@ func (s *servers) strand(ctx context.Context, batches []storage.Batch) {
 
 // A serversClient is one process's store.
 type serversClient struct {
+	faultstore.Witness
 	*servers
 
 	process *process
@@ -154,9 +156,20 @@ var _ interface {
 	storage.Witness
 } = (*serversClient)(nil)
 
+// connect returns the store of a process.
+func (s *servers) connect(p *process) *serversClient {
+	c := &serversClient{Witness: faultstore.Witness{Store: faultstore.WrapAs(s.records, true)}, servers: s, process: p}
+	c.OnCommit(c.commit)
+	c.OnRaise(c.raise)
+	c.OnConfirm(c.confirm)
+	c.OnRead(func(read faultstore.Read) error { return c.read(read.Context, read.Shard, read.Do) })
+	c.OnScan(func(scan faultstore.Scan) error { return c.read(scan.Context, scan.Shard, scan.Do) })
+	return c
+}
+
 func (c *serversClient) Info() storage.Info {
-	info := c.records.Info()
-	info.Name, info.Durable = "postgres", true
+	info := c.Witness.Info()
+	info.Name = "postgres"
 	return info
 }
 
@@ -237,7 +250,8 @@ func scatter[Q, R any](s *servers, requests []Q, shardOf func(Q) uint32, run fun
 	return results
 }
 
-func (c *serversClient) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+func (c *serversClient) commit(call faultstore.Commit) []storage.Verdict {
+	ctx, batches := call.Context, call.Batches
 	for _, b := range batches {
 		for c.held[b.Shard].Load() {
 			c.world.take(heldCommit)
@@ -255,11 +269,12 @@ func (c *serversClient) Commit(ctx context.Context, batches []storage.Batch) []s
 			c.strand(ctx, part)
 			return slices.Repeat([]storage.Verdict{{Status: storage.Unclear, Err: err}}, len(part))
 		}
-		return c.records.Commit(ctx, part)
+		return call.Write(part...)
 	})
 }
 
-func (c *serversClient) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
+func (c *serversClient) raise(call faultstore.Raise) ([]storage.Raised, error) {
+	ctx, requests := call.Context, call.Requests
 	all := scatter(c.servers, requests, func(q storage.Raise) uint32 { return q.Shard }, func(lane int, part []storage.Raise) (raised []storage.Raised) {
 		err := c.call(ctx, lane, func() (err error) {
 			raised, err = c.records.Raise(ctx, part)
@@ -281,20 +296,13 @@ func (c *serversClient) Raise(ctx context.Context, requests []storage.Raise) ([]
 	return all, nil
 }
 
-func (c *serversClient) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
+func (c *serversClient) confirm(call faultstore.Confirm) []storage.Verdict {
+	ctx, epochs := call.Context, call.Epochs
 	return scatter(c.servers, epochs, func(e storage.ShardEpoch) uint32 { return e.Shard }, func(lane int, part []storage.ShardEpoch) (verdicts []storage.Verdict) {
 		err := c.call(ctx, lane, func() error {
-			for _, e := range part {
-				rows, err := c.records.Raise(ctx, []storage.Raise{{Shard: e.Shard}}) // A raise to epoch 0 only reads the row.
-				switch {
-				case err != nil:
-					return err
-				case rows[0].Epoch == e.Epoch:
-					verdicts = append(verdicts, storage.Verdict{})
-				default:
-					verdicts = append(verdicts, storage.Verdict{Status: storage.Fenced, Err: fmt.Errorf("shard %d has epoch %d, not %d", e.Shard, rows[0].Epoch, e.Epoch)})
-				}
-			}
+			ofServer := call
+			ofServer.Epochs = part
+			verdicts = ofServer.Do()
 			return nil
 		})
 		if err != nil {
@@ -313,16 +321,4 @@ func (c *serversClient) read(ctx context.Context, shard uint32, execute func() e
 		c.world.take(failedRead)
 	}
 	return err
-}
-
-func (c *serversClient) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
-	return c.read(ctx, shard, func() error { return c.records.Read(ctx, shard, keys, found) })
-}
-
-func (c *serversClient) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return c.read(ctx, shard, func() error { return c.records.Scan(ctx, shard, from, to, yield) })
-}
-
-func (c *serversClient) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return c.read(ctx, shard, func() error { return c.records.ScanBackward(ctx, shard, from, to, yield) })
 }

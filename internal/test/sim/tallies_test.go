@@ -99,18 +99,6 @@ func tallyKind() *grains.Kind {
 		grains.OnRead(showTally, func(a *account, _ *grains.View, _ none) (int64, error) { return a.Cents, nil }))
 }
 
-// batchCases returns the cases that the fixed seeds must run in a batch. Any command may continue as
-// a single operation and still get the right reply, so no other check would notice if all did.
-func batchCases() (cases []string) {
-	for _, kind := range []string{"built-in", "user"} {
-		for _, command := range []string{"read", "numbered", "keyed"} {
-			cases = append(cases, kind+" "+command+" direct", kind+" "+command+" forwarded")
-		}
-		cases = append(cases, kind+" numbered repeated", kind+" keyed repeated")
-	}
-	return cases
-}
-
 func (one *tally) reads() bool { return one.number == 0 && one.id == "" }
 
 // class returns the first two words of the command's cases; see batchCases.

@@ -103,7 +103,7 @@ func (w *world) run() {
 			w.round(l, w.secondSchedule, nil)
 		}
 	}
-	if w.seed%4 == 3 && !w.failed() {
+	if w.faultyRelease && !w.failed() {
 		l.deployFaultyRelease()
 	}
 }
@@ -189,7 +189,7 @@ func (w *world) countBatched(name string) {
 	w.batched[name]++
 }
 
-// take counts that the run has taken one of rarePaths.
+// take counts that the run has taken a path.
 func (w *world) take(p path) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

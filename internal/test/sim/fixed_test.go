@@ -1,0 +1,26 @@
+//go:build system
+
+package sim_test
+
+import (
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+)
+
+// TestFixedSeeds runs the variations that the seed of TestSimulation lacks. Seeds 85 and 7700 use several
+// servers. Seed 85 also has a large cluster, and seed 7700 changes the number of shards.
+func TestFixedSeeds(t *testing.T) {
+	all := []uint64{85, 7700, 2, 3, 4}
+	if os.Getenv(seeds.Variable) != "" {
+		all = slices.Collect(seeds.Each(t, 1))
+	}
+	runCampaign(t, func(c *campaign) (uint64, bool) {
+		if c.started == len(all) {
+			return 0, false
+		}
+		return all[c.started], true
+	})
+}
