@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -180,21 +181,12 @@ func TestBatchReplies(t *testing.T) {
 	}
 }
 
-// durable is a store that claims to be durable, so the runtime waits for its commits.
-type durable struct{ storage.Store }
-
-func (d durable) Info() storage.Info {
-	info := d.Store.Info()
-	info.Durable = true
-	return info
-}
-
 // TestBatchIsKept checks that the changes and results of a batch are stored even if a later
 // handler in the batch is abandoned, so that a retry on the next owner is not applied again.
 func TestBatchIsKept(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		hold, store := make(chan struct{}), durable{newStore()}
+		hold, store := make(chan struct{}), durableStore()
 		defer close(hold)
 		b := &batched{rig: newRig(t, store, waits(hold))}
 		opened := make(chan string, 1)
@@ -223,7 +215,7 @@ func TestBatchIsKept(t *testing.T) {
 // that submitted its batch, nor the commands before and after it that belong to other shards.
 func TestStuckHandlerInABatch(t *testing.T) {
 	t.Parallel()
-	for name, store := range map[string]storage.Store{"in memory": memory.New(4), "durable": durable{memory.New(4)}} {
+	for name, store := range map[string]storage.Store{"in memory": memory.New(4), "durable": faultstore.Durable(4)} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {

@@ -22,7 +22,7 @@ func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 		set, text := metrics.NewSet(), strings.Repeat("x", 1000)
 		lines := grains.NewFeed[string]("Log", "lines")
 		grow := grains.Write[int, int]("Log", "Grow")
-		r := newRigWith(t, actors.Config{Store: durable{newStore()}, MemoryBudget: budget, Metrics: set}, diaries(nil),
+		r := newRigWith(t, actors.Config{Store: durableStore(), MemoryBudget: budget, Metrics: set}, diaries(nil),
 			grains.New("Log", grains.OnWrite(grow, func(_ *struct{}, t *grains.Turn, n int) (int, error) {
 				for range n {
 					lines.Append(t, text)

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -94,13 +95,11 @@ func TestInterruptedImportLeavesNothingBehind(t *testing.T) {
 			pass(11 * time.Minute)
 		},
 		"commit is refused": func(k *keeper) {
-			k.store.set(func() {
-				k.store.verdict = func(storage.Batch) (storage.Status, bool) { return storage.Refused, false }
-			})
+			k.store.OnCommit(faultstore.Refuse)
 			if err := k.importPart("a", 1, false); err == nil {
 				k.t.Error("a part was acknowledged without its commit")
 			}
-			k.store.set(func() { k.store.verdict = nil })
+			k.store.OnCommit(nil)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -138,11 +137,11 @@ func TestEndedUploadIsFreed(t *testing.T) {
 				if status == storage.Done {
 					k.mustImportPart("b", 0, false)
 				} else {
-					k.store.set(func() { k.store.verdict = func(storage.Batch) (storage.Status, bool) { return status, false } })
+					k.store.OnBatch(func(storage.Batch) (storage.Status, bool) { return status, false })
 					if err := k.importPart(strings.Clone(id), 1, false); err == nil {
 						t.Error("a part was acknowledged without its commit")
 					}
-					k.store.set(func() { k.store.verdict = nil })
+					k.store.OnCommit(nil)
 				}
 				pass(3 * time.Second)
 				for range 3 { // a sync.Pool keeps its items for two garbage collections

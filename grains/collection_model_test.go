@@ -16,6 +16,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -198,11 +200,9 @@ func (m *modelRun) turn(key string, step int) twin {
 	})
 	method := []grains.WriteMethod[int, string]{doWrite, doWrite, doSlow}[m.random.IntN(3)]
 	if fault := m.random.IntN(12); fault < 3 {
-		m.store.set(func() {
-			m.store.verdict = func(storage.Batch) (storage.Status, bool) {
-				m.store.set(func() { m.store.verdict = nil })
-				return []storage.Status{storage.Refused, storage.Unclear, storage.Unclear}[fault], fault == 2
-			}
+		m.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+			m.store.OnCommit(nil)
+			return []storage.Status{storage.Refused, storage.Unclear, storage.Unclear}[fault], fault == 2
 		})
 	}
 	target := key
@@ -225,7 +225,7 @@ func (m *modelRun) turn(key string, step int) twin {
 	if ending == 3 {
 		pass(5 * time.Second)
 	}
-	m.store.set(func() { m.store.verdict = nil })
+	m.store.OnCommit(nil)
 	switch {
 	case ending == 0 && errors.Is(err, errClosedToday), (ending == 1 || ending == 2) && errors.Is(err, failure.HandlerFailed):
 		after = before
@@ -239,11 +239,8 @@ func (m *modelRun) turn(key string, step int) twin {
 // crashes. In the end, the store must hold nothing but the live entries.
 func TestCollectionsAgreeWithMapAndSlice(t *testing.T) {
 	t.Parallel()
-	seeds, steps := uint64(60), 300
-	if testing.Short() {
-		seeds, steps = 6, 80
-	}
-	for seed := range seeds {
+	steps := tier.Size(80, 300)
+	for seed := range seeds.Each(t, tier.Size(6, 60)) {
 		inBubble(t, fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cfg := actors.Config{EntryCacheBytes: []int{1, 8 << 10, 0}[seed%3], ResidentLimit: []int{0, 1}[seed%2]}
 			m := &modelRun{newKeeper(t, cfg), rand.New(rand.NewPCG(seed, 1)), make(map[string]twin)}

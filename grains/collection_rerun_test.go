@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -146,7 +147,8 @@ func TestSnapshotsShareOneLimit(t *testing.T) {
 // drained. It must be called in a synctest bubble.
 func newLeasedKeeper(t *testing.T) *keeper {
 	t.Helper()
-	k := &keeper{store: &shaky{Store: newStore()}, kept: []grains.Collection{loans}}
+	k := &keeper{kept: []grains.Collection{loans}}
+	k.useEmptyStore()
 	engines, err := grains.Engines([]*grains.Kind{k.kind()})
 	if err != nil {
 		t.Fatal(err)
@@ -185,18 +187,16 @@ func TestDrainKeepsCommitsSmall(t *testing.T) {
 				}
 			})
 		}
-		k.store.set(func() {
-			k.store.verdict = func(b storage.Batch) (storage.Status, bool) {
-				<-committed
-				size := 0
-				for _, r := range b.Records {
-					size += len(r.Value)
-				}
-				if size > 8<<20 {
-					t.Errorf("a commit has %d bytes, want at most 8 MiB", size)
-				}
-				return storage.Done, true
+		k.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+			<-committed
+			size := 0
+			for _, r := range b.Records {
+				size += len(r.Value)
 			}
+			if size > 8<<20 {
+				t.Errorf("a commit has %d bytes, want at most 8 MiB", size)
+			}
+			return storage.Done, true
 		})
 		calls.Go(func() { k.change(func(t grains.AnyTurn) { loans.Append(t, "") }) })
 		synctest.Wait()
@@ -242,9 +242,7 @@ func TestDrainAppliesStalledResult(t *testing.T) {
 		}
 		ended, committed, big := make(chan struct{}), make(chan struct{}), strings.Repeat("x", 1_000_000)
 		write(doSlow, "main", func(t grains.AnyTurn) { <-ended; loans.Append(t, "") })
-		k.store.set(func() {
-			k.store.verdict = func(storage.Batch) (storage.Status, bool) { <-committed; return storage.Done, true }
-		})
+		k.store.OnBatch(func(storage.Batch) (storage.Status, bool) { <-committed; return storage.Done, true })
 		for i := range 4 { // The first write is in flight, the next two fill a commit, and the last one stalls.
 			write(doWrite, title(i), func(t grains.AnyTurn) { loans.Append(t, big); loans.Append(t, big); loans.Append(t, big) })
 		}
@@ -274,11 +272,11 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 			}
 		})
 		pass(10 * time.Millisecond)
-		k.store.set(func() { k.store.verdict = func(storage.Batch) (storage.Status, bool) { return storage.Refused, false } })
+		k.store.OnCommit(faultstore.Refuse)
 		if _, err := b.one(1, k.command("Write", "other", func(grains.AnyTurn) string { return "" })); err == nil {
 			t.Error("a write succeeded although its commit was refused")
 		}
-		k.store.set(func() { k.store.verdict = nil })
+		k.store.OnCommit(nil)
 		calls.Go(k.wantDrained)
 		synctest.Wait()
 		close(ended)
@@ -304,7 +302,7 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 				k := newKeeper(t, actors.Config{EntryCacheBytes: 1, Mail: actors.MailLimits{FirstRetry: 10 * time.Millisecond}})
 				k.stock(2000)
 				k.restart()
-				k.store.set(func() { k.store.scan = row.scan })
+				k.store.OnScan(beforeEntries(row.scan))
 				note := func(text string, lookups int) int {
 					return k.task(func(s *library, t grains.AnyTurn) (string, error) {
 						for i := range lookups {
@@ -323,7 +321,7 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 					t.Fatal(err)
 				}
 				pass(7 * time.Minute)
-				k.store.set(func() { k.store.scan = nil })
+				k.store.OnScan(nil)
 				pass(2 * time.Minute)
 				got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
 				if got != row.want || err != nil {

@@ -1,7 +1,7 @@
 package grains_test
 
 import (
-	"context"
+	"bytes"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -43,88 +44,54 @@ type (
 	reading = func(s *library, t grains.Reader) string
 )
 
-// A shaky store is a durable store that counts the calls to it. A test can make it block or fail.
-type shaky struct {
-	storage.Store
-
-	mu sync.Mutex
-	// verdict, if not nil, returns the status of a batch and whether the batch is written.
-	verdict func(storage.Batch) (status storage.Status, written bool)
-	// scan, if not nil, is called before each scan of entries.
-	scan           func() error
-	scans, written atomic.Int64
-}
-
-func (s *shaky) set(change func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	change()
-}
-
-func (s *shaky) Info() storage.Info { return durable{s.Store}.Info() }
-
-func (s *shaky) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	var verdict func(storage.Batch) (storage.Status, bool)
-	s.set(func() { verdict = s.verdict })
-	status, written := storage.Done, true
-	if verdict != nil {
-		status, written = verdict(batches[0])
-	}
-	if written {
-		for _, r := range batches[0].Records {
-			s.written.Add(int64(len(r.Key) + len(r.Value)))
-		}
-		if verdicts := s.Store.Commit(ctx, batches); status == storage.Done {
-			return verdicts
-		}
-	}
-	return []storage.Verdict{{Status: status, Err: errBroken}}
-}
-
-func (s *shaky) beforeScan(from []byte) error {
-	if len(from) == 0 || from[0] != 'e' {
-		return nil
-	}
-	s.scans.Add(1)
-	var scan func() error
-	if s.set(func() { scan = s.scan }); scan != nil {
-		return scan()
-	}
-	return nil
-}
-
-func (s *shaky) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if err := s.beforeScan(from); err != nil {
-		return err
-	}
-	return s.Store.Scan(ctx, shard, from, to, yield)
-}
-
-func (s *shaky) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if err := s.beforeScan(from); err != nil {
-		return err
-	}
-	return s.Store.ScanBackward(ctx, shard, from, to, yield)
-}
-
 // A keeper runs the kind Library.
 type keeper struct {
 	*rig
 
 	cfg   actors.Config
-	store *shaky
+	store *faultstore.Store
 	more  []grains.Part[library]
 	kept  []grains.Collection
 	tasks sync.Map // the functions that handlers run, by task number
 	last  atomic.Int64
+
+	bare    storage.Store // the store without its faults and counters
+	scans   atomic.Int64  // the number of scans of entries
+	written atomic.Int64  // the size of the committed records
 }
 
 func newKeeper(t *testing.T, cfg actors.Config, more ...grains.Part[library]) *keeper {
 	t.Helper()
-	k := &keeper{cfg: cfg, store: &shaky{Store: newStore()}, more: more, kept: []grains.Collection{books, shelves, loans}}
-	k.cfg.Store = k.store
+	k := &keeper{cfg: cfg, more: more, kept: []grains.Collection{books, shelves, loans}}
+	k.useEmptyStore()
 	k.rig = newRigWith(t, k.cfg, k.kind())
 	return k
+}
+
+// useEmptyStore gives the next runtime a new durable store.
+func (k *keeper) useEmptyStore() {
+	counted := durableStore()
+	counted.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+		for _, r := range b.Records {
+			k.written.Add(int64(len(r.Key) + len(r.Value)))
+		}
+		return storage.Done, true
+	})
+	counted.OnScan(beforeEntries(func() error { k.scans.Add(1); return nil }))
+	k.bare, k.store = counted.Inner(), faultstore.Wrap(counted)
+	k.cfg.Store = k.store
+}
+
+// beforeEntries returns a hook that calls f before each scan of entries. If f fails, so does the scan.
+func beforeEntries(f func() error) func(faultstore.Scan) error {
+	return func(scan faultstore.Scan) error {
+		if bytes.HasPrefix(scan.From, []byte("e")) {
+			if err := f(); err != nil {
+				return err
+			}
+		}
+		return scan.Do()
+	}
 }
 
 func taskOf[F any](k *keeper, n int) F {
@@ -188,7 +155,7 @@ func (k *keeper) want(want string, f func(t grains.Reader) string) {
 // records returns the number of records in a table of the store.
 func (k *keeper) records(table byte) (n int) {
 	k.t.Helper()
-	err := k.store.Store.Scan(k.t.Context(), 0, []byte{table}, []byte{table + 1}, func(_, _ []byte) bool {
+	err := k.bare.Scan(k.t.Context(), 0, []byte{table}, []byte{table + 1}, func(_, _ []byte) bool {
 		n++
 		return true
 	})

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -46,7 +47,7 @@ func book(name string) func(grains.Reader) string {
 // blockScans makes scans of entries wait until the returned function is called.
 func (k *keeper) blockScans() (release func()) {
 	hold := make(chan struct{})
-	k.store.set(func() { k.store.scan = func() error { <-hold; return nil } })
+	k.store.OnScan(beforeEntries(func() error { <-hold; return nil }))
 	return func() { close(hold) }
 }
 
@@ -144,7 +145,7 @@ func TestOnlyLastRunCounts(t *testing.T) {
 				return nil, nil
 			})).Keeps(origins)
 		var r *rig
-		store := durable{newStore()}
+		store := durableStore()
 		for i := range uint32(3) {
 			r = swap(t, r, store, places)
 			runs.Store(0)
@@ -190,7 +191,7 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 		_, err := m.IdempotencyKey(id).Call(t.Context(), k, "main", task)
 		return err
 	}
-	k.store.set(func() { k.store.scan = func() error { return errBroken } })
+	k.store.OnScan(beforeEntries(func() error { return errBroken }))
 	_, read := k.look(book("new"))
 	for _, err := range []error{read, k.try(doWrite, put), keyed(doWrite, "a"), keyed(doSlow, "b")} {
 		wantFailure(t, err, failure.StoreUnavailable, "the entries of books could not be read from the store: broken")
@@ -199,7 +200,7 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 		}
 	}
 	k.want("3 3 3", lengths)
-	k.store.set(func() { k.store.scan = nil })
+	k.store.OnScan(nil)
 	if err := errors.Join(keyed(doWrite, "a"), keyed(doWrite, "a"), keyed(doSlow, "b")); err != nil {
 		t.Error(err)
 	}
@@ -261,8 +262,8 @@ func TestLongIterationLeavesTheShard(t *testing.T) {
 		})
 		synctest.Wait()
 		began := time.Now()
-		if k.want("1500 1500 1500", lengths); time.Since(began) > 0 || k.store.scans.Load() > 0 {
-			t.Errorf("another call waited for %v, after %d scans", time.Since(began), k.store.scans.Load())
+		if k.want("1500 1500 1500", lengths); time.Since(began) > 0 || k.scans.Load() > 0 {
+			t.Errorf("another call waited for %v, after %d scans", time.Since(began), k.scans.Load())
 		}
 		close(hold)
 		synctest.Wait()
@@ -321,9 +322,7 @@ func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 		k.stock(3)
 		k.restart()
 		hold, results := make(chan struct{}), make(chan string, 3)
-		k.store.set(func() {
-			k.store.verdict = func(storage.Batch) (storage.Status, bool) { <-hold; return storage.Refused, false }
-		})
+		k.store.OnBatch(func(storage.Batch) (storage.Status, bool) { <-hold; return storage.Refused, false })
 		go func() {
 			results <- fmt.Sprint(errors.Is(k.try(doWrite, func(t grains.AnyTurn) { loans.Append(t, "new") }), failure.Overloaded))
 		}()
@@ -455,17 +454,15 @@ func TestSweepSurvivesCrashes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(t, actors.Config{})
 		k.stock(2000)
-		before, commits := k.store.written.Load(), 0
-		k.store.set(func() {
-			k.store.verdict = func(storage.Batch) (storage.Status, bool) {
-				if commits++; commits > 2 {
-					return storage.Refused, false
-				}
-				if commits == 2 && k.store.written.Load()-before > 500 {
-					t.Errorf("deleting the grain wrote %d bytes", k.store.written.Load()-before)
-				}
-				return storage.Done, true
+		before, commits := k.written.Load(), 0
+		k.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+			if commits++; commits > 2 {
+				return storage.Refused, false
 			}
+			if commits == 2 && k.written.Load()-before > 500 {
+				t.Errorf("deleting the grain wrote %d bytes", k.written.Load()-before)
+			}
+			return storage.Done, true
 		})
 		k.change(grains.AnyTurn.Delete)
 		pass(time.Second)
@@ -473,7 +470,7 @@ func TestSweepSurvivesCrashes(t *testing.T) {
 			t.Fatalf("the store has %d entries and %d states, want a partial sweep and no state", n, k.records('s'))
 		}
 		k.stop()
-		k.store.set(func() { k.store.verdict = nil })
+		k.store.OnCommit(nil)
 		k.restart()
 		k.change(func(t grains.AnyTurn) { books.Put(t, title(1999), "new"); loans.Append(t, "new") })
 		k.want("[2001=new] false", func(t grains.Reader) string {
@@ -498,13 +495,13 @@ func TestCostDoesNotDependOnSize(t *testing.T) {
 			t.Fatal(err)
 		}
 		k.restart()
-		before := k.store.written.Load()
+		before := k.written.Load()
 		k.change(func(t grains.AnyTurn) { loans.Append(t, "new"); loans.Trim(t, n) })
-		if scans := k.store.scans.Load(); scans != 0 {
+		if scans := k.scans.Load(); scans != 0 {
 			t.Errorf("appending to a feed of %d entries and trimming it took %d scans", n, scans)
 		}
 		k.change(func(t grains.AnyTurn) { books.Put(t, "new", "") })
-		costs = append(costs, k.store.written.Load()-before)
+		costs = append(costs, k.written.Load()-before)
 	}
 	if costs[0] != costs[1] {
 		t.Errorf("the same turns wrote %d bytes in a small grain and %d in a large one", costs[0], costs[1])
@@ -513,20 +510,17 @@ func TestCostDoesNotDependOnSize(t *testing.T) {
 
 func TestBusyTableSoonStopsMissing(t *testing.T) {
 	t.Parallel()
-	n := 100_000
-	if testing.Short() {
-		n = 6000
-	}
+	n := tier.Size(6000, 100_000)
 	k, random := newKeeper(t, actors.Config{}), rand.New(rand.NewPCG(1, 2))
 	k.stock(n)
 	k.restart()
 	putNew := func(turns int) (scans int64) {
-		before := k.store.scans.Load()
+		before := k.scans.Load()
 		for range turns {
 			key := title(random.IntN(n)) + "+"
 			k.change(func(t grains.AnyTurn) { books.Put(t, key, "new") })
 		}
-		return k.store.scans.Load() - before
+		return k.scans.Load() - before
 	}
 	if first, later := putNew(n/20), putNew(n/20); first > int64(n/80) || later > int64(n/1000) {
 		t.Errorf("%d puts of new keys took %d scans, and as many more took %d", n/20, first, later)

@@ -59,6 +59,10 @@ func travellers() *grains.Kind {
 // would wait for itself fails immediately.
 func TestHandlersCallGrains(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testHandlersCallGrains)
+}
+
+func testHandlersCallGrains(t *testing.T) {
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{travellers()}})
 	if err != nil {
 		t.Fatal(err)

@@ -60,7 +60,7 @@ func (k *keeper) backUp() (restore func()) {
 	}
 	return func() {
 		k.stop()
-		k.store.Store = newStore()
+		k.useEmptyStore()
 		if _, err := k.store.Raise(ctx, []storage.Raise{{Epoch: 1}}); err != nil {
 			k.t.Fatal(err)
 		}

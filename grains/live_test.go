@@ -176,13 +176,11 @@ func TestLiveUpdatesAreDurable(t *testing.T) {
 			follower, watcher := k.follower(0), k.watcher(k.task(func(_ *library, t grains.Reader) string { return strconv.Itoa(notices.Len(t)) }))
 			watcher.want(t, "0")
 			verdicts := make(chan storage.Status)
-			k.store.set(func() {
-				k.store.verdict = func(storage.Batch) (storage.Status, bool) { return <-verdicts, false }
-			})
+			k.store.OnBatch(func(storage.Batch) (storage.Status, bool) { return <-verdicts, false })
 			go func() { _ = k.try(doWrite, func(t grains.AnyTurn) { notices.Append(t, "undone") }) }()
 			follower.want(t, "")
 			watcher.want(t, "")
-			k.store.set(func() { k.store.verdict = nil })
+			k.store.OnCommit(nil)
 			verdicts <- status
 			follower.want(t, "")
 			watcher.want(t, "")
@@ -275,10 +273,10 @@ func TestBlockedLoopsDelayNobody(t *testing.T) {
 			all = append(all, fmt.Sprint(i+1, ":xxxxxxxxxx"))
 		}
 		quick.want(t, strings.Join(all, " "))
-		scans := k.store.scans.Load()
+		scans := k.scans.Load()
 		close(release)
 		watcher.want(t, "0 40")
-		if blocked.want(t, strings.Join(all, " ")); k.store.scans.Load() == scans {
+		if blocked.want(t, strings.Join(all, " ")); k.scans.Load() == scans {
 			t.Error("the blocked follower did not catch up from the store")
 		}
 	})

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -398,23 +397,19 @@ func TestValueThatTwoTasksDiscardIsReplacedOnce(t *testing.T) {
 	})
 }
 
-// slowCommits is a durable store whose commits take a second, and can be refused.
-type slowCommits struct {
-	gatedStore
-
-	refuse atomic.Bool
-}
-
-func (s *slowCommits) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if time.Sleep(time.Second); s.refuse.Load() {
-		return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: errors.New("the disk is full")}}, len(batches))
-	}
-	return s.gatedStore.Commit(ctx, batches)
+// slowCommits returns a durable store whose commits take a second before they reach the given store.
+func slowCommits(inner storage.Store) storage.Store {
+	store := faultstore.WrapAs(inner, true)
+	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		time.Sleep(time.Second)
+		return c.Do()
+	})
+	return store
 }
 
 func TestTaskOfADeletedGrainOpensNoValue(t *testing.T) {
 	t.Parallel()
-	withDevices(t, actors.Config{Store: &slowCommits{gatedStore: gatedStore{newStore()}}}, func(t *testing.T, d *devices) {
+	withDevices(t, actors.Config{Store: slowCommits(newStore())}, func(t *testing.T, d *devices) {
 		turn := d.taskTurn("a", "job")
 		d.of(turn)
 		go func() { _, _ = uninstall.Call(t.Context(), d, "a", struct{}{}) }()
@@ -431,14 +426,14 @@ func TestTaskOfADeletedGrainOpensNoValue(t *testing.T) {
 
 func TestValueOfATaskThatSurvivesARollback(t *testing.T) {
 	t.Parallel()
-	store := &slowCommits{gatedStore: gatedStore{newStore()}}
-	withDevices(t, actors.Config{Store: store}, func(t *testing.T, d *devices) {
+	store := durableStore()
+	withDevices(t, actors.Config{Store: slowCommits(store)}, func(t *testing.T, d *devices) {
 		turn := d.taskTurn("a", "job")
-		store.refuse.Store(true)
+		store.OnCommit(faultstore.Refuse)
 		if _, err := uninstall.Call(t.Context(), d, "a", struct{}{}); err == nil {
 			t.Error("a deletion succeeded although its commit was refused")
 		}
-		store.refuse.Store(false)
+		store.OnCommit(nil)
 		d.of(turn)
 		turn.end()
 		d.expect("after a deletion was rolled back", "open a1")

@@ -136,7 +136,7 @@ func TestOutcomeOfARefusedCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		status := storage.Done
-		store := &ruled{Store: durable{newStore()}, rule: func(storage.Batch) storage.Status { return status }}
+		store := ruledStore(func() storage.Status { return status })
 		d := newDetour(t, store, func(t *grains.SlowTurn) (string, error) {
 			_, err := arrive.Call(t, t, "bob", 5)
 			status = storage.Refused
@@ -156,12 +156,12 @@ func TestOutcomeAfterAnEarlierRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		verdicts, runs := make(chan storage.Status, 1), 0
-		store := &ruled{Store: durable{newStore()}, rule: func(storage.Batch) (status storage.Status) {
+		store := ruledStore(func() (status storage.Status) {
 			if len(verdicts) > 0 {
 				status = <-verdicts
 			}
 			return status
-		}}
+		})
 		d := newDetour(t, store, func(t *grains.SlowTurn) (string, error) {
 			if runs++; runs == 1 {
 				_, _ = arrive.Call(t, t, "bob", 5)

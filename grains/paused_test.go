@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
-	"github.com/quern-io/quern/storage/memory"
 )
 
 // TestStartPaused checks that a node that starts paused delivers nothing, even if the store fails
@@ -22,17 +22,19 @@ func TestStartPaused(t *testing.T) {
 	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
 		inBubble(t, name, func(t *testing.T) {
 			s := &stepper{steps: steps{"set": sends("ring", grains.After(time.Second))}}
-			store := &flakyStore{gatedStore: gatedStore{newStore()}}
+			store := durableStore()
 			r := newRig(t, store, s.kind())
 			r.run("k", "set")
 			r.stop()
 			pass(time.Minute)
 
 			var log mailLog
-			store.refuses.Store(refuses)
+			if refuses {
+				store.OnCommit(faultstore.Refuse)
+			}
 			r = newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
 			pass(time.Second)
-			store.refuses.Store(false)
+			store.OnCommit(nil)
 			r.run("k", "call")
 			pass(time.Second)
 			r.stop()
@@ -95,7 +97,7 @@ func TestDropOnTheWay(t *testing.T) {
 			act.Send(t, keys[1], "good")
 			return nil
 		}}}
-		store := gatedStore{memory.New(2)}
+		store := faultstore.Durable(2)
 		start := func() *rig {
 			r := newRigWith(t, actors.Config{Store: store, Paused: true}, s.kind())
 			if err := r.rt.Activate(t.Context(), []actors.Claim{{Shard: 1, Epoch: 1}}); err != nil {

@@ -125,7 +125,7 @@ func TestSlowTicks(t *testing.T) {
 			slowTick.Send(t, t.Key(), "", grains.Named("x"), grains.Every(time.Millisecond), grains.After(0))
 			return nil
 		}}}
-		r := newRig(t, &shaky{Store: newStore()}, s.kind(grains.OnWrite(slowTick, func(_ *int, t *grains.SlowTurn, _ string) (int, error) {
+		r := newRig(t, durableStore(), s.kind(grains.OnWrite(slowTick, func(_ *int, t *grains.SlowTurn, _ string) (int, error) {
 			log.add(t)
 			select {
 			case <-time.After(time.Second):

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -132,7 +133,7 @@ func TestLimitsOfScheduledMessages(t *testing.T) {
 		inBubble(t, name, func(t *testing.T) {
 			set := sends(strings.Repeat("x", row.bytes), grains.After(time.Hour))
 			e := newErrands(t, actors.Config{}, steps{"set": times(row.perTurn, set), "send": sends("sent")})
-			e.judge(func(b storage.Batch) (storage.Status, bool) {
+			e.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 				size := 0
 				for _, r := range b.Records {
 					size += len(r.Key) + len(r.Value) + 4
@@ -194,7 +195,8 @@ func TestManyRemindersStayInMemory(t *testing.T) {
 	t.Parallel()
 	for name, budget := range map[string]int64{"enough memory": 0, "too little memory": 1 << 20} {
 		inBubble(t, name, func(t *testing.T) {
-			set, store := sends("ring", grains.After(time.Hour)), &unreadOnce{Store: newStore()}
+			set, store := sends("ring", grains.After(time.Hour)), faultstore.Wrap(newStore())
+			readFails := failReads(store)
 			cfg := actors.Config{Store: store, ResidentLimit: 100, WaitLimit: 100, MemoryBudget: budget}
 			e := newErrands(t, cfg, steps{"fill": times(5000, set), "set": set})
 			e.run("k", "fill")
@@ -202,9 +204,9 @@ func TestManyRemindersStayInMemory(t *testing.T) {
 				e.run(strconv.Itoa(i), "nothing")
 			}
 			pass(time.Minute)
-			store.fails.Store(true)
+			readFails.Store(true)
 			_, err := act.Call(t.Context(), e, "k", "set")
-			if loaded := !store.fails.Load(); loaded != (budget != 0) || loaded != (err != nil) {
+			if loaded := !readFails.Load(); loaded != (budget != 0) || loaded != (err != nil) {
 				t.Errorf("loaded again: %v, error: %v", loaded, err)
 			}
 		})

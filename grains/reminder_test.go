@@ -1,7 +1,6 @@
 package grains_test
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -11,22 +10,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
-
-// unreadOnce is a store whose next read can be made to fail.
-type unreadOnce struct {
-	storage.Store
-
-	fails atomic.Bool
-}
-
-func (s *unreadOnce) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
-	if s.fails.Swap(false) {
-		return errors.New("the store is away")
-	}
-	return s.Store.Read(ctx, shard, keys, found)
-}
 
 // TestReminderOnABadDay checks that a reminder fires exactly once, whatever the grain is doing at
 // the time, unless the reminder was canceled.
@@ -55,7 +40,8 @@ func TestReminderOnABadDay(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				var rings atomic.Int64
-				began, store := time.Now(), &unreadOnce{Store: newStore()}
+				began, store := time.Now(), faultstore.Wrap(newStore())
+				readFails := failReads(store)
 				r := newRig(t, store, grains.New("Alarm",
 					grains.OnWrite(do, func(_ *int, t *grains.Turn, what string) (int, error) {
 						switch what {
@@ -99,14 +85,14 @@ func TestReminderOnABadDay(t *testing.T) {
 					if pause, err := time.ParseDuration(step); err == nil {
 						time.Sleep(pause)
 					} else if step == "unread" {
-						store.fails.Store(true)
+						readFails.Store(true)
 					} else if step == "wait" {
 						_, _ = wait.Call(t.Context(), r, "k", 3*time.Second) // expected to fail
 					} else if _, err := do.Call(t.Context(), r, "k", step); err != nil && step != "hang" {
 						t.Fatal(err)
 					}
 				}
-				if rings.Load() != row.rings || store.fails.Load() {
+				if rings.Load() != row.rings || readFails.Load() {
 					t.Errorf("it has rung %d times, want %d", rings.Load(), row.rings)
 				}
 			})

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -9,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -82,3 +84,28 @@ func (r *rig) raw(kind, method, key, once string, as quernv1.Encoding, request s
 }
 
 func newStore() *memory.Store { return memory.New(1) }
+
+// durableStore returns a store with one shard, for whose commits the runtime waits.
+func durableStore() *faultstore.Store { return faultstore.Durable(1) }
+
+// ruledStore returns a durable store that gives each batch the next status, and writes it if that is Done.
+func ruledStore(next func() storage.Status) *faultstore.Store {
+	store := durableStore()
+	store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+		status := next()
+		return status, status == storage.Done
+	})
+	return store
+}
+
+// failReads makes the store's next read fail whenever the returned flag is set. That read clears the flag.
+func failReads(store *faultstore.Store) *atomic.Bool {
+	fails := new(atomic.Bool)
+	store.OnRead(func(read faultstore.Read) error {
+		if fails.Swap(false) {
+			return errBroken
+		}
+		return read.Do()
+	})
+	return fails
+}

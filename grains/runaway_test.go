@@ -14,7 +14,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/storage"
 )
 
 // mailLog collects a node's log.
@@ -36,15 +35,6 @@ func (l *mailLog) String() string {
 }
 
 func (l *mailLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
-
-// gatedStore is an in-memory store that claims to be durable, so that replies wait for commits.
-type gatedStore struct{ storage.Store }
-
-func (s gatedStore) Info() storage.Info {
-	info := s.Store.Info()
-	info.Durable = true
-	return info
-}
 
 // TestRunawayTakesTurns checks that calls, commits and a pause still make progress during an
 // endless chain of messages, even after a restart. It also checks that the grain is reported as a
@@ -76,7 +66,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 				"refuse": func(*grains.Turn) error { return failure.Refusal("NO") },
 			}}
 			kind := s.kind(grains.OnRefusal(act, func(_ *int, t *grains.Turn, _ grains.Refused[string]) error { return tick(t) }))
-			store := gatedStore{newStore()}
+			store := durableStore()
 			for life := range 2 {
 				var log mailLog
 				r := newRigWith(t, actors.Config{Store: store, Logger: log.logger(), Mail: actors.MailLimits{Chain: 500}}, kind)
@@ -116,7 +106,7 @@ func TestLongChain(t *testing.T) {
 				}
 				return nil
 			}}}
-			r := newRigWith(t, actors.Config{Store: gatedStore{newStore()}, Mail: actors.MailLimits{Chain: 10}}, s.kind())
+			r := newRigWith(t, actors.Config{Store: durableStore(), Mail: actors.MailLimits{Chain: 10}}, s.kind())
 			r.run("wild", "start")
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -144,7 +134,7 @@ func TestBacklogTakesTurns(t *testing.T) {
 				return nil
 			},
 		}}
-		r := newRig(t, gatedStore{newStore()}, s.kind())
+		r := newRig(t, durableStore(), s.kind())
 		r.run("k", "send")
 		pass(50 * time.Millisecond)
 		before := s.count("work")

@@ -250,7 +250,7 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 	t.Parallel()
 	for _, way := range []string{"session", "key"} {
 		synctest.Test(t, func(t *testing.T) {
-			steps, store := make(chan *step, 1), durable{newStore()}
+			steps, store := make(chan *step, 1), durableStore()
 			kind := waits(nil, slow(steps))
 			b := &batched{rig: newRig(t, store, kind)}
 			opened := make(chan string, 1)
@@ -289,24 +289,6 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 	}
 }
 
-// ruled is a durable store for which the test decides the status of each commit.
-type ruled struct {
-	storage.Store
-	rule func(storage.Batch) storage.Status // nil means Done
-}
-
-func (s *ruled) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	verdicts := make([]storage.Verdict, len(batches))
-	for i := range batches {
-		if verdicts[i].Status = s.rule(batches[i]); verdicts[i].Status == storage.Done {
-			verdicts[i] = s.Store.Commit(ctx, batches[i:i+1])[0]
-		} else {
-			verdicts[i].Err = errors.New("as the test says")
-		}
-	}
-	return verdicts
-}
-
 // TestSlowHandlerSeesWhatIsDurable checks that a slow handler sees only durable state, so that
 // nothing that the handler reveals to other systems can be rolled back.
 func TestSlowHandlerSeesWhatIsDurable(t *testing.T) {
@@ -314,8 +296,7 @@ func TestSlowHandlerSeesWhatIsDurable(t *testing.T) {
 	for status, want := range map[storage.Status]int64{storage.Done: 105, storage.Refused: 100} {
 		synctest.Test(t, func(t *testing.T) {
 			steps, commits := make(chan *step, 1), make(chan storage.Status)
-			store := &ruled{Store: durable{newStore()}}
-			store.rule = func(storage.Batch) storage.Status { return <-commits }
+			store := ruledStore(func() storage.Status { return <-commits })
 			r := newRig(t, store, waits(nil, slow(steps)))
 			given, ended := make(chan error, 1), make(chan int64, 1)
 			go func() { _, err := give.Call(t.Context(), r, "alice", 5); given <- err }()
@@ -352,14 +333,13 @@ func TestSlowHandlerBeginsAnew(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		steps, lost := make(chan *step, 1), false
-		store := &ruled{Store: durable{newStore()}}
-		store.rule = func(storage.Batch) storage.Status {
+		store := ruledStore(func() storage.Status {
 			if lost {
 				lost = false
 				return storage.Unclear
 			}
 			return storage.Done
-		}
+		})
 		r := newRig(t, store, waits(nil, slow(steps)))
 		ended := make(chan int64, 1)
 		go func() {

@@ -1,7 +1,6 @@
 package grains_test
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -66,7 +66,7 @@ func letPass(d time.Duration) { time.Sleep(d) }
 // in order of arrival.
 func TestCallsAndMessagesKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	for _, store := range []storage.Store{newStore(), durable{newStore()}} {
+	for _, store := range []storage.Store{newStore(), durableStore()} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, store, diaries(func(*grains.SlowTurn, string) error { letPass(time.Second); return nil }))
 			var want []string
@@ -87,7 +87,7 @@ func TestCallGetsPastASlowTick(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		r := newRig(t, durable{newStore()}, diaries(func(t *grains.SlowTurn, entry string) error {
+		r := newRig(t, durableStore(), diaries(func(t *grains.SlowTurn, entry string) error {
 			if time.Since(began) < 5*time.Second {
 				muse.Send(t, t.Key(), entry, grains.At(t.Due().Add(200*time.Millisecond)), grains.Named("tick"))
 			}
@@ -112,7 +112,7 @@ func TestInterruptionsAreNoFailures(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var runs, minutes atomic.Int64
 			const interruptions = 12
-			store, d := durable{newStore()}, new(detour)
+			store, d := durableStore(), new(detour)
 			d.instead = func(*handles.Operation, func() error) error { return failure.New(failure.Moving, "no owner") }
 			cfg := actors.Config{Store: store, Invoker: d, Now: func() time.Time { return time.Now().Add(time.Duration(minutes.Load()) * time.Minute) }}
 			kind := diaries(func(t *grains.SlowTurn, entry string) (err error) {
@@ -151,7 +151,7 @@ func TestHandlerThatIgnoresItsContextFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		hold, began := make(chan struct{}), make(chan time.Time, 2)
-		r := newRig(t, durable{newStore()}, diaries(func(*grains.SlowTurn, string) error { began <- time.Now(); <-hold; return nil }))
+		r := newRig(t, durableStore(), diaries(func(*grains.SlowTurn, string) error { began <- time.Now(); <-hold; return nil }))
 		r.write(prompt, "bob", "first")
 		first, second := <-began, <-began
 		if pause := second.Sub(first) - 35*time.Second; pause < 400*time.Millisecond || pause > 3*time.Second {
@@ -233,31 +233,23 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 	})
 }
 
-// lateOutbox is a store whose reads of the outbox wait until the channel is closed.
-type lateOutbox struct {
-	storage.Store
-
-	readable chan struct{}
-}
-
-func (s lateOutbox) Scan(ctx context.Context, shard uint32, from, to []byte, found func(key, value []byte) bool) error {
-	if string(from) == "x" { // record.TableOutbox
-		<-s.readable
-	}
-	return s.Store.Scan(ctx, shard, from, to, found)
-}
-
 // TestMessageBeforeTheOutboxIsRead checks that a message that is sent right after an activation does
 // not wait for a sweep of the timers.
 func TestMessageBeforeTheOutboxIsRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := lateOutbox{newStore(), make(chan struct{})}
+		store, readable := faultstore.Wrap(newStore()), make(chan struct{})
+		store.OnScan(func(scan faultstore.Scan) error {
+			if string(scan.From) == "x" { // record.TableOutbox
+				<-readable
+			}
+			return scan.Do()
+		})
 		r := newRig(t, store, diaries(func(*grains.SlowTurn, string) error { return nil }))
 		r.write(prompt, "bob", "early")
 		synctest.Wait()
 		r.wantEntries()
-		close(store.readable)
+		close(readable)
 		synctest.Wait()
 		r.wantEntries("early")
 	})

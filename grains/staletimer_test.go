@@ -1,7 +1,6 @@
 package grains_test
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,44 +8,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
-
-// While a barrier is closed, it blocks the goroutines that call barrier.pass.
-type barrier struct{ opened atomic.Pointer[chan struct{}] }
-
-// close blocks later calls of barrier.pass until the returned function is called.
-func (b *barrier) close() (open func()) {
-	opened := make(chan struct{})
-	b.opened.Store(&opened)
-	return func() { close(opened) }
-}
-
-func (b *barrier) pass() {
-	if opened := b.opened.Load(); opened != nil {
-		<-*opened
-	}
-}
-
-// lateStore can delay commits. It can also delay the results of reads of the timer table.
-type lateStore struct {
-	gatedStore
-
-	commits, timers barrier
-}
-
-func (s *lateStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	s.commits.pass()
-	return s.Store.Commit(ctx, batches)
-}
-
-func (s *lateStore) Scan(ctx context.Context, shard uint32, from, to []byte, visit func(key, value []byte) bool) error {
-	err := s.Store.Scan(ctx, shard, from, to, visit)
-	if string(from) == "t" {
-		s.timers.pass()
-	}
-	return err
-}
 
 // TestTimerDeletedDuringSweep checks that a message gets a stored timer even if a sweep reports an
 // older timer with the same due time. A commit has deleted the older timer since the sweep read
@@ -75,7 +38,7 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 				return 0, nil
 			}),
 			grains.OnRead(entries, func(d *diary, _ *grains.View, _ string) ([]string, error) { return d.Entries, nil }))
-		store := &lateStore{gatedStore: gatedStore{newStore()}}
+		store := durableStore()
 		r := newRig(t, store, kind)
 		call := func(key string, set bool) {
 			if _, err := remind.Call(t.Context(), r, key, set); err != nil {
@@ -85,17 +48,24 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 
 		call("alice", true)
 		pass(500 * time.Millisecond) // The activation's first sweep finds nothing.
-		deliverTimers := store.timers.close()
+		deliverTimers := make(chan struct{})
+		store.OnScan(func(scan faultstore.Scan) error {
+			err := scan.Do()
+			if string(scan.From) == "t" { // the table of timers
+				<-deliverTimers
+			}
+			return err
+		})
 		pass(time.Second)    // A sweep reads the timer.
 		call("alice", false) // A commit deletes the timer.
 
 		// Bob's commit is in flight, so the sweep's result and the new reminder share the next
 		// commit.
-		commit := store.commits.close()
+		commit := store.HoldCommits()
 		var calls sync.WaitGroup
 		calls.Go(func() { call("bob", false) })
 		synctest.Wait()
-		deliverTimers()
+		close(deliverTimers)
 		synctest.Wait()
 		calls.Go(func() { call("alice", true) })
 		synctest.Wait()

@@ -9,16 +9,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/memory"
 )
 
 // A paper is the state of a publisher.
@@ -52,54 +51,12 @@ var (
 
 const errNotInterested = failure.Refusal("NOT_INTERESTED")
 
-// An unsteady store can refuse a commit, or report its outcome as unknown.
-type unsteady struct {
-	storage.Store
-
-	volatile bool
-	// slowReads makes each read of states take longer than a commit.
-	slowReads atomic.Bool
-	// The status of the next commit. If the status is Unclear, the commit is written.
-	next atomic.Int32
-	// The number of records that commits have written or deleted, by table.
-	written [256]atomic.Int64
-}
-
-func (s *unsteady) Info() storage.Info {
-	info := s.Store.Info()
-	info.Durable = !s.volatile
-	return info
-}
-
-func (s *unsteady) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
-	if s.slowReads.Load() {
-		time.Sleep(20 * time.Millisecond)
-	}
-	return s.Store.Read(ctx, shard, keys, found)
-}
-
-func (s *unsteady) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	status, verdicts := storage.Status(s.next.Swap(int32(storage.Done))), make([]storage.Verdict, len(batches))
-	if status != storage.Refused {
-		verdicts = s.Store.Commit(ctx, batches)
-	}
-	for i, b := range batches {
-		for _, r := range b.Records {
-			s.written[r.Key[0]].Add(1)
-		}
-		if status != storage.Done {
-			verdicts[i] = storage.Verdict{Status: status, Err: errBroken}
-		}
-	}
-	return verdicts
-}
-
 // A press runs the kinds Paper and Reader on several shards, in a synctest bubble.
 type press struct {
 	t     *testing.T
 	rt    *actors.Runtime
 	cfg   actors.Config
-	store *unsteady
+	store *faultstore.Store
 	more  []*grains.Kind
 	feed  grains.Collection // the version of the feed "issues" that Paper keeps
 
@@ -118,13 +75,23 @@ const pressShards = 4
 func newPress(t *testing.T, cfg actors.Config, more ...*grains.Kind) *press {
 	t.Helper()
 	p := &press{t: t, cfg: cfg, more: more, feed: issues}
-	if p.store, _ = cfg.Store.(*unsteady); p.store == nil {
-		p.store = &unsteady{Store: memory.New(pressShards)}
+	if p.store, _ = cfg.Store.(*faultstore.Store); p.store == nil {
+		p.store = faultstore.Durable(pressShards)
 	}
-	p.store.next.Store(int32(storage.Done))
 	p.start()
 	t.Cleanup(p.stop)
 	return p
+}
+
+// failNextCommit gives the next commit a status. If the status is Unclear, the commit is written.
+func (p *press) failNextCommit(status storage.Status) {
+	p.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		p.store.OnCommit(nil)
+		if status == storage.Unclear {
+			c.Do()
+		}
+		return c.Fail(status)
+	})
 }
 
 func (p *press) kinds() []*grains.Kind {

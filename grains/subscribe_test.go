@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +16,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -47,16 +51,13 @@ func (p *press) waitingAt(kind, key string) (all []waitingMessage) {
 // fail, commits fail and the node restarts. The publisher's state records what each grain is owed.
 func TestSubscriptionsAgainstModel(t *testing.T) {
 	t.Parallel()
-	seeds := 60
-	if testing.Short() {
-		seeds = 6
-	}
-	for seed := range uint64(seeds) {
+	for seed := range seeds.Each(t, tier.Size(6, 60)) {
 		inBubble(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 41))
 			cfg := actors.Config{Mail: actors.MailLimits{Window: 1 << random.IntN(5), Parcel: 1 + random.IntN(3), FirstRetry: time.Millisecond}}
 			volatile := seed%6 == 5
-			if cfg.Store = (&unsteady{Store: memory.New(pressShards), volatile: volatile}); seed%2 == 0 {
+			cfg.Store = faultstore.WrapAs(memory.New(pressShards), !volatile)
+			if seed%2 == 0 {
 				cfg.EntryCacheBytes, cfg.ResidentLimit = 1, pressShards
 			}
 			p, keys := newPress(t, cfg), readerKeys(6)
@@ -73,7 +74,7 @@ func TestSubscriptionsAgainstModel(t *testing.T) {
 			}
 			p.troubles.Clear()
 			pass(time.Second)
-			p.store.next.Store(int32(storage.Done))
+			p.store.OnCommit(nil)
 			p.rig().resume()
 			pass(20 * time.Second)
 			want, err := showPaper.Call(t.Context(), p, "daily", struct{}{})
@@ -139,15 +140,15 @@ func (p *press) disturb(random *rand.Rand, key string) {
 		_, _ = p.rt.PauseGrains(p.t.Context()) // may fail with its commit
 	case n < 8:
 		_, _ = p.rt.ResumeGrains(p.t.Context())
-	case p.store.volatile:
+	case !p.store.Info().Durable:
 	case n == 8:
-		p.store.next.Store(int32(storage.Refused))
+		p.failNextCommit(storage.Refused)
 	case n == 9:
-		p.store.next.Store(int32(storage.Unclear))
+		p.failNextCommit(storage.Unclear)
 	case n == 10:
 		p.rt.LosePower()
 	default:
-		p.store.next.Store(int32(storage.Done))
+		p.store.OnCommit(nil)
 		pass(200 * time.Millisecond) // let a shard finish its reload
 		p.restart()
 	}
@@ -217,18 +218,25 @@ func TestCostOfDeliveries(t *testing.T) {
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
 		keys := readerKeys(subscribers)
 		p.subscribe(keys...)
-		p.store.slowReads.Store(true) // otherwise, a load may end before the delivery is committed
+		p.store.OnRead(func(read faultstore.Read) error {
+			time.Sleep(20 * time.Millisecond) // otherwise, a load may end before the delivery is committed
+			return read.Do()
+		})
 		for _, state := range []string{"not in memory", "in memory"} {
-			for table := range p.store.written {
-				p.store.written[table].Store(0)
-			}
+			var stateRecords, otherRecords atomic.Int64
+			p.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+				for _, r := range b.Records {
+					if r.Key[0] == 's' {
+						stateRecords.Add(1)
+					} else {
+						otherRecords.Add(1)
+					}
+				}
+				return storage.Done, true
+			})
 			p.publish(1)
 			pass(5 * time.Second)
-			states, others := p.store.written['s'].Load(), int64(0)
-			for table := range p.store.written {
-				others += p.store.written[table].Load()
-			}
-			if others -= states; states < subscribers || others > subscribers/15 {
+			if states, others := stateRecords.Load(), otherRecords.Load(); states < subscribers || others > subscribers/15 {
 				t.Errorf("%d subscribers that are %s cost %d states and %d other records", subscribers, state, states, others)
 			}
 		}

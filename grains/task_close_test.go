@@ -10,13 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/storage"
 )
-
-// reopenable is a store that outlives its node.
-type reopenable struct{ storage.Store }
-
-func (reopenable) Close(context.Context) error { return nil }
 
 func TestCloseLetsTasksFinish(t *testing.T) {
 	t.Parallel()
@@ -54,7 +48,8 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 					*results++
 					return r.Err
 				}))
-			store := reopenable{&shaky{Store: newStore()}}
+			store := durableStore()
+			store.KeepOpen()
 			open := func() *node.Node {
 				n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, TaskGrace: row.grace, Kinds: []*grains.Kind{k}}, node.Environment{Store: store})
 				if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
-	"github.com/quern-io/quern/storage"
 )
 
 var (
@@ -33,7 +33,7 @@ type errands struct {
 	stepper
 
 	cfg     actors.Config
-	store   *shaky
+	store   *faultstore.Store
 	release chan struct{}
 	// If this flag is set, the kind lacks the task, as it would in an older program.
 	unbound bool
@@ -71,10 +71,10 @@ func starts(in string, options ...grains.SendOption) func(*grains.Turn) error {
 // deaf", "cancel" and "delete", which use the name "x".
 func newErrands(t *testing.T, cfg actors.Config, more steps) *errands {
 	t.Helper()
-	e := &errands{cfg: cfg, store: &shaky{Store: cfg.Store}, release: make(chan struct{})}
 	if cfg.Store == nil {
-		e.store.Store = newStore()
+		cfg.Store = newStore()
 	}
+	e := &errands{cfg: cfg, store: faultstore.WrapAs(cfg.Store, true), release: make(chan struct{})}
 	e.cfg.Store, e.cfg.Invoker = e.store, e
 	e.steps = steps{
 		"start": starts("in", grains.Named("x")), "start deaf": starts("deaf", grains.Named("x")),
@@ -251,13 +251,6 @@ func (e *errands) wantNoRecords() {
 		e.t.Fatal(err)
 	}
 }
-
-// judge sets the verdict for the following commits.
-func (e *errands) judge(verdict func(storage.Batch) (status storage.Status, written bool)) {
-	e.store.set(func() { e.store.verdict = verdict })
-}
-
-func refuseAll(storage.Batch) (storage.Status, bool) { return storage.Refused, false }
 
 // keysOfShard returns n keys that belong to the given shard.
 func keysOfShard(shard, shards uint32, n int) (keys []string) {

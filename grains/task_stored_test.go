@@ -42,7 +42,7 @@ func TestEarlierReleaseRunsNoBackgroundWork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		sameName := grains.NewTask[string, string]("Script", "Step")
-		e := &errands{store: &shaky{Store: newStore()}, stepper: stepper{steps: steps{
+		e := &errands{store: durableStore(), stepper: stepper{steps: steps{
 			"repeat": repeats["repeat"], "start": func(t *grains.Turn) error { sameName.Start(t, "task"); return nil },
 		}}}
 		kind := e.kind(grains.OnTask(sameName, e.attempt, e.receive))

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -27,7 +28,7 @@ func TestTaskStartsWhenItsTurnIsDurable(t *testing.T) {
 		if _, err := act.Call(t.Context(), e, "k", "refuse"); !errors.Is(err, errClosedToday) {
 			t.Fatal(err)
 		}
-		e.judge(refuseAll)
+		e.store.OnCommit(faultstore.Refuse)
 		if _, err := act.Call(t.Context(), e, "k", "start"); err == nil {
 			t.Fatal("the store refused the commit, but the call succeeded")
 		}
@@ -36,7 +37,7 @@ func TestTaskStartsWhenItsTurnIsDurable(t *testing.T) {
 
 		var commits atomic.Int32
 		hold := make(chan struct{})
-		e.judge(func(storage.Batch) (storage.Status, bool) { commits.Add(1); <-hold; return storage.Done, true })
+		e.store.OnBatch(func(storage.Batch) (storage.Status, bool) { commits.Add(1); <-hold; return storage.Done, true })
 		go func() {
 			if _, err := act.Call(t.Context(), e, "k", "start"); err != nil {
 				t.Error(err)
@@ -193,20 +194,20 @@ func TestTaskSurvivesRefusedCommits(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
 		e.run("k", "start")
 		a := e.wantAttempt(1)
-		e.judge(refuseAll)
+		e.store.OnCommit(faultstore.Refuse)
 		if _, err := act.Call(t.Context(), e, "k", "cancel"); err == nil || a.Err() != nil {
 			t.Fatalf("the refused cancellation returned %v, and the task's context has the error %v", err, a.Err())
 		}
-		e.judge(nil)
+		e.store.OnCommit(nil)
 		if _, err := act.Call(a, a, "k", "write"); err != nil {
 			t.Errorf("a write after the refused cancellation failed: %v", err)
 		}
 		pass(2 * time.Second)
-		e.judge(refuseAll)
+		e.store.OnCommit(faultstore.Refuse)
 		a.returns("out", nil)
 		pass(3 * time.Second)
 		e.forgetResults() // the turns that received the result were rolled back
-		e.judge(nil)
+		e.store.OnCommit(nil)
 		pass(3 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("out")
@@ -223,11 +224,11 @@ func TestRefusedClaim(t *testing.T) {
 		e.run("k", "start")
 		e.wantAttempt(1)
 		e.stop()
-		e.judge(refuseAll)
+		e.store.OnCommit(faultstore.Refuse)
 		e.open(t)
 		pass(3 * time.Second)
 		e.wantNoAttempt()
-		e.judge(nil)
+		e.store.OnCommit(nil)
 		pass(5 * time.Second)
 		e.wantAttempt(2)
 	})
@@ -274,13 +275,10 @@ func TestInterruptedTask(t *testing.T) {
 		"by crashes between shutdowns": func(e *errands, number int) { e.restart(); e.wantAttempt(number + 1); e.crash() },
 		"by crashes hours apart":       func(e *errands, _ int) { pass(61 * time.Minute); e.crash() },
 		"by commits with an unknown outcome": func(e *errands, _ int) {
-			e.judge(func(storage.Batch) (storage.Status, bool) { e.judge(nil); return storage.Unclear, false })
+			e.store.OnBatch(func(storage.Batch) (storage.Status, bool) { e.store.OnCommit(nil); return storage.Unclear, false })
 			_, _ = act.Call(e.t.Context(), e, "other", "write")
 		},
 	} {
-		if testing.Short() && strings.Contains(name, "hours") {
-			continue
-		}
 		inBubble(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Timeout(24*time.Hour))})
 			e.run("k", "start")
@@ -304,7 +302,7 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantResults("out")
 	})
 	inBubble(t, "by twelve moves", func(t *testing.T) {
-		e := &errands{store: &shaky{Store: newStore()}, stepper: stepper{steps: steps{"start": starts("in", grains.Attempts(1))}}}
+		e := &errands{store: durableStore(), stepper: stepper{steps: steps{"start": starts("in", grains.Attempts(1))}}}
 		engines, err := grains.Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive))})
 		if err != nil {
 			t.Fatal(err)
@@ -396,9 +394,6 @@ func TestResultIsStored(t *testing.T) {
 func TestWaitingResults(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct{ tasks, bytes int }{"many": {1100, 1}, "large": {17, 1<<20 - 2}} {
-		if testing.Short() && row.bytes > 1 {
-			continue
-		}
 		inBubble(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"fill": func(t *grains.Turn) error {
 				for range row.tasks {
@@ -431,17 +426,6 @@ func TestWaitingResults(t *testing.T) {
 	}
 }
 
-// brokenInbox is a store that takes 100 ms to fail each read of the inbox of the grain "broken".
-type brokenInbox struct{ storage.Store }
-
-func (s brokenInbox) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if strings.HasSuffix(string(from), "broken") {
-		time.Sleep(100 * time.Millisecond)
-		return errBroken
-	}
-	return s.Store.Scan(ctx, shard, from, to, yield)
-}
-
 func TestUnreadableTasksDoNotStarveOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -450,7 +434,13 @@ func TestUnreadableTasksDoNotStarveOthers(t *testing.T) {
 		e.run("broken", slices.Repeat([]string{"start"}, 200)...)
 		e.run("k", "start")
 		e.stop()
-		e.store.Store = brokenInbox{e.store.Store}
+		e.store.OnScan(func(scan faultstore.Scan) error {
+			if strings.HasSuffix(string(scan.From), "broken") { // that grain's inbox
+				time.Sleep(100 * time.Millisecond)
+				return errBroken
+			}
+			return scan.Do()
+		})
 		e.open(t)
 		e.resume()
 		pass(25 * time.Second)

@@ -1,7 +1,6 @@
 package grains_test
 
 import (
-	"context"
 	"errors"
 	"strconv"
 	"sync/atomic"
@@ -12,8 +11,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage"
 )
 
 // command retries or drops the first message of a grain.
@@ -31,32 +30,6 @@ func (r *rig) checkTroubles(when string, refused, failing uint64) {
 		r.t.Errorf("%s: %d refused, %d failing, %d troubled, %d listed, %d shards not counted; want %d refused and %d failing", when,
 			a.GetRefusedGrains(), a.GetFailingGrains(), a.GetTroubledGrains(), len(a.GetTroubles()), a.GetUncountedShards(), refused, failing)
 	}
-}
-
-// flakyStore can reject commits, and can fail or block scans of all inboxes.
-type flakyStore struct {
-	gatedStore
-
-	refuses, fails atomic.Bool
-	hold           chan struct{} // if not nil, each scan blocks after reading until the scan receives from this channel
-}
-
-func (s *flakyStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if s.refuses.Load() {
-		return []storage.Verdict{{Status: storage.Refused, Err: errBroken}}
-	}
-	return s.Store.Commit(ctx, batches)
-}
-
-func (s *flakyStore) Scan(ctx context.Context, shard uint32, from, to []byte, visit func(key, value []byte) bool) error {
-	if string(to) == "n" && s.fails.Load() {
-		return errBroken
-	}
-	err := s.Store.Scan(ctx, shard, from, to, visit)
-	if string(to) == "n" && s.hold != nil {
-		<-s.hold
-	}
-	return err
 }
 
 // TestTroublesComeFromTheStore checks that the count of grains with refused or failing messages
@@ -82,7 +55,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 				return nil
 			},
 		}}
-		store := &flakyStore{gatedStore: gatedStore{newStore()}}
+		store := durableStore()
 		r := newRig(t, store, s.kind())
 		r.run("a", "set")
 		for i := range 300 {
@@ -93,32 +66,45 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 		r.checkTroubles("at first", 300, 1)
 
 		r.stop()
-		store.fails.Store(true)
+		const inboxesEnd = "n" // the upper bound of a scan of all inboxes
+		store.OnScan(func(scan faultstore.Scan) error {
+			if string(scan.To) == inboxesEnd {
+				return errBroken
+			}
+			return scan.Do()
+		})
 		r = newRig(t, store, s.kind())
 		if a := r.rt.Activity(t.Context()); a.GetUncountedShards() != 1 {
 			t.Errorf("a shard that cannot be read looks well: %v", a)
 		}
-		store.fails.Store(false)
+		store.OnScan(nil)
 		pass(2 * time.Second)
 		r.checkTroubles("after a restart", 300, 1)
 
-		store.refuses.Store(true)
+		store.OnCommit(faultstore.Refuse)
 		if r.command(handles.GrainDrop, "refused 0") == nil {
 			t.Error("a drop succeeded without its commit")
 		}
-		store.refuses.Store(false)
+		store.OnCommit(nil)
 		pass(time.Second)
 		r.checkTroubles("after a refused drop", 300, 1)
 
 		r.stop()
-		store.hold = make(chan struct{})
+		hold := make(chan struct{})
+		store.OnScan(func(scan faultstore.Scan) error {
+			err := scan.Do()
+			if string(scan.To) == inboxesEnd {
+				<-hold
+			}
+			return err
+		})
 		r = newRig(t, store, s.kind())
 		synctest.Wait()
 		// Drop the message after the survey has read the second page, which contains the message.
-		store.hold <- struct{}{}
+		hold <- struct{}{}
 		synctest.Wait()
 		err := r.command(handles.GrainDrop, "refused 0")
-		close(store.hold)
+		close(hold)
 		r.checkTroubles("after a drop during the survey", 299, 1)
 
 		fixed.Store(true)

@@ -39,7 +39,7 @@ func TestMessageToUnknownKind(t *testing.T) {
 				take.Send(t, "a/b", "3", grains.After(time.Second))
 				return nil
 			}}}
-			store := gatedStore{newStore()}
+			store := durableStore()
 			r := newRig(t, store, s.kind())
 			r.run("k", "send")
 			pass(time.Minute)
@@ -92,7 +92,7 @@ func TestMessageToUnknownKind(t *testing.T) {
 func TestRemindersOfRemovedKind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := gatedStore{newStore()}
+		store := durableStore()
 		s := &stepper{steps: steps{"soon": sends("ring", grains.After(time.Minute)), "late": sends("ring", grains.After(time.Hour))}}
 		r := newRig(t, store, s.kind())
 		r.run("k", "soon", "late")

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -106,8 +107,7 @@ func TestAdd(t *testing.T) {
 // TestAddAgainstBigInts compares bounded adds with arbitrary-precision arithmetic.
 func TestAddAgainstBigInts(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.One(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	edge := func() int64 {
 		switch r.IntN(4) {

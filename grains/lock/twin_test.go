@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -187,8 +188,7 @@ func TestLockAgainstTwin(t *testing.T) {
 	for _, owners := range []int{3, 6, 14} { // with and without an index
 		t.Run(fmt.Sprintf("%d owners", owners), func(t *testing.T) {
 			t.Parallel()
-			seed := rand.Uint64()
-			t.Logf("seed %d", seed)
+			seed := seeds.One(t)
 			d := &lockDuel{lockSim: newLockSim(t), r: rand.New(rand.NewPCG(seed, 1)), tokens: map[string]uint64{}}
 			d.twin = &twinLock{now: now, deaf: d.deaf}
 			for range 20_000 {

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -201,8 +202,7 @@ func TestMapUndoCopiesNoValue(t *testing.T) {
 // TestMapAgainstTwin runs random commands on an entry and on a plain Go value, and compares them.
 func TestMapAgainstTwin(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.One(t)
 	r := rand.New(rand.NewPCG(seed, 2))
 	m := newMapSim(t, &storev1.MapState{})
 	var twin struct {
