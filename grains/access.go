@@ -2,6 +2,7 @@ package grains
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -106,8 +107,8 @@ func (a *access) reuse(record []byte) {
 	}
 }
 
-// The method named "use" reports whether the handler can use a collection. mayMiss is true if the
-// operation could need the store. The method requires the lock.
+// use reports whether the handler can use a collection. mayMiss is true if the
+// operation could need the store. It requires the lock.
 func (v *View) use(c *collection, mayMiss bool) bool {
 	a := &v.access
 	switch {
@@ -185,7 +186,7 @@ func (v *View) unreadable(c *collection, key []byte, err error) {
 func (v *View) errUnreadable(c *collection, key []byte, err error) error {
 	name, wrong := c.KeyType.ToJSON(key)
 	if wrong != nil {
-		name = hexKey(key)
+		name = fmt.Appendf(nil, "0x%x", key)
 	}
 	if e, ok := err.(*failure.Error); ok && isTooNew(e) {
 		return failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message)

@@ -67,7 +67,7 @@ type callRequest struct {
 	quernv1.GrainCommand
 
 	of *method
-	// This field is the address of the call's own copy of the request. The field is nil if the method's
+	// in is the address of the call's own copy of the request. It is nil if the method's
 	// calls are encoded immediately.
 	in      unsafe.Pointer
 	scratch []byte // buffer for the encoded request
@@ -156,7 +156,8 @@ func (r *callReply) Reset() {
 	if !r.handed {
 		r.GrainReply.Reset()
 	}
-	r.Reply, r.Encoding, r.out, r.handed = nil, 0, nil, false
+	r.Reply, r.Encoding = nil, 0
+	r.out, r.handed = nil, false
 }
 
 // take returns the address of the reply, and transfers ownership of the reply to the caller.
@@ -189,8 +190,7 @@ func (r *callReply) hand(m *method, out unsafe.Pointer) (err error) {
 // pool recycles the calls of one method.
 type pool struct {
 	of *method
-	// These fields describe the flat types of the request and the reply. The fields are nil if calls
-	// are encoded.
+	// in and out describe the flat types of the request and the reply. They are nil if calls are encoded.
 	in, out  *plan.Flat
 	free     sync.Pool
 	op       *handles.Method
@@ -214,8 +214,10 @@ func (p *pool) get(key, once string, guard *handles.Guard) *call {
 	if c == nil {
 		c = p.allocate()
 	}
-	c.op.Key, c.op.IdempotencyKey, c.op.Origin, c.op.Err = key, once, handles.Origin{}, nil
-	c.request.Key, c.request.IdempotencyKey, c.request.Guard, c.request.Request = key, once, nil, nil
+	c.op.Key, c.op.IdempotencyKey = key, once
+	c.op.Origin, c.op.Err = handles.Origin{}, nil
+	c.request.Key, c.request.IdempotencyKey = key, once
+	c.request.Guard, c.request.Request = nil, nil
 	if guard != nil {
 		c.request.Guard = &quernv1.Guard{Lock: guard.Lock, Token: guard.Token}
 	}

@@ -55,7 +55,7 @@ type stateType struct {
 	goType reflect.Type
 	// pointer returns a state's value as a *S.
 	pointer func(*state) any
-	// These functions allocate a zero state, either alone or in one object with the state's owner.
+	// newState allocates a zero state. newShared and newRerun allocate it in one object with its owner.
 	newState  func() *state
 	newShared func() (*sharedState, *state)
 	newRerun  func() (*rerun, *state)

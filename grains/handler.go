@@ -31,7 +31,7 @@ type handler struct {
 	index    int      // in machine.handlers
 	internal bool     // only grains may call the method
 	problems []string // validation errors for the method's types and for the function
-	// This field is true if the state could retain a pointer into a request or a reply. Requests
+	// keeps is true if the state could retain a pointer into a request or a reply. Requests
 	// and replies must then not be reused.
 	keeps bool
 	// code calls the function of an ordinary handler, and returns the address of the reply. A plain
@@ -45,12 +45,12 @@ type handler struct {
 // encodedRun runs an ordinary handler on an encoded request, and encodes the reply.
 type encodedRun func(s *state, t *Turn, q *command, a *answer) error
 
-// newHandler returns a handler that has no code yet. The argument "handle" is the user's function,
-// and the argument "none" is true if that function is missing.
-func newHandler(m *method, handle any, none bool) *handler {
+// newHandler returns a handler that has no code yet. handle is the user's function, and role is its
+// name in validation errors.
+func newHandler(m *method, role string, handle any, missing bool) *handler {
 	h := &handler{method: m, problems: slices.Clone(m.problems)}
-	if none {
-		h.problems = append(h.problems, "the handler is nil")
+	if missing {
+		h.problems = append(h.problems, "the "+role+" is nil")
 	} else if name := wrapped(handle); m.write && name != "" {
 		h.problems = append(h.problems, name)
 	}
@@ -60,7 +60,7 @@ func newHandler(m *method, handle any, none bool) *handler {
 // bind binds an ordinary handler to a method. The function named face converts the Turn to the type
 // T that the handler takes.
 func bind[S, T, Q, A any](m *method, handle func(*S, T, Q) (A, error), face func(*Turn) T) *handler {
-	h := newHandler(m, handle, handle == nil)
+	h := newHandler(m, "handler", handle, handle == nil)
 	h.setCode(reflect.TypeFor[S](), func(s *state, t *Turn, at, room unsafe.Pointer) (unsafe.Pointer, error) {
 		in := load[Q](m.request, at)
 		t.begin()
@@ -237,14 +237,10 @@ const (
 	maxRefusalBytes = 4 << 10
 )
 
-// refused converts a handler's error into the error for the caller. The result is nil if the
-// handler returned a nil *failure.Error. Only a refusal is passed through. Any other reason, such
-// as NOT_OWNER from an inner call, would mislead the caller, who would take that reason as the
-// reason why the outer call failed.
+// refused converts a handler's error into the error for the caller. Only a refusal is passed through.
+// Any other reason, such as NOT_OWNER from an inner call, would mislead the caller, who would take it
+// as the reason why the outer call failed.
 func refused(m fmt.Stringer, err error) error {
-	if isNil(err) {
-		return nil
-	}
 	if e := refusalIn(err); e != nil {
 		return checkRefusal(m, e, failure.HandlerFailed)
 	}
@@ -303,7 +299,7 @@ func ownRefusal(errs ...error) (found *failure.Error) {
 // isNil reports whether a handler's error is nil or a nil *failure.Error.
 func isNil(err error) bool {
 	e, ok := err.(*failure.Error)
-	return err == nil || ok && e == nil
+	return err == nil || (ok && e == nil)
 }
 
 // excerpt returns an error's text, truncated to maxErrorBytes.

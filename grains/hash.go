@@ -41,7 +41,7 @@ func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
 	return hash, nil
 }
 
-// canonical returns the encodings of a request from which the two parts of a kind.Hash are
+// canonical returns the encodings of a request from which the two fields of a kind.Hash are
 // computed. A protobuf message needs only the first encoding.
 func (m *method) canonical(q *command) (released, exact []byte, err error) {
 	in, _, err := m.decode(q, nil)
@@ -74,7 +74,7 @@ func pruned(v any) ([]byte, error) {
 	if err := decoder.Decode(&tree); err != nil {
 		return nil, fmt.Errorf("grains: decode JSON: %w", err)
 	}
-	tree, _ = prune(tree)
+	prune(tree)
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)
 	encoder.SetEscapeHTML(false)
@@ -82,27 +82,31 @@ func pruned(v any) ([]byte, error) {
 	return bytes.TrimSpace(out.Bytes()), err
 }
 
-// prune removes the object members that are null, empty or zero, and reports whether anything
-// remains.
-func prune(v any) (any, bool) {
+// prune removes the object members that are null, empty or zero, the innermost first.
+func prune(v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, member := range v {
-			if rest, left := prune(member); left {
-				v[name] = rest
-			} else {
+			prune(member)
+			if isBlankJSON(member) {
 				delete(v, name)
 			}
 		}
-		return v, len(v) > 0
 	case []any:
-		for i := range v {
-			v[i], _ = prune(v[i])
+		for _, element := range v {
+			prune(element)
 		}
-		return v, len(v) > 0
-	case json.Number:
-		return v, v != "0"
+	}
+}
+
+// isBlankJSON reports whether a decoded JSON value is null, false, 0 or empty.
+func isBlankJSON(value any) bool {
+	switch v := value.(type) {
+	case map[string]any:
+		return len(v) == 0
+	case []any:
+		return len(v) == 0
 	default:
-		return v, v != nil && v != "" && v != false
+		return v == nil || v == false || v == "" || v == json.Number("0")
 	}
 }

@@ -169,18 +169,6 @@ func pointee(t reflect.Type) reflect.Type {
 	return t
 }
 
-// isBlankJSON reports whether a decoded JSON value is null, false, 0 or empty.
-func isBlankJSON(value any) bool {
-	switch v := value.(type) {
-	case map[string]any:
-		return len(v) == 0
-	case []any:
-		return len(v) == 0
-	default:
-		return v == nil || v == false || v == "" || v == json.Number("0")
-	}
-}
-
 var withoutSeparators = strings.NewReplacer("_", "", "-", "", " ", "")
 
 // similarNames reports whether two names differ by at most one typo, ignoring case and separators.
@@ -193,5 +181,6 @@ func similarNames(first, second string) bool {
 	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
 		a, b = a[:len(a)-1], b[:len(b)-1]
 	}
-	return len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
+	swapped := len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
+	return swapped || max(len(a), len(b)) <= 1
 }

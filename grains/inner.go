@@ -61,8 +61,7 @@ type signer interface {
 type innerCalls struct {
 	callers []*quernv1.GrainCaller // the handlers that are waiting for this run
 	run     *kind.SlowRun
-	// The field "inherited" holds the run's user and metadata, and may be nil. The field "own" adds
-	// the run's grain as the caller.
+	// inherited holds the run's user and metadata, and may be nil. own adds the run's grain as the caller.
 	inherited *callinfo.Info
 	own       callinfo.Info
 

@@ -1,7 +1,6 @@
 package grains
 
 import (
-	"encoding/hex"
 	"fmt"
 	"reflect"
 	"strings"
@@ -156,6 +155,3 @@ func (f keyField) store(at unsafe.Pointer, n uint64) {
 		*(*uint64)(at) = n
 	}
 }
-
-// hexKey describes a malformed key.
-func hexKey(key []byte) []byte { return hex.AppendEncode([]byte("0x"), key) }

@@ -139,12 +139,8 @@ func build(k *Kind, of stateType, parts []part) (kind.Kind, error) {
 		switch {
 		case p.internal && p.handler == nil:
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked as Internal, which applies only to OnWrite and OnRead", k.name)
-		case p.internal:
-			marked := *p.handler // another kind may use the same handler without the mark
-			marked.internal = true
-			m.addHandler(&marked, p.site, report)
 		case p.handler != nil:
-			m.addHandler(p.handler, p.site, report)
+			m.addHandler(p, report)
 		case p.refusal != nil:
 			m.addRefusal(p.refusal, p.site, report)
 		case p.task != nil:
@@ -168,14 +164,14 @@ func build(k *Kind, of stateType, parts []part) (kind.Kind, error) {
 	return m, nil
 }
 
-func (m *machine) addHandler(h *handler, site string, report func(site, format string, args ...any)) {
+func (m *machine) addHandler(p part, report func(site, format string, args ...any)) {
+	h := new(*p.handler) // the Part may be used for several kinds and nodes at once
+	h.index, h.internal = len(m.handlers), p.internal
 	if other := m.find(h.name); other != nil {
-		report(site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
+		report(p.site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}
-	m.checkHandler(h, site, report)
-	own := *h // the Part may be used for several nodes at once
-	own.index = len(m.handlers)
-	m.handlers = append(m.handlers, &own)
+	m.checkHandler(h, p.site, report)
+	m.handlers = append(m.handlers, h)
 }
 
 // checkHandler reports the problems with the declaration of a method or a task.
@@ -188,16 +184,11 @@ func (m *machine) checkHandler(h *handler, site string, report func(site, format
 		report(site, "%s handles %s, which was declared at %s for another kind", m.name, h, h.site)
 	case h.name == "" || strings.ContainsFunc(h.name, func(r rune) bool { return !wordRune(r) }):
 		report(h.site, "method name %q must contain only letters, digits and underscores", h.name)
-	case h.request.message != m.form.message:
-		report(site, "%s: %s", h, mixed(h.request.message))
+	case h.request.message && !m.form.message:
+		report(site, "%s: the method uses protobuf messages, but the kind's state is a plain Go type; a kind cannot mix the two", h)
+	case !h.request.message && m.form.message:
+		report(site, "%s: the method uses plain Go types, but the kind's state is a protobuf message; a kind cannot mix the two", h)
 	}
-}
-
-func mixed(messages bool) string {
-	if messages {
-		return "the method uses protobuf messages, but the kind's state is a plain Go type; a kind cannot mix the two"
-	}
-	return "the method uses plain Go types, but the kind's state is a protobuf message; a kind cannot mix the two"
 }
 
 // Reads implements kind.Reader.
@@ -220,7 +211,7 @@ func (m *machine) find(name string) *handler {
 }
 
 func wordRune(r rune) bool {
-	return r == '_' || '0' <= r && r <= '9' || 'A' <= r && r <= 'Z' || 'a' <= r && r <= 'z'
+	return r == '_' || ('0' <= r && r <= '9') || ('A' <= r && r <= 'Z') || ('a' <= r && r <= 'z')
 }
 
 const maxNameBytes = 200

@@ -3,8 +3,10 @@ package grains
 import (
 	"context"
 	"fmt"
+	"path"
 	"runtime"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/handles"
 )
@@ -108,7 +110,7 @@ func (m *method) String() string { return string(m.kind) + "/" + m.name }
 
 // sameTypes reports whether two methods have the same request type and the same reply type.
 func (m *method) sameTypes(other *method) bool {
-	return m == other || m.request.goType == other.request.goType && m.reply.goType == other.reply.goType
+	return m == other || (m.request.goType == other.request.goType && m.reply.goType == other.reply.goType)
 }
 
 // losses lists the fields of the method's types that JSON omits.
@@ -128,24 +130,12 @@ func invoke[Q, A any](ctx context.Context, m *method, to handles.Invoker, key, o
 	return out, nil
 }
 
-// caller returns the file and line of the call to the function that calls caller.
+// caller returns the last directory, the file and the line of the call to the function that calls caller.
 func caller() string {
 	_, file, line, ok := runtime.Caller(2)
 	if !ok {
 		return "an unknown location"
 	}
-	return fmt.Sprintf("%s:%d", shortFile(file), line)
-}
-
-// shortFile shortens a path to its last directory and the file name.
-func shortFile(file string) string {
-	slashes := 0
-	for i := len(file) - 1; i >= 0; i-- {
-		if file[i] == '/' {
-			if slashes++; slashes == 2 {
-				return file[i+1:]
-			}
-		}
-	}
-	return file
+	lastDir := strings.LastIndexByte(path.Dir(file), '/') + 1
+	return fmt.Sprintf("%s:%d", file[lastDir:], line)
 }

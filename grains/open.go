@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
 	"runtime/debug"
 
 	"google.golang.org/protobuf/proto"
@@ -34,7 +33,7 @@ func (s *state) Decode(record []byte) error {
 	return nil
 }
 
-// seal replaces the state with an undecoded record.
+// seal replaces the state with an undecoded record, which is nil if the value is lost.
 func (s *state) seal(record []byte, unreadable error) {
 	s.clear()
 	s.more = &more{rare: &rare{record: record, unreadable: unreadable}}
@@ -153,8 +152,8 @@ func (m *machine) decode(record []byte) (s *state, err error) {
 // read decodes the state in a record into s, whose value must be zero. The result "complete" reports
 // whether every member of the record was used.
 func (f *stateForm) read(s *state, e *storev1.GrainState) (complete bool, err error) {
-	if err := checkType(e.GetType(), f.typ, f.goType); err != nil {
-		return false, err
+	if e.GetType() != f.typ {
+		return false, failure.New(failure.Internal, "is stored as %s, but the kind's state type is %s", storedAs(e.GetType()), f.goType.Name())
 	}
 	if f.message {
 		return true, proto.Unmarshal(e.GetState(), f.asMessage(s))
@@ -170,19 +169,4 @@ func showRecord(record []byte) ([]byte, error) {
 		return e.GetState(), nil
 	}
 	return json.Marshal(record)
-}
-
-func checkType(stored, wanted uint32, as reflect.Type) error {
-	if stored == wanted {
-		return nil
-	}
-	return failure.New(failure.Internal, "is stored as %s, but the kind's state type is %s", storedAs(stored), as.Name())
-}
-
-// storedAs describes the encoding of a value, given the hash of its type.
-func storedAs(hash uint32) string {
-	if hash == 0 {
-		return "JSON"
-	}
-	return typeNamed(hash)
 }

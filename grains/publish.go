@@ -54,7 +54,8 @@ func openEntry(q *command) (*command, *storev1.FeedMessage, error) {
 	if err := entry.UnmarshalVTUnsafe(q.GetRequest()); err != nil {
 		return nil, nil, failure.Wrap(err, failure.InvalidField, "the message is not a valid entry of a feed: %v", err)
 	}
-	inner.Kind, inner.Key, inner.Method, inner.Request = q.GetKind(), q.GetKey(), entry.GetMethod(), entry.GetRequest()
+	inner.Kind, inner.Key = q.GetKind(), q.GetKey()
+	inner.Method, inner.Request = entry.GetMethod(), entry.GetRequest()
 	return inner, entry, nil
 }
 

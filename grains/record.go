@@ -26,9 +26,12 @@ func typeHash(name protoreflect.FullName) uint32 {
 	return binary.BigEndian.Uint32(sum[:])
 }
 
-// typeNamed describes the message type with the given hash, by name if the type is linked into
-// this program.
-func typeNamed(hash uint32) string {
+// storedAs describes the encoding of a value, given the hash of its type. It names a message type
+// that is linked into this program.
+func storedAs(hash uint32) string {
+	if hash == 0 {
+		return "JSON"
+	}
 	name := "another type"
 	protoregistry.GlobalTypes.RangeMessages(func(t protoreflect.MessageType) bool {
 		if typeHash(t.Descriptor().FullName()) == hash {

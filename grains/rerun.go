@@ -33,7 +33,8 @@ func (s *state) runAgain(t *kind.Turn, request proto.Message, writes bool, handl
 		return err
 	}
 	r, own := h.form.newRerun()
-	r.handle, r.writes, r.state, r.shard = handle, writes, own, t.Detached()
+	r.handle, r.writes = handle, writes
+	r.state, r.shard = own, t.Detached()
 	if err := h.copy(r.state, s); err != nil {
 		return err
 	}

@@ -180,7 +180,7 @@ type Refused[Q any] struct {
 // with the method m. The handler can, for example, refund a payment. The handler runs in a turn of
 // the sending grain, and is retried if it returns an error.
 func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, r Refused[Q]) error) Part[S] {
-	bound := newRefusal(m.to, handle, handle == nil)
+	bound := &refusal{handler: newHandler(m.to, "OnRefusal handler", handle, handle == nil)}
 	bound.code = func(s *state, t *Turn, r Refused[unsafe.Pointer]) error {
 		return handle((*S)(s.value()), t, Refused[Q]{To: r.To, ID: r.ID, Name: r.Name, In: load[Q](m.to.request, r.In), Why: r.Why})
 	}
@@ -189,21 +189,9 @@ func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, 
 
 // refusal is an OnRefusal handler, with the state, request and reply types erased.
 type refusal struct {
-	*method
+	*handler // describes the method and the function; it is never run
 
-	problems []string
-	code     func(s *state, t *Turn, r Refused[unsafe.Pointer]) error
-}
-
-// newRefusal is like newHandler, for an OnRefusal handler.
-func newRefusal(m *method, handle any, none bool) *refusal {
-	r := &refusal{method: m, problems: slices.Clone(m.problems)}
-	if none {
-		r.problems = append(r.problems, "the OnRefusal handler is nil")
-	} else if name := wrapped(handle); name != "" {
-		r.problems = append(r.problems, name)
-	}
-	return r
+	code func(s *state, t *Turn, r Refused[unsafe.Pointer]) error
 }
 
 // run runs the handler for the message q, which has come back.

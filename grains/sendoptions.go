@@ -108,7 +108,7 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			}
 		case optionTime:
 			if timed {
-				return errTwoTimes
+				return errors.New("more than one After or At option was given")
 			}
 			if at, timed = o.at, true; at.IsZero() {
 				at = t.Now().Add(max(0, o.duration))
@@ -196,5 +196,3 @@ func makePeriodic(to *kind.Message, ticks schedule.Schedule, cron bool, t AnyTur
 	to.Schedule = ticks.String()
 	return err
 }
-
-var errTwoTimes = errors.New("more than one After or At option was given")

@@ -79,7 +79,7 @@ type slowCode struct {
 
 // bindSlow binds a slow handler to a method.
 func bindSlow[S, Q, A any](m *method, handle func(*S, *SlowTurn, Q) (A, error)) *handler {
-	h := newHandler(m, handle, handle == nil)
+	h := newHandler(m, "handler", handle, handle == nil)
 	h.slow = &slowCode{
 		allocate: func() *slowCall {
 			all := new(struct {
@@ -172,10 +172,8 @@ func (c *slowCall) finish(t *kind.Turn, to proto.Message) (*state, *effects, err
 	if c.failed != nil {
 		return nil, nil, c.failed
 	}
-	if c.err != nil {
-		if err := refused(c.of, c.err); err != nil {
-			return nil, nil, err
-		}
+	if !isNil(c.err) {
+		return nil, nil, refused(c.of, c.err)
 	}
 	if a := c.of.handableReply(to); a != nil {
 		return c.state, &c.effects, a.hand(c.of.method, c.of.reply.clone(c.out, a.room))

@@ -80,8 +80,8 @@ type more struct {
 	// size is the size of the encoded state when the state was last encoded or decoded, plus an
 	// upper bound on the growth since then.
 	size int32
-	// This field is true if the whole value is known to survive encoding and decoding. A turn then
-	// checks only the parts that it changed.
+	// checked is true if the whole value is known to survive encoding and decoding. A turn then
+	// checks only the fields that it changed.
 	checked bool
 	// large is true if the size exceeded largeState when it was last measured.
 	large bool
@@ -221,7 +221,7 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return false, failure.New(failure.InvalidField, "%s changes the grain; call it with GrainService.Write", method)
 	case method == handles.GrainDelete:
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
-	case isInboxMethod(method):
+	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits:
 		return false, kind.ErrMail
 	default:
 		return false, s.sharedState.unknownMethod(request)
@@ -331,10 +331,6 @@ func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (c
 // have an idempotency key.
 func isBuiltInWrite(method string) bool {
 	return method == handles.GrainRetry || method == handles.GrainDrop || method == handles.GrainDelete
-}
-
-func isInboxMethod(method string) bool {
-	return method == handles.GrainMessages || method == handles.GrainRetry || method == handles.GrainDrop || method == kind.MethodWaits
 }
 
 // show replies with the state as JSON. An unreadable state is shown in its stored form.

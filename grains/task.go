@@ -167,7 +167,7 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 // does not run again.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
-	bound := &boundTask{handler: newHandler(m, done, run == nil || done == nil)}
+	bound := &boundTask{handler: newHandler(m, "handler", done, run == nil || done == nil)}
 	bound.attempt = func(t *TaskTurn, in unsafe.Pointer) (unsafe.Pointer, error) {
 		out, err := run(t, load[Q](m.request, in))
 		if !isNil(err) {

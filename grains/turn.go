@@ -50,7 +50,7 @@ type Turn struct {
 	View
 	effects
 
-	// The field lent is a message that handlers reuse, and lentType describes it; see method.decode.
+	// lent is a message that handlers reuse, and lentType describes it; see method.decode.
 	lent     unsafe.Pointer
 	lentType *plan.Plan
 
@@ -86,8 +86,7 @@ type effects struct {
 	sent     []kind.Message
 	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
-	// If the turn is a SlowTurn, the mutex in the field shared guards the field id and all fields
-	// below the field seq. For an ordinary turn, the field shared is nil.
+	// shared guards id and the fields below seq in a SlowTurn. It is nil in an ordinary turn.
 	shared *sync.Mutex
 }
 
@@ -116,10 +115,12 @@ func (e *effects) fail(err error) {
 
 // begin clears the effects of the previous turn.
 func (e *effects) begin(t *kind.Turn, stored string) {
-	e.stored, e.identity, e.due, e.seq = stored, t.Identity, t.Due, t.Seq
+	e.stored, e.identity = stored, t.Identity
+	e.due, e.seq = t.Due, t.Seq
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
-		e.id, e.deleted, e.wrong, e.sent, e.bytes = "", false, nil, e.sent[:0], 0
+		e.id, e.deleted, e.wrong = "", false, nil
+		e.sent, e.bytes = e.sent[:0], 0
 	}
 }
 
@@ -186,7 +187,8 @@ func (m *machine) face(t *kind.Turn) *Turn {
 
 // enter prepares the Turn seen for a handler of the kind.
 func (m *machine) enter(seen *Turn, t *kind.Turn) {
-	seen.of, seen.key, seen.turn, seen.info = string(m.name), t.Key(), t, t.Info
+	seen.of, seen.key = string(m.name), t.Key()
+	seen.turn, seen.info = t, t.Info
 	if t.Message {
 		seen.from = t.From
 	} else if seen.from.Kind != "" {
@@ -195,7 +197,8 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	seen.effects.begin(t, string(m.stored))
 	a := &seen.access
 	a.accessSlices = &seen.slices
-	a.entries, a.kept, a.cold, a.failed = t.Entries, m.collections, t.Cold, nil
+	a.entries, a.kept = t.Entries, m.collections
+	a.cold, a.failed = t.Cold, nil
 }
 
 // begin and end bracket a call to a handler. If the handler does not return in time, the shard

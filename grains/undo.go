@@ -11,7 +11,7 @@ import (
 )
 
 // A turn that may change a state first takes a snapshot of that state. The snapshot is used to
-// roll back the turn, and to find the parts that the turn changed so that only those parts need
+// roll back the turn, and to find the fields that the turn changed so that only those fields need
 // checking. The state is not encoded until the commit.
 
 // sharedState holds the data that all states of a kind in one shard share. States that have not
@@ -118,8 +118,7 @@ func (s *state) Detach() kind.State {
 // An unreadable state is never stored, so the grain's record is left unchanged.
 func (s *state) loseIf(err error) {
 	if err != nil {
-		s.clear()
-		s.more = &more{rare: &rare{unreadable: fmt.Errorf("a turn could not be undone, because the state has %w", err)}}
+		s.seal(nil, fmt.Errorf("a turn could not be undone, because the state has %w", err))
 	}
 }
 
@@ -202,7 +201,7 @@ func (s *state) grow(t *kind.Turn, growth int) error {
 	}
 	m, size := s.more, int(s.more.size)+growth
 	m.checked = true
-	if size <= largeState || m.large && size <= MaxStateBytes {
+	if size <= largeState || (m.large && size <= MaxStateBytes) {
 		if m.size = int32(size); !s.rare().unknown.Nested() {
 			return nil
 		}

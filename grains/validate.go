@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// problemsOf returns a validation error for each part of a type that its encoding would lose.
+// problemsOf returns a validation error for everything in a type that its encoding would lose.
 // problemsOf does not ask a message for its name, because methods are declared during package
 // initialization, when the name may not be available yet.
 func problemsOf(t reflect.Type) []string {
@@ -29,7 +29,7 @@ func fieldsBesideMessage(t reflect.Type) (problems []string) {
 	}
 	message := plan.EmbeddedMessage(t)
 	for _, f := range message.Beside(t) {
-		if of := f.Type(); of.Kind() == reflect.Func || of.Kind() == reflect.Chan || of.PkgPath() == "sync" && of.Name() != "Map" {
+		if of := f.Type(); of.Kind() == reflect.Func || of.Kind() == reflect.Chan || (of.PkgPath() == "sync" && of.Name() != "Map") {
 			continue // the field holds no data
 		}
 		problems = append(problems, fmt.Sprintf(`%v.%s would be lost, because only the embedded protobuf message %s is encoded; move the field into the message, or tag it json:"-"`, t, f, message))
@@ -80,7 +80,7 @@ func validateType(t reflect.Type, name string, seen []reflect.Type, report func(
 		}
 		return
 	}
-	if t.Kind() != reflect.Interface && t.Implements(aMessage) || reflect.PointerTo(t).Implements(aMessage) {
+	if (t.Kind() != reflect.Interface && t.Implements(aMessage)) || reflect.PointerTo(t).Implements(aMessage) {
 		report(fmt.Sprintf("%s is a protobuf message inside a plain Go type and cannot be encoded as JSON; store its fields instead, or make the outer type a message", name))
 		return
 	}

@@ -201,7 +201,7 @@ func (f *valueForm) read(e kind.Entry) (unsafe.Pointer, error) {
 // returns the time at which the value was appended. The value may share memory with the record.
 func (f *valueForm) recode(record []byte, as encoding) (_ []byte, at int64, err error) {
 	e, err := kind.ParseEntry(record)
-	if err != nil || e.Version == f.version && e.Type == f.hash() && as == f.coder.own() {
+	if err != nil || (e.Version == f.version && e.Type == f.hash() && as == f.coder.own()) {
 		return e.Value, e.Time, err
 	}
 	value, err := f.read(e)
@@ -214,7 +214,7 @@ func (f *valueForm) recode(record []byte, as encoding) (_ []byte, at int64, err 
 // plainType returns the value type, or nil if that type is a protobuf message or the given version
 // is not the current one. Version 0 stands for the current version.
 func (f *valueForm) plainType(version uint32) reflect.Type {
-	if f.coder.message || version != 0 && version != f.version {
+	if f.coder.message || (version != 0 && version != f.version) {
 		return nil
 	}
 	return f.coder.goType

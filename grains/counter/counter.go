@@ -40,23 +40,19 @@ func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error
 		*c = counter{} // a nil command means that the counter's TTL has passed
 		return true, nil
 	case *quernv1.CounterServiceAddRequest:
-		return answer(reply, q, c.add)
+		return kind.Run(c, t, q, reply, (*counter).add)
 	case *quernv1.CounterServiceGetRequest:
-		return answer(reply, q, func(_ *quernv1.CounterServiceGetRequest, a *quernv1.CounterServiceGetResponse) (bool, error) {
-			return c.get(t, a)
-		})
+		return kind.Run(c, t, q, reply, (*counter).get)
 	case *quernv1.CounterServiceSetRequest:
-		return answer(reply, q, c.set)
+		return kind.Run(c, t, q, reply, (*counter).set)
 	case *quernv1.CounterServiceGetAndSetRequest:
-		return answer(reply, q, c.getAndSet)
+		return kind.Run(c, t, q, reply, (*counter).getAndSet)
 	case *quernv1.CounterServiceCompareAndSetRequest:
-		return answer(reply, q, c.compareAndSet)
+		return kind.Run(c, t, q, reply, (*counter).compareAndSet)
 	case *quernv1.CounterServiceResetRequest:
-		return answer(reply, q, c.reset)
+		return kind.Run(c, t, q, reply, (*counter).reset)
 	case *quernv1.CounterServiceExpireRequest:
-		return answer(reply, q, func(q *quernv1.CounterServiceExpireRequest, a *quernv1.CounterServiceExpireResponse) (bool, error) {
-			return c.expire(t, q, a)
-		})
+		return kind.Run(c, t, q, reply, (*counter).expire)
 	case *kind.Import:
 		return c.applyImport(t, q)
 	default:
@@ -64,17 +60,7 @@ func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error
 	}
 }
 
-// answer converts the reply to its concrete type, and calls the given method with the converted
-// reply.
-func answer[Q any, A proto.Message](reply proto.Message, q Q, method func(Q, A) (bool, error)) (bool, error) {
-	a, ok := reply.(A)
-	if !ok {
-		return false, failure.New(failure.UnknownMethod, "wrong reply type %T for command %T", reply, q)
-	}
-	return method(q, a)
-}
-
-func (c *counter) add(q *quernv1.CounterServiceAddRequest, a *quernv1.CounterServiceAddResponse) (bool, error) {
+func (c *counter) add(_ *kind.Turn, q *quernv1.CounterServiceAddRequest, a *quernv1.CounterServiceAddResponse) (bool, error) {
 	delta, low, high := int64(1), int64(math.MinInt64), int64(math.MaxInt64)
 	if q.Delta != nil {
 		delta = *q.Delta
@@ -90,11 +76,11 @@ func (c *counter) add(q *quernv1.CounterServiceAddRequest, a *quernv1.CounterSer
 	}
 	sum, fits := addInt64(c.value, delta)
 	switch {
-	case fits && low <= sum && sum <= high || delta == 0:
+	case fits && low <= sum && sum <= high, delta == 0:
 	case q.GetSaturate():
 		sum = saturate(c.value, delta, low, high)
 	case !fits:
-		return false, overflow(c.value, delta)
+		return false, failure.New(failure.Overflow, "%d %+d overflows a 64-bit integer", c.value, delta)
 	default:
 		return false, failure.New(failure.Limit, "%d %+d would be outside the range %d to %d", c.value, delta, low, high)
 	}
@@ -102,10 +88,6 @@ func (c *counter) add(q *quernv1.CounterServiceAddRequest, a *quernv1.CounterSer
 	c.value = sum
 	a.Value, a.Applied = sum, applied
 	return applied != 0, nil
-}
-
-func overflow(value, delta int64) error {
-	return failure.New(failure.Overflow, "%d %+d overflows a 64-bit integer", value, delta)
 }
 
 // addInt64 returns a+b and reports whether the sum fits in an int64. A two's complement addition
@@ -138,7 +120,7 @@ func saturate(value, delta, low, high int64) int64 {
 	return min(sum, value)
 }
 
-func (c *counter) get(t *kind.Turn, a *quernv1.CounterServiceGetResponse) (bool, error) {
+func (c *counter) get(t *kind.Turn, _ *quernv1.CounterServiceGetRequest, a *quernv1.CounterServiceGetResponse) (bool, error) {
 	a.Value = c.value
 	if c.expires != 0 {
 		a.Ttl = kind.Duration(c.expires - t.Now())
@@ -152,17 +134,17 @@ func (c *counter) replace(by counter) (changed bool) {
 	return changed
 }
 
-func (c *counter) set(q *quernv1.CounterServiceSetRequest, a *quernv1.CounterServiceSetResponse) (bool, error) {
+func (c *counter) set(_ *kind.Turn, q *quernv1.CounterServiceSetRequest, a *quernv1.CounterServiceSetResponse) (bool, error) {
 	a.Value, a.Applied = q.GetValue(), q.GetValue()-c.value
 	return c.replace(counter{value: q.GetValue()}), nil
 }
 
-func (c *counter) getAndSet(q *quernv1.CounterServiceGetAndSetRequest, a *quernv1.CounterServiceGetAndSetResponse) (bool, error) {
+func (c *counter) getAndSet(_ *kind.Turn, q *quernv1.CounterServiceGetAndSetRequest, a *quernv1.CounterServiceGetAndSetResponse) (bool, error) {
 	a.Value, a.Previous = q.GetValue(), c.value
 	return c.replace(counter{value: q.GetValue()}), nil
 }
 
-func (c *counter) compareAndSet(q *quernv1.CounterServiceCompareAndSetRequest, a *quernv1.CounterServiceCompareAndSetResponse) (bool, error) {
+func (c *counter) compareAndSet(_ *kind.Turn, q *quernv1.CounterServiceCompareAndSetRequest, a *quernv1.CounterServiceCompareAndSetResponse) (bool, error) {
 	if c.value != q.GetExpected() {
 		a.Value, a.Swapped = c.value, false
 		return false, nil
@@ -171,7 +153,7 @@ func (c *counter) compareAndSet(q *quernv1.CounterServiceCompareAndSetRequest, a
 	return c.replace(counter{value: q.GetValue(), expires: c.expires}), nil
 }
 
-func (c *counter) reset(_ *quernv1.CounterServiceResetRequest, a *quernv1.CounterServiceResetResponse) (bool, error) {
+func (c *counter) reset(_ *kind.Turn, _ *quernv1.CounterServiceResetRequest, a *quernv1.CounterServiceResetResponse) (bool, error) {
 	a.Previous = c.value
 	return c.replace(counter{}), nil
 }
@@ -224,15 +206,8 @@ const (
 
 // Append implements kind.State.
 func (c *counter) Append(b []byte) ([]byte, error) {
-	if c.value != 0 {
-		b = protowire.AppendTag(b, counterValue, protowire.VarintType)
-		b = protowire.AppendVarint(b, protowire.EncodeZigZag(c.value))
-	}
-	if c.expires != 0 {
-		b = protowire.AppendTag(b, counterExpires, protowire.VarintType)
-		b = protowire.AppendVarint(b, uint64(c.expires))
-	}
-	return b, nil
+	b = kind.AppendUint(b, counterValue, protowire.EncodeZigZag(c.value))
+	return kind.AppendUint(b, counterExpires, uint64(c.expires)), nil
 }
 
 var errCounterRecord = errors.New("grains: malformed counter record")
@@ -240,31 +215,16 @@ var errCounterRecord = errors.New("grains: malformed counter record")
 // Decode implements kind.State. It skips fields that a later release has added.
 func (c *counter) Decode(record []byte) error {
 	var next counter
-	for len(record) > 0 {
-		field, wire, n := protowire.ConsumeTag(record)
-		if n < 0 || !field.IsValid() {
-			return errCounterRecord
-		}
-		record = record[n:]
-		if wire != protowire.VarintType || field != counterValue && field != counterExpires {
-			if n = protowire.ConsumeFieldValue(field, wire, record); n < 0 {
-				return errCounterRecord
-			}
-			record = record[n:]
-			continue
-		}
-		v, n := protowire.ConsumeVarint(record)
-		if n < 0 {
-			return errCounterRecord
-		}
-		record = record[n:]
-		if field == counterValue {
+	ok := kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {
+		switch {
+		case field == counterValue && b == nil:
 			next.value = protowire.DecodeZigZag(v)
-		} else {
+		case field == counterExpires && b == nil:
 			next.expires = int64(v)
 		}
-	}
-	if next.expires < 0 {
+		return true
+	})
+	if !ok || next.expires < 0 {
 		return errCounterRecord
 	}
 	*c = next

@@ -98,11 +98,10 @@ type state struct {
 	grain
 
 	of *watched
-	// This field is the state at the end of the last turn, before state.reload replaced the state.
-	// The field is nil if the state was not reloaded.
+	// changed is the state at the end of the last turn, before state.reload replaced the state.
+	// It is nil if the state was not reloaded.
 	changed grain
-	// The field named "before" is the state's JSON from before the current write, and the field
-	// call describes that write.
+	// before is the state's JSON from before the current write, and call describes that write.
 	before []byte
 	call   string
 }
@@ -197,7 +196,7 @@ type watchedRead struct {
 	before []byte
 }
 
-// This type runs a slow handler twice, each time on its own copies of the state and the request,
+// twice runs a slow handler twice, each time on its own copies of the state and the request,
 // and discards the first result. Running twice simulates a power failure after the first run has
 // finished but before its result is durable.
 type twice struct {

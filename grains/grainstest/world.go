@@ -72,7 +72,7 @@ import (
 type World struct {
 	tb   testing.TB
 	node *node.Simulated
-	// These fields are set only in the views that As and Intercepted return.
+	// caller and interceptors are set only in the views that As and Intercepted return.
 	caller       grains.Caller
 	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
 }

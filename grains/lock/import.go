@@ -38,11 +38,9 @@ func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 // if each holder and waiter of l also appears in that lock, either as a waiter or as a holder with
 // the same token.
 func (l *lock) follows(other *lock) bool {
-	for _, list := range [...]*entryList{&l.holders, &l.queue} {
-		for e := list.first; e != nil; e = e.next {
-			if o := other.find(e.owner); o == nil || o.token != 0 && o.token != e.token {
-				return false
-			}
+	for _, e := range l.deadlines {
+		if o := other.find(e.owner); o == nil || (o.token != 0 && o.token != e.token) {
+			return false
 		}
 	}
 	return true

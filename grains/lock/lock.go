@@ -251,7 +251,8 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 		return false, nil
 	}
 	l.touch(e)
-	changed = l.lease(e, w.ttl)
+	changed = e.ttl != w.ttl
+	e.ttl = w.ttl
 	e.away = false
 	l.setDue(e, t.Now()+w.wait)
 	return changed, t.Park(w.owner)
@@ -260,16 +261,10 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 // confirm marks an entry as held and starts or restarts the entry's lease.
 func (l *lock) confirm(t *kind.Turn, e *lockEntry, ttl int64) (changed bool) {
 	l.touch(e)
-	changed = l.lease(e, ttl) || e.state != held
+	changed = e.ttl != ttl || e.state != held
+	e.ttl = ttl
 	e.state, e.away = held, false
 	l.setDue(e, t.Now()+ttl)
-	return changed
-}
-
-// lease sets an entry's TTL.
-func (l *lock) lease(e *lockEntry, ttl int64) (changed bool) {
-	changed = e.ttl != ttl
-	e.ttl = ttl
 	return changed
 }
 
@@ -306,7 +301,7 @@ func (l *lock) release(t *kind.Turn, q *quernv1.LockServiceReleaseRequest, a *qu
 	var e *lockEntry
 	switch token, owner := q.GetToken(), q.GetOwner(); {
 	case token != 0:
-		if e = l.findToken(token); e == nil || owner != "" && owner != e.owner {
+		if e = l.findToken(token); e == nil || (owner != "" && owner != e.owner) {
 			return false, notHolder(token)
 		}
 	case owner == "":
@@ -329,7 +324,7 @@ func (l *lock) forceRelease(t *kind.Turn, q *quernv1.LockServiceForceReleaseRequ
 	}
 	t.Warn("lock released by force", q.GetReason())
 	a.Released = l.holders.n
-	a.Holders = l.listHolders(t.Now())
+	a.Holders = l.listHolders(t.Now(), maxListed)
 	for e := l.holders.first; e != nil; e = l.holders.first {
 		l.remove(&l.holders, e)
 	}
@@ -339,35 +334,31 @@ func (l *lock) forceRelease(t *kind.Turn, q *quernv1.LockServiceForceReleaseRequ
 }
 
 func (l *lock) get(t *kind.Turn, _ *quernv1.LockServiceGetRequest, a *quernv1.LockServiceGetResponse) (bool, error) {
-	a.Held, a.Permits, a.Holds, a.Waiters = l.holders.n > 0, l.permits, l.holders.n, l.queue.n
-	a.Holders = l.listHolders(t.Now())
+	a.Held, a.Permits = l.holders.n > 0, l.permits
+	a.Holds, a.Waiters = l.holders.n, l.queue.n
+	a.Holders = l.listHolders(t.Now(), maxListed)
 	for e := l.queue.first; e != nil && len(a.GetQueue()) < maxListed; e = e.next {
 		a.Queue = append(a.Queue, &quernv1.LockWaiter{Owner: e.owner, Shared: e.shared, Away: e.away})
 	}
 	return false, nil
 }
 
-func (l *lock) listHolders(now int64) (list []*quernv1.LockHolder) {
-	for e := l.holders.first; e != nil && len(list) < maxListed; e = e.next {
-		remaining := e.due - now
-		if e.state == granted {
-			remaining = e.ttl // the lease starts when the grant is confirmed
+// listHolders returns up to limit holders, as they appear in replies and events.
+func (l *lock) listHolders(now int64, limit int) (list []*quernv1.LockHolder) {
+	for e := l.holders.first; e != nil && len(list) < limit; e = e.next {
+		remaining := max(0, e.due-now)
+		if e.state == granted || l.reloaded {
+			remaining = e.ttl // the lease starts when the grant is confirmed, or with the first turn after a reload
 		}
-		list = append(list, e.describe(remaining, now))
+		h := &quernv1.LockHolder{
+			Owner: e.owner, Token: e.token, Shared: e.shared, Ttl: kind.Duration(remaining), Unconfirmed: e.state == granted,
+		}
+		if e.since != 0 {
+			h.HeldFor = kind.Duration(max(0, now-e.since))
+		}
+		list = append(list, h)
 	}
 	return list
-}
-
-// describe returns a holder as it appears in replies. The argument "remaining" is the time left on
-// the holder's lease, in milliseconds.
-func (e *lockEntry) describe(remaining, now int64) *quernv1.LockHolder {
-	h := &quernv1.LockHolder{
-		Owner: e.owner, Token: e.token, Shared: e.shared, Ttl: kind.Duration(max(0, remaining)), Unconfirmed: e.state == granted,
-	}
-	if e.since != 0 {
-		h.HeldFor = kind.Duration(max(0, now-e.since))
-	}
-	return h
 }
 
 // Cancel implements kind.Canceler.

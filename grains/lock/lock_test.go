@@ -248,11 +248,6 @@ func TestLockCodecIsTheSchemas(t *testing.T) {
 		if got, err := l.Append(nil); err != nil || !bytes.Equal(got, record) {
 			t.Errorf("%v: got %x, %v; want %x", state, got, err, record)
 		}
-		copied := lock.Kind{}.New()
-		copied.Assign(l)
-		if got, err := copied.Append(nil); err != nil || !bytes.Equal(got, record) || copied.Due() != l.Due() {
-			t.Errorf("assigned: got %x, %v; want %x", got, err, record)
-		}
 	}
 }
 

@@ -18,11 +18,11 @@ import (
 //     entry.
 type lock struct {
 	lockCore
-	// The fields deadlines and lookup are derived from the lists. The field lookup is nil while
+	// deadlines and lookup each hold all entries of both lists. However, lookup is nil while
 	// there are few entries, because a linear search is then faster than a map.
 	deadlines dueHeap
 	lookup    *lockIndex
-	log       *lockLog   // undo log of the current turn; nil if the shard undoes turns with Assign
+	log       *lockLog   // undo log of the current turn; nil until Begin is called
 	spare     *lockEntry // a removed entry, reused for the next owner
 }
 
@@ -76,12 +76,7 @@ func (l *lock) find(owner string) *lockEntry {
 	if l.lookup != nil {
 		return l.lookup.owners[owner]
 	}
-	for e := l.holders.first; e != nil; e = e.next {
-		if e.owner == owner {
-			return e
-		}
-	}
-	for e := l.queue.first; e != nil; e = e.next {
+	for _, e := range l.deadlines {
 		if e.owner == owner {
 			return e
 		}
@@ -139,12 +134,10 @@ func (l *lock) add(to *entryList, w acquireArgs, state entryState, due int64) *l
 // index builds the maps from owners and tokens to entries.
 func (l *lock) index() {
 	l.lookup = &lockIndex{make(map[string]*lockEntry), make(map[uint64]*lockEntry)}
-	for _, list := range [...]*entryList{&l.holders, &l.queue} {
-		for e := list.first; e != nil; e = e.next {
-			l.lookup.owners[e.owner] = e
-			if e.token != 0 {
-				l.lookup.tokens[e.token] = e
-			}
+	for _, e := range l.deadlines {
+		l.lookup.owners[e.owner] = e
+		if e.token != 0 {
+			l.lookup.tokens[e.token] = e
 		}
 	}
 }
@@ -209,11 +202,7 @@ func (l *lock) remove(from *entryList, e *lockEntry) {
 
 // leave removes an entry in any state, and wakes the entry's parked call, if any.
 func (l *lock) leave(t *kind.Turn, e *lockEntry) {
-	if e.state == held {
-		l.remove(&l.holders, e)
-		return
-	}
-	if !e.away {
+	if e.state != held && !e.away {
 		t.Wake(e.owner)
 	}
 	if e.state == queued {
@@ -258,14 +247,11 @@ func (l *lock) start(now int64) {
 		return
 	}
 	l.reloaded = false
-	for e := l.holders.first; e != nil; e = e.next {
+	for _, e := range l.deadlines {
 		e.due = now + e.ttl
-		if e.state == granted {
+		if e.state != held {
 			e.away, e.due = true, now+min(e.ttl, gracePeriod)
 		}
-	}
-	for e := l.queue.first; e != nil; e = e.next {
-		e.away, e.due = true, now+min(e.ttl, gracePeriod)
 	}
 	heap.Init(&l.deadlines)
 	if l.log != nil {
@@ -305,7 +291,7 @@ func (h *dueHeap) Len() int { return len(*h) }
 // the waiter still gets the lock.
 func (h *dueHeap) Less(i, j int) bool {
 	a, b := (*h)[i], (*h)[j]
-	return a.due < b.due || a.due == b.due && a.token != 0 && b.token == 0
+	return a.due < b.due || (a.due == b.due && a.token != 0 && b.token == 0)
 }
 
 // Swap implements heap.Interface.

@@ -56,7 +56,7 @@ func (l *lock) touch(e *lockEntry) {
 // Undo implements kind.Undoer. A refusal changes nothing, so Undo has work to do only after a
 // panic, and can afford to rebuild the heap and the index.
 func (l *lock) Undo() {
-	if l.log == nil || len(l.log.entries) == 0 && l.lockCore == l.log.core {
+	if l.log == nil || (len(l.log.entries) == 0 && l.lockCore == l.log.core) {
 		return
 	}
 	for _, saved := range slices.Backward(l.log.entries) {
@@ -82,35 +82,8 @@ func (l *lock) rebuild() {
 	}
 }
 
-// Assign implements kind.State. It copies every entry, which is why the shard uses Begin and Undo
-// instead.
-func (l *lock) Assign(from kind.State) {
-	other, ok := from.(*lock)
-	if !ok || other == l {
-		return
-	}
-	next := lock{lockCore: other.lockCore, log: l.log}
-	next.holders, next.queue = entryList{}, entryList{}
-	for e := other.holders.first; e != nil; e = e.next {
-		next.holders.append(*e)
-	}
-	for e := other.queue.first; e != nil; e = e.next {
-		next.queue.append(*e)
-	}
-	*l = next
-	l.rebuild()
-}
-
-func (to *entryList) append(e lockEntry) {
-	e.prev, e.next = to.last, nil
-	if to.last == nil {
-		to.first = &e
-	} else {
-		to.last.next = &e
-	}
-	to.last = &e
-	to.n++
-}
+// Assign implements kind.State. It does nothing, because the shard rolls back a lock with Undo.
+func (l *lock) Assign(kind.State) {}
 
 // Field numbers of quern.store.v1.LockState, LockHolderState and LockWaiterState. The codec is
 // written by hand for speed, because a queue can be long. A test compares the codec with the
@@ -197,7 +170,7 @@ var errLockRecord = errors.New("grains: malformed lock record")
 
 // Decode implements kind.State. It skips fields that a later release has added.
 func (l *lock) Decode(record []byte) error {
-	next := lock{log: l.log}
+	var next lock
 	ok := kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {
 		switch {
 		case field == lockPermits && b == nil && v <= grains.MaxLockHolders:
@@ -216,7 +189,7 @@ func (l *lock) Decode(record []byte) error {
 	if !ok || !next.valid() {
 		return errLockRecord
 	}
-	next.reloaded = next.Pinned()
+	next.reloaded, next.log = next.Pinned(), l.log
 	*l = next
 	l.rebuild()
 	return nil
@@ -246,7 +219,7 @@ func (l *lock) decodeEntry(to *entryList, record []byte) bool {
 		case holder && field == holderSince && b == nil:
 			e.since = int64(v)
 		default:
-			return field > holderSince || !holder && field > waiterShared
+			return field > holderSince || (!holder && field > waiterShared)
 		}
 		return true
 	})
@@ -254,7 +227,7 @@ func (l *lock) decodeEntry(to *entryList, record []byte) bool {
 		return false
 	}
 	l.bytes += len(e.owner) + entryBytes
-	to.append(e)
+	l.link(to, &e)
 	return true
 }
 

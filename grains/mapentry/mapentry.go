@@ -28,7 +28,7 @@ func (Kind) New() kind.State { return &entry{} }
 // entry is the state of one map entry. The version is 0 if and only if the entry does not exist,
 // and then all other fields are zero too.
 type entry struct {
-	// The slice in the field value is replaced on each change and never modified in place, because
+	// value is replaced on each change and never modified in place, because
 	// replies and the undo copy of the state share the slice.
 	value   []byte
 	version uint64

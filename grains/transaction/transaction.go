@@ -3,6 +3,8 @@
 package transaction
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
@@ -115,10 +117,7 @@ type write interface {
 
 // write adds a step that can change a state.
 func (c *composition) write(kindName string, q write, reply proto.Message) {
-	guard := guardOf(q.GetGuard())
-	if guard == nil {
-		guard = c.guard
-	}
+	guard := cmp.Or(guardOf(q.GetGuard()), c.guard)
 	c.once = c.once || q.GetIdempotencyKey() != ""
 	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), Guard: guard, Command: q, Reply: reply})
 }
