@@ -53,6 +53,8 @@ var layers = map[string][]string{
 	"internal/access":        {"messages", "handles"},
 	"internal/transfer":      {"messages", "handles"},
 	"internal/keyfile":       {"messages", "handles"},
+
+	"internal/test/rig/faultstore": {"storage"},
 }
 
 // This variable lists the directories that any code may import, except the code in messages/.
@@ -72,7 +74,7 @@ var confined = []struct {
 	{"bench/peers", nil, "it links the test rigs"},
 	{"storage/storagetest", nil, "it is only for tests"},
 	{"storage/embedded", []string{"internal/node", "storage/replicated"}, "other code must use the storage.Store interface"},
-	{"storage/memory", []string{"internal/node"}, "other code must use the storage.Store interface"},
+	{"storage/memory", []string{"internal/node", "internal/test/rig/faultstore"}, "other code must use the storage.Store interface"},
 	{"storage/postgres", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"storage/replicated", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"grains/grainstest", nil, "it is only for tests"},
