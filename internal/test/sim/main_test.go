@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"runtime"
-	"runtime/debug"
 	"runtime/pprof"
 	"strings"
 	"testing"
@@ -18,9 +17,6 @@ import (
 
 // runLimit is the simulated time after which a run is considered hung.
 const runLimit = time.Hour
-
-// gcPercent trades memory for CPU time.
-const gcPercent = 400
 
 // A path is something that only some plans can make happen.
 type path string
@@ -92,7 +88,6 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 		p.processors = 1
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
-	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 	defer abandonBubble()
 
 	present := time.Now().Add(time.Minute)
@@ -115,7 +110,8 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 }
 
 // abandonBubble must be deferred. It recovers the panic with which synctest reports leftover goroutines,
-// such as those of crashed nodes. They never run again, because their bubble's clock has stopped.
+// such as those of crashed nodes. They never run again, because their bubble's clock has stopped, but
+// they keep about 50 MB in use.
 func abandonBubble() {
 	if reason := recover(); reason != nil && !strings.Contains(fmt.Sprint(reason), "main bubble goroutine has exited") {
 		panic(reason)
