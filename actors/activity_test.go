@@ -56,43 +56,46 @@ func batchAdder(queued bool) func(t *testing.T, r *rig) func(keys []string) erro
 // reported as hot.
 func TestHotKeys(t *testing.T) {
 	t.Parallel()
-	const rounds, size, cold = 20_000, 8, 3000
+	const rounds, size, cold = 4000, 8, 3000
 	for _, way := range adders {
 		t.Run(way.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, memory.New(1))
-			for i := range cold { // load the keys, because batches skip grains that are not resident
-				if _, err := r.counter("cold-"+strconv.Itoa(i)).Add(t.Context(), 1); err != nil {
+			synctest.Test(t, func(t *testing.T) {
+				r := newRig(t, memory.New(1))
+				for i := range cold { // load the keys, because batches skip grains that are not resident
+					if _, err := r.counter("cold-"+strconv.Itoa(i)).Add(t.Context(), 1); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if _, err := r.counter("hot").Add(t.Context(), 1); err != nil {
 					t.Fatal(err)
 				}
-			}
-			if _, err := r.counter("hot").Add(t.Context(), 1); err != nil {
-				t.Fatal(err)
-			}
-			add := way.add(t, r)
-			for i := range rounds {
-				keys := make([]string, size)
-				for j := range keys {
-					keys[j] = "cold-" + strconv.Itoa((i*size+j)%cold)
+				add := way.add(t, r)
+				for i := range rounds {
+					pass(time.Millisecond / 2) // which gives about 2,000 samples, on any machine
+					keys := make([]string, size)
+					for j := range keys {
+						keys[j] = "cold-" + strconv.Itoa((i*size+j)%cold)
+					}
+					keys[0], keys[4] = "hot", "hot"
+					if err := add(keys); err != nil {
+						t.Fatal(err)
+					}
 				}
-				keys[0], keys[4] = "hot", "hot"
-				if err := add(keys); err != nil {
-					t.Fatal(err)
+				a := r.Activity(t.Context())
+				if len(a.GetHot()) == 0 || a.GetHot()[0].GetKey() != "hot" {
+					t.Fatalf("the hot keys are %v", a.GetHot())
 				}
-			}
-			a := r.Activity(t.Context())
-			if len(a.GetHot()) == 0 || a.GetHot()[0].GetKey() != "hot" {
-				t.Fatalf("the hot keys are %v", a.GetHot())
-			}
-			if share := a.GetHot()[0].GetOperations() / a.GetOperations(); share < 0.15 || share > 0.35 {
-				t.Errorf("the share of the hot key is %.2f, want 0.25", share)
-			}
-			for _, k := range a.GetHot()[1:] {
-				// After a burst, a single sample can stand for more than 1 % of the operations.
-				if share := k.GetOperations() / a.GetOperations(); share > 0.06 {
-					t.Errorf("%s stands out with %.3f of all operations", k.GetKey(), share)
+				if share := a.GetHot()[0].GetOperations() / a.GetOperations(); share < 0.15 || share > 0.35 {
+					t.Errorf("the share of the hot key is %.2f, want 0.25", share)
 				}
-			}
+				for _, k := range a.GetHot()[1:] {
+					// After a burst, a single sample can stand for more than 1 % of the operations.
+					if share := k.GetOperations() / a.GetOperations(); share > 0.06 {
+						t.Errorf("%s stands out with %.3f of all operations", k.GetKey(), share)
+					}
+				}
+			})
 		})
 	}
 }
@@ -147,7 +150,7 @@ func TestWaits(t *testing.T) {
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, newMemory(), withProbe(probe{}))
+		r := newRig(t, memory.New(1), withProbe(probe{}))
 		began := time.Now()
 		time.Sleep(5 * time.Second)
 		for i := range 400 {

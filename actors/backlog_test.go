@@ -1,7 +1,6 @@
 package actors_test
 
 import (
-	"context"
 	"fmt"
 	"runtime"
 	"sync"
@@ -11,7 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
 
 // endTogether acquires n locks whose leases all expire one second from now. The locks' keys are
@@ -89,32 +88,25 @@ func TestLockPassesOnAheadOfABacklog(t *testing.T) {
 	})
 }
 
-// badPages is a store that fails scans that start past the beginning of a table.
-type badPages struct {
-	storage.Store
-
-	left atomic.Int32 // the number of such scans that will still fail
-}
-
-func (b *badPages) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if len(from) > 1 && b.left.Add(-1) >= 0 {
-		return errBroken
-	}
-	return b.Store.Scan(ctx, shard, from, to, yield)
-}
-
 // TestBacklogThatCannotBeRead checks that an unreadable backlog is retried only as often as the
 // sweeper runs, and that the timers run once the backlog can be read.
 func TestBacklogThatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := &badPages{Store: newFaultStore()}
+		var failing atomic.Int32 // how many more scans fail if they start past the beginning of a table
+		store := faultstore.Durable(64)
+		store.OnScan(func(scan faultstore.Scan) error {
+			if len(scan.From) > 1 && failing.Add(-1) >= 0 {
+				return errBroken
+			}
+			return scan.Do()
+		})
 		r := newRig(t, store, withLock)
 		r.endTogether(t, 1000, "{l}%d")
 		const failures = 20
-		store.left.Store(failures)
+		failing.Store(failures)
 		time.Sleep(2 * time.Second)
-		if left := store.left.Load(); left <= 0 || left == failures {
+		if left := failing.Load(); left <= 0 || left == failures {
 			t.Errorf("it was asked for %d times within a second", failures-left)
 		}
 		time.Sleep(2 * time.Second)

@@ -13,6 +13,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -256,7 +258,7 @@ func (w *batchWorld) disturb() {
 func TestBatchesAgainstAModel(t *testing.T) {
 	t.Parallel()
 	for name, open := range ways {
-		for seed := range uint64(6) {
+		for seed := range seeds.Each(t, tier.Size(2, 6)) {
 			t.Run(fmt.Sprintf("%s/%d", name, seed), func(t *testing.T) {
 				t.Parallel()
 				w := &batchWorld{

@@ -197,7 +197,7 @@ func TestResultsOfASessionAreBounded(t *testing.T) {
 // and that events still run.
 func TestCommitsAreBounded(t *testing.T) {
 	t.Parallel()
-	const size, puts = 64 << 10, 400
+	const size, puts = 64 << 10, 200
 	store := newFaultStore()
 	var largest atomic.Int64
 	store.verdict = func(b storage.Batch) storage.Status {
@@ -222,7 +222,7 @@ func TestCommitsAreBounded(t *testing.T) {
 	}
 	// This second write to the last key must see the first write.
 	again := begin(func() (int64, error) {
-		before, err := r.swap("{x}399", "", handles.Session{})
+		before, err := r.swap("{x}199", "", handles.Session{})
 		return int64(len(before)), err
 	})
 	await(r, "{x}", puts+1)

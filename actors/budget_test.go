@@ -42,8 +42,7 @@ func (r *rig) fill(t *testing.T, prefix string) {
 func TestMemoryBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := newFaultStore()
-		store.Store = memory.New(4)
+		store := newFaultStoreOf(4)
 		r := newRig(t, store, withMaps, withBudget)
 		hot := r.shardOf("{hot}")
 		r.fill(t, "{hot}")

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -17,7 +18,7 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 		epoch uint64
 		at    time.Time
 	}
-	for seed := range uint64(500) {
+	for seed := range seeds.Each(t, 500) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		now := time.Unix(1_800_000_000, 0)
 		copies := []copied{{clockEpoch(now), now}} // backups and exports

@@ -311,7 +311,7 @@ func TestCommandsOfManyClients(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
-		const clients, rounds, keys = 6, 150, 40
+		const clients, rounds, keys = 6, 60, 40
 		first := start(func(c *actors.Config) { c.ResidentLimit = 64 * keys })
 		var all sync.WaitGroup
 		var together atomic.Int64

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -33,23 +34,16 @@ func (s *witnessStore) rule(began chan int, hold chan struct{}, away bool) {
 	s.began, s.hold, s.away = began, hold, away
 }
 
-// Confirm implements storage.Witness.
-func (s *witnessStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
+func (s *witnessStore) confirm(call faultstore.Confirm) []storage.Verdict {
 	s.mu.Lock()
 	began, hold, away := s.began, s.hold, s.away
 	s.mu.Unlock()
-	verdicts := make([]storage.Verdict, len(epochs))
-	for i, e := range epochs {
-		row, err := s.Raise(ctx, []storage.Raise{{Shard: e.Shard, Epoch: 1}})
-		switch {
-		case err != nil || away:
-			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: errBroken}
-		case row[0].Epoch != e.Epoch:
-			verdicts[i] = storage.Verdict{Status: storage.Fenced, Err: errBroken}
-		}
+	verdicts := call.Do()
+	if away {
+		verdicts = call.Fail(storage.Refused)
 	}
 	if began != nil {
-		began <- len(epochs)
+		began <- len(call.Epochs)
 	}
 	if hold != nil {
 		<-hold
@@ -61,7 +55,9 @@ func (s *witnessStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch)
 func newConfirmed(tb testing.TB, change ...func(*actors.Config)) (leased, *witnessStore) {
 	tb.Helper()
 	store := &witnessStore{faultStore: newFaultStore()}
-	return newLeased(tb, store, append(change, func(c *actors.Config) { c.Witness = store })...), store
+	witness := faultstore.Witness{Store: store.Store}
+	witness.OnConfirm(store.confirm)
+	return newLeased(tb, witness, append(change, func(c *actors.Config) { c.Witness = witness })...), store
 }
 
 // TestServesOnWithoutALease lets a shard lose its lease and then gives the shard a new lease. It

@@ -13,9 +13,10 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/memory"
 )
 
 // commandOnce returns an increment with an idempotency key.
@@ -28,8 +29,7 @@ func commandOnce(key, id string) *command {
 
 // smallStore returns a store with one shard, on which simulated time passes quickly.
 func smallStore() *faultStore {
-	store := newFaultStore()
-	store.Store = memory.New(1)
+	store := newFaultStoreOf(1)
 	return store
 }
 
@@ -60,11 +60,7 @@ func (m *resultModel) add(id string) int64 {
 // slow, so that their pages are stale when they arrive.
 func TestResultsAgainstAModel(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(300)
-	if testing.Short() {
-		seeds = 24
-	}
-	for seed := range seeds {
+	for seed := range seeds.Each(t, tier.Size(12, 300)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runResultModel(t, seed) })
 		})

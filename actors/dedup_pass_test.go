@@ -34,9 +34,9 @@ func (r *rig) wantOnce(t *testing.T, id int, want int64) {
 func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const batch, each = 100, 12_000
+		const each = 12_000
 		b, sent := &batcher{rig: newRig(t, smallStore())}, 0
-		send := func(n int) (left int) {
+		send := func(n, batch int) (left int) {
 			for range n / batch {
 				all := make([]*command, batch)
 				for i := range all {
@@ -59,9 +59,11 @@ func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 			return left
 		}
 		for _, n := range []int{each, each / 4} {
-			send(batch) // builds the filter
+			for range 20 { // build the filter: each lookup adds a page, unless one is being read
+				send(1, 1)
+			}
 			before := b.Lookups()
-			if left, reads := send(n), b.Lookups()-before; left > n/100 || reads > n/100 {
+			if left, reads := send(n, 100), b.Lookups()-before; left > n/100 || reads > n/100 {
 				t.Errorf("of %d new keys, %d left their batches and %d were looked up; want at most 1%%", n, left, reads)
 			}
 			if n := b.ResultsInMemory(0); n != 0 {

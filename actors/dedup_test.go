@@ -125,7 +125,7 @@ func TestExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
-		r := newRig(t, store)
+		r := newRig(t, store, actors.SweepSeldom)
 		for _, key := range []string{"short", "long", "none"} {
 			if _, err := r.counter(key).Add(t.Context(), 5); err != nil {
 				t.Fatal(err)
@@ -194,7 +194,7 @@ func (r *rig) stopInBubble(t *testing.T) {
 func TestOnceIDUsedAgainAfterItRanOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := newFaultStore()
+		store := smallStore()
 		r := newRig(t, store, actors.SweepSeldom)
 		once := func() (int64, error) { return r.counter("a").Once("id").Add(t.Context(), 1) }
 		time.Sleep(100 * time.Millisecond)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -16,42 +17,42 @@ import (
 // shard.
 func TestReraise(t *testing.T) {
 	t.Parallel()
-	store := newFaultStore()
-	r := newRig(t, store)
-	for _, key := range []string{"mine", "theirs"} {
-		if _, err := r.counter(key).Add(t.Context(), 1); err != nil {
-			t.Fatal(err)
-		}
-	}
-	epoch := r.epoch("mine")
-	lost := make(chan struct{})
-	store.set(func(f *faultStore) {
-		f.raise = func() error {
-			select {
-			case <-lost:
-				return nil
-			default:
-				return errBroken
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		r := newRig(t, store)
+		for _, key := range []string{"mine", "theirs"} {
+			if _, err := r.counter(key).Add(t.Context(), 1); err != nil {
+				t.Fatal(err)
 			}
 		}
+		epoch := r.epoch("mine")
+		lost := make(chan struct{})
+		store.OnRaise(func(call faultstore.Raise) ([]storage.Raised, error) {
+			select {
+			case <-lost:
+				return call.Do()
+			default:
+				return nil, errBroken
+			}
+		})
+		r.RaiseEpochs(errBroken)
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if got, err := r.counter("mine").Get(ctx); failure.OutcomeOf(err) != failure.Unknown {
+			t.Errorf("while the store is lost: %d, %v", got, err)
+		}
+		theirs := []storage.Raise{{Shard: r.shardOf("theirs"), Epoch: 99, Incarnation: [16]byte{9}}}
+		if raised, err := store.Inner().Raise(t.Context(), theirs); err != nil || !raised[0].OK {
+			t.Fatal(raised, err)
+		}
+		close(lost)
+		if got, err := r.counter("mine").Get(t.Context()); got != 1 || err != nil || r.epoch("mine") != epoch+1 {
+			t.Errorf("when it is back: %d, %v, epoch %d, was %d", got, err, r.epoch("mine"), epoch)
+		}
+		if got, err := r.counter("theirs").Get(t.Context()); !errors.Is(err, failure.NotOwner) {
+			t.Errorf("a shard that another has: %d, %v", got, err)
+		}
 	})
-	r.RaiseEpochs(errBroken)
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if got, err := r.counter("mine").Get(ctx); failure.OutcomeOf(err) != failure.Unknown {
-		t.Errorf("while the store is lost: %d, %v", got, err)
-	}
-	theirs := []storage.Raise{{Shard: r.shardOf("theirs"), Epoch: 99, Incarnation: [16]byte{9}}}
-	if raised, err := store.Store.Raise(t.Context(), theirs); err != nil || !raised[0].OK {
-		t.Fatal(raised, err)
-	}
-	close(lost)
-	if got, err := r.counter("mine").Get(t.Context()); got != 1 || err != nil || r.epoch("mine") != epoch+1 {
-		t.Errorf("when it is back: %d, %v, epoch %d, was %d", got, err, r.epoch("mine"), epoch)
-	}
-	if got, err := r.counter("theirs").Get(t.Context()); !errors.Is(err, failure.NotOwner) {
-		t.Errorf("a shard that another has: %d, %v", got, err)
-	}
 }
 
 // TestStoreThatRaisesNothing checks that calls wait 5 s for the store and then fail with
@@ -61,7 +62,7 @@ func TestStoreThatRaisesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
 		r := newRig(t, store)
-		store.set(func(f *faultStore) { f.raise = func() error { return errBroken } })
+		store.OnRaise(failRaise)
 		r.RaiseEpochs(errBroken)
 		synctest.Wait()
 		for range 3 {
@@ -74,7 +75,7 @@ func TestStoreThatRaisesNothing(t *testing.T) {
 				t.Errorf("answered after %v", took)
 			}
 		}
-		store.set(func(f *faultStore) { f.raise = nil })
+		store.OnRaise(nil)
 		if got, err := r.counter("a").Add(t.Context(), 1); got != 1 || err != nil {
 			t.Errorf("when it is back: %d, %v", got, err)
 		}

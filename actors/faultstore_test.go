@@ -1,39 +1,57 @@
 package actors_test
 
 import (
-	"context"
-	"errors"
+	"math"
 	"sync"
+	"sync/atomic"
+	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/memory"
 )
 
-var errBroken = errors.New("the store is broken by the test")
+var errBroken = faultstore.ErrInjected
 
-// faultStore is a memory store that claims to be durable. A test can make it block or fail.
+// faultStore is a durable store whose faults can be changed together.
 type faultStore struct {
-	storage.Store
+	*faultstore.Store
 
-	mu      sync.Mutex
+	began   chan struct{} // receives a value when a commit starts
+	commits atomic.Int64
+
+	mu sync.Mutex
+	faults
+}
+
+type faults struct {
 	hold    chan struct{}                            // commits block until this channel is closed
 	verdict func(storage.Batch) storage.Status       // nil means Done
 	land    func(storage.Batch, storage.Status) bool // reports whether a batch that is not Done is written anyway
 	read    func(shard uint32) error
 	scan    func(shard uint32) // called after each scan
-	raise   func() error
-	began   chan struct{} // receives a value when a commit starts
-	commits int
 }
 
-func newFaultStore() *faultStore {
-	return &faultStore{Store: memory.New(64), began: make(chan struct{}, 10_000)}
-}
+func newFaultStore() *faultStore { return newFaultStoreOf(64) }
 
-func (f *faultStore) Info() storage.Info {
-	info := f.Store.Info()
-	info.Durable = true
-	return info
+func newFaultStoreOf(shards uint32) *faultStore {
+	f := &faultStore{Store: faultstore.Durable(shards), began: make(chan struct{}, math.MaxInt32)}
+	f.OnCommit(f.commit)
+	f.OnRead(func(call faultstore.Read) error {
+		if read := f.current().read; read != nil {
+			if err := read(call.Shard); err != nil {
+				return err
+			}
+		}
+		return call.Do()
+	})
+	f.OnScan(func(call faultstore.Scan) error {
+		err := call.Do()
+		if scan := f.current().scan; scan != nil {
+			scan(call.Shard)
+		}
+		return err
+	})
+	return f
 }
 
 func (f *faultStore) set(change func(*faultStore)) {
@@ -42,71 +60,37 @@ func (f *faultStore) set(change func(*faultStore)) {
 	change(f)
 }
 
-func (f *faultStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+func (f *faultStore) current() faults {
 	f.mu.Lock()
-	hold, verdict, land := f.hold, f.verdict, f.land
-	f.commits++
-	f.mu.Unlock()
+	defer f.mu.Unlock()
+	return f.faults
+}
+
+func (f *faultStore) commit(call faultstore.Commit) []storage.Verdict {
+	now := f.current()
+	f.commits.Add(1)
 	f.began <- struct{}{} // signal last, so that later changes apply to the next commit
-	if hold != nil {
-		<-hold // ignores ctx, like a disk that hangs
+	if now.hold != nil {
+		<-now.hold // ignores the context, like a disk that hangs
 	}
-	verdicts := make([]storage.Verdict, len(batches))
-	for i, b := range batches {
-		status := storage.Done
-		if verdict != nil {
-			status = verdict(b)
-		}
-		if status == storage.Done || land != nil && land(b, status) {
-			verdicts[i] = f.Store.Commit(ctx, []storage.Batch{b})[0]
-		}
-		if status != storage.Done {
-			verdicts[i] = storage.Verdict{Status: status, Err: errBroken}
-		}
+	if now.verdict == nil {
+		return call.Do()
 	}
-	return verdicts
+	return call.Decide(func(b storage.Batch) (storage.Status, bool) {
+		status := now.verdict(b)
+		return status, status == storage.Done || (now.land != nil && now.land(b, status))
+	})
 }
 
-func (f *faultStore) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
-	f.mu.Lock()
-	read := f.read
-	f.mu.Unlock()
-	if read != nil {
-		if err := read(shard); err != nil {
-			return err
+func failRaise(faultstore.Raise) ([]storage.Raised, error) { return nil, errBroken }
+
+// startClocksAhead makes the shards' clocks start ahead of the wall clock.
+func startClocksAhead(store *faultstore.Store, by time.Duration) {
+	store.OnRaise(func(call faultstore.Raise) ([]storage.Raised, error) {
+		raised, err := call.Do()
+		for i := range raised {
+			raised[i].Time = time.Now().Add(by).UnixMilli()
 		}
-	}
-	return f.Store.Read(ctx, shard, keys, found)
-}
-
-func (f *faultStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	defer f.scanned(shard)
-	return f.Store.Scan(ctx, shard, from, to, yield)
-}
-
-func (f *faultStore) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	defer f.scanned(shard)
-	return f.Store.ScanBackward(ctx, shard, from, to, yield)
-}
-
-// scanned calls the hook that follows each scan.
-func (f *faultStore) scanned(shard uint32) {
-	f.mu.Lock()
-	scan := f.scan
-	f.mu.Unlock()
-	if scan != nil {
-		scan(shard)
-	}
-}
-
-func (f *faultStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
-	f.mu.Lock()
-	raise := f.raise
-	f.mu.Unlock()
-	if raise != nil {
-		if err := raise(); err != nil {
-			return nil, err
-		}
-	}
-	return f.Store.Raise(ctx, requests)
+		return raised, err
+	})
 }

@@ -17,16 +17,24 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
 
 // lanedStore has one shard in a lane of its own, whose server can go down.
 type lanedStore struct {
-	*faultStore
+	faultstore.Witness
 
 	apart atomic.Uint32
 	down  atomic.Bool
 	back  chan struct{} // closed when the commits that hang may continue
+}
+
+func newLanedStore() *lanedStore {
+	l := &lanedStore{Witness: faultstore.Witness{Store: faultstore.Durable(64)}, back: make(chan struct{})}
+	l.OnCommit(l.commit)
+	l.OnRaise(l.raise)
+	return l
 }
 
 func (l *lanedStore) Lane(shard uint32) int {
@@ -36,18 +44,18 @@ func (l *lanedStore) Lane(shard uint32) int {
 	return 0
 }
 
-func (l *lanedStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if l.down.Load() && slices.ContainsFunc(batches, func(b storage.Batch) bool { return b.Shard == l.apart.Load() }) {
+func (l *lanedStore) commit(call faultstore.Commit) []storage.Verdict {
+	if l.down.Load() && slices.ContainsFunc(call.Batches, func(b storage.Batch) bool { return b.Shard == l.apart.Load() }) {
 		<-l.back
 	}
-	return l.faultStore.Commit(ctx, batches)
+	return call.Do()
 }
 
-func (l *lanedStore) Raise(ctx context.Context, requests []storage.Raise) (all []storage.Raised, err error) {
-	for _, q := range requests {
+func (l *lanedStore) raise(call faultstore.Raise) (all []storage.Raised, err error) {
+	for _, q := range call.Requests {
 		raised := []storage.Raised{{Err: errBroken, Unknown: true}}
 		if !l.down.Load() || q.Shard != l.apart.Load() {
-			if raised, err = l.faultStore.Raise(ctx, []storage.Raise{q}); err != nil {
+			if raised, err = l.Inner().Raise(call.Context, []storage.Raise{q}); err != nil {
 				return nil, err
 			}
 		}
@@ -61,7 +69,7 @@ func (l *lanedStore) Raise(ctx context.Context, requests []storage.Raise) (all [
 func TestLanes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := &lanedStore{faultStore: newFaultStore(), back: make(chan struct{})}
+		store := newLanedStore()
 		r := newRig(t, store)
 		add := func(key string) error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -95,19 +103,12 @@ func TestLanes(t *testing.T) {
 	})
 }
 
-// lanedWitness is a lanedStore that confirms every epoch.
-type lanedWitness struct{ *lanedStore }
-
-func (lanedWitness) Confirm(_ context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
-	return make([]storage.Verdict, len(epochs))
-}
-
 // TestServedShardDoesNotHoldUpOtherLanes checks that a node can take over a shard while it cannot raise
 // the epoch of a shard that it still serves on a server that is down.
 func TestServedShardDoesNotHoldUpOtherLanes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := lanedWitness{&lanedStore{faultStore: newFaultStore()}}
+		store := newLanedStore()
 		r := newLeased(t, store, func(c *actors.Config) { c.Witness = store })
 		r.serve(t, "down", 5, time.Hour)
 		synctest.Wait()
@@ -136,7 +137,7 @@ func TestRaiseBehindAnotherRaise(t *testing.T) {
 		ok          bool
 	}{{epoch: 7, want: 9}, {epoch: 9, want: 9, ok: true}, {epoch: 12, want: 12, ok: true}} {
 		synctest.Test(t, func(t *testing.T) {
-			store := lanedWitness{&lanedStore{faultStore: newFaultStore()}}
+			store := newLanedStore()
 			r := newLeased(t, store, func(c *actors.Config) { c.Witness = store })
 			r.serve(t, "down", 5, time.Hour)
 			synctest.Wait()
@@ -163,18 +164,16 @@ type outage bool
 func (outage) Error() string  { return "the server is down" }
 func (o outage) Logged() bool { return bool(o) }
 
-// unscannable is a store whose scans fail, except for those of the outbox, which tasks wait for.
-type unscannable struct {
-	*faultStore
-
-	err error
-}
-
-func (u unscannable) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if from[0] == record.TableOutbox {
-		return u.faultStore.Scan(ctx, shard, from, to, yield)
-	}
-	return u.err
+// unscannable returns a store whose scans fail, except for those of the outbox, which tasks wait for.
+func unscannable(err error) storage.Store {
+	store := faultstore.Durable(4)
+	store.OnScan(func(scan faultstore.Scan) error {
+		if scan.From[0] == record.TableOutbox {
+			return scan.Do()
+		}
+		return err
+	})
+	return store
 }
 
 // busyCounter is a kind that makes every shard read its task queue.
@@ -189,7 +188,7 @@ func TestOutageIsNotLoggedByShards(t *testing.T) {
 	for _, logged := range []bool{false, true} {
 		var log strings.Builder
 		synctest.Test(t, func(t *testing.T) {
-			newRig(t, unscannable{newFaultStore(), outage(logged)}, func(c *actors.Config) {
+			newRig(t, unscannable(outage(logged)), func(c *actors.Config) {
 				c.Kinds, c.Logger = []actors.Kind{busyCounter{}}, slog.New(slog.NewTextHandler(&log, nil))
 			})
 			time.Sleep(2 * time.Second)

@@ -304,9 +304,7 @@ func TestOneCommitForManyAdds(t *testing.T) {
 	close(hold)
 	wg.Wait()
 	<-first
-	store.mu.Lock()
-	defer store.mu.Unlock()
-	if store.commits != 2 {
-		t.Errorf("%d commits, want 2", store.commits)
+	if n := store.commits.Load(); n != 2 {
+		t.Errorf("%d commits, want 2", n)
 	}
 }

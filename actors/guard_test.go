@@ -1,17 +1,18 @@
 package actors_test
 
 import (
-	"context"
 	"errors"
 	"math/rand/v2"
 	"strconv"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -150,31 +151,18 @@ func TestGuardAtTheGate(t *testing.T) {
 	}
 }
 
-// laterStore makes the shards' clocks start later than they otherwise would.
-type laterStore struct {
-	storage.Store
-	by atomic.Int64 // in milliseconds
-}
-
-func (s *laterStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
-	all, err := s.Store.Raise(ctx, requests)
-	for i := range all {
-		all[i].Time = time.Now().UnixMilli() + s.by.Load()
-	}
-	return all, err
-}
-
 // TestGuardsOfAKeyAreBounded checks that the least recently used lock is forgotten, but only after
 // that lock has been unused for a week.
 func TestGuardsOfAKeyAreBounded(t *testing.T) {
 	t.Parallel()
-	store := &laterStore{Store: newFaultStore()}
+	store, ahead := faultstore.Durable(1), time.Duration(0)
 	r := newRig(t, store)
 	write := func(lock int, token uint64) error {
 		return second(r.counter("k").Guarded(under(strconv.Itoa(lock), token)).Add(t.Context(), 1))
 	}
 	fourDaysLater := func() {
-		store.by.Add((4 * 24 * time.Hour).Milliseconds())
+		ahead += 4 * 24 * time.Hour
+		startClocksAhead(store, ahead)
 		r.Crash(r.shardOf("k"))
 	}
 	for lock := range actors.GuardLimit {
@@ -218,7 +206,7 @@ func TestGuardsOfAKeyAreBounded(t *testing.T) {
 // crashes and rejected commits in between.
 func TestGuardsAgainstTwin(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(20) {
+	for seed := range seeds.Each(t, tier.Size(6, 20)) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		store := newFaultStore()
 		r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = 64 })

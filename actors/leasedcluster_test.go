@@ -19,49 +19,49 @@ import (
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// clusterStore is a store that several runtimes share. It injects delays, and reports the outcome
+// newStore returns one runtime's view of the shared store. It injects delays, and reports the outcome
 // of some commits as unknown.
-type clusterStore struct {
-	storage.Store
-
-	w *leasedCluster
+func (w *leasedCluster) newStore(shared storage.Store) faultstore.Witness {
+	store := faultstore.Witness{Store: faultstore.WrapAs(shared, w.rules.durable)}
+	store.OnCommit(func(call faultstore.Commit) []storage.Verdict { return w.onCommit(shared, call) })
+	store.OnRead(w.onRead)
+	store.OnRaise(w.onRaise)
+	store.OnConfirm(w.onConfirm)
+	return store
 }
 
-func (s *clusterStore) Info() storage.Info {
-	info := s.Store.Info()
-	info.Durable = s.w.rules.durable
-	return info
-}
-
-// Commit applies the batches between two random delays. A batch whose outcome is unknown may be
+// onCommit applies the batches between two random delays. A batch whose outcome is unknown may be
 // written much later.
-func (s *clusterStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	verdicts := make([]storage.Verdict, len(batches))
-	s.w.dawdle(20 * time.Millisecond)
-	for i, b := range batches {
-		if s.w.rules.unfenced {
-			if row, err := s.Store.Raise(ctx, []storage.Raise{{Shard: b.Shard, Epoch: 1}}); err == nil {
+func (w *leasedCluster) onCommit(shared storage.Store, call faultstore.Commit) []storage.Verdict {
+	verdicts := make([]storage.Verdict, len(call.Batches))
+	w.dawdle(20 * time.Millisecond)
+	for i, b := range call.Batches {
+		if w.rules.unfenced {
+			if row, err := shared.Raise(call.Context, []storage.Raise{{Shard: b.Shard, Epoch: 1}}); err == nil {
 				b.Epoch = row[0].Epoch
 			}
 		}
-		switch n := s.w.n(100); {
-		case n >= 6 || !s.w.rules.durable:
-			verdicts[i] = s.Store.Commit(ctx, []storage.Batch{b})[0]
+		switch n := w.n(100); {
+		case n >= 6 || !w.rules.durable:
+			verdicts[i] = call.Write(b)[0]
 		case n >= 4:
 			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: errBroken}
 		default:
 			if n >= 1 {
-				s.w.land(s.Store, b, n == 1)
+				w.land(shared, b, n == 1)
 			}
 			verdicts[i] = storage.Verdict{Status: storage.Unclear, Err: errBroken}
 		}
 	}
-	s.w.dawdle(20 * time.Millisecond)
+	w.dawdle(20 * time.Millisecond)
 	return verdicts
 }
 
@@ -83,35 +83,33 @@ func (w *leasedCluster) land(store storage.Store, b storage.Batch, late bool) {
 	})
 }
 
-func (s *clusterStore) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
-	s.w.dawdle(5 * time.Millisecond)
-	err := s.Store.Read(ctx, shard, keys, found)
-	s.w.dawdle(5 * time.Millisecond)
+func (w *leasedCluster) onRead(call faultstore.Read) error {
+	w.dawdle(5 * time.Millisecond)
+	err := call.Do()
+	w.dawdle(5 * time.Millisecond)
 	return err
 }
 
-func (s *clusterStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
-	s.w.dawdle(10 * time.Millisecond)
-	if s.w.n(10) == 0 {
+func (w *leasedCluster) onRaise(call faultstore.Raise) ([]storage.Raised, error) {
+	w.dawdle(10 * time.Millisecond)
+	if w.n(10) == 0 {
 		return nil, errBroken
 	}
-	return s.Store.Raise(ctx, requests)
+	return call.Do()
 }
 
-// Confirm implements storage.Witness.
-func (s *clusterStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
-	s.w.dawdle(10 * time.Millisecond)
-	verdicts := make([]storage.Verdict, len(epochs))
-	for i, e := range epochs {
-		row, err := s.Store.Raise(ctx, []storage.Raise{{Shard: e.Shard, Epoch: 1}})
+func (w *leasedCluster) onConfirm(call faultstore.Confirm) []storage.Verdict {
+	w.dawdle(10 * time.Millisecond)
+	verdicts := call.Do()
+	for i := range verdicts {
 		switch {
-		case err != nil || s.w.n(20) == 0:
+		case w.n(20) == 0:
 			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: errBroken}
-		case row[0].Epoch != e.Epoch && !s.w.rules.unasked:
-			verdicts[i] = storage.Verdict{Status: storage.Fenced, Err: errBroken}
+		case w.rules.unasked:
+			verdicts[i] = storage.Verdict{}
 		}
 	}
-	s.w.dawdle(10 * time.Millisecond)
+	w.dawdle(10 * time.Millisecond)
 	return verdicts
 }
 
@@ -506,7 +504,7 @@ func runLeasedCluster(t *testing.T, seed uint64, rules rules) (problem error) {
 		}
 		shared := memory.New(worldShards)
 		for i := range rules.nodes {
-			store := &clusterStore{shared, w}
+			store := w.newStore(shared)
 			cfg := actors.Config{
 				Store: store, Kinds: []actors.Kind{counter.Kind{}}, Leased: true, Clock: w.clock, Incarnation: [16]byte{byte(i + 1)},
 			}
@@ -593,7 +591,7 @@ func TestWorldsOfLeases(t *testing.T) {
 		"store alone":         {durable: true, blind: true, lapses: true, nodes: 3, lenient: true},
 		"trust alone":         {durable: true, unfenced: true, nodes: 3, uncounted: true},
 	} {
-		for seed := range uint64(8) {
+		for seed := range seeds.Each(t, tier.Size(2, 8)) {
 			t.Run(name+"/"+strconv.FormatUint(seed, 10), func(t *testing.T) {
 				t.Parallel()
 				if problem := runLeasedCluster(t, seed, rules); problem != nil {
@@ -615,7 +613,7 @@ func TestWorldsNotice(t *testing.T) {
 		"memory":   {blind: true, nodes: 2, uncounted: true},
 	} {
 		noticed := false
-		for seed := uint64(0); seed < 20 && !noticed; seed++ {
+		for seed := uint64(0); seed < 500 && !noticed; seed++ { // a seed does not determine the order of goroutines
 			noticed = runLeasedCluster(t, seed, rules) != nil
 		}
 		if !noticed {

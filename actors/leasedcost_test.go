@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -44,7 +45,7 @@ func TestOneLookPerBatch(t *testing.T) {
 // TestLeaseCostsNoAllocation checks that a call allocates no more with a lease than without a
 // lease.
 func TestLeaseCostsNoAllocation(t *testing.T) {
-	if raced {
+	if tier.Race {
 		t.Skip("counts allocations; make test runs it")
 	}
 	lone, under := newRig(t, newMemory()), newLeased(t, newMemory(), func(c *actors.Config) { c.Clock = nil })

@@ -557,31 +557,33 @@ func TestLeasedMetrics(t *testing.T) {
 // TestHeartbeatAfterTheLease checks that a watch sends no heartbeats after the lease has ended.
 func TestHeartbeatAfterTheLease(t *testing.T) {
 	t.Parallel()
-	r := newLeased(t, newFaultStore())
-	r.serve(t, "a", 5, time.Second)
-	o := r.observe(t, "a", time.Millisecond)
-	for e := range o.events {
-		if e.beat {
-			break
-		}
-	}
-	r.clock.set(time.Second)
-	select { // one heartbeat may already have been sent
-	case <-o.events:
-	case err := <-o.end:
-		o.end <- err
-	}
-	for {
-		select {
-		case <-o.events:
-			t.Fatal("a heartbeat after the lease")
-		case err := <-o.end:
-			if !errors.Is(err, failure.NotOwner) {
-				t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		r := newLeased(t, newFaultStore())
+		r.serve(t, "a", 5, time.Second)
+		o := r.observe(t, "a", time.Millisecond)
+		for e := range o.events {
+			if e.beat {
+				break
 			}
-			return
 		}
-	}
+		r.clock.set(time.Second)
+		select { // one heartbeat may already have been sent
+		case <-o.events:
+		case err := <-o.end:
+			o.end <- err
+		}
+		for {
+			select {
+			case <-o.events:
+				t.Fatal("a heartbeat after the lease")
+			case err := <-o.end:
+				if !errors.Is(err, failure.NotOwner) {
+					t.Error(err)
+				}
+				return
+			}
+		}
+	})
 }
 
 // TestTimersOutlastALapse lets timers become due while the lease is expired. It checks that the

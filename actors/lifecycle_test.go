@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 func TestStopWithoutStart(t *testing.T) {
@@ -46,9 +47,8 @@ func TestBadConfig(t *testing.T) {
 // acknowledged write and no rejected write.
 func TestStopLosesNothing(t *testing.T) {
 	t.Parallel()
-	for range 20 {
+	for range tier.Size(5, 20) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 1_000_000)
 		r := newRig(t, store)
 		var acked, unknown atomic.Int64
 		var wg sync.WaitGroup

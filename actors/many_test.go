@@ -200,7 +200,6 @@ func TestManyWithoutMemory(t *testing.T) {
 	t.Parallel()
 	const callers, rounds, keys = 8, 10, 100
 	store := newFaultStore()
-	store.began = make(chan struct{}, 1_000_000)
 	r := newRig(t, store, withMany, func(c *actors.Config) { c.ResidentLimit = 1 })
 	var all sync.WaitGroup
 	for caller := range callers {

@@ -1,21 +1,22 @@
+//go:build long
+
 package actors_test
 
 import (
 	"runtime"
 	"strconv"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestIdleCounterIsSmall checks that each of a million idle counters needs at most 150 bytes in
 // addition to its key and its state.
 func TestIdleCounterIsSmall(t *testing.T) {
 	const counters, bound, state = 1_000_000, 150, 16
-	if testing.Short() || raced {
-		t.Skip("needs a million counters; make test-long runs it")
+	if tier.Race {
+		t.Skip("the race detector changes the sizes")
 	}
 	keys := make([]string, counters)
 	for i := range keys {
@@ -45,24 +46,4 @@ func heapInUse() uint64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
-}
-
-// TestWorkersOfABurstEnd checks that the worker goroutines that a burst of work has started exit
-// at the next sweep. Nothing else limits the number of idle workers.
-func TestWorkersOfABurstEnd(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const burst = 1000
-		r, hold := newRig(t, newFaultStore()), make(chan struct{})
-		for range burst {
-			r.Schedule(func() { <-hold })
-		}
-		close(hold)
-		synctest.Wait()
-		kept := r.KeptWorkers()
-		time.Sleep(time.Second)
-		if left := r.KeptWorkers(); kept < burst || left > 0 {
-			t.Errorf("%d workers were kept, and %d a second later", kept, left)
-		}
-	})
 }

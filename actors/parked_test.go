@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/lock"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -31,6 +32,7 @@ func (r *rig) Parked(key string) int { return r.ParkedAt(r.shardOf(key)) }
 
 func (r *rig) awaitParked(key string, n int) {
 	for r.Parked(key) != n {
+		runtime.Gosched()
 	}
 }
 
@@ -355,7 +357,7 @@ func TestLeaseThatEndsPassesTheLockOn(t *testing.T) {
 // that all those locks are removed while the shard keeps serving other calls.
 func TestManyLeasesThatEndTogether(t *testing.T) {
 	t.Parallel()
-	const n = 10_000
+	n := tier.Size(1_000, 10_000)
 	r := newRig(t, newMemory(), withLock)
 	var group sync.WaitGroup
 	for w := range 8 {
@@ -379,7 +381,7 @@ func TestManyLeasesThatEndTogether(t *testing.T) {
 		}
 		worst = max(worst, time.Since(began))
 		left = r.TimersAt(r.shardOf("{l}"))
-		runtime.Gosched()
+		time.Sleep(5 * time.Millisecond)
 	}
 	t.Logf("the longest add took %v", worst)
 }

@@ -1,7 +1,6 @@
 package actors_test
 
 import (
-	"context"
 	"errors"
 	"runtime"
 	"strconv"
@@ -19,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/grains/transaction"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -237,23 +237,14 @@ func TestStepsAndWaiters(t *testing.T) {
 	}
 }
 
-// futureStore reports a shard clock that is an hour ahead of the wall clock.
-type futureStore struct{ storage.Store }
-
-func (f futureStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
-	raised, err := f.Store.Raise(ctx, requests)
-	for i := range raised {
-		raised[i].Time = time.Now().Add(time.Hour).UnixMilli()
-	}
-	return raised, err
-}
-
 // TestLeaseEndsByTheShardsClock checks that a lock expires by the shard's clock, even if the wall
 // clock is an hour behind the shard's clock.
 func TestLeaseEndsByTheShardsClock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, futureStore{memory.New(1)}, withLock)
+		store := faultstore.Wrap(memory.New(1))
+		startClocksAhead(store, time.Hour)
+		r := newRig(t, store, withLock)
 		r.hold(t, "l", "holder", 300*time.Millisecond)
 		began := time.Now()
 		g := <-r.beginWait(t.Context(), "l", "next")
@@ -317,7 +308,7 @@ func TestWaitThatItsSessionEnds(t *testing.T) {
 func TestSessionLivesWhileItsCallWaits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, newMemory(), withLock)
+		r := newRig(t, newMemory(), withLock, actors.SweepSeldom)
 		token := r.hold(t, "l", "holder", 5*time.Hour)
 		done, _ := r.submitWait("l", "a", handles.Session{ID: r.mustOpen(t, "l"), Number: 1, Waits: true}, "")
 		r.awaitParked("l", 1)
@@ -406,7 +397,7 @@ func TestEndWaitsWhileRaising(t *testing.T) {
 	r.hold(t, "l", "holder", time.Minute)
 	w := r.beginWait(t.Context(), "l", "a")
 	r.awaitParked("l", 1)
-	store.set(func(f *faultStore) { f.raise = func() error { return errBroken } })
+	store.OnRaise(failRaise)
 	r.Crash(r.shardOf("l"))
 	for !r.Raising(r.shardOf("l")) {
 	}
@@ -414,7 +405,7 @@ func TestEndWaitsWhileRaising(t *testing.T) {
 	if g := <-w; !errors.Is(g.err, failure.Stopping) {
 		t.Errorf("%+v", g)
 	}
-	store.set(func(f *faultStore) { f.raise = nil })
+	store.OnRaise(nil)
 }
 
 func TestCrowdedShardRefusesTransactions(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"runtime"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -240,19 +241,21 @@ func TestCallerThatGivesUp(t *testing.T) {
 // runs.
 func TestDeadlineBehindABusyShard(t *testing.T) {
 	t.Parallel()
-	p := probe{entered: make(chan struct{}), block: make(chan struct{})}
-	r := newRig(t, newMemory(), withProbe(p))
-	go func() { _, _ = r.probe(context.Background(), "p", "block", "") }()
-	<-p.entered
-	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-	defer cancel()
-	if _, err := r.probe(ctx, "p", "add", ""); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
-	}
-	close(p.block)
-	if n, err := r.probe(t.Context(), "p", "add", ""); n != 2 || err != nil {
-		t.Errorf("got %d, %v; want 2", n, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := probe{entered: make(chan struct{}), block: make(chan struct{})}
+		r := newRig(t, newMemory(), withProbe(p))
+		go func() { _, _ = r.probe(context.Background(), "p", "block", "") }()
+		<-p.entered
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		if _, err := r.probe(ctx, "p", "add", ""); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
+		}
+		close(p.block)
+		if n, err := r.probe(t.Context(), "p", "add", ""); n != 2 || err != nil {
+			t.Errorf("got %d, %v; want 2", n, err)
+		}
+	})
 }
 
 func TestFullQueueAndFullGateRefuse(t *testing.T) {

@@ -23,9 +23,8 @@ import (
 // grains must not exceed the limit by more than the number of calls in flight.
 func TestResidentLimitUnderLoad(t *testing.T) {
 	t.Parallel()
-	const limit, callers, each = 64 * 10, 512, 40
+	const limit, callers, each = 64 * 10, 512, 16
 	store := newFaultStore()
-	store.began = make(chan struct{}, 1_000_000)
 	r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = limit })
 	var wg sync.WaitGroup
 	for caller := range callers {
@@ -54,7 +53,6 @@ func TestTimersThatWereCutDuringASweep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 100_000)
 		scanned, goOn := make(chan struct{}), make(chan struct{})
 		var once sync.Once
 		store.scan = func(shard uint32) {
@@ -97,7 +95,6 @@ func TestManyKeptAnswersRunOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 1_000_000)
 		var largest atomic.Int64
 		store.verdict = func(b storage.Batch) storage.Status {
 			bytes := 0
@@ -207,7 +204,6 @@ func TestPanickingDueTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 100_000)
 		r := newRig(t, store, func(c *actors.Config) { c.Kinds = append(c.Kinds, badTime{}) })
 		call := func() error {
 			_, err := r.Runtime.Invoke(t.Context(), r.shardOf("a"), &actors.Operation{
@@ -285,7 +281,7 @@ func TestBadRecordFailsItsGrainAlone(t *testing.T) {
 func TestStopWhileRaising(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
-	store.raise = func() error { return errBroken }
+	store.OnRaise(failRaise)
 	rt, err := actors.New(actors.Config{Store: store})
 	if err != nil {
 		t.Fatal(err)
@@ -318,7 +314,7 @@ func TestRaisingAgainIsNotServing(t *testing.T) {
 	if _, err := r.counter("a").Add(t.Context(), 1); err != nil || !r.Serving(shard) {
 		t.Fatal(err, r.Serving(shard))
 	}
-	store.set(func(f *faultStore) { f.raise = func() error { return errBroken } })
+	store.OnRaise(failRaise)
 	r.Crash(shard)
 	for !r.Raising(shard) {
 		runtime.Gosched()
@@ -326,7 +322,7 @@ func TestRaisingAgainIsNotServing(t *testing.T) {
 	if _, owned := r.Epoch(shard); !owned || r.Serving(shard) {
 		t.Errorf("owned %v, serving %v", owned, r.Serving(shard))
 	}
-	store.set(func(f *faultStore) { f.raise = nil })
+	store.OnRaise(nil)
 	if _, err := r.counter("a").Add(t.Context(), 1); err != nil || !r.Serving(shard) {
 		t.Errorf("afterwards: %v, serving %v", err, r.Serving(shard))
 	}

@@ -4,8 +4,11 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 func TestCountersCount(t *testing.T) {
@@ -56,7 +59,7 @@ func TestMemoryComesBack(t *testing.T) {
 func TestEvictionKeepsValues(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory(), func(c *actors.Config) { c.ResidentLimit = 160 })
-	const keys = 5_000
+	keys := tier.Size(1_000, 5_000)
 	for round := range int64(3) {
 		for i := range keys {
 			got, err := r.counter(strconv.Itoa(i)).Add(t.Context(), 1)
@@ -65,4 +68,24 @@ func TestEvictionKeepsValues(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestWorkersOfABurstEnd checks that the worker goroutines that a burst of work has started exit
+// at the next sweep. Nothing else limits the number of idle workers.
+func TestWorkersOfABurstEnd(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const burst = 1000
+		r, hold := newRig(t, newFaultStore()), make(chan struct{})
+		for range burst {
+			r.Schedule(func() { <-hold })
+		}
+		close(hold)
+		synctest.Wait()
+		kept := r.KeptWorkers()
+		time.Sleep(time.Second)
+		if left := r.KeptWorkers(); kept < burst || left > 0 {
+			t.Errorf("%d workers were kept, and %d a second later", kept, left)
+		}
+	})
 }

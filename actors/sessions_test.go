@@ -302,7 +302,6 @@ func TestSessionsExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 100_000)
 		var moves atomic.Int64
 		store.verdict = func(b storage.Batch) storage.Status {
 			for _, rec := range b.Records {
@@ -442,7 +441,6 @@ func TestSessionsWithoutMemory(t *testing.T) {
 	t.Parallel()
 	const clients, numbers = 16, 60
 	store := newFaultStore()
-	store.began = make(chan struct{}, 1_000_000)
 	r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = 1 })
 	var all sync.WaitGroup
 	for client := range clients {

@@ -70,7 +70,6 @@ func TestSettleRunsTimersInTheirOrder(t *testing.T) {
 	var ahead atomic.Int64
 	var rang []ring
 	began, store := time.Now(), newFaultStore()
-	store.began = make(chan struct{}, 1_000_000)
 	r := newRig(t, oneShard{store}, func(c *actors.Config) {
 		c.Kinds, c.ResidentLimit = append(c.Kinds, alarm{&rang}), alarms/2
 		c.Now = func() time.Time { return began.Add(time.Duration(ahead.Load())) }

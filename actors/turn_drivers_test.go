@@ -18,6 +18,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -125,13 +127,13 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 // It leaves the session's ID out of the keys, because the ID is random.
 func recordLines(t *testing.T, r *rig, prefix, session string) (lines []string) {
 	t.Helper()
-	pass(time.Minute)
+	synctest.Wait()
 	err := r.store.Scan(t.Context(), r.shardOf("{x}"), []byte(prefix), []byte(prefix+"\xff"), func(key, value []byte) bool {
 		lines = append(lines, fmt.Sprintf("record %q: %q", strings.ReplaceAll(string(key), session, ""), value))
 		return true
 	})
-	if err != nil || len(lines) == 0 {
-		t.Fatalf("%d records: %v", len(lines), err)
+	if err != nil {
+		t.Fatal(err)
 	}
 	return lines
 }
@@ -142,6 +144,9 @@ func wantSameLines(t *testing.T, got, want []string) {
 		if got[i] != want[i] {
 			t.Fatalf("line %d:\n got %s\nwant %s", i, got[i], want[i])
 		}
+	}
+	if !slices.ContainsFunc(want, func(line string) bool { return strings.HasPrefix(line, "record ") }) {
+		t.Fatal("no records were compared")
 	}
 	if len(got) != len(want) {
 		t.Fatalf("got %d lines, want %d", len(got), len(want))
@@ -157,6 +162,12 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 		random := rand.New(rand.NewPCG(seed, 0))
 		session := b.mustOpen(t, "{x}")
 		const keys = 4
+		// A new table takes the shard's next number, which depends on the order of the turns.
+		for _, key := range []string{"0", "1", "2", "3", "total"} {
+			if _, err := tillSell.Call(t.Context(), b.rig, "{x}"+key, sale{}); err != nil {
+				t.Fatal(err)
+			}
+		}
 		stayed := false
 		for round := range uint64(150) {
 			var in handles.Session
@@ -183,10 +194,15 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 				stayed = stayed || slices.ContainsFunc(all, func(c *command) bool { return !c.left })
 				pass(time.Millisecond)
 			}
+			if b.store.Info().Durable { // a later write would hide a change that was not committed
+				lines = append(lines, recordLines(t, b.rig, string(actors.StateKey("counter", "")), "")...)
+				lines = append(lines, recordLines(t, b.rig, string(actors.StateKey("Till", "")), "")...)
+			}
 		}
 		if stayed != batched {
 			t.Errorf("commands ran in batches: %t, want %t", stayed, batched)
 		}
+		pass(time.Minute)
 		lines = append(lines, recordLines(t, b.rig, "", session)...)
 	})
 	return lines
@@ -197,7 +213,7 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 func TestBatchesEqualSingleCalls(t *testing.T) {
 	t.Parallel()
 	for way := range ways {
-		for seed := range uint64(3) {
+		for seed := range seeds.Each(t, tier.Size(1, 10)) {
 			t.Run(fmt.Sprintf("%s/%d", way, seed), func(t *testing.T) {
 				t.Parallel()
 				wantSameLines(t, driveCommands(t, way, seed, true), driveCommands(t, way, seed, false))
@@ -210,10 +226,11 @@ func TestBatchesEqualSingleCalls(t *testing.T) {
 // arrive as messages or as calls. No handler panics, because only a message would be retried.
 func TestMessagesEqualSingleCalls(t *testing.T) {
 	t.Parallel()
+	seed := seeds.One(t)
 	drive := func(method grains.WriteMethod[sale, int]) (lines []string) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, newFaultStore(), withTills(t))
-			random := rand.New(rand.NewPCG(1, 0))
+			random := rand.New(rand.NewPCG(seed, 0))
 			for range 200 {
 				in := randomSale(random, "{x}"+strconv.Itoa(random.IntN(4)), "", "", "refuse")
 				if _, err := method.Call(t.Context(), r, in.Key, in); err != nil && reasonOf(err) != failure.Refused {
@@ -223,6 +240,7 @@ func TestMessagesEqualSingleCalls(t *testing.T) {
 				sum, err := tillSum.Call(t.Context(), r, in.Key, in)
 				lines = append(lines, fmt.Sprint(in, sum, err))
 			}
+			pass(time.Minute)
 			lines = append(lines, recordLines(t, r, string(actors.StateKey("Till", "")), "")...)
 		})
 		return lines

@@ -21,6 +21,8 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/grains/transaction"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -216,7 +218,7 @@ func (r *rig) single(ctx context.Context, o twinOp) (string, error) {
 // crashes, evictions and refused commits, and compares their results with the twin.
 func TestTransactionsAgainstTwin(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(30) {
+	for seed := range seeds.Each(t, tier.Size(10, 30)) {
 		if err := againstTwin(t, seed, 300, withTransactions); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
@@ -277,9 +279,8 @@ type noted struct {
 // serial execution, in the order of a counter that each transaction increments.
 func TestTransactionsAreSerial(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(5) {
+	for seed := range seeds.Each(t, tier.Size(3, 5)) {
 		store := newFaultStore()
-		store.began = make(chan struct{}, 1_000_000)
 		flips := rand.New(rand.NewPCG(seed, 1))
 		var mu sync.Mutex
 		store.verdict = func(storage.Batch) storage.Status {
@@ -389,7 +390,7 @@ func (s *leakyState) Check(t *actors.Turn, condition proto.Message) error {
 // only partly undone.
 func TestBrokenUndoIsNoticed(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(20) {
+	for seed := range seeds.Each(t, tier.Size(6, 20)) {
 		err := againstTwin(t, seed, 300, func(c *actors.Config) {
 			c.Kinds = []actors.Kind{leaky{}, mapentry.Kind{}, transaction.Kind{}}
 		})

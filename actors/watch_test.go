@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -522,7 +523,8 @@ func slowReader(t *testing.T, name string, store storage.Store) {
 		})
 	})
 	<-reading
-	const changes, size = 2_000, 64 << 10
+	const size = 64 << 10
+	changes := tier.Size[int64](500, 2_000)
 	value, before := make([]byte, size), heap()
 	var version uint64
 	for range changes {
@@ -632,10 +634,7 @@ func TestHeartbeats(t *testing.T) {
 // keeps serving.
 func TestManyWatchers(t *testing.T) {
 	t.Parallel()
-	watchers := 10_000
-	if testing.Short() {
-		watchers = 1_000
-	}
+	watchers := tier.Size(1_000, 10_000)
 	r := newRig(t, newMemory())
 	const rounds = 20
 	var begun, done sync.WaitGroup

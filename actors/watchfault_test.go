@@ -18,6 +18,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -28,7 +31,7 @@ import (
 // commit has already written, and must eventually see the last value.
 func TestWatchersSeeNothingUndone(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(20) {
+	for seed := range seeds.Each(t, tier.Size(6, 20)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			if problem := watchFaults(t, seed, false); problem != nil {
@@ -47,7 +50,7 @@ func TestEventsThatPassTheGateAreNoticed(t *testing.T) {
 		"power cuts": func(seed uint64) error { return watchPowerCut(t, seed, true) },
 	} {
 		noticed := false
-		for seed := uint64(0); seed < 20 && !noticed; seed++ {
+		for seed := uint64(0); seed < 500 && !noticed; seed++ { // a seed does not determine the order of goroutines
 			noticed = run(seed) != nil
 		}
 		if !noticed {
@@ -65,9 +68,9 @@ type ledger struct {
 	last    int64          // guarded by mu
 }
 
-func (l *ledger) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	verdicts := l.faultStore.Commit(ctx, batches)
-	for i, b := range batches {
+func (l *ledger) record(call faultstore.Commit) []storage.Verdict {
+	verdicts := l.commit(call)
+	for i, b := range call.Batches {
 		landed := verdicts[i].Status == storage.Done || verdicts[i].Status == storage.Unclear && l.land(b, storage.Unclear)
 		for _, r := range b.Records {
 			if !landed || string(r.Key) != string(actors.StateKey("counter", "a")) {
@@ -103,6 +106,7 @@ func watchFaults(t *testing.T, seed uint64, broken bool) error {
 		return rand.New(rand.NewPCG(sum, b.Epoch)).Uint64() % 100
 	}
 	store := &ledger{faultStore: newFaultStore(), written: map[int64]bool{0: true}}
+	store.OnCommit(store.record)
 	calm := atomic.Bool{}
 	store.set(func(f *faultStore) {
 		f.verdict = func(b storage.Batch) storage.Status {
@@ -198,11 +202,7 @@ func (r *rig) watchLedger(ctx context.Context, store *ledger, final *atomic.Int6
 // saw.
 func TestWatchPowerCuts(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(40)
-	if testing.Short() {
-		seeds = 8
-	}
-	for seed := range seeds {
+	for seed := range seeds.Each(t, tier.Size(8, 40)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			if problem := watchPowerCut(t, seed, false); problem != nil {

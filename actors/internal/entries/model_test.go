@@ -14,6 +14,8 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -297,11 +299,7 @@ func (w *world) checkStore() {
 func TestTurnsAndSnapshotsAgreeWithModel(t *testing.T) {
 	t.Parallel()
 
-	seeds := uint64(300)
-	if testing.Short() {
-		seeds = 6
-	}
-	for seed := range seeds {
+	for seed := range seeds.Each(t, tier.Size(6, 300)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			w := newWorld(t, seed)
 			for range 400 {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 // fill commits a table with n keys, numbered from "0000", and returns its entries.
@@ -58,7 +59,7 @@ func TestSeeksAmongDeletedEntries(t *testing.T) {
 	const n = 12
 	w := newWorld(t, 0)
 	stored := w.fill(n)
-	for seed := range uint64(100) {
+	for seed := range seeds.Each(t, 100) {
 		random, tx := rand.New(rand.NewPCG(seed, 2)), w.grain.Fork(t.Context(), false)
 		table, _ := tx.Table(aTable)
 		want := maps.Clone(stored)

@@ -1,6 +1,0 @@
-//go:build !race
-
-package actors_test
-
-// raced reports whether the race detector is enabled.
-const raced = false
