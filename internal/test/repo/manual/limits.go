@@ -28,7 +28,7 @@ var bounds = []struct {
 	{"refusal, including its text and details", "grains", "maxRefusalBytes", size, "`HANDLER_FAILED`"},
 	{"name of a kind", "grains", "maxNameBytes", size, "the node does not start"},
 	{"total size of the messages that one turn sends", "grains", "MaxSentBytes", size, "`HANDLER_FAILED`"},
-	{"messages that one call retries or drops", "internal/node", "maxMessages", count, "`INVALID_FIELD`"},
+	{"messages that one call retries or drops", "internal/node/contents", "maxMessages", count, "`INVALID_FIELD`"},
 	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
 	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
