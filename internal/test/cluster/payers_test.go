@@ -8,15 +8,20 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os/exec"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/cluster/testdata/bank/ledger"
+	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
 const (
@@ -245,4 +250,34 @@ func (b *bank) arrived() (arrived map[pair]int64, wrong map[string]string) {
 		}
 	}
 	return arrived, wrong
+}
+
+// newBank starts three nodes that run the named program, and then starts the payers.
+func newBank(t *testing.T, s setting, program string) *bank {
+	t.Helper()
+	b := &bank{programs: map[int]string{1: program, 2: program, 3: program}, lives: make(map[string]life)}
+	s.nodes, s.consul = len(b.programs), true
+	s.program = func(node int, args []string) *exec.Cmd {
+		b.beginLife(clusterproc.Name(node))
+		// Drop "serve", because the program has no subcommands. Use few shards, so that each shard
+		// carries many messages.
+		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", strconv.Itoa(bankShards))...)
+		cmd.Env = clusterproc.Environ()
+		return cmd
+	}
+	b.testCluster = newTestCluster(t, s)
+	if s.replicated {
+		b.votes()
+	}
+	b.startPayers()
+	return b
+}
+
+// restart starts a stopped node, and waits until the node has its share of the shards.
+func (b *bank) restart(node int) {
+	b.t.Helper()
+	b.start(node)
+	b.check(b.cluster.Ready(soon(b.t), node))
+	b.away = 0
+	b.settle()
 }

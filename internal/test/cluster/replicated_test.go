@@ -73,24 +73,6 @@ func loseFolder(w *testCluster, o *observed) {
 	join(w, o)
 }
 
-// votes waits until all nodes are voters.
-func (w *testCluster) votes() {
-	w.t.Helper()
-	for ctx := soon(w.t); ; {
-		status, err := w.readers[w.present()-1].Status(ctx)
-		w.check(err)
-		votes := 0
-		for _, n := range status.GetNodes() {
-			if n.GetReplica() == "votes" {
-				votes++
-			}
-		}
-		if votes == w.nodes {
-			return
-		}
-	}
-}
-
 // cutFromPeers separates a node from the other nodes but not from Consul. The separated node must
 // release its shards.
 func cutFromPeers(w *testCluster, o *observed) {

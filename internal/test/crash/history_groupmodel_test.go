@@ -1,6 +1,10 @@
 package crash
 
-import "github.com/quern-io/quern/handles"
+import (
+	"testing"
+
+	"github.com/quern-io/quern/handles"
+)
 
 // groupKeys is the number of counters in a group, and also the number of map entries. A group has
 // one lock.
@@ -153,5 +157,45 @@ func triedLockModel(l lockState, s step) (lockState, bool) {
 		return now, ok && now.holder == s.owner
 	default:
 		return l, false
+	}
+}
+
+// TestGroupModel tests the model with short, fixed histories.
+func TestGroupModel(t *testing.T) {
+	t.Parallel()
+	get := func(key int, value int64) groupOperation {
+		return groupOperation{kind: ofCounter, key: key, step: step{name: "get", value: value}}
+	}
+	set := func(key int, value int64) groupOperation {
+		return groupOperation{kind: ofCounter, key: key, step: step{name: "set", value: value}}
+	}
+	one := func(o ...groupOperation) groupStep { return groupStep{operations: o} }
+	if0 := []groupCondition{{kind: ofCounter, key: 0, is: 1}} // the condition that counter 0 equals 0
+	for name, row := range map[string]struct {
+		steps []groupStep
+		fits  bool
+	}{
+		"as a whole":                      {[]groupStep{one(set(0, 1), set(1, 2)), one(get(0, 1), get(1, 2))}, true},
+		"its second half alone":           {[]groupStep{one(set(0, 1), set(1, 2)), one(get(0, 0), get(1, 2))}, false},
+		"its first half alone":            {[]groupStep{one(set(0, 1), set(1, 2)), one(get(0, 1)), one(get(1, 0))}, false},
+		"perhaps, as a whole":             {[]groupStep{{unknown: true, operations: []groupOperation{set(0, 1), set(1, 2)}}, one(get(0, 1), get(1, 2))}, true},
+		"perhaps, the half":               {[]groupStep{{unknown: true, operations: []groupOperation{set(0, 1), set(1, 2)}}, one(get(0, 1), get(1, 0))}, false},
+		"a condition holds":               {[]groupStep{{conditions: if0, operations: []groupOperation{set(1, 1)}}, one(get(1, 1))}, true},
+		"a condition was not looked at":   {[]groupStep{one(set(0, 1)), {conditions: if0, operations: []groupOperation{set(1, 1)}}}, false},
+		"a condition was refused":         {[]groupStep{one(set(0, 1)), {condition: 1, conditions: if0, operations: []groupOperation{set(1, 1)}}, one(get(1, 0))}, true},
+		"a condition that was not to be":  {[]groupStep{{condition: 1, conditions: if0, operations: []groupOperation{set(1, 1)}}}, false},
+		"refused, and done nevertheless":  {[]groupStep{one(set(0, 1)), {condition: 1, conditions: if0, operations: []groupOperation{set(1, 1)}}, one(get(1, 1))}, false},
+		"refused by what does not exist":  {[]groupStep{{condition: 3, conditions: if0, operations: []groupOperation{set(1, 1)}}}, false},
+		"an unknown one whose time is up": {[]groupStep{one(set(0, 1)), {unknown: true, conditions: if0, operations: []groupOperation{set(1, 1)}}, one(get(1, 0))}, true},
+	} {
+		state, fits := groupState{}, true
+		for _, s := range row.steps {
+			if fits {
+				state, fits = groupModel(state, s)
+			}
+		}
+		if fits != row.fits {
+			t.Errorf("%s: %v", name, fits)
+		}
 	}
 }

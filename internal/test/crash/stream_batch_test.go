@@ -90,25 +90,3 @@ func TestStreamFaultsAtOnce(t *testing.T) {
 		}
 	})
 }
-
-// TestBatchFaultsAreNoticed corrupts the session fields of batches, and checks that the simulation
-// detects the corruption. The test covers both batches that finish at once and batches that pass through the
-// output gate.
-func TestBatchFaultsAreNoticed(t *testing.T) {
-	t.Parallel()
-	spoilt := func(spoil func(*op.Command)) breaks {
-		return breaks{backend: func(b server.Backend) server.Backend { return batches{Backend: b, spoil: spoil} }}
-	}
-	for where, trouble := range map[string]func(seed uint64) trouble{"memory": memoryTrouble, "disk": troubleOf} {
-		t.Run(where, func(t *testing.T) {
-			t.Parallel()
-			noticed(t, map[string]breaks{
-				"results are forgotten":          spoilt(func(c *op.Command) { c.Session, c.Number = nil, 0 }),
-				"one number too many is settled": spoilt(func(c *op.Command) { c.Settled++ }),
-			}, func(t *testing.T, seed uint64, b breaks) []string {
-				t.Helper()
-				return liveInBubble(t, seed, trouble(seed), b)
-			})
-		})
-	}
-}

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -161,9 +162,6 @@ func (p *parting) part(b storage.Batch) storage.Batch {
 	return b
 }
 
-// withoutBatches hides a backend's support for batches from the server.
-type withoutBatches struct{ server.Backend }
-
 // unsettled is a store that keeps a session's results, but forgets which of the session's sequence
 // numbers are settled.
 type unsettled struct{ storage.Store }
@@ -181,4 +179,70 @@ func (u unsettled) Commit(ctx context.Context, batches []storage.Batch) []storag
 		}
 	}
 	return u.Store.Commit(ctx, mine)
+}
+
+// TestStreamFaultsAreNoticed injects bugs into the node, and checks that the simulations of
+// TestStreamFaults detect each bug.
+func TestStreamFaultsAreNoticed(t *testing.T) {
+	t.Parallel()
+	noticed(t, map[string]breaks{
+		"a repeat gets a new number":      {backend: newRenumbering},
+		"results are forgotten":           {backend: func(b server.Backend) server.Backend { return forgetting{b} }},
+		"one number too many is settled":  {backend: func(b server.Backend) server.Backend { return hasty{b} }},
+		"results are not written":         {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession} }},
+		"results are written a bit later": {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession, delay: true} }},
+		"what is settled is not written":  {store: func(s storage.Store) storage.Store { return unsettled{s} }},
+		"idempotency keys are not written": {store: func(s storage.Store) storage.Store {
+			return &parting{Store: s, answer: ofIdempotencyKey}
+		}},
+		"idempotency keys are written a bit later": {store: func(s storage.Store) storage.Store {
+			return &parting{Store: s, answer: ofIdempotencyKey, delay: true}
+		}},
+	}, func(t *testing.T, seed uint64, b breaks) []string {
+		t.Helper()
+		r := troubleOf(seed)
+		r.sick = r.sick && b.store == nil
+		return liveInBubble(t, seed, r, b)
+	})
+}
+
+// TestBatchFaultsAreNoticed corrupts the session fields of batches, and checks that the simulation
+// detects the corruption. The test covers both batches that finish at once and batches that pass through the
+// output gate.
+func TestBatchFaultsAreNoticed(t *testing.T) {
+	t.Parallel()
+	spoilt := func(spoil func(*op.Command)) breaks {
+		return breaks{backend: func(b server.Backend) server.Backend { return batches{Backend: b, spoil: spoil} }}
+	}
+	for where, trouble := range map[string]func(seed uint64) trouble{"memory": memoryTrouble, "disk": troubleOf} {
+		t.Run(where, func(t *testing.T) {
+			t.Parallel()
+			noticed(t, map[string]breaks{
+				"results are forgotten":          spoilt(func(c *op.Command) { c.Session, c.Number = nil, 0 }),
+				"one number too many is settled": spoilt(func(c *op.Command) { c.Settled++ }),
+			}, func(t *testing.T, seed uint64, b breaks) []string {
+				t.Helper()
+				return liveInBubble(t, seed, trouble(seed), b)
+			})
+		})
+	}
+}
+
+// noticed runs a subtest for each of the given bugs. Each subtest checks that, with the bug
+// injected, the given simulation reports a violation for at least one of the first 60 seeds.
+func noticed(t *testing.T, ways map[string]breaks, run func(t *testing.T, seed uint64, b breaks) (wrong []string)) {
+	t.Helper()
+	const enough = 60
+	for name, b := range ways {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			for seed := range uint64(enough) {
+				if wrong := run(t, seed, b); len(wrong) > 0 {
+					t.Logf("noticed after %d seeds, the first of %d signs: %s", seed+1, len(wrong), wrong[0])
+					return
+				}
+			}
+			t.Errorf("not noticed in %d seeds", enough)
+		})
+	}
 }

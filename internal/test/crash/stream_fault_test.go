@@ -6,9 +6,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-
-	"github.com/quern-io/quern/server"
-	"github.com/quern-io/quern/storage"
 )
 
 // faultSeedEnv is the environment variable that makes TestStreamFaults run a single seed and log
@@ -36,50 +33,6 @@ func troubleOf(seed uint64) trouble {
 	}
 	r.sick, r.narrow, r.idles, r.mixed = seed%5 == 1, seed%7 == 5, seed%32 == 10, seed%4 == 1
 	return r
-}
-
-// TestStreamFaultsAreNoticed injects bugs into the node, and checks that the simulations of
-// TestStreamFaults detect each bug.
-func TestStreamFaultsAreNoticed(t *testing.T) {
-	t.Parallel()
-	noticed(t, map[string]breaks{
-		"a repeat gets a new number":      {backend: newRenumbering},
-		"results are forgotten":           {backend: func(b server.Backend) server.Backend { return forgetting{b} }},
-		"one number too many is settled":  {backend: func(b server.Backend) server.Backend { return hasty{b} }},
-		"results are not written":         {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession} }},
-		"results are written a bit later": {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession, delay: true} }},
-		"what is settled is not written":  {store: func(s storage.Store) storage.Store { return unsettled{s} }},
-		"idempotency keys are not written": {store: func(s storage.Store) storage.Store {
-			return &parting{Store: s, answer: ofIdempotencyKey}
-		}},
-		"idempotency keys are written a bit later": {store: func(s storage.Store) storage.Store {
-			return &parting{Store: s, answer: ofIdempotencyKey, delay: true}
-		}},
-	}, func(t *testing.T, seed uint64, b breaks) []string {
-		t.Helper()
-		r := troubleOf(seed)
-		r.sick = r.sick && b.store == nil
-		return liveInBubble(t, seed, r, b)
-	})
-}
-
-// noticed runs a subtest for each of the given bugs. Each subtest checks that, with the bug
-// injected, the given simulation reports a violation for at least one of the first 60 seeds.
-func noticed(t *testing.T, ways map[string]breaks, run func(t *testing.T, seed uint64, b breaks) (wrong []string)) {
-	t.Helper()
-	const enough = 60
-	for name, b := range ways {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			for seed := range uint64(enough) {
-				if wrong := run(t, seed, b); len(wrong) > 0 {
-					t.Logf("noticed after %d seeds, the first of %d signs: %s", seed+1, len(wrong), wrong[0])
-					return
-				}
-			}
-			t.Errorf("not noticed in %d seeds", enough)
-		})
-	}
 }
 
 func liveInBubble(t *testing.T, seed uint64, r trouble, b breaks) (wrong []string) {

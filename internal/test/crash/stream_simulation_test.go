@@ -281,3 +281,6 @@ func (w *simulation) work(i int, r *rand.Rand) {
 		}
 	}
 }
+
+// withoutBatches hides a backend's support for batches from the server.
+type withoutBatches struct{ server.Backend }
