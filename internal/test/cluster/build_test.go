@@ -1,3 +1,5 @@
+//go:build system || long
+
 package cluster
 
 import (
@@ -9,10 +11,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // These are the commits of the releases. The tests build programs from these commits, and so need
@@ -30,7 +34,7 @@ const (
 
 const testdata = "internal/test/cluster/testdata"
 
-// This variable lists the programs, other than quern itself, that the long tests start.
+// programs lists the programs, other than quern itself, that the tests start.
 var programs = []struct {
 	name, source string
 	release      string // empty for the current code
@@ -40,38 +44,49 @@ var programs = []struct {
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
 	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes"}},
-	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
+	{presentBank, testdata + "/bank", "", []string{"TestKilledNode", "TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,
-// because compiling would distort the tests' time measurements.
+// because compiling would distort the tests' time measurements. If the tests have the race detector,
+// so do the programs.
 func build(folder string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	flag.Parse()
+	built = folder
+	if !tier.Long {
+		return buildProgram(ctx, presentBank, testdata+"/bank", "")
+	}
 	if binary = os.Getenv(binaryEnv); binary == "" {
-		if binary, err = nodeproc.Build(ctx, folder, false); err != nil {
+		if binary, err = nodeproc.Build(ctx, folder, true); err != nil {
 			return err
 		}
 	}
 	if shifted = os.Getenv(shiftedEnv); shifted == "" && (selected("TestBadDays") || selected("TestClocksApart")) {
-		if shifted, err = nodeproc.Build(ctx, filepath.Join(folder, "shifted"), false, "shiftedclock"); err != nil {
+		if shifted, err = nodeproc.Build(ctx, filepath.Join(folder, "shifted"), true, "shiftedclock"); err != nil {
 			return err
 		}
 	}
-	built = folder
 	for _, p := range programs {
-		if !long || !slices.ContainsFunc(p.tests, selected) {
+		if !slices.ContainsFunc(p.tests, selected) {
 			continue
 		}
-		const script = `set -e
-if [ -n "$1" ]; then tree=$(scripts/tree.sh "$1" ` + testdata + `); cd "$tree"; fi
-go build -buildvcs=false -o "$2" "./$3"`
-		cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", p.release, filepath.Join(built, p.name), p.source)
-		cmd.Dir = filepath.Join("..", "..", "..")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("build %s: %w\n%s", p.name, err, out)
+		if err := buildProgram(ctx, p.name, p.source, p.release); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// buildProgram builds one of the [programs].
+func buildProgram(ctx context.Context, name, source, release string) error {
+	const script = `set -e
+if [ -n "$1" ]; then tree=$(scripts/tree.sh "$1" ` + testdata + `); cd "$tree"; fi
+go build -buildvcs=false -race="$4" -o "$2" "./$3"`
+	cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", release, filepath.Join(built, name), source, strconv.FormatBool(tier.Race))
+	cmd.Dir = filepath.Join("..", "..", "..")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("build %s: %w\n%s", name, err, out)
 	}
 	return nil
 }

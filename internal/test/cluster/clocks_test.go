@@ -1,3 +1,5 @@
+//go:build long
+
 package cluster
 
 import (
@@ -68,7 +70,6 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 // With the memory store, a node never compares its clock with any other clock, and measures its
 // leases only with its own clock.
 func TestClocksApart(t *testing.T) {
-	beside(t)
 	apart := []clockOff{{}, {wall: time.Hour}, {wall: -time.Hour}}
 	if out, err := (clockOff{boot: time.Hour}).command(t, "true", nil).CombinedOutput(); err != nil {
 		t.Logf("there are no namespaces of time here, so all have one CLOCK_BOOTTIME: %v, %s", err, out)
@@ -76,7 +77,9 @@ func TestClocksApart(t *testing.T) {
 		apart[1].boot = time.Hour
 		testservice.Used(t, "another CLOCK_BOOTTIME", "namespaces of time")
 	}
-	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200, clocks: apart})
+	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200, program: func(side int, args []string) *exec.Cmd {
+		return apart[side-1].command(t, shifted, args)
+	}})
 	w.all([]event{
 		{"SIGSTOP and SIGCONT, clocks an hour apart", takeover, stop},
 		{"kill -9 and restart, clocks an hour apart", takeover, killAndRestart},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package cluster
 
 import (
@@ -9,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +21,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -32,6 +36,8 @@ type testCluster struct {
 	consul  *clusterproc.Consul
 	servers *clusterproc.Servers
 	pg      *pgproc.Server
+	standby *pgproc.Server
+	primary atomic.Pointer[pgproc.Server] // the server that the nodes' new connections reach
 	load    *load
 	witness clusterproc.Witness
 	nodes   int
@@ -46,14 +52,13 @@ type testCluster struct {
 type setting struct {
 	nodes      int
 	postgres   bool
+	standby    bool // give PostgreSQL a synchronous standby
 	replicated bool // use the replicated store
 	consul     bool // run one Consul server outside all sides
 	servers    bool // run one Consul server on each side
 	rate       int  // total operations per second, or 0 for no load
 	// args holds further arguments for every node.
 	args []string
-	// clocks holds each node's clock offset, and is nil if all clocks are correct.
-	clocks []clockOff
 	// program creates a node's command. If the function is nil, the nodes run the binary under
 	// test.
 	program func(side int, args []string) *exec.Cmd
@@ -78,9 +83,6 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 	if s.replicated {
 		w.store = "replicated"
 	}
-	if s.clocks != nil {
-		config.Command = func(side int, args []string) *exec.Cmd { return s.clocks[side-1].command(t, shifted, args) }
-	}
 	if s.consul {
 		data := filepath.Join(w.folder, "consul")
 		w.consul = clusterproc.NewConsul(testservice.Consul(t, consulproc.Options{Dir: data, Config: manyConns}), data)
@@ -94,8 +96,8 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 	}
 	if s.postgres {
 		w.store = "postgres"
-		w.pg = testservice.Postgres(t)
-		config.Postgres, config.Database = clusterproc.DialTo("unix", w.pg.Socket()), pgproc.Role
+		w.startPostgres(s.standby)
+		config.Postgres, config.Database = w.dialPrimary, pgproc.Role
 	}
 	if w.cluster, err = clusterproc.NewCluster(config); err != nil {
 		t.Fatal(err)
@@ -113,7 +115,7 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 		w.settle()
 	}
 	if s.rate > 0 {
-		w.load = startLoad(t, w.network, s.nodes, s.rate/less, w.folder, w.chance)
+		w.load = startLoad(t, w.network, s.nodes, s.rate, w.folder, w.chance)
 	}
 	return w
 }
@@ -210,7 +212,7 @@ func (w *testCluster) ready(node int) {
 	w.t.Helper()
 	began := time.Now()
 	w.check(w.cluster.Ready(soon(w.t), node))
-	if took := time.Since(began); long && took > 3*takeover {
+	if took := time.Since(began); tier.Long && took > 3*takeover {
 		w.errorf("n%d was ready after %v", node, took)
 	}
 }
@@ -271,10 +273,13 @@ func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool
 		running--
 	}
 	least, most := status.GetShardsTotal(), uint32(0)
+	var sum uint32 // excludes the shards that a killed node still holds
 	for _, n := range shards {
+		sum += n
 		least, most = min(least, n), max(most, n)
 	}
-	return len(shards) == running && most-least <= 1 && status.GetShardsOwned() == status.GetShardsTotal()
+	owned := min(sum, status.GetShardsOwned())
+	return len(shards) == running && most-least <= 1 && owned == status.GetShardsTotal()
 }
 
 func (w *testCluster) check(err error) {
@@ -346,7 +351,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 			return int(op.Side) != o.apart && (op.End < o.since || op.Due < o.since-int64(bound))
 		})
 		t.Logf("event=%q pause before the heal=%v bound=%v", e.name, before.Length.Round(time.Millisecond), bound)
-		if long && before.Length > bound {
+		if tier.Long && before.Length > bound {
 			w.errorf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
 		}
 		bound += o.healing
@@ -360,7 +365,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 	if o.back != 0 {
 		took := time.Duration(clusterproc.FirstAnswer(ops, uint8(o.back), o.since) - o.since)
 		line += fmt.Sprintf(" back=%v within=%v", took.Round(time.Millisecond), o.within)
-		if took < 0 || long && took > o.within {
+		if took < 0 || tier.Long && took > o.within {
 			w.errorf("n%d did not serve again within %v", o.back, o.within)
 		}
 	}
@@ -369,10 +374,10 @@ func (w *testCluster) run(t *testing.T, e event) {
 	for _, wrong := range v.Wrong {
 		t.Error(wrong)
 	}
-	if long && pause.Length > bound {
+	if tier.Long && pause.Length > bound {
 		t.Errorf("key %d had no answer for %v, from %v of the window on:\n%s", pause.Key, pause.Length, time.Duration(pause.From-begin(ops)), history(ops, pause))
 	}
-	if long && e.bound <= planned {
+	if tier.Long && e.bound <= planned {
 		for i := range ops {
 			if op := &ops[i]; !op.Only && op.Outcome != clusterproc.Done {
 				t.Errorf("a call of a client that knows all nodes failed: %+v", *op)
@@ -380,7 +385,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 			}
 		}
 	}
-	if v.Acked < min(keys, w.rate)/less { // the load runs for at least a second
+	if v.Acked < min(keys, w.rate) { // the load runs for at least a second
 		t.Errorf("only %d of %d operations were acknowledged: that shows nothing", v.Acked, v.Ops)
 	}
 }
@@ -392,7 +397,7 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 	const bound = 2 * time.Second
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart && o.spared(op.Key) })
-	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); long && pause.Length > bound {
+	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); tier.Long && pause.Length > bound {
 		t.Errorf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
 	}
 }
@@ -460,7 +465,7 @@ func (w *testCluster) read() map[uint32]int64 {
 	return after
 }
 
-// This method returns a random node.
+// any returns a random node.
 func (w *testCluster) any() int { return 1 + w.chance.IntN(w.nodes) }
 
 // leader returns the node whose side has the leading Consul server.

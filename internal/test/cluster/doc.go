@@ -3,10 +3,11 @@
 // observed. Package clusterproc provides the network and the checks.
 //
 // Each event logs one line, which shows how many writes were lost or applied twice, and the
-// longest time for which a key was unavailable (the key's pause). With the build tag long, which
-// "make test-long" sets, the tests have the machine to themselves. Faults then last as long as
-// docs/guarantees.md specifies, and a pause that exceeds the limit in that document fails the
-// test. Without the tag, other tests run at the same time, so pauses are only logged.
+// longest time for which a key was unavailable (the key's pause).
+//
+// The build tag system selects TestKilledNode, which may share the machine with other tests and
+// therefore only logs its pauses. The tag long selects the other tests. Each of them needs an idle
+// machine, and fails if a pause exceeds the limit in docs/guarantees.md.
 //
 // If the user has the necessary privileges, as root does, the tests run in network namespaces.
 // Otherwise the network links go through proxies. The output shows whether namespaces or proxies

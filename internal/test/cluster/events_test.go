@@ -1,3 +1,5 @@
+//go:build long
+
 package cluster
 
 import (
@@ -9,7 +11,6 @@ import (
 
 // TestShared runs the full range of events against three nodes on PostgreSQL.
 func TestShared(t *testing.T) {
-	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, rate: 1500})
 	var old, before []byte // Consul snapshots
 	w.all([]event{
@@ -47,7 +48,6 @@ func TestShared(t *testing.T) {
 
 // TestMemory partitions and freezes nodes that use the memory store.
 func TestMemory(t *testing.T) {
-	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.all([]event{
 		{"SIGSTOP and SIGCONT", takeover, stop},
@@ -59,7 +59,6 @@ func TestMemory(t *testing.T) {
 // TestMemoryHandedOver checks that nodes with the memory store transfer the grains' states when
 // shards move to another node.
 func TestMemoryHandedOver(t *testing.T) {
-	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.witness.Durable = true // no node is lost, so no write may be lost either
 	w.all([]event{
@@ -72,10 +71,9 @@ func TestMemoryHandedOver(t *testing.T) {
 }
 
 // TestThreeServers runs a Consul server next to each node, and isolates the Consul leader,
-// together with its node, from the other servers and nodes. The long version also isolates a
+// together with its node, from the other servers and nodes. It also isolates a
 // Consul follower in the same way. It kills the Consul leader as well.
 func TestThreeServers(t *testing.T) {
-	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
 	minority := func(name string, choose func(leader int) int) event {
 		return event{name, takeover, func(w *testCluster, o *observed) {
@@ -97,9 +95,6 @@ func TestThreeServers(t *testing.T) {
 		{"the leading server of Consul killed and restarted", unnoticed, killLeader},
 		minority("a server of Consul and a node cut off", func(leader int) int { return leader%3 + 1 }),
 		minority("the leading server of Consul and a node cut off", func(leader int) int { return leader }),
-	}
-	if !long {
-		events = events[len(events)-1:]
 	}
 	w.all(events)
 }

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
@@ -34,16 +32,7 @@ func TestFailoverOfOneServer(t *testing.T) {
 		}})
 	})
 	b.t = t
-	standby, err := b.pg.Standby(soon(t))
-	b.check(err)
-	defer func() { b.check(standby.Close()) }()
-	conn, err := pgx.Connect(soon(t), b.pg.URL())
-	b.check(err)
-	for _, statement := range []string{`ALTER SYSTEM SET synchronous_standby_names = '*'`, `SELECT pg_reload_conf()`} {
-		_, err = conn.Exec(soon(t), statement)
-		b.check(err)
-	}
-	b.check(conn.Close(soon(t)))
+	b.addStandby()
 	t.Run("synchronous", func(t *testing.T) {
 		b.run(t, event{"a promotion with a synchronous standby", 4 * takeover, func(*testCluster, *observed) {
 			hold(b.t, 3*time.Second) // the nodes read the setting every second

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package cluster
 
 import (
@@ -19,9 +21,12 @@ const (
 	unnoticed = time.Second
 	// A Consul leader election takes at most this long with default settings.
 	election = 20 * time.Second
+	// A fault lasts until Consul has certainly ended the sessions that were not renewed, which takes up
+	// to twice their TTL of 10 s.
+	fault = 22 * time.Second
 )
 
-// This method runs the events in order. The remaining events are skipped after an event that did
+// all runs the events in order. The remaining events are skipped after an event that did
 // not run to its end, because the cluster is then in an unknown state.
 func (w *testCluster) all(events []event) {
 	t := w.t
@@ -139,13 +144,9 @@ func terminate(w *testCluster, o *observed) {
 	w.settle()
 }
 
-// restartAll restarts the nodes one at a time. With the build tag long, each node is restarted
-// twice.
+// restartAll restarts the nodes one at a time, in two rounds.
 func restartAll(w *testCluster, _ *observed) {
-	rounds := 1
-	if long {
-		rounds = 2
-	}
+	const rounds = 2
 	for i := range rounds * w.nodes {
 		w.away = 1 + i%w.nodes
 		_, err := w.cluster.Node(w.away).Stop(soon(w.t))
@@ -158,7 +159,7 @@ func restartAll(w *testCluster, _ *observed) {
 	}
 }
 
-// This event drains and uncordons a node, and logs how long the shard moves took.
+// drain drains and uncordons a node, and logs how long the shard moves took.
 func drain(w *testCluster, _ *observed) {
 	w.drainAndUncordon(w.any())
 	status, err := w.readers[0].Status(soon(w.t))
@@ -284,9 +285,11 @@ func restartPostgres(w *testCluster, o *observed) {
 // votes waits until all nodes are voters.
 func (w *testCluster) votes() {
 	w.t.Helper()
-	for ctx := soon(w.t); ; {
+	for ctx := soon(w.t); ; hold(w.t, 50*time.Millisecond) {
 		status, err := w.readers[w.present()-1].Status(ctx)
-		w.check(err)
+		if ctx.Err() != nil {
+			w.t.Fatalf("not all nodes are voters: %v, %v", status, err)
+		}
 		votes := 0
 		for _, n := range status.GetNodes() {
 			if n.GetReplica() == "votes" {

@@ -1,16 +1,19 @@
+//go:build system || long
+
 package cluster
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 const (
@@ -23,15 +26,12 @@ const (
 	shiftedEnv = "QUERN_CLUSTERFAULT_SHIFTED"
 	// builtEnv names the directory with the other programs that the tests start.
 	builtEnv = "QUERN_CLUSTERFAULT_BUILT"
-	// seedEnv is the environment variable that reproduces a schedule of faults. Set the variable
-	// to the seed that a test logged.
-	seedEnv = "QUERN_CLUSTERFAULT_SEED"
 	// proxiesEnv makes the tests use proxies instead of network namespaces.
 	proxiesEnv = "QUERN_CLUSTERFAULT_PROXIES"
 	// logsEnv is the directory for the logs of failed tests. The default is the temporary
 	// directory.
 	logsEnv = "QUERN_CLUSTERFAULT_LOGS"
-	// This is the timeout of every wait. It is far longer than any wait should take.
+	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 2 * time.Minute
 )
 
@@ -64,6 +64,10 @@ func TestMain(m *testing.M) {
 
 // enter builds the programs and runs the tests, in network namespaces if possible.
 func enter(m *testing.M) int {
+	flag.Parse()
+	if flag.Lookup("test.list").Value.String() != "" {
+		return m.Run()
+	}
 	folder, err := os.MkdirTemp("", "quern-cluster")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -93,34 +97,16 @@ func enter(m *testing.M) int {
 // keepEnv reports whether a variable configures the tests rather than the nodes.
 func keepEnv(name string) bool {
 	return strings.HasPrefix(name, "QUERN_CLUSTERFAULT_") || strings.HasPrefix(name, "QUERN_SERVICES_") ||
-		name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
+		name == seeds.Variable || name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 
-// chance returns a random number generator. The seed is logged, and can be set through the
-// environment variable seedEnv.
+// chance returns a random number generator, and logs its seed.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if s := os.Getenv(seedEnv); s != "" {
-		var err error
-		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Logf("seed: %s=%d", seedEnv, seed)
-	return rand.New(rand.NewPCG(seed, seed))
+	return rand.New(rand.NewPCG(seeds.One(t), 0))
 }
 
-// This helper runs a test in parallel with other tests, except with the build tag long, because
-// the tests then measure time.
-func beside(t *testing.T) {
-	t.Helper()
-	if !long {
-		t.Parallel()
-	}
-}
-
-// This helper returns a context that has the tests' default timeout.
+// soon returns a context that has the tests' default timeout.
 func soon(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -1,4 +1,4 @@
-//go:build long
+//go:build system || long
 
 package cluster
 
@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/cluster/testdata/bank/ledger"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 const (
@@ -30,10 +31,13 @@ const (
 	// follow it in numerical order, and the third constant says how many.
 	payers, accountsEach, payees = 32, 4, 4
 	allAccounts                  = payers * accountsEach
-	bankShards                   = 64
-	// payEvery is the shortest time between two payments of one payer.
-	payEvery = 40 * time.Millisecond
 )
+
+// bankShards is the number of shards of a bank.
+var bankShards = tier.Size(16, 64)
+
+// payEvery is the shortest time between two payments of one payer.
+var payEvery = tier.Size(400*time.Millisecond, 40*time.Millisecond)
 
 func account(n int) string { return fmt.Sprint("account", n%allAccounts) }
 
@@ -114,26 +118,34 @@ func (b *bank) stopPayers() {
 	b.paying.Wait()
 }
 
-// pay makes the next payment of a pair. The call is retried under the same idempotency key until
-// the payment is acknowledged, so no payment is left with an unknown outcome.
+// pay makes the next payment of a pair.
 func (b *bank) pay(ctx context.Context, p pair) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
 	b.mu.Lock()
 	due := b.acked[p] + 1
 	b.mu.Unlock()
+	if err := b.send(ctx, p, due); err != nil {
+		return err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.acked[p] = due
+	return nil
+}
+
+// send makes or repeats the payment with the given number. The call is retried under the same
+// idempotency key until the payment is acknowledged, so no payment is left with an unknown outcome.
+func (b *bank) send(ctx context.Context, p pair, due int64) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
 	for {
 		number, err := ledger.Pay.Once(fmt.Sprint(p.to, "/", due)).Call(ctx, b, p.from, p.to)
 		if err == nil && number != due {
 			return fmt.Errorf("payment %d from %s to %s was acknowledged as number %d", due, p.from, p.to, number)
 		}
 		if err == nil {
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			b.acked[p] = due
 			return nil
 		}
-		if f, ok := errors.AsType[*failure.Error](err); !ok || ctx.Err() != nil || !f.Retryable() && f.Outcome() != failure.Unknown {
+		if f, ok := errors.AsType[*failure.Error](err); !ok || ctx.Err() != nil || (!f.Retryable() && f.Outcome() != failure.Unknown) {
 			return fmt.Errorf("payment %d from %s to %s: %w", due, p.from, p.to, err)
 		}
 		b.retries.Add(1)

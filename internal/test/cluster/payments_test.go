@@ -13,8 +13,10 @@ var paymentsFor = flag.Duration("payments", time.Minute, "for how long TestPayme
 // TestPayments drains, uncordons and kills nodes at random while accounts pay each other with
 // messages. Every acknowledged payment must arrive once and in order.
 func TestPayments(t *testing.T) {
+	t.Parallel()
 	for name, s := range map[string]setting{"replicated": {replicated: true}, "postgres": {postgres: true}} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			b := newBank(t, s, presentBank)
 			var drains, kills int
 			for end := time.Now().Add(*paymentsFor); time.Now().Before(end) || kills == 0; {
@@ -58,12 +60,14 @@ func (b *bank) crash(node int) {
 // one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 func TestRollingUpgrade(t *testing.T) {
+	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
 	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
 }
 
 func upgradeAndRollBack(t *testing.T, s setting) {
 	t.Helper()
+	t.Parallel()
 	b := newBank(t, s, releasedBank)
 	b.awaitPayments(1000)
 	for _, program := range []string{presentBank, releasedBank} {

@@ -18,7 +18,6 @@ import (
 // Meanwhile, clients of both versions write, both directly to the owners and through other nodes.
 // Each write must be applied once and get the correct reply.
 func TestReleased(t *testing.T) {
-	t.Parallel()
 	var present [4]atomic.Bool // whether each node runs the current version
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, program: func(side int, args []string) *exec.Cmd {
 		program := filepath.Join(built, firstQuern)
@@ -62,7 +61,6 @@ func TestReleased(t *testing.T) {
 // TestReleasedMemory checks that shards on the memory store can move to and from a node of the
 // first release, although the first release does not accept transferred states.
 func TestReleasedMemory(t *testing.T) {
-	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, program: func(side int, args []string) *exec.Cmd {
 		program := binary
 		if side == 1 {

@@ -1,3 +1,5 @@
+//go:build long
+
 package cluster
 
 import (
@@ -11,7 +13,6 @@ import (
 
 // TestReplicated runs the full range of events against three nodes on the replicated store.
 func TestReplicated(t *testing.T) {
-	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, replicated: true, consul: true, rate: 1500})
 	var snapshot []byte
 	w.all([]event{

@@ -5,6 +5,7 @@ package cluster
 import (
 	"net"
 	"os/exec"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -91,22 +92,28 @@ func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
 // lists the node's previous process as a healthy member. The previous process keeps its locks
 // until its Consul session expires.
 func TestRestartAfterConsulWasRestored(t *testing.T) {
-	const bound = 40 * time.Second
+	// The clusters are idle, so all of them run at once, however few CPUs there are.
+	var all sync.WaitGroup
 	for _, name := range []string{"same port", "new port", "no restart"} {
-		t.Run(name, func(t *testing.T) {
-			w := newRestartCluster(t)
-			snapshot := w.snapshot()
-			w.kill()
-			w.newPorts, w.away = name == "new port", restarted
-			w.settle()
-			hold(t, 2*takeover) // A newly started Consul agent corrects the catalog after a few seconds, and then once a minute.
-			w.check(w.consul.Restore(soon(t), snapshot))
-			restored := time.Now()
-			if name != "no restart" {
-				w.restart()
-				w.away = 0
-			}
-			w.settleWithin(restored, bound)
-		})
+		all.Go(func() { t.Run(name, func(t *testing.T) { restartAfterRestore(t, name) }) })
 	}
+	all.Wait()
+}
+
+func restartAfterRestore(t *testing.T, name string) {
+	t.Helper()
+	const bound = 40 * time.Second
+	w := newRestartCluster(t)
+	snapshot := w.snapshot()
+	w.kill()
+	w.newPorts, w.away = name == "new port", restarted
+	w.settle()
+	hold(t, 2*takeover) // A newly started Consul agent corrects the catalog after a few seconds, and then once a minute.
+	w.check(w.consul.Restore(soon(t), snapshot))
+	restored := time.Now()
+	if name != "no restart" {
+		w.restart()
+		w.away = 0
+	}
+	w.settleWithin(restored, bound)
 }

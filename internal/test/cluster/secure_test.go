@@ -1,3 +1,5 @@
+//go:build long
+
 package cluster
 
 import (
@@ -328,7 +330,6 @@ func (u *users) leave() {
 // TestSecured secures a cluster under load, and then rotates all secrets. No operation may fail or
 // be applied twice.
 func TestSecured(t *testing.T) {
-	beside(t)
 	s := newSecured(t)
 	for node := range s.nodes {
 		s.start(node, s.open())
@@ -347,11 +348,9 @@ func TestSecured(t *testing.T) {
 	s.status = s.dial(s.known())
 	u.turn(s.status)
 	u.work("the way of the users to TLS")
-	if !testing.Short() {
-		s.restart(s.closed())
-		u.work("the end of plain text")
-		s.refuses(client.Options{})
-	}
+	s.restart(s.closed())
+	u.work("the end of plain text")
+	s.refuses(client.Options{})
 	s.heard("access file loaded and enforced", func() { s.allow(true, "token-of-the-user-1") })
 	u.work("the enforcement of rights")
 	s.refuses(client.Options{TLS: s.tls("ca.crt")})

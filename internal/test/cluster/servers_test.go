@@ -88,10 +88,7 @@ func TestSeveralServers(t *testing.T) {
 // recordLoss marks a server in the given table, as a node does that misses a commit.
 func (b *bank) recordLoss(server *pgproc.Server, table string) {
 	b.t.Helper()
-	conn, err := pgx.Connect(soon(b.t), server.URL())
-	b.check(err)
-	_, err = conn.Exec(soon(b.t), `UPDATE quern.`+table+` SET lost = 'it lacks a commit'`)
-	b.check(errors.Join(err, conn.Close(soon(b.t))))
+	b.execute(server, `UPDATE quern.`+table+` SET lost = 'it lacks a commit'`)
 }
 
 // storeCommand runs "quern store", and returns the number of shards on each server.
@@ -177,7 +174,7 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	p99 := func(from, until int64) time.Duration {
 		var took []time.Duration
 		for _, op := range ops {
-			if op.Kind == clusterproc.Add && spared[keyspace.Shard(counterKey(op.Key), bankShards)] && op.Due >= from && op.Due < until {
+			if op.Kind == clusterproc.Add && spared[keyspace.Shard(counterKey(op.Key), uint32(bankShards))] && op.Due >= from && op.Due < until {
 				took = append(took, time.Duration(op.End-op.Due))
 			}
 		}

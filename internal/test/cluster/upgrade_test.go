@@ -1,3 +1,5 @@
+//go:build long
+
 package cluster
 
 import (
@@ -224,20 +226,16 @@ func (c *customers) leave() {
 // value when older code writes the grain. The only errors allowed are for a method or kind that a
 // node does not have yet.
 func TestUpgradeOfKinds(t *testing.T) {
-	t.Parallel()
 	s := newShop(t)
 	type step struct {
 		node, version int
 		kill          bool
 	}
-	steps := []step{{1, withField, false}, {1, withKind, false}, {2, withKind, false}}
-	if long {
-		steps = nil
-		for version := withField; version <= withKind; version++ {
-			// The first node is also killed once, so that older code takes over that node's
-			// grains.
-			steps = append(steps, step{1, version, false}, step{1, version, true}, step{2, version, false}, step{3, version, false})
-		}
+	var steps []step
+	for version := withField; version <= withKind; version++ {
+		// The first node is also killed once, so that older code takes over that node's
+		// grains.
+		steps = append(steps, step{1, version, false}, step{1, version, true}, step{2, version, false}, step{3, version, false})
 	}
 	c := s.open()
 	for _, step := range append(steps, step{3, withUpgrade, false}) {

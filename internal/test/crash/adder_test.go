@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -18,6 +20,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 const (
@@ -86,7 +89,7 @@ func adderMain(to adding) int {
 		return 1
 	}
 	defer c.Close()
-	seed, err := strconv.ParseUint(os.Getenv(seedEnv), 10, 64)
+	seed, err := strconv.ParseUint(os.Getenv(seeds.Variable), 10, 64)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -225,7 +228,7 @@ func startAs(t *testing.T, role string, n int, addr string, chance *rand.Rand) *
 		p := &adderProc{done: make(chan struct{})}
 		p.cmd = exec.CommandContext(t.Context(), os.Args[0])
 		p.cmd.Env = append(os.Environ(), roleEnv+"="+role, addrEnv+"="+addr,
-			numberEnv+"="+strconv.Itoa(i), seedEnv+"="+strconv.FormatUint(chance.Uint64(), 10))
+			numberEnv+"="+strconv.Itoa(i), seeds.Variable+"="+strconv.FormatUint(chance.Uint64(), 10))
 		p.cmd.Stderr = &p.stderr
 		stdin, err := p.cmd.StdinPipe()
 		if err != nil {

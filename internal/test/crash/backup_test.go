@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -129,7 +131,7 @@ func startTraffic(t *testing.T, c *client.Client) *traffic {
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
-	args := []string{"--listen", addr(t, chance(t)), "--shards", "16", "--backup-dir", backups}
+	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups}
 	node := serveBank(t, data, args...)
 	ready(t, node)
 	c := dial(t, args[1])
@@ -188,7 +190,7 @@ func TestRestoreBackup(t *testing.T) {
 func TestOthersGoOn(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
-	args := []string{"--listen", addr(t, chance(t)), "--shards", "16", "--backup-dir", backups}
+	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups}
 	node := serve(t, data, args...)
 	ready(t, node)
 	ctx := t.Context()

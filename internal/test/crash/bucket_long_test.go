@@ -90,7 +90,7 @@ func TestKilledUploads(t *testing.T) {
 	s := s3proc.Start(t)
 	tr, data := newTrap(t, s.Endpoint), dataFolder(t)
 	const target = "s3://backups/shop"
-	args := []string{"--listen", addr(t, chance(t)), "--shards", "4", "--backup-dir", target + "?endpoint=" + tr.url, "--backup-keep", "1"}
+	args := []string{"--listen", addr(t), "--shards", "4", "--backup-dir", target + "?endpoint=" + tr.url, "--backup-keep", "1"}
 	var said strings.Builder
 	values := make(map[string]string)
 	write := func(n int) {

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -21,6 +23,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // A game is a workload for an example program, with a quantity that must be conserved.
@@ -57,7 +60,7 @@ func killExample(t *testing.T, name string, g game) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 	cards := httptest.NewServer(g)
 	defer cards.Close()
 	begin := func() *nodeproc.Process {
@@ -71,13 +74,7 @@ func killExample(t *testing.T, name string, g game) {
 	c := dial(t, listen)
 	g.start(ctx, t, c)
 
-	kills, plays, over := 5, new(atomic.Int64), make(chan struct{})
-	switch {
-	case long:
-		kills *= 12
-	case testing.Short():
-		kills = 3
-	}
+	kills, plays, over := tier.Size(3, 60), new(atomic.Int64), make(chan struct{})
 	var players sync.WaitGroup
 	for player := range 4 {
 		own := rand.New(rand.NewPCG(chance.Uint64(), 0))

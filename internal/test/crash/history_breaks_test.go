@@ -1,13 +1,16 @@
+//go:build long
+
 package crash
 
 import (
-	"context"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -18,13 +21,13 @@ import (
 func TestHistoriesAreNoticed(t *testing.T) {
 	t.Parallel()
 	noticed(t, map[string]breaks{
-		"replies do not wait for the commit":    {store: func(s storage.Store) storage.Store { return ungated{s} }},
+		"replies do not wait for the commit":    {store: ungated},
 		"tokens and versions start anew":        {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, next: fromOne} }},
 		"a token is given twice":                {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, next: twice} }},
 		"the queue is read in the wrong order":  {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, reversed: true} }},
 		"a lock that is held is granted":        {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, generous: true} }},
 		"a lock is forgotten by who reads it":   {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, forgetful: true} }},
-		"what has been written is undone later": {store: func(s storage.Store) storage.Store { return &lagging{Store: s} }},
+		"what has been written is undone later": {store: lagging},
 	}, func(t *testing.T, seed uint64, b breaks) []string {
 		t.Helper()
 		_, wrong := history(t, seed, b)
@@ -32,27 +35,20 @@ func TestHistoriesAreNoticed(t *testing.T) {
 	})
 }
 
-// ungated is a store that claims not to be durable, so replies do not wait for commits.
-type ungated struct{ storage.Store }
+// ungated returns a store that claims not to be durable, so replies do not wait for commits.
+func ungated(inner storage.Store) storage.Store { return faultstore.WrapAs(inner, false) }
 
-func (u ungated) Info() storage.Info {
-	info := u.Store.Info()
-	info.Durable = false
-	return info
-}
-
-// lagging is a store that drops every twentieth commit, so later reads return old states.
-type lagging struct {
-	storage.Store
-
-	n int
-}
-
-func (l *lagging) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	if l.n++; l.n%20 == 0 { // report success without writing
-		return make([]storage.Verdict, len(batches))
-	}
-	return l.Store.Commit(ctx, batches)
+// lagging returns a store that drops every twentieth commit, so later reads return old states.
+func lagging(inner storage.Store) storage.Store {
+	var commits atomic.Int64
+	s := faultstore.Wrap(inner)
+	s.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		if commits.Add(1)%20 == 0 { // report success without writing
+			return make([]storage.Verdict, len(c.Batches))
+		}
+		return c.Do()
+	})
+	return s
 }
 
 // brokenKind wraps a kind and injects the bugs that the wrapper's fields select.

@@ -18,11 +18,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
-
-// groupSeedEnv is the environment variable that makes TestGroupHistories run a single seed and log
-// the steps.
-const groupSeedEnv = "QUERN_CRASHTEST_GROUP_SEED"
 
 // groupCount is the number of key groups.
 const groupCount = 4
@@ -369,11 +367,11 @@ func groupHistory(t *testing.T, seed uint64, b breaks) (h *groups, wrong []strin
 // transaction as one atomic step.
 func TestGroupHistories(t *testing.T) {
 	t.Parallel()
-	eachSeed(t, groupSeedEnv, 40, 16, func(t *testing.T, seed uint64, loud bool) {
+	eachSeed(t, tier.Size(12, 40), func(t *testing.T, seed uint64, loud bool) {
 		t.Helper()
 		h, wrong := groupHistory(t, seed, breaks{})
 		if len(wrong) > 0 {
-			t.Errorf("%s=%d: %d wrong:\n%s", groupSeedEnv, seed, len(wrong), strings.Join(wrong, "\n"))
+			t.Errorf("%s=%d: %d wrong:\n%s", seeds.Variable, seed, len(wrong), strings.Join(wrong, "\n"))
 		}
 		h.print(t, loud)
 		if seed%20 < 2 {

@@ -1,9 +1,11 @@
+//go:build long
+
 package crash
 
 import (
 	"bytes"
-	"context"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains/transaction"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -22,8 +25,8 @@ func TestGroupHistoriesAreNoticed(t *testing.T) {
 	noticed(t, map[string]breaks{
 		"the second half is lost":      {transaction: brokenTransaction{change: loseHalf}},
 		"a condition is not checked":   {transaction: brokenTransaction{change: uncheck}},
-		"the commit is split over two": {store: func(s storage.Store) storage.Store { return splitting{s} }},
-		"a part of a commit is lost":   {store: func(s storage.Store) storage.Store { return &halving{Store: s} }},
+		"the commit is split over two": {store: splitting},
+		"a part of a commit is lost":   {store: halving},
 	}, func(t *testing.T, seed uint64, b breaks) []string {
 		t.Helper()
 		_, wrong := groupHistory(t, seed, b)
@@ -82,40 +85,37 @@ func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	return first, rest, both
 }
 
-// splitting is a store that writes a commit in two halves, with enough time between the halves for
-// a power cut.
-type splitting struct{ storage.Store }
-
-func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	first, rest, both := apart(batches)
-	if !both {
-		return s.Store.Commit(ctx, batches)
-	}
-	verdicts := s.Store.Commit(ctx, first)
-	for _, v := range verdicts {
-		if v.Status != storage.Done {
-			return verdicts
+// splitting returns a store that writes a commit in two halves, with enough time between the halves
+// for a power cut.
+func splitting(inner storage.Store) storage.Store {
+	s := faultstore.Wrap(inner)
+	s.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		first, rest, both := apart(c.Batches)
+		if !both {
+			return c.Do()
 		}
-	}
-	pauseFor(100 * time.Millisecond)
-	return s.Store.Commit(ctx, rest)
+		verdicts := c.Write(first...)
+		for _, v := range verdicts {
+			if v.Status != storage.Done {
+				return verdicts
+			}
+		}
+		pauseFor(100 * time.Millisecond)
+		return c.Write(rest...)
+	})
+	return s
 }
 
-// halving is a store that occasionally drops half of a commit and still reports success. The
+// halving returns a store that occasionally drops half of a commit and still reports success. The
 // loss becomes visible when the state is reloaded.
-type halving struct {
-	storage.Store
-
-	n int
-}
-
-func (s *halving) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	first, _, both := apart(batches)
-	if !both {
-		return s.Store.Commit(ctx, batches)
-	}
-	if s.n++; s.n%10 != 0 {
-		return s.Store.Commit(ctx, batches)
-	}
-	return s.Store.Commit(ctx, first)
+func halving(inner storage.Store) storage.Store {
+	var commits atomic.Int64
+	s := faultstore.Wrap(inner)
+	s.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		if first, _, both := apart(c.Batches); both && commits.Add(1)%10 == 0 {
+			return c.Write(first...)
+		}
+		return c.Do()
+	})
+	return s
 }

@@ -20,13 +20,11 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 const (
-	// historySeedEnv is the environment variable that makes TestHistories run a single seed and
-	// log the steps.
-	historySeedEnv = "QUERN_CRASHTEST_HISTORY_SEED"
-
 	historyOps   = 14 // per worker
 	historyLocks = 3
 )
@@ -246,14 +244,14 @@ func newHistories(t *testing.T, seed uint64, b breaks) *simulation {
 // network, and checks that the clients' history is linearizable.
 func TestHistories(t *testing.T) {
 	t.Parallel()
-	eachSeed(t, historySeedEnv, 60, 24, historyRun)
+	eachSeed(t, tier.Size(16, 60), historyRun)
 }
 
 func historyRun(t *testing.T, seed uint64, loud bool) {
 	t.Helper()
 	h, wrong := history(t, seed, breaks{})
 	if len(wrong) > 0 {
-		t.Errorf("%s=%d: %d wrong:\n%s", historySeedEnv, seed, len(wrong), strings.Join(wrong[:min(len(wrong), 20)], "\n"))
+		t.Errorf("%s=%d: %d wrong:\n%s", seeds.Variable, seed, len(wrong), strings.Join(wrong[:min(len(wrong), 20)], "\n"))
 	}
 	h.print(t, loud)
 	if seed%40 == 0 {

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -15,18 +17,16 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestKill repeatedly kills a node while client processes add to counters. Every acknowledged add
 // must be applied exactly once, and no reply may show a value that is later lost.
 func TestKill(t *testing.T) {
 	t.Parallel()
-	kills := 24
-	if testing.Short() {
-		kills = 6
-	}
+	kills := tier.Size(6, 24)
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 
 	node := serve(t, data, "--listen", listen)
 	ready(t, node)
@@ -149,13 +149,10 @@ func pause(ctx context.Context) {
 // applied once, and all callers must get the same result.
 func TestIdempotencyKeys(t *testing.T) {
 	t.Parallel()
-	rounds, perRound := 8, 60
-	if testing.Short() {
-		rounds = 2
-	}
+	rounds, perRound := tier.Size(2, 8), 60
 	const delta = 3
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 	node := serve(t, data, "--listen", listen)
 	ready(t, node)
 	one, two, third := dial(t, listen), dial(t, listen), dial(t, listen)

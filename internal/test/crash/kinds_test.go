@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -18,6 +20,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	program "github.com/quern-io/quern/serve"
 )
 
@@ -152,11 +155,9 @@ func killKinds(t *testing.T, store string) { //nolint:thelper // this is the bod
 	if store == "postgres" {
 		kills = 2 // fewer kills, because each start first waits for any work that the killed node left behind
 	}
-	if long {
-		kills *= 12
-	}
+	kills *= tier.Size(1, 12)
 	chance := chance(t)
-	data, args := dataFolder(t), []string{"--listen", addr(t, chance), "--shards", "16"}
+	data, args := dataFolder(t), []string{"--listen", addr(t), "--shards", "16"}
 	restart := func() error { return nil }
 	if store == "postgres" {
 		server := testservice.Postgres(t)

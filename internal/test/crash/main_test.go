@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -18,6 +20,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 const (
@@ -26,10 +29,7 @@ const (
 	roleEnv = "QUERN_CRASHTEST_ROLE"
 	// binaryEnv names a prebuilt binary to test.
 	binaryEnv = "QUERN_CRASHTEST_BINARY"
-	// seedEnv is the environment variable that reproduces a run. Set the variable to the seed that
-	// a test logged.
-	seedEnv = "QUERN_CRASHTEST_SEED"
-	// This is the timeout of every wait. It is far longer than any wait should take.
+	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 3 * time.Minute
 )
 
@@ -72,7 +72,7 @@ func runTests(m *testing.M) int {
 // keepEnv reports whether a variable configures the tests rather than the nodes.
 func keepEnv(name string) bool {
 	return strings.HasPrefix(name, "QUERN_CRASHTEST_") || strings.HasPrefix(name, "QUERN_SERVICES_") ||
-		name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
+		name == seeds.Variable || name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 
 // build builds the binary once. If the tests run with the race detector, so does the binary, and a
@@ -180,8 +180,8 @@ func dialWith(t *testing.T, addr string, o client.Options) *client.Client {
 // addr returns an unused loopback address on which a server can listen again after a restart. The
 // port is below the ephemeral range, so no client takes the port while the server is down. On
 // Linux, the host is chosen at random from the 16 million loopback addresses, so no other server
-// takes the address either.
-func addr(t *testing.T, chance *rand.Rand) string {
+// takes the address either. The choice ignores the seed, which parallel tests share.
+func addr(t *testing.T) string {
 	t.Helper()
 	low := 32768
 	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range"); err == nil {
@@ -191,13 +191,13 @@ func addr(t *testing.T, chance *rand.Rand) string {
 	}
 	host := "127.0.0.1"
 	if runtime.GOOS == "linux" {
-		host = fmt.Sprintf("127.%d.%d.%d", 1+chance.IntN(250), chance.IntN(250), 1+chance.IntN(250))
+		host = fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(250), rand.IntN(250), 1+rand.IntN(250))
 	}
 	for range 100 {
 		if low <= 12000 {
 			break
 		}
-		a := net.JoinHostPort(host, strconv.Itoa(10000+chance.IntN(low-10000)))
+		a := net.JoinHostPort(host, strconv.Itoa(10000+rand.IntN(low-10000)))
 		var config net.ListenConfig
 		if l, err := config.Listen(t.Context(), "tcp", a); err == nil {
 			if err := l.Close(); err != nil {
@@ -210,19 +210,10 @@ func addr(t *testing.T, chance *rand.Rand) string {
 	return ""
 }
 
-// chance returns a random number generator. The seed is logged, and can be set through the
-// environment variable seedEnv.
+// chance returns a random number generator, and logs its seed.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if s := os.Getenv(seedEnv); s != "" {
-		var err error
-		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Logf("seed: %s=%d", seedEnv, seed)
-	return rand.New(rand.NewPCG(seed, seed))
+	return rand.New(rand.NewPCG(seeds.One(t), 0))
 }
 
 // dataFolder returns the path of a data directory that does not exist yet.

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -6,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestKillPostgres repeatedly kills the database server of a node under load, and occasionally the
@@ -13,12 +16,9 @@ import (
 // that is later lost.
 func TestKillPostgres(t *testing.T) {
 	t.Parallel()
-	kills := 10
-	if testing.Short() {
-		kills = 4
-	}
+	kills := tier.Size(4, 10)
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 	server := testservice.Postgres(t)
 	args := []string{"--listen", listen, "--store", server.URL(), "--shards", "16"}
 	node := serve(t, data, args...)

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -203,7 +205,7 @@ func TestWrongUsage(t *testing.T) {
 // TestUnreachable checks that a command exits with code 4 if it cannot reach a node.
 func TestUnreachable(t *testing.T) {
 	t.Parallel()
-	p, err := nodeproc.Start(binary(t), "counter", "get", "k", "--timeout", "500ms", "--addr", addr(t, chance(t)))
+	p, err := nodeproc.Start(binary(t), "counter", "get", "k", "--timeout", "500ms", "--addr", addr(t))
 	if err != nil {
 		t.Fatal(err)
 	}

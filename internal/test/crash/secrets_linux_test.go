@@ -1,3 +1,5 @@
+//go:build system
+
 package crash
 
 import (
@@ -85,7 +87,7 @@ func (c *confidants) environ(set ...string) []string {
 		"PGSSLCERT=" + c.file("node.crt"), "PGSSLKEY=" + c.file("node.key"), "PGPASSFILE=" + c.file("pass"),
 		"QUERN_CONSUL=https://" + c.consul.TLSAddr(), "QUERN_CLUSTER=c", "CONSUL_HTTP_TOKEN_FILE=" + c.file("token"),
 		"CONSUL_CACERT=" + c.file("ca.crt"), "CONSUL_CLIENT_CERT=" + c.file("node.crt"), "CONSUL_CLIENT_KEY=" + c.file("node.key"),
-		"QUERN_LOG_LEVEL=debug", "GOTRACEBACK=all",
+		"QUERN_SHARDS=16", "QUERN_LOG_LEVEL=debug", "GOTRACEBACK=all",
 	}, set...)...)
 }
 
@@ -131,16 +133,10 @@ func says(t *testing.T, p *nodeproc.Process, words string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	for !strings.Contains(p.Stderr(), words) {
-		select {
-		case <-p.Exited():
-			if !strings.Contains(p.Stderr(), words) {
-				t.Fatalf("it has ended and does not say %q:\n%s", words, tail(p.Stderr()))
-			}
-		case <-ctx.Done():
-			t.Fatalf("it does not say %q:\n%s", words, tail(p.Stderr()))
-		default:
-		}
+	said := func() bool { return strings.Contains(p.Stderr(), words) }
+	// The node may log the words just before it exits.
+	if err := p.Until(ctx, said); !said() {
+		t.Fatalf("the node has not logged %q: %v", words, err)
 	}
 }
 

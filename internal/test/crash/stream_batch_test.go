@@ -1,12 +1,15 @@
 package crash
 
 import (
+	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/server"
 )
 
@@ -76,7 +79,7 @@ func TestStreamFaultsAtOnce(t *testing.T) {
 	var atOnce atomic.Int64
 	t.Run("seeds", func(t *testing.T) {
 		t.Parallel()
-		eachSeed(t, "", 60, 15, func(t *testing.T, seed uint64, _ bool) {
+		eachSeed(t, tier.Size(15, 60), func(t *testing.T, seed uint64, _ bool) {
 			t.Helper()
 			b := breaks{backend: func(b server.Backend) server.Backend { return batches{Backend: b, ran: &atOnce} }}
 			for _, wrong := range liveInBubble(t, seed, memoryTrouble(seed), b) {
@@ -85,7 +88,7 @@ func TestStreamFaultsAtOnce(t *testing.T) {
 		})
 	})
 	t.Cleanup(func() {
-		if n := atOnce.Load(); n < 1000 {
+		if n := atOnce.Load(); n < 1000 && os.Getenv(seeds.Variable) == "" {
 			t.Errorf("only %d commands were run at once", n)
 		}
 	})

@@ -1,10 +1,9 @@
+//go:build long
+
 package crash
 
 import (
 	"bytes"
-	"context"
-	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -14,60 +13,11 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 )
-
-// sickStore is a store that sometimes rejects a commit or reports an unknown outcome. A node must
-// tolerate both faults.
-type sickStore struct {
-	storage.Store
-
-	mu   sync.Mutex
-	rand *rand.Rand // guarded by mu
-}
-
-var errSick = errors.New("the store is sick by the test's wish")
-
-// verdict chooses the status to report for a batch, and whether to write the batch.
-func (s *sickStore) verdict() (status storage.Status, written bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch n := s.rand.IntN(16); {
-	case n == 0:
-		return storage.Refused, false
-	case n <= 2:
-		return storage.Unclear, s.rand.IntN(2) == 0
-	default:
-		return storage.Done, true
-	}
-}
-
-func (s *sickStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	verdicts := make([]storage.Verdict, len(batches))
-	var (
-		healthy []storage.Batch
-		places  []int
-	)
-	for i, b := range batches {
-		status, written := s.verdict()
-		if verdicts[i] = (storage.Verdict{Status: status}); status != storage.Done {
-			verdicts[i].Err = errSick
-		}
-		if written {
-			healthy, places = append(healthy, b), append(places, i)
-		}
-	}
-	for i, v := range s.Store.Commit(ctx, healthy) {
-		if verdicts[places[i]].Status == storage.Done {
-			verdicts[places[i]] = v
-		}
-	}
-	return verdicts
-}
-
-// The remaining types inject bugs, to check that the tests would detect such bugs.
 
 // renumbering is a backend that gives a retry a different sequence number than the first attempt
 // had.
@@ -115,70 +65,61 @@ func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Complet
 	h.Backend.Submit(op, deadline, done)
 }
 
-// parting is a store that does not commit stored results together with the states that they
-// belong to. In every second commit, the store drops the results, or delays them until the shard's
-// next commit.
-type parting struct {
-	storage.Store
-
-	answer func(storage.Record) bool // reports whether a record is a stored result
-	delay  bool
-
-	mu      sync.Mutex // guards the fields below
-	commits int
-	late    map[uint32][]storage.Record
-}
-
 // ofSession and ofIdempotencyKey recognize the two kinds of records that hold results. See
 // actors/internal/record.
 func ofSession(r storage.Record) bool        { return bytes.Contains(r.Key, []byte("$session")) }
 func ofIdempotencyKey(r storage.Record) bool { return r.Key[0] == 'o' }
 
-func (p *parting) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	mine := make([]storage.Batch, len(batches))
-	for i, b := range batches {
-		mine[i] = p.part(b)
-	}
-	return p.Store.Commit(ctx, mine)
-}
-
-func (p *parting) part(b storage.Batch) storage.Batch {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.commits++; p.late == nil {
-		p.late = make(map[uint32][]storage.Record)
-	}
-	records := p.late[b.Shard]
-	p.late[b.Shard] = nil
-	for _, r := range b.Records {
-		switch {
-		case !p.answer(r) || r.Delete || p.commits%2 == 0:
-			records = append(records, r)
-		case p.delay:
-			p.late[b.Shard] = append(p.late[b.Shard], storage.Record{Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value)})
+// rewriting returns a store that replaces the records of each batch. Calls of rewrite do not overlap.
+func rewriting(inner storage.Store, rewrite func(storage.Batch) []storage.Record) storage.Store {
+	var mu sync.Mutex
+	s := faultstore.Wrap(inner)
+	s.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		changed := slices.Clone(c.Batches)
+		mu.Lock()
+		for i, b := range changed {
+			changed[i].Records = rewrite(b)
 		}
-	}
-	b.Records = records
-	return b
+		mu.Unlock()
+		return c.Write(changed...)
+	})
+	return s
 }
 
-// unsettled is a store that keeps a session's results, but forgets which of the session's sequence
-// numbers are settled.
-type unsettled struct{ storage.Store }
+// parting returns a store that does not commit stored results together with their states. In every
+// second batch, the store drops the results, or delays them until the shard's next batch.
+func parting(inner storage.Store, isResult func(storage.Record) bool, delay bool) storage.Store {
+	count, late := 0, make(map[uint32][]storage.Record)
+	return rewriting(inner, func(b storage.Batch) []storage.Record {
+		count++
+		records := late[b.Shard]
+		late[b.Shard] = nil
+		for _, r := range b.Records {
+			switch {
+			case !isResult(r) || r.Delete || count%2 == 0:
+				records = append(records, r)
+			case delay:
+				late[b.Shard] = append(late[b.Shard], storage.Record{Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value)})
+			}
+		}
+		return records
+	})
+}
 
-func (u unsettled) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	mine := slices.Clone(batches)
-	for i := range mine {
-		mine[i].Records = slices.Clone(mine[i].Records)
-		for j, r := range mine[i].Records {
+// unsettled returns a store that keeps a session's results, but forgets which of the session's
+// sequence numbers are settled.
+func unsettled(inner storage.Store) storage.Store {
+	return rewriting(inner, func(b storage.Batch) []storage.Record {
+		records := slices.Clone(b.Records)
+		for i, r := range records {
 			var session storev1.SessionRecord
 			if ofSession(r) && !r.Delete && proto.Unmarshal(r.Value, &session) == nil {
 				session.Done = 0
-				mine[i].Records[j].Value, _ = proto.Marshal(&session)
+				records[i].Value, _ = proto.Marshal(&session)
 			}
 		}
-	}
-	return u.Store.Commit(ctx, mine)
+		return records
+	})
 }
 
 // TestStreamFaultsAreNoticed injects bugs into the node, and checks that the simulations of
@@ -189,14 +130,14 @@ func TestStreamFaultsAreNoticed(t *testing.T) {
 		"a repeat gets a new number":      {backend: newRenumbering},
 		"results are forgotten":           {backend: func(b server.Backend) server.Backend { return forgetting{b} }},
 		"one number too many is settled":  {backend: func(b server.Backend) server.Backend { return hasty{b} }},
-		"results are not written":         {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession} }},
-		"results are written a bit later": {store: func(s storage.Store) storage.Store { return &parting{Store: s, answer: ofSession, delay: true} }},
-		"what is settled is not written":  {store: func(s storage.Store) storage.Store { return unsettled{s} }},
+		"results are not written":         {store: func(s storage.Store) storage.Store { return parting(s, ofSession, false) }},
+		"results are written a bit later": {store: func(s storage.Store) storage.Store { return parting(s, ofSession, true) }},
+		"what is settled is not written":  {store: unsettled},
 		"idempotency keys are not written": {store: func(s storage.Store) storage.Store {
-			return &parting{Store: s, answer: ofIdempotencyKey}
+			return parting(s, ofIdempotencyKey, false)
 		}},
 		"idempotency keys are written a bit later": {store: func(s storage.Store) storage.Store {
-			return &parting{Store: s, answer: ofIdempotencyKey, delay: true}
+			return parting(s, ofIdempotencyKey, true)
 		}},
 	}, func(t *testing.T, seed uint64, b breaks) []string {
 		t.Helper()

@@ -1,16 +1,15 @@
 package crash
 
 import (
-	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
-)
 
-// faultSeedEnv is the environment variable that makes TestStreamFaults run a single seed and log
-// the events.
-const faultSeedEnv = "QUERN_CRASHTEST_FAULT_SEED"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
+)
 
 // TestStreamFaults runs clients over a faulty network against a node that loses power, and checks
 // every add against the outcome that the add's caller got. An acknowledged add is applied once, an
@@ -19,7 +18,7 @@ const faultSeedEnv = "QUERN_CRASHTEST_FAULT_SEED"
 // always learns the outcome unless the caller's session is lost.
 func TestStreamFaults(t *testing.T) {
 	t.Parallel()
-	eachSeed(t, faultSeedEnv, 300, 40, faultRun)
+	eachSeed(t, tier.Size(32, 300), faultRun)
 }
 
 // troubleOf chooses a combination of faults for each seed.
@@ -41,26 +40,15 @@ func liveInBubble(t *testing.T, seed uint64, r trouble, b breaks) (wrong []strin
 	return wrong
 }
 
-// eachSeed runs a test in parallel for several seeds. The two integer arguments are the number of
-// seeds by default and the number of seeds with -short. If the environment variable named by env
-// holds a seed, only that seed runs, and the test function's bool argument is true.
-func eachSeed(t *testing.T, env string, all, short uint64, run func(t *testing.T, seed uint64, loud bool)) {
+// eachSeed runs a parallel subtest for each of n seeds. If the environment selects a single seed, loud
+// is true, and the subtest should log its events.
+func eachSeed(t *testing.T, n int, run func(t *testing.T, seed uint64, loud bool)) {
 	t.Helper()
-	if testing.Short() {
-		all = short
-	}
-	first, one := uint64(0), os.Getenv(env)
-	if one != "" {
-		var err error
-		if first, err = strconv.ParseUint(one, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-		all = first + 1
-	}
-	for seed := first; seed < all; seed++ {
+	all := slices.Collect(seeds.Each(t, n))
+	for _, seed := range all {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
-			run(t, seed, one != "")
+			run(t, seed, len(all) == 1)
 		})
 	}
 }
@@ -72,7 +60,7 @@ func faultRun(t *testing.T, seed uint64, loud bool) {
 		w := newSimulation(t, seed, troubleOf(seed), breaks{})
 		wrong := w.run()
 		if len(wrong) > 0 {
-			t.Errorf("%s=%d: %d wrong:\n%s\n\n%s", faultSeedEnv, seed, len(wrong), strings.Join(wrong[:min(len(wrong), 20)], "\n"), w.net.Schedule())
+			t.Errorf("%s=%d: %d wrong:\n%s\n\n%s", seeds.Variable, seed, len(wrong), strings.Join(wrong[:min(len(wrong), 20)], "\n"), w.net.Schedule())
 		} else if loud {
 			t.Log(w.net.Schedule())
 		}

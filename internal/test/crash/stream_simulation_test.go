@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
@@ -31,16 +32,16 @@ type trouble struct {
 	// The first three fields say how many times the node crashes, restarts and forgets a session.
 	// The fourth says how many clients are closed while in use.
 	crashes, restarts, forgets, closes int
-	// This flag makes the store reject some commits and report unknown outcomes for others.
+	// sick makes the store reject some commits and report unknown outcomes for others.
 	sick bool
-	// This flag makes the node admit only a few concurrent operations, and reject the rest.
+	// narrow makes the node admit only a few concurrent operations, and reject the rest.
 	narrow bool
-	// This flag makes workers sometimes pause until their sessions have expired.
+	// idles makes workers sometimes pause until their sessions have expired.
 	idles bool
-	// This flag selects the memory store, on which operations run inline. The node must then never
+	// memory selects the memory store, on which operations run inline. The node must then never
 	// be stopped.
 	memory bool
-	// This flag makes the node reject batches, as an earlier version would, after every second
+	// mixed makes the node reject batches, as an earlier version would, after every second
 	// start.
 	mixed bool
 }
@@ -98,9 +99,7 @@ func newSimulationOn(t *testing.T, net *faultstream.Network, seed uint64, r trou
 		w.disk = nil
 	}
 	if r.sick {
-		w.breaks.store = func(s storage.Store) storage.Store {
-			return &sickStore{Store: s, rand: rand.New(rand.NewPCG(seed, 2))}
-		}
+		w.breaks.store = func(s storage.Store) storage.Store { return sickly(s, seed) }
 	}
 	w.start()
 	for i := range w.clients {
@@ -284,3 +283,24 @@ func (w *simulation) work(i int, r *rand.Rand) {
 
 // withoutBatches hides a backend's support for batches from the server.
 type withoutBatches struct{ server.Backend }
+
+// sickly returns a store that sometimes rejects a batch or reports an unknown outcome. A node must
+// tolerate both faults.
+func sickly(inner storage.Store, seed uint64) storage.Store {
+	var mu sync.Mutex
+	chance := rand.New(rand.NewPCG(seed, 2)) // guarded by mu
+	s := faultstore.Wrap(inner)
+	s.OnBatch(func(storage.Batch) (storage.Status, bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		switch chance.IntN(16) {
+		case 0:
+			return storage.Refused, false
+		case 1, 2:
+			return storage.Unclear, chance.IntN(2) == 0
+		default:
+			return storage.Done, true
+		}
+	})
+	return s
+}

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -13,6 +15,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 const (
@@ -26,12 +30,9 @@ const (
 // survive both kills and broken connections.
 func TestKillThroughFaults(t *testing.T) {
 	t.Parallel()
-	kills := 6
-	if testing.Short() {
-		kills = 3
-	}
+	kills := tier.Size(3, 6)
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 	node := serve(t, data, "--listen", listen)
 	ready(t, node)
 	network := startProxy(t, listen, chance)
@@ -75,7 +76,7 @@ func streamerMain() int {
 		return 1
 	}
 	defer c.Close()
-	seed, err := strconv.ParseUint(os.Getenv(seedEnv), 10, 64)
+	seed, err := strconv.ParseUint(os.Getenv(seeds.Variable), 10, 64)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1

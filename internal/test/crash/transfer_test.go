@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -12,6 +14,8 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // transferAccounts is the number of accounts in each bank. A bank's balances always add up to
@@ -127,15 +131,15 @@ func (w *transfers) look(ctx context.Context, bank int) int64 {
 // must see the same total, and every acknowledged transfer must be applied exactly once.
 func TestKillAmongTransactions(t *testing.T) {
 	t.Parallel()
-	kills := 16
-	if testing.Short() {
-		kills = 4
-	}
+	kills := tier.Size(4, 16)
 	chance := chance(t)
-	data, listen := dataFolder(t), addr(t, chance)
+	data, listen := dataFolder(t), addr(t)
 	node := serve(t, data, "--listen", listen)
 	ready(t, node)
 	w := startTransfers(dial(t, listen), chance)
+	for bank := range transferBanks {
+		poll.Within(t, patience, "each bank has made a transfer", func() bool { return w.acked[bank].Load() > 0 })
+	}
 	for range kills {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		for due := w.reads.Load() + 1 + chance.Int64N(200); w.reads.Load() < due && ctx.Err() == nil; {

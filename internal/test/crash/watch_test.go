@@ -1,3 +1,5 @@
+//go:build system || long
+
 package crash
 
 import (
@@ -68,7 +70,7 @@ func lastEvent(t *testing.T, p *nodeproc.Process, right func(printed) bool) prin
 func TestWatchOverKills(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	data, listen := dataFolder(t), addr(t, chance(t))
+	data, listen := dataFolder(t), addr(t)
 	node := serve(t, data, "--listen", listen)
 	ready(t, node)
 	watch := func(args ...string) *nodeproc.Process {

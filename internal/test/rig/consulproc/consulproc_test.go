@@ -1,3 +1,5 @@
+//go:build system
+
 package consulproc_test
 
 import (

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // maxPause is the longest interval between two readiness checks.
@@ -28,8 +30,8 @@ var built = os.Getenv("QUERN_TEST_BINARY")
 // detector if the argument race is true and the caller itself was built with the race detector.
 // Build runs the go command, so the working directory must be inside the module.
 func Build(ctx context.Context, folder string, race bool, tags ...string) (string, error) {
-	race = race && raced
-	if (race || !raced) && len(tags) == 0 && built != "" {
+	race = race && tier.Race
+	if (race || !tier.Race) && len(tags) == 0 && built != "" {
 		return built, nil
 	}
 	binary := filepath.Join(folder, "quern")

@@ -9,15 +9,6 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-const (
-	// Each fault lasts this long.
-	fault = 30 * time.Second
-	// long is true if the tests run at full length and have the machine to themselves.
-	long = true
-	// The load is reduced by this factor.
-	less = 1
-)
-
 // TestLoneNode runs the faults and checks against a single node without Consul.
 func TestLoneNode(t *testing.T) {
 	w := newTestCluster(t, setting{nodes: 1, postgres: true, rate: 1000})
