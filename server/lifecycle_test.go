@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
 
@@ -273,6 +274,19 @@ func testStartStopUnderLoad(t *testing.T) {
 		_ = c.Close()
 		if unknown != 0 || b.values["k"] != acked {
 			t.Fatalf("acknowledged %d, applied %d, unknown %d: a graceful stop must leave nothing open", acked, b.values["k"], unknown)
+		}
+	}
+}
+
+// TestWithoutAdmin checks that a node that cannot serve yet tells operators why.
+func TestWithoutAdmin(t *testing.T) {
+	t.Parallel()
+	b := new(fake)
+	s := start(t, b, func(c *server.Config) { c.Admin = nil })
+	for want, why := range map[string]*failure.Error{"UNKNOWN_METHOD": nil, "STORE_UNAVAILABLE": failure.New(failure.StoreUnavailable, "waiting")} {
+		b.ready.Store(why)
+		if r := post(t, s, quernv1.StoreService_Change_FullMethodName, "{}"); r.header.Get("Quern-Reason") != want {
+			t.Errorf("got %d %s, want %s", r.code, r.body, want)
 		}
 	}
 }

@@ -50,7 +50,7 @@ func (b *fragile) SubmitWait(op *handles.Operation, deadline time.Time, done op.
 	return nil
 }
 
-// This helper reports whether a batch contains a command for the key.
+// has reports whether a batch contains a command for the key.
 func has(c *op.Commands, key string) bool {
 	return slices.ContainsFunc(c.List, func(cmd op.Command) bool { return strings.HasSuffix(string(cmd.Request), key) })
 }

@@ -49,7 +49,7 @@ func (s *stream) Token(token []byte) error {
 
 // noteForwarder records whether the client is a node of this cluster.
 func (s *stream) noteForwarder() {
-	s.fromPeer = s.who != nil && s.peer.node != "" && s.service.cfg.Peer != nil && s.service.control.FromNode(s.frames.Context())
+	s.fromPeer = s.who != nil && s.betweenNodes() && s.service.control.FromNode(s.frames.Context())
 }
 
 // check authorizes an operation or another request in a frame.

@@ -59,5 +59,5 @@ func (s *stream) user() *callinfo.Info {
 // forwards reports whether the client is a node of this cluster, which has identified the callers of
 // its operations.
 func (s *stream) forwards() bool {
-	return s.fromPeer || (s.who == nil && s.peer.node != "" && s.service.cfg.Peer != nil)
+	return s.fromPeer || (s.who == nil && s.betweenNodes())
 }

@@ -20,10 +20,9 @@ import (
 // batch.go.
 //
 // A 0.1.0 client sends columns. A column combines the counter adds or map puts of several callers,
-// split into slices by shard, which the protocol calls parts.
-// Each slice runs as one multi-key operation under the slice's sequence
-// number. A slice's result is stored in the same format as in 0.1.0, so that a retry finds the
-// result on any node.
+// split into slices by shard, which the protocol calls parts. Each slice runs as one multi-key
+// operation under its own sequence number. Its result is stored in the same format as in 0.1.0, so
+// that a retry finds the result on any node.
 
 // These are the size limits of a column.
 const (

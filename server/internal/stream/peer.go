@@ -29,9 +29,13 @@ func (s *stream) Node(name string) error {
 	return nil
 }
 
+// betweenNodes reports whether this node is in a cluster, and the client has announced itself as a node.
+// The client's requests to open and close sessions are then not forwarded again.
+func (s *stream) betweenNodes() bool { return s.peer.node != "" && s.service.cfg.Peer != nil }
+
 // refSession assigns a reference number to a session.
 func (s *stream) refSession(shard, ref uint32, id []byte) error {
-	if s.service.cfg.Peer == nil || s.peer.node == "" {
+	if !s.betweenNodes() {
 		return failure.New(failure.InvalidField, "unexpected session reference %d: only cluster nodes may use session references", ref)
 	}
 	if ref > streamRefs {
@@ -60,29 +64,4 @@ func (s *stream) session(shard, ref uint32) *sessionRef {
 		}
 	}
 	return nil
-}
-
-// mayOpen returns the number of sessions that the stream may request in a minute.
-func (s *stream) mayOpen() uint32 {
-	if s.peer.node != "" && s.service.cfg.Peer != nil {
-		return peerOpens * s.service.backend.Shards()
-	}
-	return streamOpens * s.service.backend.Shards()
-}
-
-// opener returns the function that opens sessions for this stream. If the stream's client is
-// another node, that function does not forward the request again. The method closer works in the
-// same way for closing sessions.
-func (s *stream) opener() func(uint32, func(string, uint64, error)) {
-	if s.peer.node != "" && s.service.cfg.Peer != nil {
-		return s.service.cfg.Peer.OpenSessionHere
-	}
-	return s.service.backend.OpenSession
-}
-
-func (s *stream) closer() func(uint32, string, func(uint64, error)) {
-	if s.peer.node != "" && s.service.cfg.Peer != nil {
-		return s.service.cfg.Peer.CloseSessionHere
-	}
-	return s.service.backend.CloseSession
 }

@@ -61,7 +61,11 @@ func (s *stream) Session(shard, ref uint32, id []byte, closing bool) error {
 		s.sessionDone(shard, name, true, refused)
 		return nil
 	}
-	s.closer()(shard, name, func(_ uint64, err error) { s.sessionDone(shard, name, true, err) })
+	closeSession := s.service.backend.CloseSession
+	if s.betweenNodes() {
+		closeSession = s.service.cfg.Peer.CloseSessionHere
+	}
+	closeSession(shard, name, func(_ uint64, err error) { s.sessionDone(shard, name, true, err) })
 	return nil
 }
 
@@ -86,12 +90,16 @@ func (s *stream) openSession(shard uint32) {
 	if since := s.now.Sub(s.opensFrom); since > time.Minute {
 		s.opens, s.opensFrom = 0, s.now
 	}
-	if s.opens++; s.opens > s.mayOpen() {
+	open, limit := s.service.backend.OpenSession, uint32(streamOpens)
+	if s.betweenNodes() {
+		open, limit = s.service.cfg.Peer.OpenSessionHere, peerOpens
+	}
+	if s.opens++; s.opens > limit*s.service.backend.Shards() {
 		s.refused++
 		s.sessionDone(shard, "", false, errManySessions)
 		return
 	}
-	s.opener()(shard, func(id string, _ uint64, err error) { s.sessionDone(shard, id, false, err) })
+	open(shard, func(id string, _ uint64, err error) { s.sessionDone(shard, id, false, err) })
 }
 
 // gathered is a list of operations, oldest first.
