@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -29,14 +30,16 @@ const (
 	// lockTTL is the lease duration of the locks. Loaders release each lock immediately after
 	// acquiring it.
 	lockTTL = 3 * time.Second
-	// opTimeout is the timeout of an operation. The next constant is how long the operations in
-	// flight may continue after a window of load ends.
-	opTimeout = 8 * time.Second
-	grace     = time.Second
+	// grace is how long the operations in flight may continue after a window of load ends.
+	grace = time.Second
 	// maxOutstanding limits a loader's operations in flight. At the limit, the loader skips
 	// operations that become due.
 	maxOutstanding = 8000
 )
+
+// opTimeout is the timeout of an operation. It must outlast a takeover, also on a busy machine,
+// because an operation that times out is not retried and may hide a repeated write.
+var opTimeout = tier.Size(patience, 8*time.Second)
 
 func counterKey(i uint32) string { return "cluster:" + strconv.Itoa(int(i)) }
 func lockKey(i uint32) string    { return "lock:" + strconv.Itoa(int(i)) }
@@ -186,7 +189,7 @@ func (l *loader) run(quit <-chan struct{}) {
 	}
 }
 
-// This method performs one operation. If a counter operation fails, the method keeps reading the
+// do performs one operation. If a counter operation fails, the method keeps reading the
 // counter until a read succeeds or the window ends. These reads show how long the key was
 // unavailable.
 func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
@@ -196,7 +199,7 @@ func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
 	}
 }
 
-// This method makes one attempt. The result is false if a counter operation failed.
+// once makes one attempt. The result is false if a counter operation failed.
 func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) bool {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
