@@ -7,16 +7,38 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/serve"
 )
+
+// collectorEnv makes the test binary call serveAndCollect.
+const collectorEnv = "LONG_TEST_COLLECTOR"
+
+// serveAndCollect runs a node that collects garbage on SIGUSR1. An idle Go process would otherwise
+// do so only every two minutes.
+func serveAndCollect() {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGUSR1)
+	go func() {
+		for range signals {
+			runtime.GC()
+		}
+	}()
+	serve.Main()
+}
 
 // TestAMillionWaiters requests one lock a million times over many streams, in each of two rounds.
 // The lock accepts waiters up to its limit, and the remaining requests are rejected as not done.
@@ -30,11 +52,10 @@ func TestAMillionWaiters(t *testing.T) {
 		rounds  = 2
 		bound   = 2048 // the heap limit in MiB, which allows for much uncollected garbage
 	)
-	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	process, err := nodeproc.Serve(binary, t.TempDir(), "--store", "memory", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	data := t.TempDir()
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "--data", data, "--store", "memory", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	cmd.Env = append(os.Environ(), collectorEnv+"=1")
+	process, err := nodeproc.Run(cmd, data)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +97,7 @@ func TestAMillionWaiters(t *testing.T) {
 		cancel()
 		c.readers.Wait()
 		emptied(t, lock)
-		fallsBack(t, node.HTTP, before+grown/4+(16<<20))
+		fallsBack(t, process, node.HTTP, before+grown/4+(16<<20))
 	}
 }
 
@@ -123,13 +144,15 @@ func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	}
 }
 
-// fallsBack waits until the node's heap has shrunk to the given size. The wait can take a while,
-// because an idle Go process collects garbage only every two minutes.
-func fallsBack(t *testing.T, addr string, bound int) {
+// fallsBack waits until the node's heap has shrunk to the given size.
+func fallsBack(t *testing.T, node *nodeproc.Process, addr string, bound int) {
 	t.Helper()
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for end := time.Now().Add(6 * time.Minute); ; <-tick.C {
+	for end := time.Now().Add(4 * time.Minute); ; <-tick.C {
+		if err := node.Signal(syscall.SIGUSR1); err != nil {
+			t.Fatal(err)
+		}
 		n := allocated(t, addr)
 		if n <= bound {
 			return
@@ -140,8 +163,14 @@ func fallsBack(t *testing.T, addr string, bound int) {
 	}
 }
 
-// allocated returns the size of a node's heap, according to the node's metrics.
+// allocated returns the size of a node's heap.
 func allocated(t *testing.T, addr string) int {
+	t.Helper()
+	return metric(t, addr, "go_memstats_alloc_bytes")
+}
+
+// metric returns the value of one of a node's metrics.
+func metric(t *testing.T, addr, name string) int {
 	t.Helper()
 	q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/metrics", nil)
 	if err != nil {
@@ -153,7 +182,7 @@ func allocated(t *testing.T, addr string) int {
 	}
 	defer r.Body.Close()
 	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
-		if v, ok := strings.CutPrefix(lines.Text(), "go_memstats_alloc_bytes "); ok {
+		if v, ok := strings.CutPrefix(lines.Text(), name+" "); ok {
 			n, err := strconv.ParseFloat(v, 64)
 			if err != nil {
 				t.Fatal(err)
@@ -161,6 +190,6 @@ func allocated(t *testing.T, addr string) int {
 			return int(n)
 		}
 	}
-	t.Fatal("no size of the heap in /metrics")
+	t.Fatalf("no %s in /metrics", name)
 	return 0
 }

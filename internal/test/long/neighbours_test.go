@@ -101,6 +101,10 @@ func TestMain(m *testing.M) {
 		serveArchives()
 		return
 	}
+	if os.Getenv(collectorEnv) != "" {
+		serveAndCollect()
+		return
+	}
 	if kind := os.Getenv(neighbourEnv); kind != "" {
 		fmt.Fprintln(os.Stderr, kind, neighbours[kind](os.Getenv(neighbourAddrEnv)))
 		os.Exit(1)
@@ -189,9 +193,9 @@ func TestNeighbours(t *testing.T) {
 	for kind := range neighbours {
 		t.Run(kind, func(t *testing.T) {
 			for _, pause := range []time.Duration{5 * time.Millisecond, 0} {
-				usual := p99(t, c, pause)
+				usual := p99(t, c, pause, time.Second)
 				stop := neighbour(t, kind, node.GRPC)
-				crowded := p99(t, c, pause)
+				crowded := p99(t, c, pause, 5*time.Second)
 				grown := rss(t, process.PID()) - before
 				stop()
 				t.Logf("callers that pause for %v: p99 %v alone, %v beside it (%.1f times); memory grew by %d MiB",
@@ -236,11 +240,11 @@ func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	}
 }
 
-// p99 measures the p99 latency of 16 callers for a few seconds. Each caller pauses after every
+// p99 measures the p99 latency of 16 callers for the duration d. Each caller pauses after every
 // add.
-func p99(t *testing.T, c *client.Client, pause time.Duration) time.Duration {
+func p99(t *testing.T, c *client.Client, pause, d time.Duration) time.Duration {
 	t.Helper()
-	const callers, d = 16, 5 * time.Second
+	const callers = 16
 	var (
 		mu  sync.Mutex
 		all []time.Duration

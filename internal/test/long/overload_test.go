@@ -19,89 +19,111 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
+const (
+	// saturating is the number of callers at which a node reaches its peak throughput.
+	saturating = 1024
+	// overloading is twice the default of server.Config.MaxInFlight.
+	overloading = 2 * 16_384
+)
+
 // TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node's
-// memory must stay flat, and the node must reject the excess calls as not done. The node's CPU
-// time per add may be at most 25% higher than at peak throughput. The test does not check the
-// throughput itself, which depends mostly on how much of the machine the callers use.
+// memory must stay flat, and the node must reject the excess calls as not done. A call may cost the
+// node at most 25% more allocations than at peak throughput. The throughput and the CPU time depend
+// on the machine, so BenchmarkOverload reports them.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
-	const (
-		admitted    = 16_384 // server.Config.MaxInFlight
-		connections = 16     // a connection admits 4,096 calls
-		keys        = 10_000
-	)
-	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
-	if err != nil {
-		t.Fatal(err)
+	l := newLoad(t)
+	work := func(callers int, d time.Duration, sample func()) (adds, each float64) {
+		const allocations = "go_memstats_mallocs_total"
+		before, refused := metric(t, l.node.HTTP, allocations), l.overloaded.Load()
+		adds = l.run(t.Context(), callers, d, sample)
+		calls := adds + float64(l.overloaded.Load()-refused)
+		return adds, float64(metric(t, l.node.HTTP, allocations)-before) / calls
 	}
-	process, err := nodeproc.Serve(binary, t.TempDir(), "--store", "embedded", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(process.Kill)
-	node, err := process.Ready(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	load := &load{keys: keys}
-	for range connections {
-		c, err := client.DialWith(t.Context(), node.GRPC, client.Options{Unary: true})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = c.Close() })
-		load.clients = append(load.clients, c)
-	}
-	// price runs the load, and returns the throughput and the node's CPU time per add in
-	// microseconds.
-	price := func(callers int, d time.Duration, sample func()) (perSecond, each float64) {
-		before := cpu(t, load.clients[0])
-		perSecond = load.run(t, callers, d, sample)
-		return perSecond, (cpu(t, load.clients[0]) - before) / (perSecond * d.Seconds()) * 1e6
-	}
-	peak, best := price(1024, 20*time.Second, nil)
-	refused := load.overloaded.Load()
+	_, best := work(saturating, 10*time.Second, nil)
+	before := l.overloaded.Load()
 	var sizes []int
-	rate, each := price(2*admitted, time.Minute, func() { sizes = append(sizes, rss(t, process.PID())) })
-	t.Logf("at its best %.0f/s for %.1f µs each, overloaded %.0f/s for %.1f µs, refused %d, lost or failed otherwise %d, MiB over time %v",
-		peak, best, rate, each, load.overloaded.Load()-refused, load.failed.Load(), sizes)
-	if load.overloaded.Load() == refused {
+	adds, each := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
+	refused := l.overloaded.Load() - before
+	t.Logf("%.0f adds and %d rejections; %.1f allocations per call, %.1f at the peak; MiB over time %v", adds, refused, each, best, sizes)
+	if refused == 0 {
 		t.Error("nothing was refused: the load was too small to show anything")
 	}
-	if n := load.failed.Load(); n > 0 {
-		t.Errorf("%d calls failed for another reason", n)
+	if adds < overloading {
+		t.Errorf("%d callers made only %.0f adds", overloading, adds)
+	}
+	if n := l.failed.Load(); n > 0 {
+		t.Errorf("%d calls failed for another reason, the first with: %v", n, l.firstFailure)
 	}
 	if each > 1.25*best {
-		t.Errorf("an add costs %.1f µs under twice the load, %.1f µs at the best", each, best)
+		t.Errorf("a call costs %.1f allocations under twice the load, and %.1f at the peak", each, best)
 	}
 	early, last := sizes[len(sizes)/4], sizes[len(sizes)-1]
 	if last > early*5/4+64 {
 		t.Errorf("memory went from %d to %d MiB", early, last)
 	}
-	load.check(t)
+	l.check(t)
+}
+
+// BenchmarkOverload reports a node's throughput, and its CPU time per add, at its peak and with twice
+// as many callers as it admits.
+func BenchmarkOverload(b *testing.B) {
+	l := newLoad(b)
+	for _, callers := range []int{saturating, overloading} {
+		b.Run("callers="+strconv.Itoa(callers), func(b *testing.B) {
+			adds, before := 0.0, cpu(b, l.node.Client)
+			for b.Loop() {
+				adds += l.run(b.Context(), callers, 20*time.Second, nil)
+			}
+			b.ReportMetric(adds/b.Elapsed().Seconds(), "adds/s")
+			b.ReportMetric((cpu(b, l.node.Client)-before)/adds*1e6, "cpu-µs/add")
+		})
+	}
 }
 
 // cpu returns the CPU time that a node has used, in seconds.
-func cpu(t *testing.T, of *client.Client) float64 {
-	t.Helper()
-	status, err := of.Status(context.WithoutCancel(t.Context()))
+func cpu(tb testing.TB, of *client.Client) float64 {
+	tb.Helper()
+	status, err := of.Status(context.WithoutCancel(tb.Context()))
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
 	return status.GetNodes()[0].GetCpuSeconds()
 }
 
+// A load makes unary adds to the counters of one node.
 type load struct {
+	node               *served
 	keys               int
 	clients            []*client.Client
 	acked              sync.Map // key number → *atomic.Int64
 	overloaded, failed atomic.Int64
+	firstFailure       error // may be read once run has returned
 }
 
-// run keeps callers busy for the duration d and returns the adds per second. A rejected caller
+// newLoad starts a node and connects to it.
+func newLoad(tb testing.TB) *load {
+	tb.Helper()
+	const connections = 16 // a connection admits 4,096 calls
+	binary, err := nodeproc.Build(tb.Context(), tb.TempDir(), false)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	l := &load{node: serveNode(tb, binary, tb.TempDir()), keys: 10_000}
+	for range connections {
+		c, err := client.DialWith(tb.Context(), l.node.GRPC, client.Options{Unary: true})
+		if err != nil {
+			tb.Fatal(err)
+		}
+		tb.Cleanup(func() { _ = c.Close() })
+		l.clients = append(l.clients, c)
+	}
+	return l
+}
+
+// run keeps callers busy for the duration d and returns the number of adds. A rejected caller
 // waits for about as long as the error's RetryAfter.
-func (l *load) run(t *testing.T, callers int, d time.Duration, sample func()) float64 {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), d)
+func (l *load) run(ctx context.Context, callers int, d time.Duration, sample func()) float64 {
+	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	var done atomic.Int64
 	var wg sync.WaitGroup
@@ -127,7 +149,7 @@ func (l *load) run(t *testing.T, callers int, d time.Duration, sample func()) fl
 		}
 	}
 	wg.Wait()
-	return float64(done.Load()) / d.Seconds()
+	return float64(done.Load())
 }
 
 func (l *load) add(ctx context.Context, to *client.Client) bool {
@@ -149,7 +171,9 @@ func (l *load) add(ctx context.Context, to *client.Client) bool {
 		case <-ctx.Done():
 		}
 	default:
-		l.failed.Add(1)
+		if l.failed.Add(1) == 1 {
+			l.firstFailure = err
+		}
 	}
 	return false
 }

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -17,22 +18,23 @@ import (
 )
 
 // TestTenMillionKeys lists, exports, imports and backs up one million keys, and then ten million.
-// The cost per key must be about the same at both sizes.
+// The CPU time per key may at most double. The rates are only logged.
 func TestTenMillionKeys(t *testing.T) {
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	few, many := keyRates(t, binary, 1_000_000), keyRates(t, binary, 10_000_000)
-	for work, rate := range many {
-		if t.Logf("%s: %.0f keys a second of a million, %.0f of ten", work, few[work], rate); rate < few[work]/2 {
+	few, many := keyCosts(t, binary, 1_000_000), keyCosts(t, binary, 10_000_000)
+	for work, cost := range many {
+		if t.Logf("%s: %.1f µs of CPU time per key of a million, %.1f µs of ten", work, few[work], cost); cost > 2*few[work] {
 			t.Errorf("%s takes longer for each key where there are more", work)
 		}
 	}
 }
 
-// keyRates measures the keys per second of listing, exporting and importing.
-func keyRates(t *testing.T, binary string, keys int) map[string]float64 {
+// keyCosts returns the CPU time per key of listing, exporting and importing, in microseconds. It
+// includes both the command and the node.
+func keyCosts(t *testing.T, binary string, keys int) map[string]float64 {
 	t.Helper()
 	n := serveNode(t, binary, t.TempDir(), "--backup-dir", t.TempDir())
 	some := make([]string, 10_000)
@@ -44,34 +46,35 @@ func keyRates(t *testing.T, binary string, keys int) map[string]float64 {
 			t.Fatal(err)
 		}
 	}
-	command := func(args ...string) (seconds float64) {
-		began := time.Now()
-		if out, err := exec.CommandContext(t.Context(), binary, append(args, "--addr", n.GRPC)...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", args, err, out)
+	command := func(args ...string) (cost float64) {
+		var stderr strings.Builder
+		cmd := exec.CommandContext(t.Context(), binary, append(args, "--addr", n.GRPC)...)
+		cmd.Stderr = &stderr
+		began, before := time.Now(), cpu(t, n.Client)
+		if err := cmd.Run(); err != nil {
+			t.Fatalf("%s: %v: %s", args, err, &stderr)
 		}
-		return time.Since(began).Seconds()
+		took := time.Since(began).Seconds()
+		t.Logf("%d keys: %s takes %.1f s, %.0f keys a second", keys, args, took, float64(keys)/took)
+		own := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+		return (cpu(t, n.Client) - before + own.Seconds()) / float64(keys) * 1e6
 	}
-	t.Logf("%d keys: a backup takes %.1f s, the next ones %.1f and %.1f s", keys, command("backup"), command("backup"), command("backup"))
-	file, rates := filepath.Join(t.TempDir(), "keys"), map[string]float64{}
+	for range 3 { // the later backups are incremental
+		command("backup")
+	}
+	file, costs := filepath.Join(t.TempDir(), "keys"), map[string]float64{}
 	usual := slowestBeside(t, n, func() { <-time.After(2 * time.Second) })
-	listing := slowestBeside(t, n, func() {
-		began := time.Now()
-		list := exec.CommandContext(t.Context(), binary, "counter", "list", "--addr", n.GRPC)
-		if err := list.Run(); err != nil {
-			t.Fatal(err)
-		}
-		rates["list"] = float64(keys) / time.Since(began).Seconds()
-	})
+	listing := slowestBeside(t, n, func() { costs["list"] = command("counter", "list") })
 	t.Logf("%d keys: p99 of adds is %v, beside the list %v", keys, usual, listing)
-	rates["export"] = float64(keys) / command("export", file)
+	costs["export"] = command("export", file)
 	n.Kill()
 	n = serveNode(t, binary, t.TempDir())
 	defer n.Kill()
-	rates["import"] = float64(keys) / command("import", file)
+	costs["import"] = command("import", file)
 	if last, err := n.Counter(some[len(some)-1]).Get(t.Context()); last != 1 || err != nil {
 		t.Errorf("the last key is %d, %v", last, err)
 	}
-	return rates
+	return costs
 }
 
 // slowestBeside makes one add per millisecond while the given function runs, and returns the p99

@@ -109,22 +109,22 @@ type served struct {
 	*client.Client
 }
 
-func serveNode(t *testing.T, binary, data string, args ...string) *served {
-	t.Helper()
+func serveNode(tb testing.TB, binary, data string, args ...string) *served {
+	tb.Helper()
 	p, err := nodeproc.Serve(binary, data, append(args, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", "n")...)
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
-	t.Cleanup(p.Kill)
-	n, err := p.Ready(t.Context())
+	tb.Cleanup(p.Kill)
+	n, err := p.Ready(tb.Context())
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
-	c, err := client.Dial(t.Context(), n.GRPC)
+	c, err := client.Dial(tb.Context(), n.GRPC)
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.Close() })
+	tb.Cleanup(func() { _ = c.Close() })
 	return &served{p, n, c}
 }
 
