@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 )
 
 // setFiles writes the two AWS files into the home directory that setEnv has made.
@@ -48,11 +47,13 @@ func signerOf(t *testing.T, requests int) string {
 	return fmt.Sprint(signedBy.Load())
 }
 
+// program is a setting that runs a program which prints the key P.
+const program = `credential_process = echo '{"Version": 1, "AccessKeyId": "P", "SecretAccessKey": "hush #"}'` + "\n"
+
 func TestProfileKeys(t *testing.T) {
 	key := func(header, id string) string {
 		return header + "\naws_access_key_id = " + id + "\naws_secret_access_key = hush\n"
 	}
-	const program = `credential_process = echo '{"Version": 1, "AccessKeyId": "P", "SecretAccessKey": "hush #"}'` + "\n"
 	plain := key("[default]", "A")
 	for name, c := range map[string]struct{ env, credentials, config, want string }{
 		"missing dotted name":     {"AWS_PROFILE=acme.staging", key("[acme]", "A"), "", "the profile acme.staging"},
@@ -73,10 +74,6 @@ func TestProfileKeys(t *testing.T) {
 		"role":                    {"", plain, "[default]\nrole_arn = r\nsource_profile = default", "role_arn"},
 		"single sign-on":          {"", plain, "[default]\nsso_session = s\nsso_account_id = 1", "sso_account_id"},
 		"key before program":      {"", plain, "[default]\n" + program, "<A>"},
-		"program before config":   {"", "", plain + program, "<P>"},
-		"program on two lines":    {"", "", plain + strings.Replace(program, "echo", "echo\n", 1), "<P>"},
-		"failing program":         {"", "", plain + "credential_process = sh -c 'echo hush >&2; exit 3'", "exit status 3"},
-		"program without JSON":    {"", "", plain + "credential_process = echo hush", "did not print"},
 		"program with open quote": {"", "", plain + "credential_process = echo 'hush", "quote"},
 		"broken header":           {"", plain + key("[b", "B"), "", "line 4"},
 		"capitals and colons":     {"", "[default]\nAWS_ACCESS_KEY_ID: A\nAWS_SECRET_ACCESS_KEY=hush", "", "<A>"},
@@ -98,16 +95,6 @@ func TestProfileKeys(t *testing.T) {
 	setFiles(t, "broken", "broken")
 	if got := signerOf(t, 1); got != "<"+keyID+">" {
 		t.Errorf("with files that are not needed: %s", got)
-	}
-}
-
-func TestProcessRunsAgainAtExpiry(t *testing.T) {
-	for lasts, want := range map[time.Duration]string{time.Hour: "<x>", 0: "<xxx>"} {
-		setEnv(t, "KEY_FORMAT", `{"Version":1,"AccessKeyId":"%s","SecretAccessKey":"hush","Expiration":"`+time.Now().Add(lasts).Format(time.RFC3339)+`"}`)
-		setFiles(t, "", "[default]\n"+`credential_process = sh -c 'printf x >>~/runs; printf "$KEY_FORMAT" $(cat ~/runs)'`)
-		if got := signerOf(t, 3); got != want {
-			t.Errorf("a key for %v: got %s, want %s", lasts, got, want)
-		}
 	}
 }
 

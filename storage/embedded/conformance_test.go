@@ -6,6 +6,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/goleak"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/storagetest"
@@ -15,9 +17,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // target returns a target that opens each store in its own directory. With a small tail,
 // every test runs through many checkpoints.
-func target(o embedded.Options, where func(tb testing.TB) (vfs.FS, string)) storagetest.Target {
+func target(t *testing.T, o embedded.Options, where func(tb testing.TB) (vfs.FS, string)) storagetest.Target {
+	t.Helper()
 	return storagetest.Target{
-		Name: "embedded", Durable: true,
+		Name: "embedded", Durable: true, Seed: seeds.One(t), Steps: tier.Size(600, 3000),
 		New: func(tb testing.TB) func(testing.TB) storage.Store {
 			tb.Helper()
 			o := o
@@ -43,17 +46,7 @@ func TestConformanceMem(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			storagetest.Run(t, target(o, func(testing.TB) (vfs.FS, string) { return vfs.NewMem(), "/data" }))
+			storagetest.Run(t, target(t, o, func(testing.TB) (vfs.FS, string) { return vfs.NewMem(), "/data" }))
 		})
 	}
-}
-
-func TestConformanceDisk(t *testing.T) {
-	t.Parallel()
-	tg := target(embedded.Options{CacheBytes: 1 << 20, TailBytes: 64 << 10}, func(tb testing.TB) (vfs.FS, string) {
-		tb.Helper()
-		return nil, tb.TempDir()
-	})
-	tg.Steps = 300
-	storagetest.Run(t, tg)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 )
@@ -87,10 +88,7 @@ func TestFlippedByte(t *testing.T) {
 	t.Parallel()
 	disk, path, content, last := smallJournal(t)
 	end := lastByte(content)
-	step := 1
-	if raceEnabled || testing.Short() {
-		step = 7
-	}
+	step := tier.Size(7, 1)
 	for at := 0; at < len(content); at += step {
 		n, err := flipped(t, disk, path, content, at, 1<<(at%8), embedded.Hooks{})
 		switch {
@@ -123,7 +121,7 @@ func TestFlippedByteNotices(t *testing.T) {
 func TestCutJournal(t *testing.T) {
 	t.Parallel()
 	disk, path, content, last := smallJournal(t)
-	for size := last - 2; size < len(content); size += 3 {
+	for size := last - 2; size < len(content); size += tier.Size(11, 3) {
 		fs := disk.CrashClone(vfs.CrashCloneCfg{})
 		write(t, fs, path, string(content[:size]))
 		o := embedded.Options{Dir: "/data", FS: fs, CacheBytes: 1 << 20}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -15,6 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 )
@@ -356,31 +357,12 @@ func verify(ctx context.Context, disk *vfs.MemFS, hist *history, hooks embedded.
 	return nil
 }
 
-// This flag makes the power failure test longer: go test -run PowerCut -args -seeds 10000.
-var seeds = flag.Int("seeds", 0, "number of power cut runs")
-
-func crashSeeds() int {
-	switch {
-	case *seeds > 0:
-		return *seeds
-	case testing.Short() || raceEnabled:
-		return 40
-	}
-	return 400
-}
-
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
-	const workers = 4
-	for worker := range workers {
-		t.Run(fmt.Sprint(worker), func(t *testing.T) {
-			t.Parallel()
-			for seed := worker; seed < crashSeeds(); seed += workers {
-				if err := crashRun(t.Context(), uint64(seed), embedded.Hooks{}); err != nil {
-					t.Fatalf("seed %d: %v", seed, err)
-				}
-			}
-		})
+	for seed := range seeds.Each(t, tier.Size(30, 400)) {
+		if err := crashRun(t.Context(), seed, embedded.Hooks{}); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build system
+
 package embedded_test
 
 import (

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -28,7 +30,7 @@ func states(t *testing.T, s *memory.Store, shard uint32) map[string]string {
 // that are larger than a part.
 func TestCopy(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(200) {
+	for seed := range seeds.Each(t, tier.Size(50, 500)) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		from, to := memory.New(2), memory.New(2)
 		raise(t, from, 7)

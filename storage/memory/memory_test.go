@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 	"github.com/quern-io/quern/storage/storagetest"
@@ -16,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	storagetest.Run(t, storagetest.Target{
-		Name: "memory",
+		Name: "memory", Seed: seeds.One(t),
 		New: func(testing.TB) func(testing.TB) storage.Store {
 			return func(testing.TB) storage.Store { return memory.New(storagetest.Shards) }
 		},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package postgres_test
 
 import (
@@ -6,16 +8,13 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/storagetest"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // This counter numbers the schemas of a run.
 var schemas atomic.Int64
@@ -43,9 +42,9 @@ func open(tb testing.TB, o postgres.Options) *postgres.Store {
 	return s
 }
 
-func target(server *pgproc.Server) storagetest.Target {
+func target(server *pgproc.Server, seed uint64) storagetest.Target {
 	return storagetest.Target{
-		Name: "postgres", Durable: true, Steps: 600,
+		Name: "postgres", Durable: true, Seed: seed, Steps: 600,
 		New: func(tb testing.TB) func(testing.TB) storage.Store {
 			tb.Helper()
 			url := server.URL(schema(), "pool_max_conns=4")
@@ -59,5 +58,5 @@ func target(server *pgproc.Server) storagetest.Target {
 
 func TestConformance(t *testing.T) {
 	t.Parallel()
-	storagetest.Run(t, target(testservice.Postgres(t, "max_connections=200")))
+	storagetest.Run(t, target(testservice.Postgres(t, "max_connections=200"), seeds.One(t)))
 }

@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -14,13 +15,19 @@ import (
 )
 
 // rejecting starts a server without TLS that rejects every login with the given error, and returns its
-// address. If the code is empty, the server is stopped again, so connections are refused.
+// address. If the code is empty, connections are refused: the port then belongs to the client's
+// end of an open connection, so that no other test can get it.
 func rejecting(t *testing.T, code, message string) string {
 	t.Helper()
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	must(t, err)
 	if code == "" {
-		must(t, l.Close())
+		t.Cleanup(func() { _ = l.Close() })
+		client := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}
+		conn, err := client.DialContext(t.Context(), "tcp", l.Addr().String())
+		must(t, err)
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn.LocalAddr().String()
 	}
 	var serving sync.WaitGroup
 	t.Cleanup(func() { _ = l.Close(); serving.Wait() })
@@ -68,5 +75,29 @@ func TestConnectionErrors(t *testing.T) {
 				t.Errorf("got %v, want only %q", err, c.cause)
 			}
 		})
+	}
+}
+
+// TestServersThatAreRefused checks that servers are rejected if they are too old, are standbys, or
+// may lose acknowledged commits.
+func TestServersThatAreRefused(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		version            int
+		standby            bool
+		fsync, synchronous string
+		want               error
+	}{
+		"fit":                {150000, false, "on", "on", nil},
+		"without settings":   {130000, false, "", "", nil},
+		"waits for standbys": {150000, false, "on", "remote_apply", nil},
+		"old":                {120018, false, "on", "on", postgres.ErrTooOld},
+		"standby":            {150000, true, "on", "on", postgres.ErrStandby},
+		"fsync off":          {150000, false, "off", "on", postgres.ErrUnsafe},
+		"commit off":         {150000, false, "on", "off", postgres.ErrUnsafe},
+	} {
+		if err := postgres.CheckFacts(tt.version, tt.standby, tt.fsync, tt.synchronous); !errors.Is(err, tt.want) {
+			t.Errorf("%s: %v, want %v", name, err, tt.want)
+		}
 	}
 }

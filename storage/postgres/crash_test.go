@@ -1,3 +1,5 @@
+//go:build system || long
+
 package postgres_test
 
 import (
@@ -5,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
@@ -37,21 +39,6 @@ func is(t *testing.T, url, question string) bool {
 	defer func() { _ = conn.Close(context.WithoutCancel(t.Context())) }()
 	var yes bool
 	return conn.QueryRow(t.Context(), question).Scan(&yes) == nil && yes
-}
-
-// chance returns a random number generator. The seed is logged, and can be set with
-// QUERN_POSTGRES_SEED.
-func chance(t *testing.T) *rand.Rand {
-	t.Helper()
-	seed := rand.Uint64()
-	if s := os.Getenv("QUERN_POSTGRES_SEED"); s != "" {
-		var err error
-		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Logf("seed: QUERN_POSTGRES_SEED=%d", seed)
-	return rand.New(rand.NewPCG(seed, seed))
 }
 
 // A writer writes to a shard as the shard's owner would. An acknowledged commit must be present.
@@ -182,7 +169,7 @@ func storm(t *testing.T, url string, rounds int, fault func()) {
 func TestKillServer(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
-	chance := chance(t)
+	chance := rand.New(rand.NewPCG(seeds.One(t), 0))
 	storm(t, server.URL(), 6, func() {
 		moment(t, chance)
 		if err := errors.Join(server.Kill(), server.Start(t.Context())); err != nil {
@@ -203,7 +190,7 @@ func moment(t *testing.T, chance *rand.Rand) {
 func TestEndSessions(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
-	chance := chance(t)
+	chance := rand.New(rand.NewPCG(seeds.One(t), 0))
 	storm(t, server.URL(), 15, func() {
 		moment(t, chance)
 		admin(t, server, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'quern' AND pid <> pg_backend_pid()`)

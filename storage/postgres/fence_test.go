@@ -1,3 +1,5 @@
+//go:build system || long
+
 package postgres_test
 
 import (
@@ -10,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
-	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
@@ -57,10 +58,20 @@ func get(t *testing.T, s storage.Store, shard uint32, key string) string {
 	return value
 }
 
-// eventually polls until the given condition is true.
-func eventually(t *testing.T, so func() bool) {
+// patience limits waits that must end, and is long enough for a busy machine.
+const patience = 2 * time.Minute
+
+// eventually waits until a condition holds. It checks less and less often, because most checks make the
+// server start a process.
+func eventually(t *testing.T, holds func() bool) {
 	t.Helper()
-	poll.Within(t, 30*time.Second, "the condition holds", so)
+	deadline := time.Now().Add(patience)
+	for wait := 5 * time.Millisecond; !holds(); wait = min(2*wait, 160*time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("the condition does not hold after %v", patience)
+		}
+		time.Sleep(wait)
+	}
 }
 
 // TestOwnersRace pauses a commit of the old owner between the commit's epoch check and the
@@ -273,5 +284,14 @@ func stopped(t *testing.T, s storage.Store, epoch uint64, want error) {
 	raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, From: epoch, Epoch: epoch + 1, Incarnation: self}})
 	if err != nil || raised[0].OK || !errors.Is(raised[0].Err, want) {
 		t.Errorf("raise: %+v, %v, want %v", raised, err, want)
+	}
+}
+
+// refused checks that a member's raise is rejected with the expected error.
+func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
+	t.Helper()
+	r.Incarnation = self
+	if got, err := s.Raise(t.Context(), []storage.Raise{r}); err != nil || got[0].OK || !errors.Is(got[0].Err, want) {
+		t.Errorf("raise %+v: %+v, %v, want %v", r, got, err, want)
 	}
 }

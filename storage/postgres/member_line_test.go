@@ -1,3 +1,5 @@
+//go:build system
+
 package postgres_test
 
 import (
@@ -9,15 +11,6 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
 )
-
-// refused checks that a member's raise is rejected with the expected error.
-func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
-	t.Helper()
-	r.Incarnation = self
-	if got, err := s.Raise(t.Context(), []storage.Raise{r}); err != nil || got[0].OK || !errors.Is(got[0].Err, want) {
-		t.Errorf("raise %+v: %+v, %v, want %v", r, got, err, want)
-	}
-}
 
 // TestMembersStopOnAnotherTimeline checks that claiming a shard, which members do automatically,
 // does not bypass the check for a promotion or a restore. Opening the store again, as a single

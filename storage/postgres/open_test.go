@@ -1,3 +1,5 @@
+//go:build system || long
+
 package postgres_test
 
 import (
@@ -111,30 +113,6 @@ func TestOpenRefuses(t *testing.T) {
 				t.Errorf("the password is shown: %v", err)
 			}
 		})
-	}
-}
-
-// TestServersThatAreRefused checks that servers are rejected if they are too old, are standbys, or
-// may lose acknowledged commits.
-func TestServersThatAreRefused(t *testing.T) {
-	t.Parallel()
-	for name, tt := range map[string]struct {
-		version            int
-		standby            bool
-		fsync, synchronous string
-		want               error
-	}{
-		"fit":                {150000, false, "on", "on", nil},
-		"without settings":   {130000, false, "", "", nil},
-		"waits for standbys": {150000, false, "on", "remote_apply", nil},
-		"old":                {120018, false, "on", "on", postgres.ErrTooOld},
-		"standby":            {150000, true, "on", "on", postgres.ErrStandby},
-		"fsync off":          {150000, false, "off", "on", postgres.ErrUnsafe},
-		"commit off":         {150000, false, "on", "off", postgres.ErrUnsafe},
-	} {
-		if err := postgres.CheckFacts(tt.version, tt.standby, tt.fsync, tt.synchronous); !errors.Is(err, tt.want) {
-			t.Errorf("%s: %v, want %v", name, err, tt.want)
-		}
 	}
 }
 

@@ -1,12 +1,16 @@
+//go:build system
+
 package postgres_test
 
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
@@ -85,7 +89,7 @@ func TestRestartBehindAPooler(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
 	pooler := bouncer(t, server, "pool_mode=session", "default_pool_size=50")
-	chance := chance(t)
+	chance := rand.New(rand.NewPCG(seeds.One(t), 0))
 	storm(t, pooler.URL(), 4, func() {
 		moment(t, chance)
 		if err := errors.Join(server.Stop(), server.Start(t.Context())); err != nil {

@@ -1,3 +1,5 @@
+//go:build system
+
 package postgres_test
 
 import (
@@ -9,8 +11,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -24,17 +24,6 @@ func opened(tb testing.TB, o postgres.Options) *postgres.Store {
 	s := open(tb, o)
 	tb.Cleanup(func() { _ = s.Close(context.WithoutCancel(tb.Context())) })
 	return s
-}
-
-// session runs statements on the farm's first server, and leaves the connection open; see farm.is.
-func (f farm) session(tb testing.TB, statements string) *pgx.Conn {
-	tb.Helper()
-	conn, err := pgx.Connect(tb.Context(), f.servers[0].URL())
-	must(tb, err)
-	tb.Cleanup(func() { _ = conn.Close(context.WithoutCancel(tb.Context())) })
-	_, err = conn.Exec(tb.Context(), strings.ReplaceAll(statements, "SCHEMA", f.schema))
-	must(tb, err)
-	return conn
 }
 
 // A warningLog collects a store's warnings.

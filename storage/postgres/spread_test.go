@@ -1,3 +1,5 @@
+//go:build system || long
+
 package postgres_test
 
 import (
@@ -12,8 +14,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/storagetest"
@@ -59,11 +66,15 @@ func (f farm) exec(t *testing.T, server int, statements string) {
 	admin(t, f.servers[server], strings.ReplaceAll(statements, "SCHEMA", f.schema))
 }
 
-func must(tb testing.TB, err error) {
+// session runs statements on the farm's first server, and leaves the connection open; see farm.is.
+func (f farm) session(tb testing.TB, statements string) *pgx.Conn {
 	tb.Helper()
-	if err != nil {
-		tb.Fatal(err)
-	}
+	conn, err := pgx.Connect(tb.Context(), f.servers[0].URL())
+	must(tb, err)
+	tb.Cleanup(func() { _ = conn.Close(context.WithoutCancel(tb.Context())) })
+	_, err = conn.Exec(tb.Context(), strings.ReplaceAll(statements, "SCHEMA", f.schema))
+	must(tb, err)
+	return conn
 }
 
 func allow(context.Context) error { return nil }
@@ -105,14 +116,6 @@ func wantContents(t *testing.T, s storage.Store, shard uint32, want map[string]s
 	}
 }
 
-// wantError checks the kind of an error and its text.
-func wantError(t *testing.T, err, kind error, says string) {
-	t.Helper()
-	if !errors.Is(err, kind) || !strings.Contains(err.Error(), says) {
-		t.Errorf("got %v, want %q with %q", err, kind, says)
-	}
-}
-
 // problem returns the reason why s cannot use a server.
 func problem(t *testing.T, s *postgres.Spread, name string) error {
 	t.Helper()
@@ -151,7 +154,7 @@ func TestConformanceWhileMoving(t *testing.T) {
 			t.Error("no shard moved during the tests")
 		}
 	})
-	storagetest.Run(t, storagetest.Target{Name: "postgres", Durable: true, Steps: 600, New: func(tb testing.TB) func(testing.TB) storage.Store {
+	storagetest.Run(t, storagetest.Target{Name: "postgres", Durable: true, Seed: seeds.One(t), Steps: tier.Size(200, 600), New: func(tb testing.TB) func(testing.TB) storage.Store {
 		tb.Helper()
 		f := all.fresh()
 		s := f.grow(tb, f.options(nil))
@@ -473,7 +476,7 @@ func testGrowAndShrink(t *testing.T, f farm) {
 	must(t, write(storagetest.Shards-1, 10_000).Err) // several pages
 	operator := f.grow(t, f.options(nil))
 	await := func() (shards []int) {
-		eventually(t, func() bool {
+		poll.Within(t, patience, "all shards have moved", func() bool {
 			for shard := range uint32(storagetest.Shards) {
 				must(t, write(shard, 5).Err)
 			}

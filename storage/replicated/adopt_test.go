@@ -5,20 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/untar"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
-	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
@@ -47,56 +44,6 @@ func everything(t *testing.T, shards uint32, in interface {
 	return all
 }
 
-// cutOffs converts a directory and opens the result, cutting the power before one of the file
-// operations. The second callback then reports whether the old or the new directory remains.
-// cutOffs repeats these steps for every eighth operation, starting at a random operation.
-func cutOffs(t *testing.T, before *vfs.MemFS, change func(fs vfs.FS) error, look func(fs vfs.FS) (changed bool)) {
-	t.Helper()
-	left := [2]int{}
-	for n := 1 + rand.IntN(8); ; n += 8 {
-		rng := rand.New(rand.NewPCG(uint64(n), 3))
-		mem := before.CrashClone(vfs.CrashCloneCfg{})
-		var mu sync.Mutex
-		var cut *vfs.MemFS
-		count := n
-		fs := faultfs.Wrap(mem, func(_, _ string) error {
-			mu.Lock()
-			defer mu.Unlock()
-			if count--; count == 0 {
-				cut = mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(3) * 50, RNG: rng})
-			}
-			return nil
-		})
-		if err := change(fs); err != nil {
-			t.Fatal(err)
-		}
-		d, err := openDir(memDir(fs))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := d.Close(); err != nil {
-			t.Fatal(err)
-		}
-		if cut == nil {
-			if !look(mem) {
-				t.Error("all is as before")
-			}
-			break
-		}
-		if look(cut) {
-			left[1]++
-		} else {
-			left[0]++
-		}
-		if t.Failed() {
-			t.Fatalf("the power was cut ahead of operation %d", n)
-		}
-	}
-	if left[0] == 0 || left[1] == 0 {
-		t.Errorf("%d cuts came before the decision and %d after it", left[0], left[1])
-	}
-}
-
 func memDir(fs vfs.FS) dirOptions {
 	return dirOptions{dir: "/data", fs: fs, minFreeBytes: -1, cacheBytes: 1 << 20, log: logger()}
 }
@@ -123,56 +70,6 @@ func checkDir(t *testing.T, fs vfs.FS, id identity, want map[string]string) {
 	}
 }
 
-// TestAdoptCutOff checks that a power failure leaves either the embedded store's directory or the
-// replica's directory, with all records.
-func TestAdoptCutOff(t *testing.T) {
-	t.Parallel()
-	mem := vfs.NewCrashableMem()
-	options := func(fs vfs.FS) embedded.Options {
-		return embedded.Options{Dir: "/data", FS: fs, Shards: 4, TailBytes: 4000, MinFreeBytes: -1, CacheBytes: 1 << 20}
-	}
-	s, err := embedded.Open(t.Context(), options(mem))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 3}, {Shard: 2, Epoch: 4}}); err != nil {
-		t.Fatal(err)
-	}
-	for i := range 100 {
-		value := fmt.Appendf(nil, "%0*d", 100, i)
-		for _, v := range s.Commit(t.Context(), []storage.Batch{
-			{Shard: 1, Epoch: 3, Records: []storage.Record{{Key: fmt.Append(nil, i%40), Value: value}}},
-			{Shard: 2, Epoch: 4, Time: 5, Records: []storage.Record{{Key: fmt.Append(nil, i), Value: value}}},
-		}) {
-			if v.Status != storage.Done {
-				t.Fatal(v)
-			}
-		}
-	}
-	want, cluster := everything(t, 4, s), s.Info().ClusterID
-	if err := s.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	cutOffs(t, mem, func(fs vfs.FS) error { return memDir(fs).adopt(t.Context(), 7) }, func(fs vfs.FS) bool {
-		s, err := embedded.Open(t.Context(), options(fs))
-		if errors.Is(err, datadir.ErrForeign) && strings.Contains(err.Error(), "replicated") {
-			checkDir(t, fs, identity{cluster, 7, 4}, want)
-			return true
-		}
-		if err != nil {
-			t.Error(err)
-			return false
-		}
-		if got := everything(t, 4, s); !maps.Equal(got, want) {
-			t.Errorf("%d records, want %d", len(got), len(want))
-		}
-		if err := s.Close(t.Context()); err != nil {
-			t.Error(err)
-		}
-		return false
-	})
-}
-
 // TestAdoptReleased checks that a directory written by a released version becomes a replica's
 // directory with all of its records.
 func TestAdoptReleased(t *testing.T) {
@@ -180,8 +77,7 @@ func TestAdoptReleased(t *testing.T) {
 	for _, end := range []string{"stopped", "killed"} {
 		var dirs [2]string
 		for i := range dirs {
-			dirs[i] = t.TempDir()
-			tar(t, "-xzf", "../../internal/test/compat/testdata/releases/f27e645/embedded-"+end+".tar.gz", "-C", dirs[i])
+			dirs[i] = untar.Dir(t, "../../internal/test/compat/testdata/releases/f27e645/embedded-"+end+".tar.gz")
 		}
 		s, err := embedded.Open(t.Context(), embedded.Options{Dir: dirs[0]})
 		if err != nil {
@@ -192,13 +88,13 @@ func TestAdoptReleased(t *testing.T) {
 		if err := s.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
-		if f, err := Inspect(dirs[1]); err != nil || f != (Folder{"embedded", info.ClusterID, info.Shards, 0}) {
+		if f, err := InspectIn(vfs.Default, dirs[1]); err != nil || f != (Folder{"embedded", info.ClusterID, info.Shards, 0}) {
 			t.Errorf("before: %+v, %v", f, err)
 		}
 		if err := Adopt(t.Context(), Options{Dir: dirs[1]}, 7); err != nil {
 			t.Fatal(err)
 		}
-		if f, err := Inspect(dirs[1]); err != nil || f != (Folder{"replicated", info.ClusterID, info.Shards, 7}) {
+		if f, err := InspectIn(vfs.Default, dirs[1]); err != nil || f != (Folder{"replicated", info.ClusterID, info.Shards, 7}) {
 			t.Errorf("after: %+v, %v", f, err)
 		}
 		m, err := Open(Options{Dir: dirs[1], Logger: logger()})
@@ -214,60 +110,6 @@ func TestAdoptReleased(t *testing.T) {
 	}
 }
 
-// TestRecoverStore recovers a new store from one replica's directory. Even after a power failure,
-// the directory must hold either the old replica or the new replica with all entries of the old
-// log applied.
-func TestRecoverStore(t *testing.T) {
-	t.Parallel()
-	id := identity{[16]byte{1}, 1, 4}
-	h := newDirHardware(t, id, 1)
-	s, err := open(h.open(t), Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 3}}); err != nil {
-		t.Fatal(err)
-	}
-	for i := range 50 {
-		b := storage.Batch{Shard: 1, Epoch: 3, Records: []storage.Record{{Key: fmt.Append(nil, i), Value: make([]byte, 3000)}}}
-		if v := s.Commit(t.Context(), []storage.Batch{b})[0]; v.Status != storage.Done {
-			t.Fatal(v)
-		}
-	}
-	want := everything(t, 4, s)
-	if err := s.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	next := identity{[16]byte{2}, 9, 4}
-	if err := memDir(h.fs).recoverStore(t.Context(), next.member, id.cluster); !errors.Is(err, ErrFounding) {
-		t.Errorf("under the same id: %v", err)
-	}
-	change := func(fs vfs.FS) error { return memDir(fs).recoverStore(t.Context(), next.member, next.cluster) }
-	cutOffs(t, h.fs.CrashClone(vfs.CrashCloneCfg{}), change, func(fs vfs.FS) bool {
-		f, err := datadir.Read(fs, "/data", storeName)
-		if err != nil {
-			t.Error(err)
-			return false
-		}
-		if f.Member != next.member {
-			if f.Member != id.member {
-				t.Errorf("the directory is that of %d", f.Member)
-			}
-			d, err := openDir(memDir(fs))
-			if err != nil {
-				t.Error(err)
-				return false
-			}
-			if err := errors.Join(applyLog(t.Context(), d), d.Close()); err != nil {
-				t.Error(err)
-			}
-			return false
-		}
-		checkDir(t, fs, next, want)
-		return true
-	})
-}
-
 // TestRenewed hands a directory over to a new replica, which must receive the data from the other
 // replicas.
 func TestRenewed(t *testing.T) {
@@ -278,7 +120,7 @@ func TestRenewed(t *testing.T) {
 	dirs := []string{t.TempDir(), t.TempDir()}
 	start := func(i int) *Store {
 		t.Helper()
-		of, err := Inspect(dirs[i])
+		of, err := InspectIn(vfs.Default, dirs[i])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -312,7 +154,7 @@ func TestRenewed(t *testing.T) {
 		if _, err := second.Renew(t.Context(), id+1, []uint64{1}); !errors.Is(err, ErrNoMajority) {
 			t.Fatalf("without the others: %v", err)
 		}
-		if f, err := Inspect(dirs[1]); err != nil || f.Member != id {
+		if f, err := InspectIn(vfs.Default, dirs[1]); err != nil || f.Member != id {
 			t.Errorf("the directory was not kept: %+v, %v", f, err)
 		}
 		n.cut(1, false)

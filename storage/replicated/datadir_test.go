@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"strings"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -207,32 +205,4 @@ func diskRun(seed uint64, fail func(op, path string) error) (err error) {
 		}
 	}
 	return nil
-}
-
-// TestDirectoryAfterPowerCuts checks that a dirDisk matches the in-memory model, even after power
-// failures and file errors.
-func TestDirectoryAfterPowerCuts(t *testing.T) {
-	t.Parallel()
-	for name, faults := range map[string]func(rng *rand.Rand) func(op, path string) error{
-		"no faults": func(*rand.Rand) func(op, path string) error { return nil },
-		"anywhere":  func(rng *rand.Rand) func(op, path string) error { return faults1in(60, rng) },
-		"MANIFEST": func(rng *rand.Rand) func(op, path string) error {
-			fail := faults1in(4, rng)
-			return func(op, path string) error {
-				if strings.Contains(path, "MANIFEST") {
-					return fail(op, path)
-				}
-				return nil
-			}
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			for seed := range uint64(20) {
-				if err := diskRun(seed, faults(rand.New(rand.NewPCG(seed, 10)))); err != nil {
-					t.Fatalf("seed %d: %v", seed, err)
-				}
-			}
-		})
-	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/storagetest"
 )
@@ -52,7 +53,7 @@ func (h *dirHardware) crash() {
 // TestAllDirectoriesKilled is like TestAllKilled, but uses data directories.
 func TestAllDirectoriesKilled(t *testing.T) {
 	t.Parallel()
-	killAll(t, founders(t, 3, true), 20)
+	killAll(t, founders(t, 3, true), tier.Size(4, 20))
 }
 
 // TestDirectoriesFilled checks that two replicas catch up through snapshots while commits

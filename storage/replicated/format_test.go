@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"testing"
 
+	"github.com/quern-io/quern/internal/test/rig/untar"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -16,13 +17,12 @@ var record = flag.String("record", "", "write a member's directory into this arc
 // database.
 func TestFormat1(t *testing.T) {
 	t.Parallel()
-	archive, dir := "testdata/format1.tar.gz", t.TempDir()
+	archive := "testdata/format1.tar.gz"
 	if *record != "" {
 		archive = *record
 		recordDir(t, archive)
 	}
-	tar(t, "-xzf", archive, "-C", dir)
-	s := openAlone(t, dir)
+	s := openAlone(t, untar.Dir(t, archive))
 	got := everything(t, s.Info().Shards, s)
 	if text := fmt.Sprint(got); text != "map[1/log:3 1/state:1]" {
 		t.Error(text)
@@ -56,7 +56,11 @@ func recordDir(t *testing.T, archive string) {
 		t.Fatal(err)
 	}
 	commit(storage.Record{Key: []byte("log"), Value: []byte("3")}, storage.Record{Key: []byte("deleted"), Delete: true})
-	tar(t, "--owner=0", "--group=0", "--numeric-owner", "--exclude=LOCK", "-czf", archive, "-C", dir, ".") // the store is still open, as after kill -9
+	// The store is still open, as after kill -9.
+	tar := exec.CommandContext(t.Context(), "tar", "--owner=0", "--group=0", "--numeric-owner", "--exclude=LOCK", "-czf", archive, "-C", dir, ".")
+	if out, err := tar.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 }
 
 func openAlone(t *testing.T, dir string) *Store {
@@ -70,11 +74,4 @@ func openAlone(t *testing.T, dir string) *Store {
 		t.Fatal(err)
 	}
 	return s
-}
-
-func tar(t *testing.T, args ...string) {
-	t.Helper()
-	if out, err := exec.CommandContext(t.Context(), "tar", args...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/storagetest"
 )
@@ -66,6 +67,7 @@ type load struct {
 func killAll(t *testing.T, machines []hardware, rounds int) {
 	t.Helper()
 	l := &load{T: t, stores: make([]*Store, len(machines))}
+	chance := rand.New(rand.NewPCG(seeds.One(t), 0))
 	for round := range rounds {
 		n := newNetwork()
 		for i, m := range machines {
@@ -75,7 +77,7 @@ func killAll(t *testing.T, machines []hardware, rounds int) {
 		l.total.Store(0)
 		var callers sync.WaitGroup
 		enough := make(chan struct{})
-		most := 1 + rand.Int64N(300)
+		most := 1 + chance.Int64N(300)
 		for shard := range uint32(storagetest.Shards) {
 			callers.Go(func() { l.own(shard, uint64(round+1), most, enough) })
 		}

@@ -14,6 +14,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 
@@ -224,7 +226,7 @@ func TestLogAfterPowerCuts(t *testing.T) {
 	for _, faults := range []bool{false, true} {
 		t.Run(fmt.Sprintf("faults=%v", faults), func(t *testing.T) {
 			t.Parallel()
-			for seed := range uint64(100) {
+			for seed := range seeds.Each(t, tier.Size(25, 200)) {
 				if err := logRun(seed, faults, nil); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}

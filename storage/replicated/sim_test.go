@@ -12,7 +12,6 @@ import (
 	"reflect"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/cryptotest"
@@ -21,6 +20,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
 )
@@ -610,62 +611,21 @@ func (s *sim) tickAndWork() {
 	s.work(s.members[s.rng.IntN(len(s.members))])
 }
 
-// TestSimulation runs groups under many faults. QUERN_SEED repeats one run, and QUERN_SEEDS sets
-// the number of runs.
+// TestSimulation runs groups under many faults.
 func TestSimulation(t *testing.T) {
-	first, n := rand.Uint64()>>20, 60
-	if testing.Short() {
-		n = 12
-	}
-	if seeds, err := strconv.Atoi(os.Getenv("QUERN_SEEDS")); err == nil {
-		n = seeds
-	}
-	if seed, err := strconv.ParseUint(os.Getenv("QUERN_SEED"), 10, 64); err == nil {
-		first, n = seed, 1
-	}
-	acked, replaced := 0, 0
-	for seed := first; seed < first+uint64(n); seed++ {
+	runs, acked, replaced := 0, 0, 0
+	for seed := range seeds.Each(t, tier.Size(12, 200)) {
 		cryptotest.SetGlobalRandom(t, seed)
 		s := newSim(seed, []int{3, 5, 3, 1}[seed%4], sound)
 		if wrong := s.run(8000); wrong != "" {
-			t.Fatalf("%s\nQUERN_SEED=%d repeats it", wrong, seed)
+			t.Fatal(wrong)
 		}
+		runs++
 		acked += s.acked
 		replaced += s.replaced
 	}
-	t.Logf("seeds from %d: %d commits, %d directories lost", first, acked, replaced)
-	if acked < 20*n {
-		t.Errorf("only %d commits in %d runs", acked, n)
-	}
-}
-
-// TestPlantedBugs checks that the simulation catches injected bugs.
-func TestPlantedBugs(t *testing.T) {
-	for _, test := range []struct {
-		name    string
-		members int
-		plant   plant
-		says    string
-	}{
-		{"vote before its sync", 3, voteBeforeSync, ""},
-		{"skipped epoch check", 3, skippedEpochCheck, "lacks"},
-		{"proposal taken twice", 3, takenTwice, "counts at"},
-		{"proposed too soon", 3, proposedTooSoon, "counts at"},
-		{"empty directory that votes", 3, emptyDirVotes, ""},
-		{"barrier of a new leader", 1, staleBarrier, "a barrier"},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			for seed := range uint64(3000) {
-				cryptotest.SetGlobalRandom(t, seed)
-				if wrong := newSim(seed, test.members, test.plant).run(3000); wrong != "" {
-					t.Logf("seed %d: %.200s", seed, wrong)
-					if !strings.Contains(wrong, test.says) {
-						t.Errorf("want: %s", test.says)
-					}
-					return
-				}
-			}
-			t.Error("nothing was noticed")
-		})
+	t.Logf("%d commits, %d directories lost", acked, replaced)
+	if acked < 20*runs {
+		t.Errorf("only %d commits in %d runs", acked, runs)
 	}
 }

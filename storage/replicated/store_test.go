@@ -13,6 +13,8 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/storagetest"
 )
@@ -210,7 +212,7 @@ func TestConformance(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			storagetest.Run(t, storagetest.Target{
-				Name: "replicated", Durable: true,
+				Name: "replicated", Durable: true, Seed: seeds.One(t), Steps: tier.Size(600, 3000),
 				New: func(tb testing.TB) func(testing.TB) storage.Store {
 					tb.Helper()
 					machines := founders(tb, test.members, test.dirs)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -267,8 +268,14 @@ func testConcurrent(f *fixture) {
 			}
 		})
 		readers.Go(func() {
+			// Read in bursts, so that the readers do not take the processors from the committers.
+			bursts := time.NewTicker(time.Millisecond)
+			defer bursts.Stop()
 			var last []byte
-			for {
+			for n := 1; ; n++ {
+				if n%32 == 0 {
+					<-bursts.C
+				}
 				select {
 				case <-stop:
 					return

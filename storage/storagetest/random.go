@@ -1,6 +1,7 @@
 package storagetest
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -57,23 +58,13 @@ type player struct {
 	clock int64
 }
 
-// testRandom runs random operations. It logs its seed; set Target.Seed to that value to repeat the
-// run.
+// testRandom runs random operations. Target.Seed determines them.
 func testRandom(f *fixture) {
-	seed := f.target.Seed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	f.Logf("seed %d", seed)
-	p := &player{fixture: f, rng: rand.New(rand.NewPCG(seed, 1))}
+	p := &player{fixture: f, rng: rand.New(rand.NewPCG(f.target.Seed, 1))}
 	for i := range p.model.records {
 		p.model.records[i] = map[string]string{}
 	}
-	steps := f.target.Steps
-	if steps == 0 {
-		steps = 3000
-	}
-	for range steps {
+	for range cmp.Or(f.target.Steps, 3000) {
 		p.step()
 	}
 	for shard := range uint32(Shards) {

@@ -23,7 +23,7 @@ type Target struct {
 	// that storage. The suite calls that function again only if the store is Durable, and only
 	// after closing the previous store. Failures are reported to t.
 	New func(t testing.TB) (open func(t testing.TB) storage.Store)
-	// Seed seeds the random test. Zero picks a random seed. The seed is logged.
+	// Seed seeds the random test.
 	Seed uint64
 	// Steps is the length of the random test. The default is 3000.
 	Steps int

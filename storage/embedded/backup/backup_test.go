@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/untar"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -448,10 +448,7 @@ func TestSalvage(t *testing.T) {
 // TestVersion1 restores a recorded backup with manifest version 1.
 func TestVersion1(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "tar", "-xzf", "testdata/version1.tar.gz", "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	dir := untar.Dir(t, "testdata/version1.tar.gz")
 	b, err := backup.Find(nil, dir)
 	if err != nil {
 		t.Fatal(err)

@@ -7,14 +7,14 @@ import (
 	"iter"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -103,20 +103,10 @@ var errKilled = errors.New("killed")
 // TestRivalUploads lets three processes write and prune in one bucket, as if each of them believed
 // that it was its turn. They stall and die between any two requests. At every moment each backup
 // must be whole, and the number of backups must not fall below the number to keep.
-// QUERN_BACKUP_SEED repeats one seed.
 func TestRivalUploads(t *testing.T) {
 	t.Parallel()
-	first, seeds := 0, 3000
-	if testing.Short() {
-		seeds = 100
-	}
-	if n, err := strconv.Atoi(os.Getenv("QUERN_BACKUP_SEED")); err == nil {
-		first, seeds = n, 1
-	}
-	for seed := first; seed < first+seeds; seed++ {
-		if rivals(t, rand.New(rand.NewPCG(uint64(seed), 0))); t.Failed() {
-			t.Fatalf("QUERN_BACKUP_SEED=%d", seed)
-		}
+	for seed := range seeds.Each(t, tier.Size(20, 1500)) {
+		rivals(t, rand.New(rand.NewPCG(seed, 0)))
 	}
 }
 
