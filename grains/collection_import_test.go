@@ -125,10 +125,9 @@ func TestInterruptedImportLeavesNothingBehind(t *testing.T) {
 // keep the shard's activation there. The test detects this by watching whether the upload's ID is
 // garbage collected.
 func TestEndedUploadIsFreed(t *testing.T) {
-	t.Parallel()
+	// The test is not parallel, because other tests would keep the items of shared pools alive.
 	for name, status := range map[string]storage.Status{"replaced": storage.Done, "rolled back": storage.Refused, "activation ends": storage.Unclear} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				k := newKeeper(t, actors.Config{})
 				id := strings.Repeat("a", 64)

@@ -249,15 +249,20 @@ func TestCostOfDeliveries(t *testing.T) {
 // TestPublisherWaitsForOutbox checks that a publisher does not run ahead of the shards of its
 // subscribers. The publisher's other messages must still be delivered meanwhile.
 func TestPublisherWaitsForOutbox(t *testing.T) {
-	const subscribers, size = 100, 500_000
+	const subscribers, size = 50, 500_000
+	// The first subscriber blocks its whole shard, so the publisher must be in another shard.
+	tags := readerKeys(100)
+	tag := tags[slices.IndexFunc(tags, func(tag string) bool {
+		return keyspace.Shard(tag, pressShards) != keyspace.Shard("daily", pressShards)
+	})]
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
 		keys := make([]string, subscribers)
 		for i := range keys {
-			keys[i] = fmt.Sprint("{stuck}", i)
+			keys[i] = fmt.Sprintf("{%s}%d", tag, i)
 		}
 		release := make(chan struct{})
-		p.troubles.Store("{stuck}0", func(uint64) error { <-release; return nil })
-		p.subscribe("{stuck}0")
+		p.troubles.Store(keys[0], func(uint64) error { <-release; return nil })
+		p.subscribe(keys[0])
 		p.publish(1)
 		pass(0)
 		p.subscribe(keys...)

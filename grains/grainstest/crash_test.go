@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestCrash cuts the power at the first commit, then repeats the test with a power failure at the
@@ -48,7 +49,7 @@ func TestCrash(t *testing.T) {
 func TestCrashUnderLoad(t *testing.T) {
 	t.Parallel()
 	const callers, adds, keys = 4, 50, 3
-	for seed := range seeds.Each(t, 10) {
+	for seed := range seeds.Each(t, tier.Size(4, 20)) {
 		ctx, w := t.Context(), grainstest.New(t, accounts(new([]string)))
 		random := rand.New(rand.NewPCG(seed, 0))
 		var plain, acked [keys]atomic.Int64 // calls without an idempotency key: started, and acknowledged

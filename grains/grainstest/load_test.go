@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestPaymentsUnderLoad repeatedly cuts the power while purses pay each other. The payments use
@@ -21,7 +22,7 @@ func TestPaymentsUnderLoad(t *testing.T) {
 	t.Parallel()
 	const callers, payments, keys = 4, 60, 5
 	later, through := grains.Write[payment, int64]("Purse", "PayLater"), grains.Write[payment, int64]("Purse", "PayThrough")
-	for seed := range seeds.Each(t, 10) {
+	for seed := range seeds.Each(t, tier.Size(4, 20)) {
 		ctx, w := t.Context(), grainstest.New(t, purses(grains.OnRefusal(put, payBack),
 			grains.OnWrite(later, func(p *purse, t *grains.Turn, to payment) (int64, error) {
 				p.Cents -= to.Cents

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -191,7 +192,7 @@ func TestLockAgainstTwin(t *testing.T) {
 			seed := seeds.One(t)
 			d := &lockDuel{lockSim: newLockSim(t), r: rand.New(rand.NewPCG(seed, 1)), tokens: map[string]uint64{}}
 			d.twin = &twinLock{now: now, deaf: d.deaf}
-			for range 20_000 {
+			for range tier.Size(4000, 20_000) {
 				what := d.step(fmt.Sprintf("o%d", d.r.IntN(owners)))
 				d.compare(what)
 			}
