@@ -10,39 +10,31 @@ import (
 	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/memory"
 )
 
-// This store acknowledges one commit in a hundred without writing it. The store ends the load
-// after a few thousand commits.
-type forgetful struct {
-	storage.Store
-	forgets bool
-	n       atomic.Int64
-	enough  func()
-}
-
-func (f *forgetful) Info() storage.Info {
-	info := f.Store.Info()
-	info.Durable = true
-	return info
-}
-
-func (f *forgetful) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	verdicts := make([]storage.Verdict, len(batches))
-	for i := range batches {
-		n := f.n.Add(1)
-		if n == 5000 {
-			f.enough()
+// forgetful returns a store that, if forgets is set, acknowledges one commit in a hundred without
+// writing it. The store calls enough after a few thousand commits.
+func forgetful(forgets bool, enough func()) *faultstore.Store {
+	var commits atomic.Int64
+	store := faultstore.Durable(16)
+	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		verdicts := make([]storage.Verdict, len(c.Batches))
+		for i, batch := range c.Batches {
+			n := commits.Add(1)
+			if n == 5000 {
+				enough()
+			}
+			if forgets && n%100 == 0 {
+				continue // the zero verdict is Done
+			}
+			verdicts[i] = c.Write(batch)[0]
 		}
-		if f.forgets && n%100 == 0 {
-			continue // the zero verdict is Done
-		}
-		verdicts[i] = f.Store.Commit(ctx, batches[i:i+1])[0]
-	}
-	return verdicts
+		return verdicts
+	})
+	return store
 }
 
 // shards adapts a runtime so that it can be the target of a run.
@@ -74,7 +66,7 @@ func TestAStoreThatDropsCommitsIsCaught(t *testing.T) {
 		forgets = !forgets
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		store := &forgetful{Store: memory.New(16), forgets: forgets, enough: cancel}
+		store := forgetful(forgets, cancel)
 		rt, err := actors.New(actors.Config{Store: store, Kinds: []actors.Kind{counter.Kind{}}, ResidentLimit: 16})
 		if err != nil {
 			t.Fatal(err)

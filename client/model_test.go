@@ -15,6 +15,8 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -130,11 +132,7 @@ func (n *unrulyNode) run(id string, c wire.Command, request []byte) ([]byte, fai
 // Each addition must get its own reply, and must be applied as often as its result says.
 func TestRoundsUnderFaults(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(60)
-	if testing.Short() {
-		seeds = 6
-	}
-	for seed := range seeds {
+	for seed := range seeds.Each(t, tier.Size(6, 60)) {
 		synctest.Test(t, func(t *testing.T) { roundsUnderFaults(t, seed) })
 	}
 }

@@ -30,7 +30,7 @@ export QUERN_BENCH_PEERS=1 QUERN_BENCH_PEERS_PAGE=$PWD/$page
 	echo "commit: $(git describe --always --dirty 2>/dev/null || echo unknown)"
 	echo "machine: $machine; $rounds"
 	echo "load before: $(cut -d' ' -f1-3 /proc/loadavg)"
-	go test -count=1 -v -timeout=40m -run="${1:-^TestCompare}" ./bench/peers 2>&1
+	go test -tags=long -count=1 -v -timeout=40m -run="${1:-^TestCompare}" ./bench/peers 2>&1
 	echo "load after: $(cut -d' ' -f1-3 /proc/loadavg)"
 } | tee "$out"
 echo "bench-peers: raw output is in $out; to publish the figures, copy $page to docs/"

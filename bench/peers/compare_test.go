@@ -1,3 +1,5 @@
+//go:build long
+
 package peers
 
 import (
@@ -11,6 +13,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 const (
@@ -110,7 +113,7 @@ func comparison(t *testing.T) (rounds int, d time.Duration) {
 	if os.Getenv(compareEnv) == "" {
 		t.Skipf("a measurement: set %s=1, or call `make bench-peers`", compareEnv)
 	}
-	if raced {
+	if tier.Race {
 		t.Skip("the race detector spoils every figure")
 	}
 	rounds, d = 5, time.Second

@@ -13,4 +13,6 @@
 //
 // Each comparison produces tables of docs/benchmarks.md. "make bench-peers" writes a copy of
 // that page with all new tables to bench/results.
+//
+// The package needs the build tag long, because the other systems are costly to compile and to run.
 package peers

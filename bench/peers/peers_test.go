@@ -1,3 +1,5 @@
+//go:build long
+
 package peers
 
 import (
@@ -10,13 +12,14 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestCounters adds to each in-process system from many callers, and checks the totals. Comparing
 // with a system that loses adds would be meaningless.
 func TestCounters(t *testing.T) {
 	t.Parallel()
-	if raced {
+	if tier.Race {
 		t.Skip("Proto.Actor's Future races with itself; run without -race")
 	}
 	keys := Keys("k", 10)

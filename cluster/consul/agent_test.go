@@ -1,3 +1,5 @@
+//go:build system
+
 package consul_test
 
 import (
@@ -20,28 +22,6 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
-
-func member(name string) cluster.Member {
-	return cluster.Member{Name: name, Incarnation: cluster.NewIncarnation(), Addr: "127.0.0.1:7411", Protocol: 1}
-}
-
-// join adds a member whose check does not expire during the test.
-func join(t *testing.T, a *consul.Authority, name string) cluster.Session {
-	t.Helper()
-	session, err := a.Join(t.Context(), member(name), cluster.MaxLockDelay)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return session
-}
-
-func lockWrites(n, index uint64) []cluster.LockWrite {
-	var locks []cluster.LockWrite
-	for shard := range n {
-		locks = append(locks, cluster.LockWrite{Shard: uint32(shard), Index: index})
-	}
-	return locks
-}
 
 // TestRequests counts the requests that each call sends to a real Consul. FakeConsul counts in the
 // same way, so FakeConsul can be used to measure the load of whole nodes.

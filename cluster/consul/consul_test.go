@@ -1,26 +1,23 @@
+//go:build system || long
+
 package consul_test
 
 import (
 	"bytes"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/consul/api"
-	"go.uber.org/goleak"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // agent adapts a private Consul agent to clustertest.Server.
 type agent struct {
@@ -44,16 +41,6 @@ func startAgent(tb testing.TB) agent {
 func (a agent) Connect(tb testing.TB, name string, checkTTL time.Duration) cluster.Authority {
 	tb.Helper()
 	return connect(tb, consul.Config{Cluster: name, Address: a.addr, CheckTTL: checkTTL})
-}
-
-func connect(tb testing.TB, cfg consul.Config) *consul.Authority {
-	tb.Helper()
-	authority, err := consul.New(cfg)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(authority.Close)
-	return authority
 }
 
 func (a agent) DeleteLock(tb testing.TB, name string, shard uint32) {
@@ -117,21 +104,15 @@ func (h hands) Save(testing.TB) func(testing.TB) {
 }
 
 // TestFakeIsAlike makes the same calls on Consul and on FakeConsul, and expects the same results.
-// Set QUERN_SEED to repeat a run.
 func TestFakeIsAlike(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	if testing.Short() {
-		seed = 7542770880251593356 // with this seed, a lost session tries to lead during the lock-delay
-	}
-	if text := os.Getenv("QUERN_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
+	compareWithFake(t, 7542770880251593356) // a lost session tries to lead during the lock-delay
+	compareWithFake(t, seeds.One(t))
+}
+
+func compareWithFake(t *testing.T, seed uint64) {
+	t.Helper()
 	const steps = 400
-	t.Logf("QUERN_SEED=%d", seed)
 	fromFake := clustertest.History(t, hands{clustertest.New()}, seed, steps)
 	fromConsul := clustertest.History(t, startAgent(t), seed, steps)
 	for i := range fromFake {

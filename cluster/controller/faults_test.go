@@ -2,7 +2,6 @@ package controller_test
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"slices"
 	"testing"
@@ -10,11 +9,8 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
-)
-
-var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed of TestFaults")
-	seeds     = flag.Uint64("seeds", 12, "how many seeds TestFaults plays")
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // chaos injects overlapping faults into a cluster.
@@ -232,7 +228,7 @@ func (w *testCluster) routesAreRight(n *node) {
 // the shards' owners.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+	for seed := range seeds.Each(t, tier.Size(4, 24)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			play(t, seed)

@@ -2,7 +2,6 @@ package controller_test
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -12,11 +11,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
-)
-
-var (
-	scaleNodes  = flag.Int("nodes", 64, "the number of nodes in TestControlPlane")
-	scaleShards = flag.Uint("shards", 256, "the number of shards in TestControlPlane")
 )
 
 // A largeCluster is a testCluster whose traffic to Consul is metered. Its nodes share a store.
@@ -185,31 +179,6 @@ func (w *largeCluster) starve() (backlog int) {
 	w.meter.limit(idle / 4)
 	w.Logf("%d requests are waiting for the starved Consul", w.meter.backlog())
 	return w.meter.backlog()
-}
-
-// TestControlPlane simulates a large cluster, and logs what each event costs. The flags -nodes and
-// -shards set the size. The figures in docs/operations.md come from this test.
-func TestControlPlane(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the simulation takes too long")
-	}
-	t.Parallel()
-	atScale(t, *scaleNodes, uint32(*scaleShards), func(w *largeCluster) {
-		w.measure("none", func() {})
-		loss := w.measure("loss", func() { w.lose(false) })
-		w.measure("join", func() { w.join("new") })
-		leader := w.measure("loss of the leader", func() { w.lose(true) })
-		// The larger the cluster, the longer the nodes take to elect a leader and to read its placement.
-		if loss.served > 5*time.Second || leader.served > 6*time.Second {
-			t.Errorf("the shards of a lost node were served after %v, and those of the leader after %v", loss.served, leader.served)
-		}
-		w.join("newer")
-		w.agree(time.Minute)
-		pass(calm)
-		w.measure("rolling restart", w.restartAll)
-		w.starve()
-		w.measure("end of starvation", func() {})
-	})
 }
 
 // TestLossInALargeCluster checks that idle nodes do not read the table, and that the loss of a node

@@ -1,18 +1,14 @@
 package lease_test
 
 import (
-	"flag"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/cluster/lease"
-)
-
-var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed of TestOneOwner")
-	seeds     = flag.Uint64("seeds", 24, "how many seeds TestOneOwner plays")
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // play runs one cluster through two minutes of faults, followed by a period without faults.
@@ -44,7 +40,9 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 func TestOneOwner(t *testing.T) {
 	t.Parallel()
 	count := make(map[string]int)
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+	runs := 0
+	for seed := range seeds.Each(t, tier.Size(24, 240)) {
+		runs++
 		w := play(seed, lease.NoOmitted, seed%2 == 1)
 		if w.wrong != "" {
 			t.Fatalf("seed %d: %s\n%s", seed, w.wrong, strings.Join(w.log, "\n"))
@@ -61,37 +59,16 @@ func TestOneOwner(t *testing.T) {
 		}
 	}
 	// Each event must occur at least the listed number of times in every ten runs, or the test
-	// would prove little.
-	for what, least := range map[string]uint64{
+	// would prove little. Only a large sample can show that.
+	for what, least := range map[string]int{
 		"served": 200, "kept": 30, "handed": 2, "loaded": 20,
 		"reraised":          20,
 		"confirmed: lapsed": 10, "confirmed: session_ended": 5, "leased again": 20,
 		"stopped: lapsed": 30, "stopped: not_held": 30, "stopped: session_ended": 20, "stopped: given_up": 5,
 	} {
-		if *seeds >= 20 && count[what] < int(least**seeds/10) {
-			t.Errorf("%q happened %d times in %d runs", what, count[what], *seeds)
+		if runs >= 200 && count[what] < least*runs/10 {
+			t.Errorf("%q happened %d times in %d runs", what, count[what], runs)
 		}
 	}
 	t.Log(fmt.Sprint(count))
-}
-
-// TestOmittedRulesAreNoticed checks that the same simulation fails if any safety rule is disabled.
-// Each case starts at a seed that is known to fail soon.
-func TestOmittedRulesAreNoticed(t *testing.T) {
-	t.Parallel()
-	for omit, first := range map[lease.Omitted]uint64{
-		lease.NoWait: 0, lease.NoGap: 0, lease.FromEnd: 90, lease.AnyEpoch: 0, lease.NoMargin: 80,
-		lease.Unasked: 0,
-	} {
-		t.Run(string(omit), func(t *testing.T) {
-			t.Parallel()
-			for seed := first; seed < first+300; seed++ {
-				if w := play(seed, omit, seed%2 == 1); w.wrong != "" {
-					t.Logf("seed %d: %s", seed, w.wrong)
-					return
-				}
-			}
-			t.Error("not noticed")
-		})
-	}
 }

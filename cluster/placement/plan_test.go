@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/cluster/placement"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // A cluster is a placement record along with the members for which it was last computed.
@@ -211,11 +213,7 @@ func TestOddMembers(t *testing.T) {
 // naive reference implementation.
 func TestRandomSeries(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(60)
-	if testing.Short() {
-		seeds = 10
-	}
-	for seed := range seeds {
+	for seed := range seeds.Each(t, tier.Size(10, 60)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 1))

@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 // TestCover compares patterns.cover with a linear search through all patterns.
 func TestCover(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.One(t)
 	draw := rand.New(rand.NewPCG(seed, 0))
 	text := func(most int) string {
 		b := make([]byte, draw.IntN(most+1))

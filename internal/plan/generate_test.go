@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math"
@@ -18,20 +17,18 @@ import (
 	"strings"
 	"testing"
 	"time"
-)
 
-var (
-	firstSeed = flag.Uint64("seed", 1, "the seed of the first generated type")
-	seeds     = flag.Uint64("seeds", 500, "the number of generated types")
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // eachSeed tests a property with a fraction (1/divisor) of the seeds, and stops at the first
 // failure.
-func eachSeed(t *testing.T, divisor uint64, property func(r *rand.Rand) error) {
+func eachSeed(t *testing.T, divisor int, property func(r *rand.Rand) error) {
 	t.Helper()
-	for seed := *firstSeed; seed < *firstSeed+max(1, *seeds/divisor); seed++ {
+	for seed := range seeds.Each(t, max(1, tier.Size(200, 500)/divisor)) {
 		if err := property(rand.New(rand.NewPCG(seed, 0))); err != nil {
-			t.Fatalf("-seed=%d -seeds=1: %.3000v", seed, err)
+			t.Fatalf("%.3000v", err)
 		}
 	}
 }

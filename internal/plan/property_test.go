@@ -181,7 +181,7 @@ func TestTurnsOfGeneratedTypes(t *testing.T) {
 		}
 		return nil
 	})
-	if t.Log(outcomes); *seeds > 100 && (outcomes["rejected"] == 0 || outcomes["stored"] < outcomes["rejected"]) {
+	if t.Log(outcomes); outcomes["rejected"]+outcomes["stored"] > 1000 && (outcomes["rejected"] == 0 || outcomes["stored"] < outcomes["rejected"]) {
 		t.Error("the generator does not reach both outcomes often enough")
 	}
 }
