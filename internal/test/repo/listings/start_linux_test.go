@@ -17,9 +17,20 @@ import (
 
 // clonePrelude replaces "git clone" with a link to this module, and takes dependencies from the
 // module cache. If Python is not installed, the prelude uses the Python in .tools.
+//
+// With -trimpath, the build cache treats Quern as a dependency differently from Quern as the main
+// module. So "go build" checks that the reader's go.mod resolves all packages, and then builds the
+// files within this module, which does not compile Quern a second time.
 const clonePrelude = `export GOPROXY=off GOSUMDB=off
 git() { ln -s "$LISTINGS_ROOT" quern; }
-go() { command go "${@/=..\/quern/=$LISTINGS_ROOT}"; }
+go() {
+	if [[ $* == build ]]; then
+		command go list -deps >/dev/null
+		command go -C "$LISTINGS_ROOT" build -o "$PWD/$(command go list)" "$PWD"/*.go
+	else
+		command go "${@/=..\/quern/=$LISTINGS_ROOT}"
+	fi
+}
 type -P python3 >/dev/null || python3() { "$LISTINGS_ROOT/.tools/grpcio/python" "$@"; }
 `
 
