@@ -23,7 +23,7 @@ BUF := cd proto && $(WITH_PLUGINS) buf
 # PKG and RUN select packages and tests: make test PKG=./grains/... RUN=TestCounter
 PKG ?= ./...
 RUN ?=
-# Extra flags for go test, such as -v or -short.
+# Extra flags for go test, such as -v.
 TESTFLAGS ?=
 # RACE=1 enables the race detector in the tests and in the binaries that they start.
 RACE ?=
@@ -61,63 +61,39 @@ cluster: build consul postgres ## Start a local cluster of three nodes with Cons
 
 ##@ Check
 
+# Build tags divide the tests into three tiers; see CONTRIBUTING.md. Many tests spend their time
+# waiting, so more of them run at once than there are CPUs. make lint includes go vet.
+TEST = scripts/test.sh -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m -run='$(RUN)'
+# The packages that wait longest start first.
+WAITING = ./internal/test/cluster ./storage/postgres ./cmd/quern ./internal/test/crash ./internal/test/repo/listings
+# The packages whose first tier also runs with the race detector.
+ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
+# EVERYTHING is not empty if no variable selects tests.
+EVERYTHING = $(if $(RUN)$(RACE),,$(filter ./...,$(PKG)))
+
 .PHONY: test
-test: services ## Run the tests that CI runs (PKG=… RACE=1 TESTFLAGS=…), or selected tests at full size (RUN=…)
-	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=$(if $(RACE),45m,15m) \
-	  $(if $(RUN),-run='$(RUN)',-short -skip='^($(SKIP))$$') $(if $(filter ./...,$(PKG)),$(WAITING) $(if $(RUN),./...,$(filter-out $(DEFERRED),$(TESTED))),$(PKG)) $(TESTFLAGS)
+test: services ## Run the tests of CI: the first tier, the system tier, and test-race (PKG=… RUN=… RACE=1 TESTFLAGS=…)
+	@$(TEST) $(if $(RACE),-race) -tags=system,invariants $(if $(EVERYTHING),$(WAITING)) $(PKG) $(TESTFLAGS)
+	$(if $(EVERYTHING),@$(MAKE) test-race)
 
-# Many tests spend their time waiting, so make test runs more of them at once than there are CPUs,
-# and starts with the packages that wait longest. It skips go vet, which make lint includes.
-WAITING = ./internal/test/crash ./storage/postgres ./cmd/quern ./internal/test/repo/deploy ./internal/test/repo/listings
+.PHONY: test-race
+test-race: ## Run the engine's first tier with the race detector
+	@$(TEST) -race $(ENGINE) $(TESTFLAGS)
 
-# The packages that have tests.
-TESTED = $(patsubst github.com/quern-io/quern%,.%,$(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...))
-# make test leaves these packages to make test-long, unless PKG or RUN selects them. Each of them
-# takes long to compile and link, and tests examples, tools or paths that other packages also cover.
-DEFERRED = ./examples/% ./bench/peers ./internal/test/cluster ./internal/test/console ./internal/test/long ./internal/test/rig/%
-
-# make test leaves these tests to make test-long, unless RUN selects them.
-SKIP = $(LONG)|$(COSTLY)
-# Tests that inject faults into clusters of processes, which takes minutes, or that measure memory.
-LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods|TestScheduleInDirectory|TestScheduleInBucket
-# Tests that use a lot of CPU time for the coverage that they add: they check other tests or the
-# tools around the node, a cheaper test covers most of the same code, or make breaking runs them.
-# make test-race does not skip them.
-COSTLY = TestFirstServerWaitsForUpgrade|TestConformanceWhileMoving|TestStandbyPromoted|TestUnreplicatedCommits|TestAddAfterFailover|TestAddAfterAsynchronousFailover|TestOnlyServerPromoted|TestDoubtPrecedesFailover|TestAcceptWithoutLocks|TestServerHangs|TestHangWhileConnecting|TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestPlantedBugs|TestOmittedRulesAreNoticed|TestWorldsNotice|TestFlippedByteNotices|TestPowerCutNotices|TestCheckFindsWhatATargetDoes|TestEntryCheckFindsWhatATargetDoes|TestLockCheckFindsWhatATargetDoes|TestReleasedCommands|TestReleasedRoutes
+.PHONY: test-long
+test-long: services redis chromium shells typescript ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
+	@scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
-	$(if $(RACE),CGO_ENABLED=1) go test $(if $(RACE),-race) -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME) $(if $(SEED),-sim.seed=$(SEED))
+	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
 
 .PHONY: services
-services: redis consul postgres grpcio grpcurl prometheus chromium seaweedfs
+services: consul postgres grpcio grpcurl prometheus seaweedfs
 
 .PHONY: consul
 consul: ## Find or fetch Consul, for the cluster tests
 	@scripts/consul.sh
-
-.PHONY: test-long
-test-long: ## Run everything that make test skips: the next four targets and five minutes of sim (an hour or more)
-	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults sim SIMTIME=5m
-
-# With the build tag long, these packages have more tests, longer faults and real-time limits.
-TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long ./storage/postgres
-# The packages in which make test shortens or skips a test.
-SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
-
-.PHONY: test-whole test-race test-faults test-race-faults
-test-whole: shells ## Run at full size the packages that make test shortens or defers, except those in test-faults
-	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(sort $(SHORTENED) $(filter $(DEFERRED),$(TESTED))))'
-
-test-race: ## Run the short tests with the race detector, except those in test-race-faults
-	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/test/cluster | xargs)"
-
-test-faults: services typescript ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
-	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
-
-# With the race detector, one cluster under load can use two CPUs, so the tests run one at a time.
-test-race-faults: services ## Run the cluster fault tests with the race detector enabled in the nodes
-	CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0" GOFLAGS=-race go test -vet=off -count=1 -parallel=1 -timeout=45m ./internal/test/cluster $(TESTFLAGS)
 
 .PHONY: lint
 lint: lint-go lint-proto ## Run lint-go and lint-proto
@@ -163,8 +139,8 @@ vuln: ## Check for known vulnerabilities in the code that Quern calls
 	$(TOOL) govulncheck ./...
 
 .PHONY: cover
-cover: ## Measure test coverage and write cover.out
-	go test -coverpkg=./... -coverprofile=cover.out $(PKG)
+cover: services ## Measure test coverage and write cover.out
+	go test -tags=system -coverpkg=./... -coverprofile=cover.out $(PKG)
 	go tool cover -func=cover.out | tail -1
 
 .PHONY: fuzz
@@ -175,7 +151,7 @@ fuzz: ## Run each fuzz target for FUZZTIME
 
 .PHONY: bench
 bench: ## Run the Go benchmarks (PKG=… BENCH=… BENCHTIME=… COUNT=…)
-	go test -run='^$$' -bench='$(BENCH)' -benchmem -benchtime=$(BENCHTIME) -count=$(COUNT) $(PKG)
+	go test -tags=system,long -run='^$$' -bench='$(BENCH)' -benchmem -benchtime=$(BENCHTIME) -count=$(COUNT) $(PKG)
 
 .PHONY: bench-peers
 bench-peers: build redis etcd consul ## Benchmark Quern against its peers in alternating rounds and write bench/results/
@@ -233,12 +209,11 @@ generate: buf plugins ## Generate Go code from the protobuf files
 
 .PHONY: docs
 docs: ## Update the generated tables in the manual
-	@go test ./internal/test/repo/docscheck -count=1 -run='^TestGenerated$$' -write
+	@go test ./internal/test/repo/docscheck -count=1 -write
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's screenshots of the console and the chat
-	go test ./internal/test/console -count=1 -run='^Test(Overview|KindsPage|StuckMessagesPage)$$' -pictures=$(ROOT)/docs
-	go test ./examples/chat -count=1 -run=TwoBrowsers -picture=$(ROOT)/docs/chat.png
+	go test -tags=long -count=1 -p=1 ./internal/test/console ./examples/chat -pictures=$(ROOT)/docs
 
 .PHONY: fmt
 fmt: buf linter ## Format the Go code and the protobuf files

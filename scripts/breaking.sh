@@ -40,5 +40,5 @@ scripts/apidiff.sh check "$releases"/* || code=1
 
 # The package uses every released name, including those in generated code and behind aliases, which
 # apidiff does not see. Compiling the package checks those uses.
-QUERN_TEST_BINARY=$PWD/bin/quern go test -vet=off -count=1 -run='^(TestReleasedCommands|TestReleasedRoutes)$' ./internal/test/compat || code=1
+QUERN_TEST_BINARY=$PWD/bin/quern go test -vet=off -count=1 -tags=system -run='^(TestReleasedCommands|TestReleasedRoutes)$' ./internal/test/compat || code=1
 exit "$code"

@@ -43,4 +43,4 @@ go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WR
 mkdir -p "${files[0]}"
 .tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "${files[0]}/proto.binpb"
 scripts/apidiff.sh record "$RELEASED_TREE" "${files[0]}"
-QUERN_REQUIRE_SERVICES=1 go test -vet=off -count=1 -tags=released -run=TestRecord ./internal/test/compat
+QUERN_REQUIRE_SERVICES=1 go test -vet=off -count=1 -tags=system,released -run=TestRecord ./internal/test/compat

@@ -17,8 +17,12 @@ if [[ " $* " == *" -race "* ]]; then
 	# The race detector needs cgo, which also compiles the one dependency written in C.
 	# Turning off optimization makes that faster.
 	export CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0"
+	# In Go 1.26, all timers of a synctest bubble share one context of the race detector, which
+	# crashes if two threads fire timers at once. The detector also finds races with one thread,
+	# and the nodes that a test starts still use all CPUs.
+	set -- -cpu=1 "$@"
 fi
-if [[ " $* " == *" ./... "* || " $* " == *"/internal/test/repo/listings "* ]]; then
+if [[ " $* " == *" -tags=system"*" ./... "* ]]; then
 	# Several packages run the binary, so build it once for all of them.
 	export QUERN_TEST_BINARY=$work/quern
 	go build $race -buildvcs=false -o "$QUERN_TEST_BINARY" ./cmd/quern || exit 1

@@ -215,24 +215,13 @@ func TestMakeHelp(t *testing.T) {
 	}
 }
 
-// TestLongTests checks the test names that the Makefile reserves for "make test-long". Each name
-// must match exactly one test. .ci/run skips tests by name, so the script would also skip a test
-// with the same name in another package.
-func TestLongTests(t *testing.T) {
+// TestMakefileNamesNoTest checks that only build tags decide which tests run. A name in the Makefile
+// would apply to the tests of that name in every package.
+func TestMakefileNamesNoTest(t *testing.T) {
 	t.Parallel()
-	declared, test := make(map[string][]string), regexp.MustCompile(`(?m)^func (Test\w+)\(`)
-	for _, file := range goFiles(t) {
-		for _, m := range test.FindAllStringSubmatch(read(t, file), -1) {
-			declared[m[1]] = append(declared[m[1]], file)
-		}
-	}
-	for _, list := range []string{"LONG", "COSTLY"} {
-		names := regexp.MustCompile(`(?m)^` + list + ` = (.*)`).FindStringSubmatch(read(t, "Makefile"))
-		for name := range strings.SplitSeq(names[1], "|") {
-			if len(declared[name]) != 1 {
-				t.Errorf("%s is declared in %q", name, declared[name])
-			}
-		}
+	selection := regexp.MustCompile(`\bTest[A-Z(]\w*|-skip\b|-short\b`)
+	if found := selection.FindAllString(read(t, "Makefile"), -1); found != nil {
+		t.Errorf("the Makefile selects tests with %q", found)
 	}
 }
 

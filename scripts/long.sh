@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# scripts/long.sh [-n] [PATTERN] runs the long targets whose names match the regular expression, one
+# at a time. It leaves out those that have already passed on the same sources. With -n, it only
+# lists the targets. A target fails if its tests take more than ten minutes.
+#
+#   long/DIR         a package with the tag long
+#   long/DIR:TEST    one test of a package whose tests take minutes each
+#   race/first       the first tier with the race detector
+#   race/DIR         a package's system tier with the race detector, also in the nodes that it starts
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+list=
+if [[ ${1:-} == -n ]]; then
+	list=1
+	shift
+fi
+pattern=${1:-.}
+
+# These packages have one target for each test.
+divided=" internal/test/cluster internal/test/long "
+
+# packages PATTERN prints the directories that have a test file that matches.
+packages() {
+	git grep --untracked -lE "$1" -- '*_test.go' ':!*/testdata/*' | xargs -n1 dirname | sort -u
+}
+
+targets() {
+	local dir
+	for dir in $(packages '^//go:build .*\blong\b|\btier\.(Long|Size)\b|\bseeds\.(One|Each)\b'); do
+		if [[ $divided == *" $dir "* ]]; then
+			go test -vet=off -tags=long -list='^Test' "./$dir" | sed -n "s,^Test,long/$dir:&,p" || return
+		else
+			echo "long/$dir"
+		fi
+	done
+	echo race/first
+	# The checks of the repository run no concurrent code of their own.
+	packages '^//go:build .*\bsystem\b' | grep -v '^internal/test/repo/' | sed 's,^,race/,'
+}
+
+run() {
+	local name=${1#*/} flags=(-vet=off -count=1 -timeout=10m -v)
+	case $1 in
+	race/first) scripts/test.sh "${flags[@]}" -race ./... ;;
+	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
+	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
+	*) scripts/test.sh "${flags[@]}" -tags=long "./$name" ;;
+	esac
+}
+
+# sources prints the hash of the working tree. It equals the commit's tree if nothing is modified.
+sources() {
+	local -x GIT_INDEX_FILE=$PWD/.tools/long/index.$$
+	git read-tree HEAD
+	git add --all
+	git write-tree
+	rm "$GIT_INDEX_FILE"
+}
+
+mkdir -p .tools/long
+results=.tools/long/$(sources | cut -c1-12)
+mkdir -p "$results"
+all=$(targets)
+if ! selected=$(grep -E -- "$pattern" <<<"$all"); then
+	echo "no long target matches $pattern" >&2
+	exit 2
+fi
+
+# A test that was skipped for lack of a service must not be recorded as passed.
+export QUERN_REQUIRE_SERVICES=1
+failed=0
+for target in $selected; do
+	result=$results/${target//\//_}
+	began=$SECONDS
+	if [[ -e $result.passed ]]; then
+		echo "passed earlier in $(<"$result.passed") s: $target"
+	elif [[ $list ]]; then
+		echo "not passed yet: $target"
+	elif run "$target" >"$result.log" 2>&1 </dev/null; then
+		echo $((SECONDS - began)) >"$result.passed"
+		echo "passed in $(<"$result.passed") s: $target"
+	else
+		failed=1
+		echo "FAILED in $((SECONDS - began)) s: $target; see $result.log"
+		grep -E -m10 '^ *--- FAIL|^panic: |DATA RACE' "$result.log" || tail "$result.log"
+	fi
+done
+exit "$failed"
