@@ -169,62 +169,6 @@ func (c *call) recycle() {
 // keptPins is the largest capacity of the slice call.pins that a recycled call keeps.
 const keptPins = 1024
 
-// complete delivers the call's result to its caller, which may reuse the call immediately.
-func (c *call) complete(err error) {
-	if !c.plain {
-		if len(c.parts) > 0 {
-			c.completeParts(err)
-			return
-		}
-		if len(c.pins) > 0 {
-			c.unpin()
-		}
-		if c.parking != nil {
-			c.leaveGroup()
-		}
-		if c.slow != nil {
-			if handler, begins := err.(interface{ start() }); begins {
-				handler.start()
-				return
-			}
-			c.slow.shard.waits.leaveSlow(c.slow)
-		}
-		if c.commitSpan.Started() {
-			c.endCommitSpan(err)
-		}
-		if len(c.results) > 0 {
-			c.releaseResults()
-		}
-		if err != nil && (c.slow != nil || c.wroteOthers || c.identity.Of != "") {
-			err = c.outcome(err)
-		}
-	}
-	if c.began != 0 {
-		c.pool.activity.measured(c)
-	}
-	if err != nil {
-		c.pool.activity.fail(err)
-		if c.task == taskOperation && c.reply != nil {
-			// The operation may be submitted again, and handlers expect an empty reply.
-			proto.Reset(c.reply)
-		}
-	}
-	if done := c.done; done != nil {
-		epoch := c.epoch
-		c.recycle()
-		done.Completed(epoch, err)
-		return
-	}
-	c.err = err
-	switch c.state.Swap(slotAnswered) {
-	case slotBlocked:
-		c.wake <- struct{}{}
-	case slotAbandoned:
-		c.recycle()
-	default:
-	}
-}
-
 // abandoned reports whether the caller has given up and will not read the slot.
 func (c *call) abandoned() bool { return c.state.Load() == slotAbandoned }
 

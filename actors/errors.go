@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // Delays that a rejected caller is asked to wait before it retries.
@@ -31,3 +32,20 @@ var (
 	errGuardsFull   = failure.New(failure.Overloaded,
 		"too many locks have guarded this key in the last 7 days: limit 16; guard it with fewer locks").After(time.Minute)
 )
+
+// isNoAnswer reports whether err is a failure of the runtime rather than a result of the handler.
+// Such an error reveals nothing about the state, and is not kept for retries.
+func isNoAnswer(err error) bool {
+	e, ok := err.(*failure.Error)
+	if !ok {
+		_, begins := err.(*slowCall)
+		return err != nil && !begins
+	}
+	switch e.Reason {
+	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
+		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied:
+		return true
+	default:
+		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare
+	}
+}

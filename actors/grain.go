@@ -1,6 +1,9 @@
 package actors
 
-import "github.com/quern-io/quern/actors/internal/entries"
+import (
+	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/session"
+)
 
 // grain is a grain in memory: the state of one key, and the shard's bookkeeping for it. Only the
 // shard's turn may touch a grain.
@@ -106,42 +109,19 @@ func (g *grain) dedup() *dedupTable {
 	return g.extra.dedup
 }
 
-// evictable reports whether the grain is durable and unused. Unused means that no call is waiting
-// for the grain. A session must also have been idle for sessionPinned.
-func (g *grain) evictable(now int64) bool {
-	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
-		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
-			g.extra.inbox != nil && g.extra.inbox.inUse() || g.extra.collections.InUse()) {
-		return false
+// size returns the size of the state if it is a Sizer, and 0 otherwise.
+func (g *grain) size() int {
+	if !g.kind.sized {
+		return 0
 	}
-	if g.kind.pins {
-		if p, ok := g.state.(Pinner); ok && p.Pinned() {
-			return false
-		}
+	if sizer, ok := g.state.(Sizer); ok {
+		return sizer.Size()
 	}
-	ses := g.session()
-	return ses == nil || !ses.IsOpen() || now-ses.Used >= sessionPinned
+	return 0
 }
 
-// tidy frees g.extra if it is empty.
-func (g *grain) tidy() {
-	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.loadWaiters.n == 0 && x.holds == 0 &&
-		!x.loadGuards && !x.loadInbox && len(x.waiters) == 0 && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 && x.collections == nil {
-		g.extra = nil
-	}
-}
-
-// weight returns how much the grain counts toward the resident limit.
-func (g *grain) weight() int {
-	if ses := g.session(); ses != nil {
-		return 1 + ses.Weight()
-	}
-	n := 1
-	if t := g.guards(); t != nil {
-		n += len(t.marks)
-	}
-	if ib := g.inbox(); ib != nil {
-		n += ib.weight()
-	}
-	return n
+// session returns the grain's state as a session, or nil if the grain is not a session.
+func (g *grain) session() *session.Session {
+	s, _ := g.state.(*session.Session)
+	return s
 }

@@ -1,116 +1,91 @@
 package actors
 
-import (
-	"cmp"
-	"log/slog"
+import "time"
 
-	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/storage"
-)
+// The lifecycle connects the core parts to the features. A core part reports an event or asks a
+// question, and the function for that event or question calls each feature that it concerns. The
+// calls are written out, because their order matters and because they must cost little.
+//
+// This file has the events of an activation.
 
-// This file calls the lifecycle methods of the parts: encode, committed, rollback and reset. The
-// order of the calls matters; comments point out the dependencies.
-
-// startCommit hands the changes of all parts to the committer, if a commit is due. It is
-// called between turns.
-func (s *shard) startCommit() {
-	due := s.gate.commitDue()
-	if due || !s.rt.gated { // without a durable store, messages do not wait for commits
-		s.subscriptions.sendReceipts()
-	}
-	if !due {
-		return
-	}
-	f := s.gate.newCommit()
-	if err := s.encode(f); err != nil {
-		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
-		s.gate.commitEnded()
-		return
-	}
-	s.gate.submit(f)
-}
-
-// encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
-// its change cannot be rolled back separately from the other changes. Such a failure indicates a
-// bug in a kind.
-func (s *shard) encode(f *pendingCommit) error {
-	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
-	// depend on that state must first be removed from the sessions.
-	if err := s.gate.encode(f); err != nil {
-		return err
-	}
-	if err := s.sessions.encode(f); err != nil {
-		return err
-	}
-	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
-	s.tasks.encode()        // after the states, for the same reason
-	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
-}
-
-// encodeGrain adds to f the records that the parts keep for one dirty grain.
-func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
-	if !g.is(mailOnly) {
-		if err := s.residents.encode(f, g); err != nil {
-			return err
+// endBatch starts the loads, commits and replies that the turns of a batch have requested. The
+// shard may skip endBatch if needsFlush is not set and the shard is not leased.
+func (s *shard) endBatch() {
+	s.residents.trim()
+	s.outbox.publish()
+	if !s.ownership.is(serving) {
+		if s.ownership.turnless() {
+			s.ownership.runNoTurns()
 		}
+		return
 	}
-	g.clear(mailOnly)
-	if t := g.dedup(); t != nil {
-		s.dedup.encode(f, g, t)
+	s.residents.startLoad()
+	s.watches.publishNoted()
+	s.startCommit()
+	s.dedup.startPages()
+	s.ownership.continueLiveRaise()
+	s.outbox.send()
+	s.tasks.advance()
+	s.subscriptions.resumePublishers()
+	s.gate.unstall()
+	s.timers.nextPage()
+	s.collections.continueSweep()
+	if s.ownership.leased() {
+		s.replies.release()
 	}
-	if t := g.guards(); t != nil {
-		s.guards.encode(f, g, t)
+	if s.transitions.importWaits() {
+		s.ownership.raiseForImport()
 	}
-	if ib := g.inbox(); ib != nil {
-		return s.mail.encodeInbox(f, g, ib)
-	}
-	return nil
-}
-
-// onVerdict handles the store's verdict for the commit in flight.
-func (s *shard) onVerdict(verdict storage.Verdict) {
-	s.gate.commitEnded()
-	switch verdict.Status {
-	case storage.Done:
-		s.committed()
-	case storage.Refused:
-		s.rollback(refusal(verdict.Err))
-	case storage.Fenced:
-		s.counts.fenced.Add(1)
-		s.ownership.onFenced(verdict.Err, 0)
-	case storage.Unclear:
-		s.rt.log.Warn("commit outcome unknown; reloading the shard", slog.Any("shard", s.id), slog.Any("err", verdict.Err))
-		s.ownership.reload(failure.Wrap(verdict.Err, failure.OutcomeUnknown, "the outcome of the commit is unknown; the operation may have been applied"))
+	s.settlers.settle()
+	// The next page of timers, a shutdown, Settle and an import all wait for calls to finish. While
+	// any of them is waiting, endBatch must also run after the next batch.
+	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
+	if s.ownership.stopping() && s.quiet() {
+		s.ownership.close()
 	}
 }
 
-// committed notifies the parts that the commit is durable. The replies are sent last.
-func (s *shard) committed() {
-	s.timers.committed()
-	s.gate.committed()
-	s.dedup.committed()
-	s.collections.committed()
-	s.mail.committed()
-	s.tasks.committed()
-	s.outbox.committed()
-	s.watches.committed()
-	s.gate.answerCommitted()
+// tick posts the periodic work that is due. It runs on the sweeper's goroutine.
+func (s *shard) tick(now time.Time) {
+	a, elapsed := s.published.Load(), int64(now.Sub(clockOrigin))
+	if a.timers.due() {
+		a.post(a.timers.sweep)
+	}
+	if a.mail.restingDue() {
+		a.post(a.mail.forgetResting)
+	}
+	if s.overBudget() {
+		a.post(a.residents.trim)
+	}
+	if a.collections.retryDue() {
+		a.post(a.collections.retry)
+	}
+	s.locals.closeIdle()
+	if a.tasks.due() {
+		a.post(a.tasks.sweep)
+	}
+	s.watchdog.check(now)
+	if a.waits.overdue(elapsed) {
+		a.post(a.waits.endOverdue)
+	}
+	if a.waits.anySlow() {
+		a.post(a.waits.sweepSlow)
+	}
+	if a.outbox.retryDue(elapsed) {
+		a.post(a.outbox.retry)
+	}
 }
 
-// rollback discards everything that is not durable: the commit that failed, and all changes since
-// that commit started. Writes that wait at the gate fail with err.
-func (s *shard) rollback(err error) {
-	s.gate.rollback(err)
-	s.dedup.rollback()
-	s.collections.rollback()
-	s.watches.rollback()
-	s.outbox.rollback()
-	s.mail.rollback()
-	s.tasks.rollback()
-	s.subscriptions.rollback()
-	s.timers.rollback()
-	s.sessions.rollback()
-	s.gate.answerRolledBack(err)
+// quiet reports whether no call and no commit is in progress.
+func (s *shard) quiet() bool {
+	return s.waiting == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle()
+}
+
+// inProgress reports whether the shard has work that will continue without further calls. The
+// result is valid only after endBatch has started the requested commits and loads.
+func (s *shard) inProgress() bool {
+	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
+		s.tasks.busy() || s.collections.busy()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.

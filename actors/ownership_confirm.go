@@ -61,26 +61,6 @@ func (c *confirmer) check(ctx context.Context) {
 	}
 }
 
-// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
-// epoch. It returns false early if ctx is done, or if the given channel is closed. Losing the shard
-// also closes that channel.
-func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
-	beat, s := make(chan bool, 1), w.shard
-	s.box.post(func() {
-		if w.topic.ended.Load() == nil {
-			u := s.replies.awaitCheck()
-			u.beats = append(u.beats, beat)
-		}
-	})
-	select {
-	case found := <-beat:
-		return found
-	case <-changed:
-	case <-ctx.Done():
-	}
-	return false
-}
-
 // Confirm ends the lease of a shard but keeps serving the shard. From then on, Config.Witness
 // confirms the shard's replies. A shard also enters this mode by itself when the lease expires.
 func (r *Runtime) Confirm(shard uint32, epoch uint64) {

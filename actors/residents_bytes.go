@@ -22,21 +22,6 @@ const (
 	collectionsBytes = 600
 )
 
-// bytes estimates the memory of a grain. It counts the state and the messages by their encoded size.
-func (g *grain) bytes() int {
-	n := grainBytes + len(g.key) + g.size()
-	if t := g.dedup(); t != nil {
-		n += t.bytes()
-	}
-	if ib := g.inbox(); ib != nil {
-		n += ib.memory()
-	}
-	if g.collections() != nil {
-		n += collectionsBytes
-	}
-	return n
-}
-
 // measure accounts for a change in the memory of a grain.
 func (r *residents) measure(g *grain) {
 	if g.is(dropped) {

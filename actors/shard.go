@@ -2,7 +2,6 @@ package actors
 
 import (
 	"sync/atomic"
-	"time"
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
@@ -135,74 +134,6 @@ func (s *shard) run() {
 	s.counts.turns.Add(n)
 	if s.needsFlush || s.ownership.leased() {
 		s.endBatch()
-	}
-}
-
-// endBatch starts the loads, commits and replies that the turns of a batch have requested. The
-// shard may skip endBatch if needsFlush is not set and the shard is not leased.
-func (s *shard) endBatch() {
-	s.residents.trim()
-	s.outbox.publish()
-	if !s.ownership.is(serving) {
-		if s.ownership.turnless() {
-			s.ownership.runNoTurns()
-		}
-		return
-	}
-	s.residents.startLoad()
-	s.watches.publishNoted()
-	s.startCommit()
-	s.dedup.startPages()
-	s.ownership.continueLiveRaise()
-	s.outbox.send()
-	s.tasks.advance()
-	s.subscriptions.resumePublishers()
-	s.gate.unstall()
-	s.timers.nextPage()
-	s.collections.continueSweep()
-	if s.ownership.leased() {
-		s.replies.release()
-	}
-	if s.transitions.importWaits() {
-		s.ownership.raiseForImport()
-	}
-	s.settlers.settle()
-	// The next page of timers, a shutdown, Settle and an import all wait for calls to finish. While
-	// any of them is waiting, endBatch must also run after the next batch.
-	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
-	if s.ownership.stopping() && s.quiet() {
-		s.ownership.close()
-	}
-}
-
-// tick posts the periodic work that is due. It runs on the sweeper's goroutine.
-func (s *shard) tick(now time.Time) {
-	a, elapsed := s.published.Load(), int64(now.Sub(clockOrigin))
-	if a.timers.due() {
-		a.post(a.timers.sweep)
-	}
-	if a.mail.restingDue() {
-		a.post(a.mail.forgetResting)
-	}
-	if s.overBudget() {
-		a.post(a.residents.trim)
-	}
-	if a.collections.retryDue() {
-		a.post(a.collections.retry)
-	}
-	s.locals.closeIdle()
-	if a.tasks.due() {
-		a.post(a.tasks.sweep)
-	}
-	s.watchdog.check(now)
-	if a.waits.overdue(elapsed) {
-		a.post(a.waits.endOverdue)
-	}
-	if a.waits.anySlow() {
-		a.post(a.waits.sweepSlow)
-	}
-	if a.outbox.retryDue(elapsed) {
-		a.post(a.outbox.retry)
 	}
 }
 
@@ -381,16 +312,4 @@ func (s *shard) failAll(l *callList, err error) {
 	for c := calls.pop(); c != nil; c = calls.pop() {
 		c.complete(err)
 	}
-}
-
-// quiet reports whether no call and no commit is in progress.
-func (s *shard) quiet() bool {
-	return s.waiting == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle()
-}
-
-// inProgress reports whether the shard has work that will continue without further calls. The
-// result is valid only after endBatch has started the requested commits and loads.
-func (s *shard) inProgress() bool {
-	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy()
 }

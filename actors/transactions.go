@@ -373,13 +373,3 @@ func (tx *transactions) acceptSteps(c *call) (flags grainFlags) {
 	}
 	return flags
 }
-
-// rewind resets a call's reply so that the call can run again.
-func (c *call) rewind(r *Runtime) {
-	if c.reply != nil {
-		proto.Reset(c.reply)
-	}
-	if c.steps != nil {
-		c.steps, _ = r.compose(r.kinds[c.kindIndex].composer, c.key, c.command, c.reply) // cannot fail, since compose succeeded for this command before
-	}
-}

@@ -292,34 +292,6 @@ func (s *shard) expire(g *grain, c *call) error {
 	return err
 }
 
-// size returns the size of the state if it is a Sizer, and 0 otherwise.
-func (g *grain) size() int {
-	if !g.kind.sized {
-		return 0
-	}
-	if sizer, ok := g.state.(Sizer); ok {
-		return sizer.Size()
-	}
-	return 0
-}
-
-// isNoAnswer reports whether err is a failure of the runtime rather than a result of the handler.
-// Such an error reveals nothing about the state, and is not kept for retries.
-func isNoAnswer(err error) bool {
-	e, ok := err.(*failure.Error)
-	if !ok {
-		_, begins := err.(*slowCall)
-		return err != nil && !begins
-	}
-	switch e.Reason {
-	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
-		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied:
-		return true
-	default:
-		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare
-	}
-}
-
 // introduce passes the call's identity to the turn. If the call has a slow handler that has
 // finished, introduce passes that handler too.
 func (s *shard) introduce(c *call) {

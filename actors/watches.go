@@ -199,6 +199,26 @@ func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Eve
 	}
 }
 
+// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
+// epoch. It returns false early if ctx is done, or if the given channel is closed. Losing the shard
+// also closes that channel.
+func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
+	beat, s := make(chan bool, 1), w.shard
+	s.box.post(func() {
+		if w.topic.ended.Load() == nil {
+			u := s.replies.awaitCheck()
+			u.beats = append(u.beats, beat)
+		}
+	})
+	select {
+	case found := <-beat:
+		return found
+	case <-changed:
+	case <-ctx.Done():
+	}
+	return false
+}
+
 // close removes the watcher.
 func (w *watcher) close() { w.shard.box.post(func() { w.shard.watches.removeWatcher(w) }) }
 

@@ -1,0 +1,71 @@
+package actors
+
+import "google.golang.org/protobuf/proto"
+
+// This file has the events of a call after its turn; see lifecycle.go.
+
+// complete delivers the call's result to its caller, which may reuse the call immediately.
+func (c *call) complete(err error) {
+	if !c.plain {
+		if len(c.parts) > 0 {
+			c.completeParts(err)
+			return
+		}
+		if len(c.pins) > 0 {
+			c.unpin()
+		}
+		if c.parking != nil {
+			c.leaveGroup()
+		}
+		if c.slow != nil {
+			if handler, begins := err.(interface{ start() }); begins {
+				handler.start()
+				return
+			}
+			c.slow.shard.waits.leaveSlow(c.slow)
+		}
+		if c.commitSpan.Started() {
+			c.endCommitSpan(err)
+		}
+		if len(c.results) > 0 {
+			c.releaseResults()
+		}
+		if err != nil && (c.slow != nil || c.wroteOthers || c.identity.Of != "") {
+			err = c.outcome(err)
+		}
+	}
+	if c.began != 0 {
+		c.pool.activity.measured(c)
+	}
+	if err != nil {
+		c.pool.activity.fail(err)
+		if c.task == taskOperation && c.reply != nil {
+			// The operation may be submitted again, and handlers expect an empty reply.
+			proto.Reset(c.reply)
+		}
+	}
+	if done := c.done; done != nil {
+		epoch := c.epoch
+		c.recycle()
+		done.Completed(epoch, err)
+		return
+	}
+	c.err = err
+	switch c.state.Swap(slotAnswered) {
+	case slotBlocked:
+		c.wake <- struct{}{}
+	case slotAbandoned:
+		c.recycle()
+	default:
+	}
+}
+
+// rewind resets a call's reply so that the call can run again.
+func (c *call) rewind(r *Runtime) {
+	if c.reply != nil {
+		proto.Reset(c.reply)
+	}
+	if c.steps != nil {
+		c.steps, _ = r.compose(r.kinds[c.kindIndex].composer, c.key, c.command, c.reply) // cannot fail, since compose succeeded for this command before
+	}
+}

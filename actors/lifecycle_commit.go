@@ -1,0 +1,113 @@
+package actors
+
+import (
+	"cmp"
+	"log/slog"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
+)
+
+// This file has the events of a commit; see lifecycle.go.
+
+// startCommit hands the changes of all parts to the committer, if a commit is due. It is
+// called between turns.
+func (s *shard) startCommit() {
+	due := s.gate.commitDue()
+	if due || !s.rt.gated { // without a durable store, messages do not wait for commits
+		s.subscriptions.sendReceipts()
+	}
+	if !due {
+		return
+	}
+	f := s.gate.newCommit()
+	if err := s.encode(f); err != nil {
+		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
+		s.gate.commitEnded()
+		return
+	}
+	s.gate.submit(f)
+}
+
+// encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
+// its change cannot be rolled back separately from the other changes. Such a failure indicates a
+// bug in a kind.
+func (s *shard) encode(f *pendingCommit) error {
+	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
+	// depend on that state must first be removed from the sessions.
+	if err := s.gate.encode(f); err != nil {
+		return err
+	}
+	if err := s.sessions.encode(f); err != nil {
+		return err
+	}
+	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
+	s.tasks.encode()        // after the states, for the same reason
+	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
+}
+
+// encodeGrain adds to f the records that the parts keep for one dirty grain.
+func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
+	if !g.is(mailOnly) {
+		if err := s.residents.encode(f, g); err != nil {
+			return err
+		}
+	}
+	g.clear(mailOnly)
+	if t := g.dedup(); t != nil {
+		s.dedup.encode(f, g, t)
+	}
+	if t := g.guards(); t != nil {
+		s.guards.encode(f, g, t)
+	}
+	if ib := g.inbox(); ib != nil {
+		return s.mail.encodeInbox(f, g, ib)
+	}
+	return nil
+}
+
+// onVerdict handles the store's verdict for the commit in flight.
+func (s *shard) onVerdict(verdict storage.Verdict) {
+	s.gate.commitEnded()
+	switch verdict.Status {
+	case storage.Done:
+		s.committed()
+	case storage.Refused:
+		s.rollback(refusal(verdict.Err))
+	case storage.Fenced:
+		s.counts.fenced.Add(1)
+		s.ownership.onFenced(verdict.Err, 0)
+	case storage.Unclear:
+		s.rt.log.Warn("commit outcome unknown; reloading the shard", slog.Any("shard", s.id), slog.Any("err", verdict.Err))
+		s.ownership.reload(failure.Wrap(verdict.Err, failure.OutcomeUnknown, "the outcome of the commit is unknown; the operation may have been applied"))
+	}
+}
+
+// committed notifies the parts that the commit is durable. The replies are sent last.
+func (s *shard) committed() {
+	s.timers.committed()
+	s.gate.committed()
+	s.dedup.committed()
+	s.collections.committed()
+	s.mail.committed()
+	s.tasks.committed()
+	s.outbox.committed()
+	s.watches.committed()
+	s.gate.answerCommitted()
+}
+
+// rollback discards everything that is not durable: the commit that failed, and all changes since
+// that commit started. Writes that wait at the gate fail with err.
+func (s *shard) rollback(err error) {
+	s.gate.rollback(err)
+	s.dedup.rollback()
+	s.collections.rollback()
+	s.watches.rollback()
+	s.outbox.rollback()
+	s.mail.rollback()
+	s.tasks.rollback()
+	s.subscriptions.rollback()
+	s.timers.rollback()
+	s.sessions.rollback()
+	s.gate.answerRolledBack(err)
+}
