@@ -259,6 +259,19 @@ func (l *callList) prepend(other *callList) {
 	*other = callList{}
 }
 
+// extract removes and returns the calls that match. Both lists keep their order.
+func (l *callList) extract(match func(*call) bool) (matched callList) {
+	all := l.take()
+	for c := all.pop(); c != nil; c = all.pop() {
+		if match(c) {
+			matched.push(c)
+		} else {
+			l.push(c)
+		}
+	}
+	return matched
+}
+
 // take empties the list and returns its previous contents.
 func (l *callList) take() callList {
 	taken := *l

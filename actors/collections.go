@@ -137,7 +137,7 @@ func (cs *collections) finish(g *grain) {
 	all := cs.of(g)
 	marked, report := all.HasEntries(), *tx.Publishing()
 	s.gate.charge(tx.Apply(all))
-	s.wakePolls(g)
+	s.grainChanged(g)
 	switch {
 	case marked != all.HasEntries():
 		s.gate.markDirty(g)
@@ -172,5 +172,11 @@ func (cs *collections) rollback() {
 	cs.rollbackUploads()
 }
 
-// reset ends the uploads, whose timers would keep the activation in memory.
-func (cs *collections) reset() { cs.dropUploads() }
+// reset frees the cached entries. It also ends the uploads, whose timers would keep the activation in
+// memory.
+func (cs *collections) reset() {
+	cs.dropUploads()
+	for g := range cs.shard.residents.all() {
+		g.collections().Close()
+	}
+}

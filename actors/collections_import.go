@@ -172,7 +172,7 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt i
 		}
 		cs.shard.gate.charge(imported.Install(cs.of(g), r, in.Entries))
 		cs.shard.gate.markDirty(g)
-		cs.shard.wakePolls(g)
+		cs.shard.grainChanged(g)
 	}
 	return nil
 }

@@ -219,7 +219,7 @@ func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resul
 			kept := cmd.Err == nil || !isNoAnswer(cmd.Err)
 			b.fail(cmd, err)
 			if kept && client != nil && client.session().IsOpen() {
-				s.sessions.forgetCommand(client, cmd)
+				s.sessions.forget(client, &client.session().Default, cmd.Number)
 				changed[resultKey{client, false, cmd.Number}] = true
 			}
 		}

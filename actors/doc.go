@@ -55,12 +55,30 @@
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
-// The parts follow two rules, which the tests in internal/test/repo/arch check:
+// The parts follow three rules, which the tests in internal/test/repo/arch check:
 //
+//   - The first three parts are the core parts, and the others are features. A feature may call any
+//     part, but a core part reaches features only through the lifecycle.
 //   - Only the files of a part touch its fields. Other code calls the part's methods.
 //   - Work that runs outside the turn delivers its result through its activation (activation.post,
 //     postAfter, readStore or inBackground). The result is dropped if the activation has ended
 //     meanwhile. Only requests from outside, such as a stop or a cancellation, use mailbox.post.
+//
+// # The lifecycle
+//
+// The files lifecycle*.go have one function for each event that concerns features, and one for each
+// question that features answer. A new feature adds a line to some of them:
+//
+//	            events                                         questions
+//	activation  beginActivation, endBatch, tick,               quiet, inProgress
+//	            nodeStopping, endActivation
+//	ownership   ownershipProven, ownershipInDoubt,             awaitsProof
+//	            handoverBegins
+//	load        readLoad, installGrain, loadFailed, loadEnded  lacks
+//	grain       grainChanged, encodeGrain, grainCommitted,     weight, bytes, evictable
+//	            rollbackGrain, grainDropped
+//	commit      encode, committed, rollback                    hasChanges
+//	call        proceed, rewind, complete
 //
 // # Adding state to a shard
 //
@@ -70,7 +88,7 @@
 // that must survive the end of an activation is rare, and goes into the struct lasting (shard.go)
 // instead. The architecture test finds the parts in these two structs by itself.
 //
-// A part whose state is stored needs four methods. For each of these methods, lifecycle.go has a
+// A part whose state is stored needs four methods. For each of these methods, the lifecycle has a
 // function that calls the method on all parts:
 //
 //	encode     A commit starts. Add the changes since the last commit to it as records, and
@@ -87,14 +105,14 @@
 //
 // A turn that changes stored state must also ask for a commit, and add the size of the change with
 // gate.charge. To ask for a commit of a grain, the turn calls gate.markDirty. For other state, the
-// turn sets needsFlush, and the part reports its changes to gate.commitDue and
-// ownership.raiseForImport, as mail.changed does. The turn then passes the flag dirty to
+// turn sets needsFlush, and the part reports its changes to shard.hasChanges,
+// as mail.changed does. The turn then passes the flag dirty to
 // gate.answer, so that the reply waits for the commit. A turn that only reads the state must wait
 // too: such a turn passes the flag dirty if the state has changes for the next commit, and the flag
 // committing if the changes are in the commit in flight.
 //
 // The keys and encodings of records are in internal/record. A part starts to load its records in
-// ownership.activate, with activation.readStore, and queues calls with shard.wait until the records
+// beginActivation, with activation.readStore, and queues calls with shard.wait until the records
 // have arrived; see outbox.startLoad and outbox.awaitLoad.
 //
 // # The output gate
@@ -194,7 +212,7 @@
 // # Polls
 //
 // Watchers and followers of user-defined kinds send polls, which wait outside the shard; see
-// internal/polls. A turn only reports that it has changed a grain (shard.wakePolls). The polls then
+// internal/polls. A turn only reports that it has changed a grain (shard.grainChanged). The polls then
 // cause ordinary reads, so their replies pass the output gate and the lease check like any others.
 //
 // # Transactions

@@ -123,7 +123,7 @@ func (gt *gate) commitDue() bool {
 	}
 	switch {
 	case gt.inFlight || s.transitions.raisingLive():
-	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.mail.changed() && !s.collections.changed():
+	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
 		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
 	case wasAsked || gt.full() || s.ownership.turnless():
 		return true
@@ -155,7 +155,7 @@ func (gt *gate) submit(f *pendingCommit) {
 func (gt *gate) committed() {
 	for i, g := range gt.committingGrains {
 		g.clear(committing)
-		gt.shard.mail.rest(g)
+		gt.shard.grainCommitted(g)
 		gt.committingGrains[i] = nil
 	}
 	gt.committingGrains = gt.committingGrains[:0]
@@ -173,7 +173,7 @@ func (gt *gate) rollback(err error) {
 	for _, grains := range [][]*grain{gt.committingGrains, gt.dirtyGrains} {
 		for i, g := range grains {
 			if !g.is(dropped) {
-				gt.shard.residents.discard(g, err)
+				gt.shard.rollbackGrain(g, err)
 			}
 			grains[i] = nil
 		}
@@ -297,11 +297,7 @@ func (gt *gate) markChanged(g *grain, before int) {
 }
 
 func (gt *gate) noteChange(g *grain, before int) {
-	gt.shard.wakePolls(g)
-	if g.is(watched) {
-		gt.shard.watches.noteChanged(g)
-		gt.shard.needsFlush = true
-	}
+	gt.shard.grainChanged(g)
 	if g.is(dirty) {
 		g.clear(mailOnly)
 		gt.weight += max(0, g.size()-before)
@@ -368,7 +364,7 @@ func (gt *gate) answerCarried() {
 	for range gt.carried {
 		c := gt.committingCalls.pop()
 		s.waiting--
-		c.complete(c.err)
+		c.proceed(c.err)
 	}
 }
 

@@ -71,9 +71,6 @@ func (gt *gate) encodeDirty(f *pendingCommit, sessions bool) error {
 		}
 		g.flags = g.flags&^dirty | committing
 		gt.committingGrains = append(gt.committingGrains, g)
-		if g.is(watched) {
-			s.watches.encode(g)
-		}
 	}
 	return nil
 }
@@ -86,32 +83,6 @@ func (gt *gate) failEncode(g *grain, err error) {
 	s.rt.log.Error("cannot encode state", slog.String("kind", g.kind.kind.Name()),
 		slog.Any("shard", s.id), slog.Any("err", err))
 	err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the new state; the change was undone")
-	changed := make(map[resultKey]bool)
-	for c := gt.dirtyCalls.first; c != nil; c = c.next {
-		switch {
-		case len(c.parts) > 0:
-			s.takeBackCommands(g, c, err, changed)
-		case c.grain == g && c.numbered:
-			s.sessions.forgetResult(c)
-			changed[c.resultKey()] = true
-		}
-	}
-	all := gt.dirtyCalls.take()
-	for c := all.pop(); c != nil; c = all.pop() {
-		failed := c.grain == g
-		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
-			if kept := c.kept(); kept != nil {
-				c.err = c.replay(kept)
-			} else {
-				failed = true
-			}
-		}
-		if !failed {
-			gt.dirtyCalls.push(c)
-			continue
-		}
-		s.waiting--
-		c.complete(err)
-	}
-	s.residents.discard(g, err)
+	s.sessions.takeBack(g, &gt.dirtyCalls, err)
+	s.rollbackGrain(g, err)
 }

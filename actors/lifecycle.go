@@ -8,6 +8,15 @@ import "time"
 //
 // This file has the events of an activation.
 
+// beginActivation starts the features' background work when the shard begins to serve.
+func (s *shard) beginActivation() {
+	s.timers.start()
+	s.outbox.startLoad()
+	s.mail.start()
+	s.tasks.start()
+	s.collections.start()
+}
+
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
 // shard may skip endBatch if needsFlush is not set and the shard is not leased.
 func (s *shard) endBatch() {
@@ -15,7 +24,7 @@ func (s *shard) endBatch() {
 	s.outbox.publish()
 	if !s.ownership.is(serving) {
 		if s.ownership.turnless() {
-			s.ownership.runNoTurns()
+			s.endTurnlessBatch()
 		}
 		return
 	}
@@ -43,6 +52,45 @@ func (s *shard) endBatch() {
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
 	}
+}
+
+// endTurnlessBatch commits the remaining changes of a frozen or draining shard, and sends the
+// remaining replies.
+func (s *shard) endTurnlessBatch() {
+	s.watches.publishNoted()
+	s.startCommit()
+	if s.gate.busy() {
+		s.rt.lanes.of(s.id).commitNow()
+	}
+	s.replies.release()
+	s.ownership.continueLiveRaise()
+	if s.ownership.is(frozen) {
+		s.waits.advanceFinished()
+	}
+	s.ownership.continueDrain()
+}
+
+// awaitsProof reports whether a feature has output that may leave only under a valid lease.
+func (s *shard) awaitsProof() bool { return s.watches.anyUnpublished() }
+
+// ownershipProven releases that output.
+func (s *shard) ownershipProven() { s.watches.publishReleased() }
+
+// ownershipInDoubt tells the observers of grains that they may miss changes from now on.
+func (s *shard) ownershipInDoubt() {
+	s.watches.reset()
+	s.polls.ChangedAll()
+}
+
+// handoverBegins is the features' last chance to store something for the next owner. The handover
+// may still be canceled.
+func (s *shard) handoverBegins() { s.tasks.expectInterruption() }
+
+// nodeStopping ends the work that could delay a shutdown indefinitely. Turns continue.
+func (s *shard) nodeStopping() {
+	s.waits.failParked(errStopping)
+	s.waits.endSlow()
+	s.tasks.stop()
 }
 
 // tick posts the periodic work that is due. It runs on the sweeper's goroutine.
@@ -97,8 +145,7 @@ func (s *shard) endActivation(err error) {
 	s.dropSent()                // a panic may have interrupted a turn
 	s.tasks.reset()             // first, so that the calls that the other parts drop are not repeated
 	s.ownership.endFreeze()
-	s.watches.reset()
-	s.polls.ChangedAll()
+	s.ownershipInDoubt()
 	s.replies.reset()
 	s.ownership.endLiveRaise()
 	s.gate.reset(err)

@@ -4,6 +4,16 @@ import "google.golang.org/protobuf/proto"
 
 // This file has the events of a call after its turn; see lifecycle.go.
 
+// proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
+// shard is known to have been its owner. The result is a reply, or a slow handler that may now start.
+func (c *call) proceed(result error) {
+	if handler, slow := result.(*slowCall); slow && c.slow != nil {
+		handler.start()
+		return
+	}
+	c.complete(result)
+}
+
 // complete delivers the call's result to its caller, which may reuse the call immediately.
 func (c *call) complete(err error) {
 	if !c.plain {
@@ -18,10 +28,6 @@ func (c *call) complete(err error) {
 			c.leaveGroup()
 		}
 		if c.slow != nil {
-			if handler, begins := err.(interface{ start() }); begins {
-				handler.start()
-				return
-			}
 			c.slow.shard.waits.leaveSlow(c.slow)
 		}
 		if c.commitSpan.Started() {

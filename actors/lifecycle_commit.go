@@ -4,11 +4,15 @@ import (
 	"cmp"
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
 
 // This file has the events of a commit; see lifecycle.go.
+
+// hasChanges reports whether a feature needs a commit even if no grain is dirty.
+func (s *shard) hasChanges() bool { return s.mail.changed() || s.collections.changed() }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
 // called between turns.
@@ -49,9 +53,10 @@ func (s *shard) encode(f *pendingCommit) error {
 // encodeGrain adds to f the records that the parts keep for one dirty grain.
 func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
 	if !g.is(mailOnly) {
-		if err := s.residents.encode(f, g); err != nil {
+		if err := s.residents.encode(f, g, g.collections().HasEntries()); err != nil {
 			return err
 		}
+		s.timers.encode(f, g, record.TableState, &g.timer, g.state.Due())
 	}
 	g.clear(mailOnly)
 	if t := g.dedup(); t != nil {
@@ -61,7 +66,12 @@ func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
 		s.guards.encode(f, g, t)
 	}
 	if ib := g.inbox(); ib != nil {
-		return s.mail.encodeInbox(f, g, ib)
+		if err := s.mail.encodeInbox(f, g, ib); err != nil {
+			return err
+		}
+	}
+	if g.is(watched) {
+		s.watches.encode(g)
 	}
 	return nil
 }

@@ -2,12 +2,55 @@ package actors
 
 // This file has the events of a resident grain, and the questions about it; see lifecycle.go.
 
+// grainChanged follows a turn that has changed a grain's state or collections. It may be omitted for
+// a grain that is already dirty, unless the grain is watched or its state is a Sizer.
+func (s *shard) grainChanged(g *grain) {
+	if g.kind.detaches && s.polls.InUse() {
+		s.polls.Changed(g.kind.kind.Name(), g.key)
+	}
+	if g.is(watched) {
+		s.watches.noteChanged(g)
+		s.needsFlush = true
+	}
+}
+
+// grainCommitted follows the commit of a grain. The grain may be dirty again.
+func (s *shard) grainCommitted(g *grain) { s.mail.rest(g) }
+
+// grainDropped frees what the features hold for a grain that has left memory, for whatever reason.
+func (s *shard) grainDropped(g *grain) {
+	g.collections().Close()
+	s.locals.evict(g)
+}
+
+// rollbackGrain evicts a grain whose changes are rolled back because of err. Calls that wait for the
+// grain's load start again. Calls that wait for a wake-up fail with err, because the rollback may
+// have removed their entries from the state.
+func (s *shard) rollbackGrain(g *grain, err error) {
+	s.residents.drop(g)
+	if g.extra != nil {
+		s.waits.dropSlow(g)
+	}
+	if g.inbox() != nil {
+		s.tasks.rescan()
+	}
+	if g.extra != nil {
+		s.resume(&g.extra.loadWaiters)
+		s.waits.failWaiters(g, err)
+	}
+}
+
 // evictable reports whether the grain is durable and unused. Unused means that no call is waiting
-// for the grain. A session must also have been idle for sessionPinned.
-func (g *grain) evictable(now int64) bool {
-	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
-		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
-			g.extra.inbox != nil && g.extra.inbox.inUse() || g.extra.collections.InUse()) {
+// for the grain. A session must also have been idle for sessionPinned. A grain that is costly to load
+// is evicted only to free memory.
+func (g *grain) evictable(now int64, forMemory bool) bool {
+	if g.is(loading | dirty | committing | quarantined | busy) {
+		return false
+	}
+	if x := g.extra; x != nil && (x.awaited() || x.collections.InUse()) {
+		return false
+	}
+	if ib := g.inbox(); ib != nil && (ib.inUse() || (ib.costly() && !forMemory)) {
 		return false
 	}
 	if g.kind.pins {
@@ -19,10 +62,15 @@ func (g *grain) evictable(now int64) bool {
 	return ses == nil || !ses.IsOpen() || now-ses.Used >= sessionPinned
 }
 
+// awaited reports whether a call or a load refers to the grain.
+func (x *extra) awaited() bool {
+	return x.loadWaiters.n > 0 || x.holds > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
+}
+
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
-	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.loadWaiters.n == 0 && x.holds == 0 &&
-		!x.loadGuards && !x.loadInbox && len(x.waiters) == 0 && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 && x.collections == nil {
+	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
+		!x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
 		g.extra = nil
 	}
 }

@@ -2,8 +2,11 @@ package actors
 
 import (
 	"context"
+	"errors"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
 )
 
 // This file has the events of a load; see lifecycle.go.
@@ -20,8 +23,19 @@ type wanted struct {
 	err      error
 }
 
-// read reads the records of items from the store, and sets the err field of each item that fails.
-func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
+// lacks reports which of the given tables of the grain have not been loaded.
+func (g *grain) lacks(guards, inbox bool) (noGuards, noInbox bool) {
+	return guards && g.guards() == nil, inbox && (g.inbox() == nil || !g.inbox().read)
+}
+
+// readLoad reads all records of a load. It does not run in a turn.
+func (r *Runtime) readLoad(ctx context.Context, shard uint32, l *loadList) {
+	r.readGrains(ctx, shard, l.wanted)
+	l.lookupErr = r.readResults(ctx, shard, l.lookups)
+}
+
+// readGrains reads the records of items from the store, and sets the err field of each item that fails.
+func (r *Runtime) readGrains(ctx context.Context, shard uint32, items []wanted) {
 	if len(items) == 0 {
 		return
 	}
@@ -58,9 +72,8 @@ func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
 	}
 }
 
-// install decodes the loaded records into the grain.
-func (r *residents) install(w *wanted) error {
-	s := r.shard
+// installGrain decodes the loaded records into the grain.
+func (s *shard) installGrain(w *wanted) error {
 	if w.err != nil {
 		return w.err
 	}
@@ -69,7 +82,7 @@ func (r *residents) install(w *wanted) error {
 		if w.state != nil {
 			before := g.weight()
 			err := record.DecodeState(g.state, w.state)
-			r.weight += g.weight() - before
+			s.residents.charge(g.weight() - before)
 			if err != nil {
 				return undecodable(g, err)
 			}
@@ -87,4 +100,26 @@ func (r *residents) install(w *wanted) error {
 		return s.guards.install(g, w.marks)
 	}
 	return nil
+}
+
+// loadFailed is called before the calls that wait for a grain fail with err. A feature may take calls
+// out of that list.
+func (s *shard) loadFailed(g *grain, waiting *callList, err error) {
+	if g.is(loading) {
+		s.mail.storeUnloaded(g)
+	}
+	for c := waiting.first; c != nil; c = c.next {
+		if c.internal() && errors.Is(err, failure.StoreUnavailable) { // only a sweep of the timers retries such a call
+			s.timers.sweepAt(s.now() + time.Second.Milliseconds())
+		}
+	}
+	if errors.Is(err, failure.Internal) {
+		s.transactions.skipUnreadable(g, waiting, err)
+	}
+}
+
+// loadEnded is called once each grain of a load has been installed or has failed.
+func (s *shard) loadEnded(l *loadList) {
+	s.dedup.lookedUp(l.lookups, l.lookupErr)
+	s.subscriptions.loaded()
 }

@@ -193,8 +193,8 @@ func (ib *inbox) memory() int {
 }
 
 // costly reports whether the inbox takes so long to load that only a lack of memory justifies
-// dropping it. ib may be nil.
-func (ib *inbox) costly() bool { return ib != nil && ib.read && len(ib.agenda.slots) > mailLimit }
+// dropping it.
+func (ib *inbox) costly() bool { return ib.read && len(ib.agenda.slots) > mailLimit }
 
 // clogged reports whether the inbox is full, or has a large backlog behind a message whose handler
 // fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new

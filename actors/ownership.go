@@ -183,11 +183,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	o.ready.Store(true)
 	s.clock.start(lastTime)
 	s.numbers.enter(epoch)
-	s.timers.start()
-	s.outbox.startLoad()
-	s.mail.start()
-	s.tasks.start()
-	s.collections.start()
+	s.beginActivation()
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	o.finishClaim()
 	s.resume(&o.held)
@@ -250,15 +246,9 @@ func (o *ownership) fence(known uint64) {
 // holdAll gives the next activation the calls that have not run yet. It drops the calls for timers
 // and messages, because the next activation finds those timers and messages again in the store.
 func (o *ownership) holdAll(l *callList) {
-	calls := l.take()
-	for c := calls.pop(); c != nil; c = calls.pop() {
-		if c.internal() {
-			o.shard.waiting--
-			c.complete(nil)
-			continue
-		}
-		o.held.push(c)
-	}
+	internal := l.extract((*call).internal)
+	o.held.append(l)
+	o.shard.failAll(&internal, nil)
 }
 
 // shutDown closes the shard as soon as all turns that have run are durable and their replies are
@@ -267,9 +257,7 @@ func (o *ownership) holdAll(l *callList) {
 func (o *ownership) shutDown(done chan struct{}) {
 	s := o.shard
 	o.shutDownDone = done
-	s.waits.failParked(errStopping)
-	s.waits.endSlow()
-	s.tasks.stop()
+	s.nodeStopping()
 	if o.phase == frozen {
 		o.startDraining(errStopping)
 	}
@@ -341,7 +329,7 @@ func (o *ownership) holdForImport(c *call, epoch uint64) {
 // replies are sent. No turn starts until then.
 func (o *ownership) raiseForImport() {
 	s := o.shard
-	if !s.gate.clean() || s.mail.changed() {
+	if !s.gate.clean() || s.hasChanges() {
 		s.gate.fill()
 		return
 	}
@@ -351,13 +339,6 @@ func (o *ownership) raiseForImport() {
 // failHeldWaits returns STOPPING to the held calls that might later wait for a wake-up.
 func (o *ownership) failHeldWaits() {
 	s := o.shard
-	calls := o.held.take()
-	for c := calls.pop(); c != nil; c = calls.pop() {
-		if !s.rt.kinds[c.kindIndex].parks || c.ticket == nil {
-			o.held.push(c)
-			continue
-		}
-		s.waiting--
-		c.complete(errStopping)
-	}
+	waits := o.held.extract(func(c *call) bool { return s.rt.kinds[c.kindIndex].parks && c.ticket != nil })
+	s.failAll(&waits, errStopping)
 }

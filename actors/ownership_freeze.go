@@ -107,7 +107,7 @@ func (o *ownership) freeze(f *freeze) {
 		f.end(&unfinished{remaining: "the store has not raised the shard's epoch"})
 	case o.phase == serving:
 		s.counts.drains.Add(1)
-		s.tasks.expectInterruption()
+		s.handoverBegins()
 		o.phase, s.transitions.frozen = frozen, f
 		o.ready.Store(false)
 	default: // the term is already ending

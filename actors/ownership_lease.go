@@ -156,19 +156,10 @@ func (o *ownership) startDraining(refusal *failure.Error) {
 	s.rt.lanes.of(s.id).commitNow()
 }
 
-// runNoTurns commits the remaining changes of a frozen or draining shard, and sends the remaining
-// replies. It replaces the usual work of endBatch.
-func (o *ownership) runNoTurns() {
-	s := o.shard
-	s.watches.publishNoted()
-	if s.startCommit(); s.gate.busy() {
-		s.rt.lanes.of(s.id).commitNow()
-	}
-	s.replies.release()
-	o.continueLiveRaise()
+// continueDrain completes the freeze, or ends the term of a draining shard, once no work remains.
+func (o *ownership) continueDrain() {
 	switch {
 	case o.phase == frozen:
-		s.waits.advanceFinished()
 		o.checkFrozen()
 	case o.remainingWork() == nil:
 		o.noteValidToEnd()

@@ -22,12 +22,15 @@ func (rs *replies) empty() bool { return rs.outgoing.n == 0 }
 // reply sends a reply that need not wait for a commit. A leased shard sends the reply at the end of
 // the batch, if the lease is valid then.
 func (o *ownership) reply(c *call, err error) {
-	if o.term == nil || isNoAnswer(err) {
-		c.complete(err)
-		return
+	switch {
+	case o.term != nil && !isNoAnswer(err):
+		c.err = err
+		o.shard.replies.outgoing.push(c)
+	case err == nil:
+		c.complete(nil)
+	default:
+		c.proceed(err)
 	}
-	c.err = err
-	o.shard.replies.outgoing.push(c)
 }
 
 // release sends the replies and events of a batch if the lease is still valid. One reading of the
@@ -35,7 +38,7 @@ func (o *ownership) reply(c *call, err error) {
 // shard during the batch, so the states that the turns read were current.
 func (rs *replies) release() {
 	s := rs.shard
-	if rs.outgoing.n == 0 && !s.watches.anyUnpublished() {
+	if rs.outgoing.n == 0 && !s.awaitsProof() {
 		return
 	}
 	if !s.rt.leaseValid(s.ownership.term) {
@@ -47,9 +50,9 @@ func (rs *replies) release() {
 		return
 	}
 	for c := rs.outgoing.pop(); c != nil; c = rs.outgoing.pop() {
-		c.complete(c.err)
+		c.proceed(c.err)
 	}
-	s.watches.publishReleased()
+	s.ownershipProven()
 }
 
 // withhold fails calls that have had their turn, without revealing the states that those turns
@@ -88,7 +91,7 @@ func (rs *replies) awaitCheck() *unconfirmed {
 // immediately, because the store has committed the states in those events under this epoch.
 func (rs *replies) confirm() {
 	s := rs.shard
-	s.watches.publishReleased()
+	s.ownershipProven()
 	if rs.outgoing.n > 0 {
 		s.waiting += rs.outgoing.n
 		rs.awaitCheck().calls.append(&rs.outgoing)
@@ -100,7 +103,7 @@ func (rs *replies) checked(epoch, check uint64, verdict storage.Verdict) {
 	s := rs.shard
 	switch {
 	case verdict.Status == storage.Done:
-		rs.releaseConfirmed(check, true, func(c *call) { c.complete(c.err) })
+		rs.releaseConfirmed(check, true, func(c *call) { c.proceed(c.err) })
 	case verdict.Status != storage.Fenced:
 		rs.releaseConfirmed(check, false, func(c *call) { c.complete(notConfirmed(c, verdict.Err)) })
 	case s.transitions.liveRaise != nil || epoch != s.ownership.epoch(): // the store may already have this node's next epoch

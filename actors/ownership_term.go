@@ -88,8 +88,7 @@ func (o *ownership) onLeaseExpired() {
 	s := o.shard
 	s.rt.noteLeaseExpired(o.term)
 	s.replies.withhold(&s.replies.outgoing)
-	s.watches.reset()
-	s.polls.ChangedAll()
+	s.ownershipInDoubt()
 }
 
 // noteLeaseExpired records that the lease has ended, unless the lease was extended in the meantime.

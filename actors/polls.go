@@ -91,10 +91,3 @@ func (s *shard) polledTurn(g *grain, c *call) {
 	s.turn(g, c)
 	read.Ran(time.Since(began))
 }
-
-// wakePolls tells the grain's polls that its state or its collections have changed.
-func (s *shard) wakePolls(g *grain) {
-	if g.kind.detaches && s.polls.InUse() {
-		s.polls.Changed(g.kind.kind.Name(), g.key)
-	}
-}

@@ -67,7 +67,6 @@ func (r *residents) reset() {
 	for g := range r.all() {
 		if g.extra != nil {
 			s.ownership.holdAll(&g.extra.loadWaiters)
-			g.extra.collections.Close()
 		}
 	}
 	for i := range r.kinds {
@@ -202,13 +201,13 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 }
 
 // visit evicts the grain under the hand and returns 1, or moves the hand past the grain and returns
-// 0. The ring must not be empty. A grain with a costly inbox is evicted only to free memory.
+// 0. The ring must not be empty.
 func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 	if r.hand >= len(r.ring) {
 		r.hand = 0
 	}
 	g := r.ring[r.hand]
-	if g.is(touched) || !g.evictable(now) || !forMemory && g.inbox().costly() {
+	if g.is(touched) || !g.evictable(now, forMemory) {
 		g.clear(touched)
 		r.hand++
 		return 0
@@ -228,8 +227,7 @@ func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
 	delete(g.kind.grains, g.key)
 	g.set(dropped)
-	g.collections().Close()
-	r.shard.locals.evict(g)
+	r.shard.grainDropped(g)
 	last := len(r.ring) - 1
 	moved := r.ring[last]
 	r.bytes.total -= g.charged.bytes()
@@ -238,29 +236,12 @@ func (r *residents) drop(g *grain) {
 	r.ring = r.ring[:last]
 }
 
-// discard evicts a grain whose changes are rolled back because of err. Calls that wait for the
-// grain's load start again. Calls that wait for a wake-up fail with err, because the rollback may
-// have removed their entries from the state.
-func (r *residents) discard(g *grain, err error) {
-	s := r.shard
-	r.drop(g)
-	if g.extra != nil {
-		s.waits.dropSlow(g)
-	}
-	if g.inbox() != nil {
-		s.tasks.rescan()
-	}
-	if g.extra != nil {
-		s.resume(&g.extra.loadWaiters)
-		s.waits.failWaiters(g, err)
-	}
-}
-
-func (r *residents) encode(f *pendingCommit, g *grain) error {
+// encode adds a grain's state to the commit. A marked state begins with kind.Mark.
+func (r *residents) encode(f *pendingCommit, g *grain, marked bool) error {
 	start := len(f.arena)
 	f.arena = record.AppendStateKey(f.arena, g.kind.kind.Name(), g.key)
 	middle := len(f.arena)
-	if g.collections().HasEntries() {
+	if marked {
 		f.arena = append(f.arena, kind.Mark...)
 	}
 	encoded, err := g.state.Append(f.arena)
@@ -271,6 +252,5 @@ func (r *residents) encode(f *pendingCommit, g *grain) error {
 	r.shard.meter.stateWritten(g, len(encoded)-len(f.arena))
 	f.arena = encoded
 	f.add(start, middle, middle == len(f.arena))
-	r.shard.timers.encode(f, g, record.TableState, &g.timer, g.state.Due())
 	return nil
 }

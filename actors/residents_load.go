@@ -19,8 +19,9 @@ type loadQueue struct {
 
 // loadList holds the grains and the kept results that one load reads.
 type loadList struct {
-	wanted  []wanted
-	lookups []lookup
+	wanted    []wanted
+	lookups   []lookup
+	lookupErr error // set by the loader
 }
 
 // want queues the read of a grain.
@@ -54,8 +55,7 @@ func (r *residents) nextLoad() *loadList {
 // needsLoad reports whether the grain, or one of the given tables, must be loaded before a turn
 // can run. It queues the read if necessary.
 func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
-	guards = guards && g.guards() == nil
-	mail = mail && (g.inbox() == nil || !g.inbox().read)
+	guards, mail = g.lacks(guards, mail)
 	if !guards && !mail {
 		return g.is(loading)
 	}
@@ -76,12 +76,10 @@ func (r *residents) startLoad() {
 	s, l := r.shard, r.load.next
 	r.load = loadQueue{inProgress: true}
 	s.activation.readStore(func(ctx context.Context) func() {
-		s.rt.read(ctx, s.id, l.wanted)
-		err := s.rt.readResults(ctx, s.id, l.lookups)
+		s.rt.readLoad(ctx, s.id, l)
 		return func() {
 			r.loaded(l.wanted)
-			s.dedup.lookedUp(l.lookups, err)
-			s.subscriptions.loaded()
+			s.loadEnded(l)
 			clear(l.wanted)
 			clear(l.lookups)
 			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]
@@ -125,7 +123,7 @@ func (r *residents) loaded(items []wanted) {
 		if w.grain.is(dropped) {
 			continue
 		}
-		if err := r.install(w); err != nil {
+		if err := r.shard.installGrain(w); err != nil {
 			r.failLoad(w.grain, err)
 			continue
 		}
@@ -168,37 +166,9 @@ func (r *residents) failLoad(g *grain, err error) {
 	}
 	if g.is(loading) {
 		r.drop(g)
-		s.mail.storeUnloaded(g)
 	}
-	for c := waiting.first; c != nil; c = c.next {
-		if c.internal() && errors.Is(err, failure.StoreUnavailable) { // only a sweep of the timers retries such a call
-			s.timers.sweepAt(s.now() + time.Second.Milliseconds())
-		}
-	}
-	if errors.Is(err, failure.Internal) {
-		r.skipUnreadable(g, &waiting, err)
-	}
+	s.loadFailed(g, &waiting, err)
 	s.failAll(&waiting, err)
-}
-
-// skipUnreadable removes from the list l the calls that consist of independent steps. It resumes
-// those calls, which then skip their steps on the grain g, whose record cannot be decoded.
-func (r *residents) skipUnreadable(g *grain, l *callList, err error) {
-	s := r.shard
-	var others callList
-	calls := l.take()
-	for c := calls.pop(); c != nil; c = calls.pop() {
-		if c.steps == nil || !s.rt.gathers(c.kindIndex) {
-			l.push(c)
-			continue
-		}
-		if c.broken == nil {
-			c.broken = make(map[string]error)
-		}
-		c.broken[g.key] = err
-		others.push(c)
-	}
-	s.resume(&others)
 }
 
 // loader runs reads on a fixed number of goroutines. Each shard has at most three reads in progress

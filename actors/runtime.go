@@ -449,10 +449,8 @@ func (r *Runtime) EndWaits() {
 	r.polls.Close(errStopping)
 	for _, s := range r.shards {
 		s.box.post(func() {
-			s.waits.failParked(errStopping)
+			s.nodeStopping()
 			s.ownership.failHeldWaits()
-			s.waits.endSlow()
-			s.tasks.stop()
 		})
 	}
 }

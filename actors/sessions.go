@@ -372,11 +372,38 @@ func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply 
 	s.gate.markDirty(g)
 }
 
-// forgetResult removes the result of a call whose turn is undone.
-func (ss *sessions) forgetResult(c *call) {
-	weight := c.client.weight()
-	c.client.session().Window(&c.session).Forget(c.session.Number)
-	ss.shard.residents.charge(c.client.weight() - weight)
+// takeBack fails the calls in l that depend on g, whose changes are discarded, and removes their
+// results from their sessions.
+func (ss *sessions) takeBack(g *grain, l *callList, err error) {
+	s := ss.shard
+	changed := make(map[resultKey]bool)
+	for c := l.first; c != nil; c = c.next {
+		switch {
+		case len(c.parts) > 0:
+			s.takeBackCommands(g, c, err, changed)
+		case c.grain == g && c.numbered:
+			ss.forget(c.client, c.client.session().Window(&c.session), c.session.Number)
+			changed[c.resultKey()] = true
+		}
+	}
+	failed := l.extract(func(c *call) bool {
+		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
+			kept := c.kept()
+			if kept == nil {
+				return true
+			}
+			c.err = c.replay(kept)
+		}
+		return c.grain == g
+	})
+	s.failAll(&failed, err)
+}
+
+// forget removes the result of an undone turn from a window of the session g.
+func (ss *sessions) forget(g *grain, window *session.Window, number uint64) {
+	weight := g.weight()
+	window.Forget(number)
+	ss.shard.residents.charge(g.weight() - weight)
 }
 
 // kept returns the result that is kept for the call's number, or nil if there is none.
@@ -408,13 +435,6 @@ func (ss *sessions) findForCommand(cmd *op.Command) *grain {
 	g.set(touched)
 	ss.use(g, cmd.Settled, cmd.SettledOther)
 	return g
-}
-
-// forgetCommand removes the result of a command whose turn is undone.
-func (ss *sessions) forgetCommand(g *grain, cmd *op.Command) {
-	weight := g.weight()
-	g.session().Default.Forget(cmd.Number)
-	ss.shard.residents.charge(g.weight() - weight)
 }
 
 // giveUpNumber fails a canceled call with err. If the cancellation is final, err is kept as the

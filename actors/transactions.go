@@ -373,3 +373,17 @@ func (tx *transactions) acceptSteps(c *call) (flags grainFlags) {
 	}
 	return flags
 }
+
+// skipUnreadable removes from the list l the calls that consist of independent steps. It resumes
+// those calls, which then skip their steps on the grain g, whose record cannot be decoded.
+func (tx *transactions) skipUnreadable(g *grain, l *callList, err error) {
+	s := tx.shard
+	independent := l.extract(func(c *call) bool { return c.steps != nil && s.rt.gathers(c.kindIndex) })
+	for c := independent.first; c != nil; c = c.next {
+		if c.broken == nil {
+			c.broken = make(map[string]error)
+		}
+		c.broken[g.key] = err
+	}
+	s.resume(&independent)
+}

@@ -50,7 +50,7 @@ type slowCalls struct {
 
 // slowCall is one run of a slow handler, from the turn that returns the handler to the turn that
 // adopts its changes. slowCall implements error so that it can wait at the gate in place of the
-// call's result. When the gate releases the call, call.complete starts the handler.
+// call's result. When the gate releases the call, call.proceed starts the handler.
 type slowCall struct {
 	slowContext
 

@@ -25,6 +25,7 @@ func TestParts(t *testing.T) {
 	checkFields(t, p)
 	checkPosts(t, p)
 	checkApply(t, p)
+	checkDirection(t, p)
 }
 
 // checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
@@ -103,7 +104,10 @@ type actorsPackage struct {
 
 func loadActors(t *testing.T) *actorsPackage {
 	t.Helper()
-	p := &actorsPackage{fset: token.NewFileSet(), info: &types.Info{Uses: make(map[*ast.Ident]types.Object)}}
+	p := &actorsPackage{fset: token.NewFileSet(), info: &types.Info{
+		Defs: make(map[*ast.Ident]types.Object),
+		Uses: make(map[*ast.Ident]types.Object),
+	}}
 	names, err := filepath.Glob(filepath.Join(root, "actors", "*.go"))
 	if err != nil {
 		t.Fatal(err)
@@ -119,11 +123,11 @@ func loadActors(t *testing.T) *actorsPackage {
 		p.files = append(p.files, file)
 	}
 	if build.Default.GOROOT == "" { // the test was built with -trimpath
-		goroot, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
+		tool, err := exec.LookPath("go") // go test puts GOROOT/bin first in the path
 		if err != nil {
 			t.Fatal(err)
 		}
-		build.Default.GOROOT = strings.TrimSpace(string(goroot))
+		build.Default.GOROOT = filepath.Dir(filepath.Dir(tool))
 	}
 	// Most imports are left out, which causes type errors that do not matter here.
 	config := types.Config{Importer: fewImports{importer.ForCompiler(p.fset, "source", nil)}, Error: func(error) {}}
