@@ -88,8 +88,8 @@ func (a *activation) readStore(read func(context.Context) (event func())) {
 // stops.
 func (a *activation) inBackground(timeout time.Duration, ask func(context.Context) (event func())) {
 	rt := a.owner.rt
-	rt.askers.Go(func() {
-		ctx, cancel := context.WithTimeout(rt.dispatcher.ctx, timeout)
+	rt.life.background.Go(func() {
+		ctx, cancel := context.WithTimeout(rt.life.ctx, timeout)
 		defer cancel()
 		a.post(ask(ctx))
 	})

@@ -175,7 +175,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		out.Grains += uint64(max(0, s.counts.resident.Load()))
 		out.Messages += uint64(max(0, s.counts.outgoing.Load()))
 	}
-	out.Methods = r.methods.activity(r.shards)
+	out.Methods = r.methods.Activity(time.Since(clockOrigin))
 	r.reportFailures(ctx, out)
 	waits := r.waitsNow(ctx)
 	a := &r.activity

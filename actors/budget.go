@@ -80,5 +80,5 @@ func (b *budget) excess(own int64) (bytes int64, urgent bool) {
 // limitEntryCache divides the budget between the grains and the cached entries, according to their
 // current sizes.
 func (r *Runtime) limitEntryCache() {
-	r.entryCache.SetLimit(min(r.budget.shareWithCache(r.entryCache.Used()), int64(r.cfg.EntryCacheBytes)))
+	r.entries.cache.SetLimit(min(r.budget.shareWithCache(r.entries.cache.Used()), int64(r.cfg.EntryCacheBytes)))
 }

@@ -22,11 +22,17 @@ type collections struct {
 	uploads      map[uploadKey]*upload // see collections_import.go
 }
 
+// sharedEntries holds what the collections of all shards share.
+type sharedEntries struct {
+	cache entries.Cache
+	reads chan struct{} // see entries.Config.Reads
+}
+
 func (cs *collections) init(s *shard) {
 	rt := s.rt
 	cs.shard = s
 	cs.entries = entries.NewShard(entries.Config{
-		Cache: &rt.entryCache, Store: rt.store, ID: s.id, Reads: rt.entryReads, ReadTimeout: readTimeout, Next: s.numbers.next,
+		Cache: &rt.entries.cache, Store: rt.store, ID: s.id, Reads: rt.entries.reads, ReadTimeout: readTimeout, Next: s.numbers.next,
 		MayStore:     func() error { return rt.cfg.UseFeature(FeatureCollections) },
 		MaySubscribe: func() error { return rt.cfg.UseFeature(featureSubscriptions) },
 	})

@@ -59,7 +59,7 @@ type commandPart struct {
 
 // SubmitCommands implements [op.CommandSubmitter]. The shards of the commands must exist.
 func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
-	if r.stopping.Load() {
+	if r.life.stopping.Load() {
 		c.Leave(places) // the single operations fail with STOPPING
 		return
 	}
@@ -88,7 +88,7 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 
 // takeBatch returns an unused batch, which recycles itself; see commandBatch.release.
 func (r *Runtime) takeBatch() *commandBatch {
-	if b, ok := r.commandBatches.Get().(*commandBatch); ok {
+	if b, ok := r.pools.batches.Get().(*commandBatch); ok {
 		return b
 	}
 	return &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}}
@@ -161,7 +161,7 @@ func (b *commandBatch) release(n int32) {
 		b.rt.activity.measuredBatch(&b.sample, len(b.places)-int(b.left.Swap(0)))
 	}
 	b.list, b.done, b.info = nil, nil, nil
-	b.rt.commandBatches.Put(b)
+	b.rt.pools.batches.Put(b)
 }
 
 func (p *commandPart) places() []uint32 { return p.batch.places[p.from:p.to] }
@@ -176,7 +176,7 @@ func (p *commandPart) leaveFrom(position int) {
 
 // newCall returns a call that stands for the part.
 func (p *commandPart) newCall() *call {
-	c := p.batch.rt.calls.get()
+	c := p.batch.rt.pools.calls.get()
 	c.parts, c.wrote = append(c.parts, p), true // a part never runs again; see commandPart.fail
 	return c
 }

@@ -18,7 +18,7 @@ func (b *commandBatch) hashCommands() {
 			b.hashes[place] = b.rt.hashCommand(r.messages.of(b.rt, cmd.Method), cmd.Request)
 		}
 	}
-	b.rt.commandRunners.Put(r)
+	b.rt.pools.runners.Put(r)
 }
 
 // hashCommand returns the hash of a request, or zero if hashing fails or panics. The command then

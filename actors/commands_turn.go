@@ -39,10 +39,10 @@ const (
 
 // takeRunner returns a runner, which the caller gives back with putRunner.
 func (r *Runtime) takeRunner() *commandRunner {
-	if cr, ok := r.commandRunners.Get().(*commandRunner); ok {
+	if cr, ok := r.pools.runners.Get().(*commandRunner); ok {
 		return cr
 	}
-	cr := &commandRunner{call: r.calls.get()}
+	cr := &commandRunner{call: r.pools.calls.get()}
 	cr.call.runner, cr.call.parts = cr, append(cr.call.parts, nil)
 	return cr
 }
@@ -54,7 +54,7 @@ func (s *shard) putRunner(r *commandRunner) {
 	r.part, r.call.parts[0] = nil, nil
 	r.grain = nil
 	r.turns = 0
-	s.rt.commandRunners.Put(r)
+	s.rt.pools.runners.Put(r)
 }
 
 // handleCommands handles the call of a part that has come through the mailbox.

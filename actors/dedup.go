@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
@@ -36,8 +37,8 @@ type dedupTable struct {
 	grain *grain
 	// entries holds the results that calls are using or that are not durable yet, by idempotency key.
 	entries map[string]*dedupEntry
-	filter  *keyFilter // nil until a pass has seen all records
-	pass    *pass      // nil if no pass is in progress
+	filter  *filter.Filter // nil until a pass has seen all records
+	pass    *pass          // nil if no pass is in progress
 	// total summarizes the grain's records. The summary is incomplete until a pass has seen all
 	// records.
 	total tally
@@ -75,9 +76,9 @@ func (d *dedup) table(g *grain) *dedupTable {
 // by the limits on waiting calls, on commits and on pages.
 func (t *dedupTable) bytes() int {
 	const fixed = 400 // the table and the grain's extra
-	n := fixed + t.filter.bytes()
+	n := fixed + t.filter.Bytes()
 	if t.pass != nil {
-		n += t.pass.filter.bytes()
+		n += t.pass.filter.Bytes()
 	}
 	return n
 }
@@ -120,7 +121,7 @@ func (c *call) releaseResults() {
 
 // surelyNew reports whether the filter proves that a key has no record.
 func (t *dedupTable) surelyNew(id string) bool {
-	return t.filter != nil && !t.filter.mayContain(hashID(id))
+	return t.filter != nil && !t.filter.MayContain(id)
 }
 
 // result returns the result that answers a repeat, and reports whether there is one.
@@ -244,7 +245,7 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 		t.total.bytes += max(0, len(encoded)-len(e.record))
 	}
 	if t.filter != nil {
-		t.filter.add(hashID(e.id))
+		t.filter.Add(e.id)
 	}
 	if p := t.pass; p != nil && e.id < p.cursor { // later pages cover the other keys
 		p.note(e.id, at, len(encoded))

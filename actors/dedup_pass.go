@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -19,7 +20,7 @@ import (
 type pass struct {
 	// cursor is the idempotency key at which the next page starts.
 	cursor string
-	filter *keyFilter
+	filter *filter.Filter
 	seen   tally
 	// removeUntil, if not 0, makes the pass delete all results stored up to that time, even if
 	// they have not expired.
@@ -33,7 +34,7 @@ type pass struct {
 
 // note adds a surviving record to the pass's filter and tally.
 func (p *pass) note(id string, at int64, bytes int) {
-	p.filter.add(hashID(id))
+	p.filter.Add(id)
 	p.seen.add(at, bytes)
 }
 
@@ -84,7 +85,7 @@ func (d *dedup) removeEarly(t *dedupTable, until int64) {
 // requestPage queues the next page of a grain's pass, and starts a pass if there is none.
 func (d *dedup) requestPage(t *dedupTable) {
 	if t.pass == nil {
-		t.pass = &pass{filter: newKeyFilter(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
+		t.pass = &pass{filter: filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
 	}
 	if !t.pass.queued {
 		t.pass.queued = true

@@ -3,6 +3,8 @@ package actors
 import (
 	"slices"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -83,6 +85,6 @@ func (d *dedup) encodeTimers(f *pendingCommit, t *dedupTable) {
 func (d *dedup) passTime(g *grain, expiry int64) int64 {
 	interval := max(1, d.retention()/passesPerRetention)
 	at := max(min(expiry, kind.MaxDue), d.shard.now()+1)
-	phase := int64(hashID(g.key) % uint64(interval))
+	phase := int64(xxhash.Sum64String(g.key) % uint64(interval))
 	return at + ((phase-at)%interval+interval)%interval
 }

@@ -247,7 +247,7 @@
 //
 // Tasks and periodic reminders are reminders of a grain to itself; see mail_task.go and
 // mail_periodic.go. A task that is due enters the shard's stored queue (tasks_queue.go), and waits
-// there for one of the node's slots (tasks_slots.go). Each attempt runs on its own goroutine, once its
+// there for one of the node's slots (internal/slots). Each attempt runs on its own goroutine, once its
 // number is durable, and does not make its grain busy. When the activation ends, so do the attempts.
 // The next activation finds their tasks in the queue; see tasks.go. Before a move or a stop, running
 // attempts get time to finish; see tasks_hold.go.

@@ -258,7 +258,7 @@ func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
 // sender has its reply once the shard has responded.
 func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	k := dispatcher{rt: r, workers: runtime.GOMAXPROCS(0)}
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.plain = true
 	var behind *localQueue
 	for range messages {

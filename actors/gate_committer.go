@@ -25,13 +25,6 @@ type committer struct {
 	waiting  []*pendingCommit // at most one per activation
 	wake     chan struct{}
 	skipPace chan struct{} // ends the pause between two commits
-	group    sync.WaitGroup
-}
-
-func (k *committer) start(ctx context.Context) {
-	k.wake = make(chan struct{}, 1)
-	k.skipPace = make(chan struct{}, 1)
-	k.group.Go(func() { k.commitAll(ctx) })
 }
 
 // request makes the committer ask an activation for its changes when the next commit starts.
@@ -55,10 +48,7 @@ func (k *committer) wakeFirst() {
 	first := len(k.dirty)+len(k.waiting) == 1
 	k.mu.Unlock()
 	if first {
-		select {
-		case k.wake <- struct{}{}:
-		default:
-		}
+		signal(k.wake)
 	}
 }
 
@@ -106,25 +96,18 @@ func (k *committer) size() int {
 	return len(k.dirty) + len(k.waiting)
 }
 
-// awaitChanges blocks until a shard has changes. It returns false if ctx ends first.
-func (k *committer) awaitChanges(ctx context.Context) bool {
-	for k.size() == 0 {
-		select {
-		case <-k.wake:
-		case <-ctx.Done():
-			return false
-		}
-	}
-	return true
-}
-
 func (k *committer) commitAll(ctx context.Context) {
 	var (
 		batches []storage.Batch
 		asked   []*activation
 		commits []*pendingCommit
 	)
-	for k.awaitChanges(ctx) {
+	for {
+		for k.size() == 0 {
+			if !receive(ctx, k.wake) {
+				return
+			}
+		}
 		k.gather()
 		if asked = k.askAll(asked); len(asked) > 0 {
 			k.gather() // give busy shards time to respond
@@ -149,42 +132,11 @@ func (k *committer) commitAll(ctx context.Context) {
 			f.activation.post(f.complete)
 		}
 		clear(commits)
-		if k.pace > 0 && !k.waitPace(ctx) {
+		if k.pace > 0 && !pause(ctx, k.pace, k.skipPace) {
 			return
 		}
 	}
 }
 
 // commitNow ends the pause between two commits.
-func (k *committer) commitNow() {
-	select {
-	case k.skipPace <- struct{}{}:
-	default:
-	}
-}
-
-// waitPace pauses between two commits. It returns false if ctx ends first.
-func (k *committer) waitPace(ctx context.Context) bool {
-	timer := time.NewTimer(k.pace)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-k.skipPace:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// pause waits for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
+func (k *committer) commitNow() { signal(k.skipPace) }

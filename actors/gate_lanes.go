@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 
@@ -25,6 +24,7 @@ func (l *lanes) init(r *Runtime) {
 	for i := range l.committers {
 		k := &l.committers[i]
 		k.store, k.counts, k.activity = r.store, &l.counts, &r.activity
+		k.wake, k.skipPace = make(chan struct{}, 1), make(chan struct{}, 1)
 		if !r.gated {
 			k.pace = relaxedPace
 		}
@@ -40,23 +40,10 @@ func (l *lanes) of(shard uint32) *committer {
 	return &l.committers[l.store.Lane(shard)]
 }
 
-func (l *lanes) start(ctx context.Context) {
-	for i := range l.committers {
-		l.committers[i].start(ctx)
-	}
-}
-
 // commitNow ends the pause between two commits in every lane.
 func (l *lanes) commitNow() {
 	for i := range l.committers {
 		l.committers[i].commitNow()
-	}
-}
-
-// wait blocks until all committers have exited.
-func (l *lanes) wait() {
-	for i := range l.committers {
-		l.committers[i].group.Wait()
 	}
 }
 

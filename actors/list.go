@@ -119,7 +119,7 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 // before it responds.
 func (r *Runtime) prepareScan(ctx context.Context) (context.Context, error) {
 	switch replica, lags := r.store.(storage.Lagging); {
-	case r.stopping.Load():
+	case r.life.stopping.Load():
 		return nil, errStopping
 	case lags:
 		caughtUp, err := replica.CatchUp(ctx)

@@ -66,17 +66,12 @@ func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next ti
 	return next, lv.valueSet.AwaitCloses(ctx)
 }
 
-// closeLocals closes the local values of a stopping node. It waits for at most locals.CloseLimit,
-// and leaves half of the time until ctx's deadline for the rest of the shutdown.
+// closeLocals closes the local values of a stopping node.
 func (r *Runtime) closeLocals(ctx context.Context) {
 	for _, s := range r.shards {
 		s.locals.reset() // a shard whose commit hangs has not ended its activation
 	}
-	limit := locals.CloseLimit
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)/2)
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := withGrace(ctx, locals.CloseLimit)
 	defer cancel()
 	for _, s := range r.shards {
 		if s.locals.valueSet.AwaitEmpty(ctx) != nil {

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/fanout"
@@ -62,6 +64,18 @@ type mail struct {
 	activated int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
+}
+
+// sharedMail holds what the mail of all shards shares.
+type sharedMail struct {
+	local        bool // messages go between shards in memory
+	fanout       *kind.Fanout
+	delay        *metrics.PrometheusHistogram // nil without metrics
+	surveys      chan struct{}                // signals that a survey is pending
+	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
+	suspects     suspects
+	notices      notices
+	dispatcher   dispatcher
 }
 
 func (ml *mail) init(s *shard) { ml.shard = s }
@@ -137,7 +151,7 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 			}
 			continue
 		}
-		msg := s.rt.messagePool.get()
+		msg := s.rt.pools.messages.get()
 		msg.value = sent.Value
 		if inherited != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
 			msg.info = inherited
@@ -178,7 +192,7 @@ func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
 	for _, msg := range slices.Backward(ib.appendCancelled(one[:0], g, by)) {
 		ml.remove(g, ib, msg)
 		if msg.reminder && msg.GetTask() == nil { // an attempt may still refer to a task
-			ml.shard.rt.messagePool.put(msg)
+			ml.shard.rt.pools.messages.put(msg)
 		}
 	}
 }
@@ -196,9 +210,9 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	switch {
 	case to == s.id && !msg.ofFeed(): // a feed's messages pass through the outbox even within a shard, because it paces their publisher
 		ml.deliver(msg, nil)
-	case s.rt.localDelivery:
+	case s.rt.mail.local:
 		s.counts.deliveries.Add(1)
-		return s.rt.dispatcher.sendLocal(to, msg)
+		return s.rt.mail.dispatcher.sendLocal(to, msg)
 	default:
 		s.outbox.add(to, msg, sender)
 	}
@@ -316,7 +330,7 @@ func (ml *mail) queueTurn(index int, key string, due int64) *call {
 
 // newCall returns a call that processes one message of a grain.
 func (ml *mail) newCall(index int, key string) *call {
-	c := ml.shard.rt.calls.get()
+	c := ml.shard.rt.pools.calls.get()
 	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
 	c.task, c.admitted, c.userCode, c.readOnly = taskMail, true, true, false
 	c.kindIndex, c.key = index, key

@@ -14,7 +14,6 @@ import (
 // a handler does not return, another worker takes over.
 type dispatcher struct {
 	rt     *Runtime
-	ctx    context.Context // for calls to other nodes
 	remote sync.WaitGroup
 
 	local localQueues
@@ -123,7 +122,7 @@ func (dp *dispatcher) watch() {
 // if this node does not own the shard.
 func (group *deliveryGroup) dispatch(dp *dispatcher) {
 	if dp.rt.cfg.Carrier == nil || dp.rt.shards[group.to].ownership.isOwned() {
-		c := dp.rt.calls.get()
+		c := dp.rt.pools.calls.get()
 		c.task, c.deliveries, c.hosts, c.userCode = taskDeliver, group.deliveries, true, true
 		dp.rt.shards[group.to].submit(c, group)
 		return
@@ -149,7 +148,7 @@ func (dp *dispatcher) carry(to uint32, d *delivery) error {
 		}
 		numbers[i] = d.messages[i].number
 	}
-	return dp.rt.cfg.Carrier.Carry(dp.ctx, to, d.origin, numbers, messages)
+	return dp.rt.cfg.Carrier.Carry(dp.rt.life.ctx, to, d.origin, numbers, messages)
 }
 
 // Deliver accepts messages that a shard of another node has sent to a shard of this node; see
@@ -170,7 +169,7 @@ func (r *Runtime) Deliver(ctx context.Context, to, from uint32, numbers []uint64
 		msg.number, msg.bytes = numbers[i], msg.measure()
 	}
 	w := NewWaiter(1)
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.task, c.deliveries, c.userCode = taskDeliver, []*delivery{d}, true
 	r.shards[to].submit(c, w.For(0))
 	w.Wait(ctx)

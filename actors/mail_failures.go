@@ -211,9 +211,7 @@ func (r *Runtime) reportFailures(ctx context.Context, out *quernv1.NodeActivity)
 	for _, s := range r.shards {
 		t := &s.published.Load().mail.failures
 		if v := t.pending(); v != nil {
-			select {
-			case <-v.done:
-			case <-ctx.Done():
+			if !receive(ctx, v.done) {
 				out.UncountedShards++
 			}
 		}

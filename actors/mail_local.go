@@ -89,7 +89,7 @@ func (queue *localQueue) seal(*dispatcher) {
 }
 
 func (queue *localQueue) dispatch(dp *dispatcher) {
-	c := dp.rt.calls.get()
+	c := dp.rt.pools.calls.get()
 	c.task, c.localQueue, c.hosts, c.userCode = taskDeliver, queue, true, true
 	dp.rt.shards[queue.to].submit(c, queue)
 }

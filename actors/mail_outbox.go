@@ -122,7 +122,7 @@ func (o *outbox) full() bool { return o.n >= outboxMessages || o.bytes >= outbox
 // crowded reports whether publishers must wait. They may fill only a quarter of the outbox, which
 // leaves room for other messages.
 func (o *outbox) crowded() bool {
-	local := &o.shard.rt.dispatcher.local
+	local := &o.shard.rt.mail.dispatcher.local
 	return int64(o.n)+local.n.Load() >= outboxMessages/4 || int64(o.bytes)+local.bytes.Load() >= outboxBytes/4
 }
 
@@ -317,7 +317,7 @@ func (o *outbox) send() {
 				queue.messages[i].copyTo(&d.messages[i])
 				d.messages[i].number = queue.messages[i].number
 			}
-			s.rt.dispatcher.enqueue(queue.to, d)
+			s.rt.mail.dispatcher.enqueue(queue.to, d)
 		}
 	}
 	o.ready = o.ready[:0]

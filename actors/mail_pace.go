@@ -36,7 +36,7 @@ const (
 // mailPace tracks the messages that a shard has processed in a row.
 type mailPace struct {
 	round  uint64 // the round of the shard's mailbox that the next three fields describe
-	tick   uint64 // Runtime.ticks at the round's first message
+	tick   uint64 // Runtime.sweeper.ticks at the round's first message
 	turns  int
 	newest uint64 // the last number that the shard had issued when the field turns reached roundMessages
 	// deliveriesFrom is the first round in which delivery batches are accepted again.
@@ -101,7 +101,7 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 // roundIsOver counts a turn, and reports whether the message must wait for the next round.
 func (ml *mail) roundIsOver(msg *message) bool {
 	s := ml.shard
-	p, tick := &ml.pace, s.rt.ticks.Load()
+	p, tick := &ml.pace, s.rt.sweeper.ticks.Load()
 	if p.round != s.box.round {
 		p.round, p.tick, p.turns = s.box.round, tick, 0
 	}

@@ -38,14 +38,14 @@ func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) 
 
 // ResumeGrains ends the pause that [Runtime.PauseGrains] began.
 func (r *Runtime) ResumeGrains(ctx context.Context) (shards []uint32, err error) {
-	r.startsPaused.Store(false)
+	r.mail.startsPaused.Store(false)
 	return r.setPause(ctx, false)
 }
 
 func (r *Runtime) setPause(ctx context.Context, paused bool) (shards []uint32, err error) {
 	w := NewWaiter(len(r.shards))
 	for i, s := range r.shards {
-		c := r.calls.get()
+		c := r.pools.calls.get()
 		c.task, c.pauses = taskPause, paused
 		s.submit(c, w.For(i))
 	}
@@ -92,7 +92,7 @@ func (o *outbox) pauseTurn(c *call) {
 // imposePause pauses the grains of a shard that was just activated, if Config.Paused is set.
 func (o *outbox) imposePause() {
 	s := o.shard
-	if p := &o.pause; p.since == 0 && s.rt.startsPaused.Load() {
+	if p := &o.pause; p.since == 0 && s.rt.mail.startsPaused.Load() {
 		p.since, p.imposed, p.flags = s.now(), s.now(), dirty
 	}
 }

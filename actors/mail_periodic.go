@@ -39,7 +39,7 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 	if started && !same && g.hasSlowHandler(sent.Method) {
 		return false // different writes would fail forever under the tick's ID, and would apply the tick twice under a new ID
 	}
-	if sent.Start == kind.StartAnyTime && sent.Due > msg.GetDueAtMs() && s.rt.notices.first(notice{sent.Kind, sent.Method}) {
+	if sent.Start == kind.StartAnyTime && sent.Due > msg.GetDueAtMs() && s.rt.mail.notices.first(notice{sent.Kind, sent.Method}) {
 		s.rt.log.Info("periodic reminder was set again and keeps its next tick; to restart the period, as a watchdog must, add the option After",
 			slog.String("kind", sent.Kind), slog.String("key", g.key), slog.String("method", sent.Method))
 	}

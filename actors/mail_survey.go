@@ -42,22 +42,14 @@ func (ml *mail) beginSurvey() {
 		return
 	}
 	ml.failures.reset(&survey{done: make(chan struct{}), outdated: make(map[keyID]bool)})
-	select {
-	case s.rt.surveys <- struct{}{}:
-	default:
-	}
+	signal(s.rt.mail.surveys)
 }
 
 // surveyAll runs the pending surveys until ctx ends.
 func (r *Runtime) surveyAll(ctx context.Context) {
-	for {
-		select {
-		case <-r.surveys:
-		case <-ctx.Done():
-			return
-		}
+	for receive(ctx, r.mail.surveys) {
 		for !r.surveyPending(ctx) {
-			if !pause(ctx, surveyRetry) {
+			if !pause(ctx, surveyRetry, nil) {
 				return
 			}
 		}
@@ -85,7 +77,7 @@ func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
 // survey scans the shard's inboxes. It does not run in a turn.
 func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error) {
 	s := ml.shard
-	found, paused, now := make(map[keyID]inboxFailure), s.rt.startsPaused.Load(), s.clock.seen()
+	found, paused, now := make(map[keyID]inboxFailure), s.rt.mail.startsPaused.Load(), s.clock.seen()
 	overdue := make(map[keyID]int64)
 	visit := func(id keyID, msg *message) {
 		if due := msg.GetNextAtMs(); !msg.kept() && !msg.queued() && due < now-overdueAfter && len(overdue) < overdueLimit {

@@ -48,7 +48,7 @@ func (ml *mail) logSuspect(g *grain, msg *message) {
 }
 
 func (r *Runtime) logOverdue(ctx context.Context, text string, at keyID, msg *message) {
-	if level := r.suspects.level(msg); r.log.Enabled(ctx, level) {
+	if level := r.mail.suspects.level(msg); r.log.Enabled(ctx, level) {
 		r.log.LogAttrs(ctx, level, text, //nolint:sloglint // the callers pass constants
 			slog.String("kind", at.kind), slog.String("key", at.key), slog.String("method", msg.GetMethod()), slog.String("id", msg.id()),
 			slog.String("from", msg.GetFromKind()+"/"+msg.GetFromKey()))

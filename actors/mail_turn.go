@@ -166,8 +166,8 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	if c.opened != nil {
 		c.opened.Close()
 	}
-	if err == nil && s.rt.localDelivery { // without local delivery, msg may be an element of a delivery batch's slice, and must not be pooled
-		s.rt.messagePool.put(msg)
+	if err == nil && s.rt.mail.local { // without local delivery, msg may be an element of a delivery batch's slice, and must not be pooled
+		s.rt.pools.messages.put(msg)
 	}
 	return true
 }
@@ -266,7 +266,7 @@ func (ml *mail) countDelivered(msg *message) {
 	if s.counts.delivered.Add(1); msg.isEntry() {
 		s.counts.entriesDelivered.Add(1)
 	}
-	if h := s.rt.mailDelay; h != nil {
+	if h := s.rt.mail.delay; h != nil {
 		late := s.now() - msg.firstDue()
 		h.Update(float64(max(0, late)) / 1000) // the sender's clock may be ahead, and the histogram drops negative values
 	}

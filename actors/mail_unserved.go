@@ -86,7 +86,7 @@ func (msg *message) awaitsKind() bool {
 // markUnserved marks a message in the inbox of a stand-in.
 func (ml *mail) markUnserved(g *grain, msg *message) {
 	rt, at := ml.shard.rt, g.address()
-	if rt.notices.first(notice{kind: at.kind}) {
+	if rt.mail.notices.first(notice{kind: at.kind}) {
 		rt.log.Warn("message is waiting for a kind that this node does not serve; see quern grain list --stuck",
 			slog.String("kind", at.kind), slog.String("key", at.key), slog.String("method", msg.handler()), slog.String("from", msg.GetFromKey()))
 	}

@@ -5,13 +5,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/meter"
 )
 
 // This file measures the time from the arrival of a call to its reply, for the runs that are timed.
 
 // timedReply is a timed run whose call has not been answered yet.
 type timedReply struct {
-	series *series
+	series *meter.Series
 	weight float64
 }
 
@@ -44,7 +46,7 @@ func (c *call) noteWait() {
 // replied records the reply time of the call's timed runs.
 func (c *call) replied(took time.Duration) {
 	for _, t := range c.timed {
-		t.series.replied(took, t.weight)
+		t.series.Replied(took, t.weight)
 	}
 	c.timed = c.timed[:0]
 }
@@ -86,7 +88,7 @@ func (ts *timedCommands) replied(from, to uint32) {
 	ts.list = slices.DeleteFunc(ts.list, func(t timedCommand) bool {
 		answered := from <= t.part && t.part < to
 		if answered {
-			t.series.replied(took, t.weight)
+			t.series.Replied(took, t.weight)
 		}
 		return answered
 	})

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/tracing"
@@ -16,23 +17,23 @@ func (r *Runtime) traces(info *callinfo.Info) bool {
 
 // startSpan starts the span of a run, and returns the Info that the run passes on. The argument attempt
 // is 0 unless the run is an attempt of a task.
-func (s *shard) startSpan(of *series, info *callinfo.Info, attempt uint32) (tracing.Span, *callinfo.Info) {
+func (s *shard) startSpan(of *meter.Series, info *callinfo.Info, attempt uint32) (tracing.Span, *callinfo.Info) {
 	return s.rt.cfg.Tracer.Handle(info, tracing.Run{
-		Name: of.spanName, Source: of.source, Shard: s.id, Attempt: attempt,
-		Queued: of.source != sourceCall, Reminder: of.source == sourceReminder,
+		Name: of.SpanName, Source: of.Source, Shard: s.id, Attempt: attempt,
+		Queued: of.Source != meter.SourceCall, Reminder: of.Source == meter.SourceReminder,
 	})
 }
 
 // traceTurn starts the span of the current run. The span of a slow handler starts with the handler
 // instead.
-func (m *meter) traceTurn() {
-	if t := &m.shard.turnArg; !m.run.series.slow {
+func (m *turnMeter) traceTurn() {
+	if t := &m.shard.turnArg; !m.run.series.Slow {
 		m.run.span, t.Info = m.shard.startSpan(m.run.series, m.call.info, 0)
 	}
 }
 
 // traceSlow starts the span of a slow handler, and puts the span into the handler's context.
-func (m *meter) traceSlow(r *slowCall) {
+func (m *turnMeter) traceSlow(r *slowCall) {
 	if run := &r.measured; run.series != nil && m.shard.rt.traces(r.inner.Info) {
 		run.span, r.inner.Info = m.shard.startSpan(run.series, r.inner.Info, 0)
 		r.span = run.span
@@ -43,7 +44,7 @@ func (m *meter) traceSlow(r *slowCall) {
 var errDiscarded = failure.New(failure.Canceled, "the handler's result was discarded")
 
 // leaveSlow ends the span of a slow handler, unless a turn has ended it.
-func (*meter) leaveSlow(r *slowCall) { r.measured.endSpan(errDiscarded) }
+func (*turnMeter) leaveSlow(r *slowCall) { r.measured.endSpan(errDiscarded) }
 
 func (run *handlerRun) endSpan(err error) {
 	if run.span.Started() {
@@ -57,16 +58,16 @@ var errAbandoned = failure.New(failure.DeadlineExceeded, "the attempt was abando
 
 // traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The span
 // ends when the task's function returns, or when the attempt is abandoned.
-func (m *meter) traceAttempt(a *attempt) {
+func (m *turnMeter) traceAttempt(a *attempt) {
 	if s := m.shard; s.rt.traces(a.run.Info) {
-		if of := s.rt.methods.attempts(a.kindIndex, a.name); of != nil {
+		if of := s.rt.methods.Attempts(a.kindIndex, a.name); of != nil {
 			a.context.span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)
 		}
 	}
 }
 
 // traceCommit starts the span of a call whose reply waits at the gate. call.complete ends the span.
-func (m *meter) traceCommit(c *call, result error) {
+func (m *turnMeter) traceCommit(c *call, result error) {
 	if tracing.Unsampled(c.info) {
 		return
 	}

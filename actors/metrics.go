@@ -72,7 +72,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("task_attempts_total", func(c *shardCounts) uint64 { return c.attempts.Load() })
 	sum("task_failures_total", func(c *shardCounts) uint64 { return c.attemptsFailed.Load() })
 	sum("tasks_abandoned_total", func(c *shardCounts) uint64 { return c.abandoned.Load() })
-	r.mailDelay = histogram.Seconds(set, metricPrefix+"message_delay_seconds")
+	r.mail.delay = histogram.Seconds(set, metricPrefix+"message_delay_seconds")
 	sum("drains_total", func(c *shardCounts) uint64 { return c.drains.Load() })
 	sum("resident_sessions", func(c *shardCounts) uint64 { return uint64(max(0, c.sessions.Load())) })
 	sum("watchers", func(c *shardCounts) uint64 { return uint64(max(0, c.watchers.Load())) })
@@ -91,8 +91,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 
 // registerGauges adds the metrics that are not sums over the shards.
 func (r *Runtime) registerGauges(set *metrics.Set) {
-	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.counts(); return float64(running) })
-	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.counts(); return float64(waiting) })
+	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.Counts(); return float64(running) })
+	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.Counts(); return float64(waiting) })
 	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.failureCounts(); return float64(refused) })
 	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.failureCounts(); return float64(failing) })
 	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
@@ -101,8 +101,8 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"follower_replies_total", func() float64 { return float64(r.polls.Stats().Replies) })
 	set.NewGauge(metricPrefix+"followers_refused_total", func() float64 { return float64(r.polls.Stats().Refused) })
 	set.NewGauge(metricPrefix+"memory_budget_bytes", func() float64 { return float64(r.cfg.MemoryBudget) })
-	set.NewGauge(metricPrefix+"entry_cache_bytes", func() float64 { return float64(r.entryCache.Used()) })
-	set.NewGauge(metricPrefix+"entry_misses_total", func() float64 { return float64(r.entryCache.Misses()) })
+	set.NewGauge(metricPrefix+"entry_cache_bytes", func() float64 { return float64(r.entries.cache.Used()) })
+	set.NewGauge(metricPrefix+"entry_misses_total", func() float64 { return float64(r.entries.cache.Misses()) })
 	set.NewGauge(metricPrefix+"local_values", func() float64 { return float64(r.openLocals()) })
 	set.NewGauge(metricPrefix+"local_opens_total", func() float64 { return float64(r.localCounts.Opened.Load()) })
 	set.NewGauge(metricPrefix+"local_failures_total", func() float64 { return float64(r.localCounts.Failures.Load()) })
@@ -115,10 +115,10 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 func (r *Runtime) registerMethods(set *metrics.Set) {
 	running := new(atomic.Pointer[Runtime])
 	running.Store(r)
-	r.stopWriting = func() { running.Store(nil) }
+	r.life.stopWriting = func() { running.Store(nil) }
 	set.RegisterMetricsWriter(func(w io.Writer) {
 		if r := running.Load(); r != nil {
-			r.methods.writeMetrics(w, r.shards)
+			r.methods.WriteMetrics(w)
 		}
 	})
 }
@@ -127,7 +127,7 @@ func (r *Runtime) unregister(set *metrics.Set) {
 	if set == nil {
 		return
 	}
-	r.stopWriting()
+	r.life.stopWriting()
 	for _, name := range set.ListMetricNames() {
 		if strings.HasPrefix(name, metricPrefix) {
 			set.UnregisterMetric(name)

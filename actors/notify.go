@@ -1,6 +1,41 @@
 package actors
 
-import "sync"
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// signal sends on a buffered channel, unless the channel is full.
+func signal(to chan<- struct{}) {
+	select {
+	case to <- struct{}{}:
+	default:
+	}
+}
+
+// receive waits for a channel. It returns false if ctx ends first.
+func receive(ctx context.Context, from <-chan struct{}) bool {
+	select {
+	case <-from:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// pause waits for d, or for a signal on skip, which may be nil. It returns false if ctx ends first.
+func pause(ctx context.Context, d time.Duration, skip <-chan struct{}) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-skip:
+	case <-ctx.Done():
+		return false
+	}
+	return true
+}
 
 // notifier calls a function on a dedicated goroutine after each signal. All signals that arrive
 // during a call are coalesced into one more call.
@@ -24,12 +59,7 @@ func (n *notifier) start(deliver func()) {
 	})
 }
 
-func (n *notifier) signal() {
-	select {
-	case n.wake <- struct{}{}:
-	default:
-	}
-}
+func (n *notifier) signal() { signal(n.wake) }
 
 // end calls the function one last time and waits for that call to return. The method signal must
 // not be called afterwards.

@@ -140,7 +140,7 @@ func (r *Runtime) fillCall(op *Operation) (*call, error) {
 		return r.fillUnserved(op)
 	}
 	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain {
-		c := r.calls.get()
+		c := r.pools.calls.get()
 		c.plain, c.userCode, c.kindIndex, c.readOnly = true, r.kinds[index].userCode, index, op.ReadOnly
 		c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
 		c.draw(&r.activity)
@@ -161,7 +161,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 			return nil, err
 		}
 	}
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.userCode, c.kindIndex, c.hash, c.steps, c.readOnly = r.kinds[index].userCode, index, hash, steps, op.ReadOnly
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
@@ -215,7 +215,7 @@ func (r *Runtime) hash(op *Operation, index int) (kind.Hash, error) {
 // check rejects an invalid operation before it reaches a shard.
 func (r *Runtime) check(op *Operation) error {
 	switch {
-	case r.stopping.Load():
+	case r.life.stopping.Load():
 		return errStopping
 	case op.Command == nil || op.Reply == nil:
 		return failure.New(failure.InvalidField, "the operation has no command or no reply")

@@ -13,9 +13,8 @@ import (
 // epochRaiser raises epochs in the store, for many shards at a time, and retries until the store
 // responds.
 type epochRaiser struct {
-	rt    *Runtime
-	wake  chan struct{}
-	group sync.WaitGroup
+	rt   *Runtime
+	wake chan struct{}
 
 	mu    sync.Mutex
 	queue []raiseRequest
@@ -47,25 +46,12 @@ func (r *epochRaiser) enqueue(requests ...raiseRequest) {
 		r.since = time.Now()
 	}
 	r.mu.Unlock()
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
-}
-
-func (r *epochRaiser) start(ctx context.Context) {
-	r.wake = make(chan struct{}, 1)
-	r.group.Go(func() { r.raiseAll(ctx) })
+	signal(r.wake)
 }
 
 func (r *epochRaiser) raiseAll(ctx context.Context) {
 	wait := raisePause
-	for {
-		select {
-		case <-r.wake:
-		case <-ctx.Done():
-			return
-		}
+	for receive(ctx, r.wake) {
 		r.mu.Lock()
 		requests := r.queue
 		r.queue = nil
@@ -76,7 +62,7 @@ func (r *epochRaiser) raiseAll(ctx context.Context) {
 			wait = raisePause
 		} else {
 			r.rt.log.WarnContext(ctx, "cannot raise epochs in the store, so shards are not served; retrying", slog.Int("shards", len(again)), slog.Any("err", err))
-			if !pause(ctx, wait) {
+			if !pause(ctx, wait, nil) {
 				return
 			}
 			wait = min(2*wait, raisePauseMax)

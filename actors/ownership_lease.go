@@ -33,7 +33,7 @@ type Lease struct {
 func (r *Runtime) Serve(l Lease) {
 	t := newLeaseTerm(l)
 	s := r.shards[l.Shard]
-	if !r.cfg.Leased || r.stopping.Load() {
+	if !r.cfg.Leased || r.life.stopping.Load() {
 		return
 	}
 	if last := s.ownership.granted.Load(); last != nil && r.confirmer.witness != nil && s.ownership.epoch() == l.Epoch {
@@ -79,9 +79,7 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 		if t == nil || !t.isRevoked() {
 			continue
 		}
-		select {
-		case <-t.ended:
-		case <-ctx.Done():
+		if !receive(ctx, t.ended) {
 			return nil, ctx.Err()
 		}
 	}

@@ -104,7 +104,7 @@ func (a atOwners) ask(ctx context.Context, in *quernv1.PeerServiceReadRequest) (
 		case <-retry.C:
 		case <-ctx.Done():
 			return nil, unreadable(err)
-		case <-a.r.dispatcher.ctx.Done():
+		case <-a.r.life.ctx.Done():
 			return nil, errStopping
 		}
 	}
@@ -180,7 +180,7 @@ func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 		case <-committed:
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-r.dispatcher.ctx.Done():
+		case <-r.life.ctx.Done():
 			return errStopping
 		}
 	}

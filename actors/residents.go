@@ -40,7 +40,7 @@ type kindGrains struct {
 	topics   map[string]*topic // by key; topics outlive the eviction of their grains
 	kind     Kind
 
-	// These fields locate the kind's measurements; see [measuredKind]. With them, the struct fills one
+	// These fields locate the kind's measurements; see package meter. With them, the struct fills one
 	// cache line.
 	firstSeries, firstSize int32
 }
@@ -55,7 +55,7 @@ func (r *residents) init(s *shard) {
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
 		_, of.detaches = undo.(kind.Detacher)
-		s.rt.methods.locate(i, &of)
+		of.firstSeries, of.firstSize = s.rt.methods.Locate(i)
 		r.kinds[i] = of
 	}
 }
@@ -249,7 +249,7 @@ func (r *residents) encode(f *pendingCommit, g *grain, marked bool) error {
 		f.arena = f.arena[:start]
 		return err
 	}
-	r.shard.meter.stateWritten(g, len(encoded)-len(f.arena))
+	r.shard.meter.counts.AddState(g.kind.firstSize, len(encoded)-len(f.arena))
 	f.arena = encoded
 	f.add(start, middle, middle == len(f.arena))
 	return nil

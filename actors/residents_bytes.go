@@ -69,7 +69,7 @@ func (r *residents) trimBytes() (evicted int) {
 	if excess <= 0 {
 		return 0
 	}
-	target, tick := b.total-excess, s.rt.ticks.Load()
+	target, tick := b.total-excess, s.rt.sweeper.ticks.Load()
 	for n := min(64+2*int(excess/grainBytes), 2*len(r.ring)); n > 0 && b.total > target && len(r.ring) > 0; n-- {
 		if r.hand >= len(r.ring) {
 			if b.lapped == tick && !urgent {

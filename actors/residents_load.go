@@ -45,7 +45,7 @@ func (r *residents) wantResult(result lookup) {
 // nextLoad returns the list for the next load.
 func (r *residents) nextLoad() *loadList {
 	if r.load.next == nil {
-		if r.load.next, _ = r.shard.rt.loads.Get().(*loadList); r.load.next == nil {
+		if r.load.next, _ = r.shard.rt.pools.loads.Get().(*loadList); r.load.next == nil {
 			r.load.next = new(loadList)
 		}
 	}
@@ -83,7 +83,7 @@ func (r *residents) startLoad() {
 			clear(l.wanted)
 			clear(l.lookups)
 			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]
-			s.rt.loads.Put(l)
+			s.rt.pools.loads.Put(l)
 		}
 	})
 }
@@ -178,24 +178,14 @@ type loader struct {
 	mu    sync.Mutex
 	queue []func(context.Context)
 	wake  chan struct{} // holds one signal for each worker that should check the queue
-	group sync.WaitGroup
 }
 
-func (l *loader) start(ctx context.Context, workers int) {
-	l.wake = make(chan struct{}, workers)
-	for range workers {
-		l.group.Go(func() {
-			for {
-				select {
-				case <-l.wake:
-				case <-ctx.Done():
-					return
-				}
-				for task := l.take(); task != nil; task = l.take() {
-					task(ctx)
-				}
-			}
-		})
+// work runs reads until ctx is done.
+func (l *loader) work(ctx context.Context) {
+	for receive(ctx, l.wake) {
+		for read := l.take(); read != nil; read = l.take() {
+			read(ctx)
+		}
 	}
 }
 
@@ -205,19 +195,16 @@ func (l *loader) take() func(context.Context) {
 	if len(l.queue) == 0 {
 		return nil
 	}
-	task := l.queue[0]
+	read := l.queue[0]
 	l.queue[0] = nil
 	l.queue = l.queue[1:]
-	return task
+	return read
 }
 
-// run queues a task. It never blocks.
-func (l *loader) run(task func(context.Context)) {
+// run queues a read. It never blocks.
+func (l *loader) run(read func(context.Context)) {
 	l.mu.Lock()
-	l.queue = append(l.queue, task)
+	l.queue = append(l.queue, read)
 	l.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default: // every worker already has a signal pending
-	}
+	signal(l.wake)
 }

@@ -19,13 +19,13 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/locals"
 	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -217,59 +217,69 @@ type Runtime struct {
 	store          storage.Store
 	scanner        *scan.Scanner
 	log            *slog.Logger
+	shards         []*shard
 	kinds          []kindInfo // the last entry is the internal kind for sessions
 	kindNames      []kindName // includes aliases
-	fanout         *kind.Fanout
-	parked         atomic.Int64
-	noWaits        atomic.Bool // set by EndWaits: no call may wait for a wake-up
-	finishing      atomic.Bool // set by FinishHandlers: only other handlers may start slow handlers
-	process        string      // random prefix for generated identities; see numbers.newIdentity
-	gated          bool        // replies wait for their commit
-	localDelivery  bool        // messages pass between shards in memory
-	openWatches    bool        // watch events do not wait for their commit
-	ignoreLeaseEnd bool        // for tests: replies are sent even after the lease has ended
+	process        string     // random prefix for generated identities; see numbers.newIdentity
+	gated          bool       // replies wait for their commit
+	openWatches    bool       // watch events do not wait for their commit
+	ignoreLeaseEnd bool       // for tests: replies are sent even after the lease has ended
+	life           life
 
-	budget          budget
-	calls           callPool
-	entryCache      entries.Cache
-	entryReads      chan struct{} // see entries.Config.Reads
-	activity        activity
-	methods         methods
-	commandBatches  sync.Pool // holds *commandBatch
-	commandRunners  sync.Pool // holds *commandRunner
-	loads           sync.Pool // holds *loadList
-	extras          sync.Pool // holds *extra, for grains that become busy
-	shards          []*shard
-	system          *pactor.ActorSystem
-	pids            []*pactor.PID
+	// The shards share these resources.
+	pools     pools
+	budget    budget
+	entries   sharedEntries
+	parked    atomic.Int64 // see Config.ParkLimit
+	taskSlots slots.Pool
+
+	// These services work for the shards, on other goroutines.
 	lanes           lanes
 	epochRaiser     epochRaiser
 	confirmer       confirmer
+	ownershipEvents ownershipEvents
 	loader          loader
-	sweeper         sync.WaitGroup
-	askers          sync.WaitGroup // see inBackground
-	ticks           atomic.Uint64  // counts the sweeper's ticks
-	behind          chan *shard    // shards with a backlog of timers; has room for all shards
-	surveys         chan struct{}  // signals that a survey is pending
+	sweeper         sweeper
 	workers         workers
 	watchNotifier   watchNotifier
 	polls           *polls.Hub
-	ownershipEvents ownershipEvents
-	dispatcher      dispatcher
-	messagePool     messagePool
-	suspects        suspects
-	notices         notices
-	localCounts     locals.Counts
-	taskSlots       taskSlots
-	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
-	stopWriting     func()                       // ends the metrics of methods; nil without metrics
-	mailDelay       *metrics.PrometheusHistogram // nil without metrics
+	mail            sharedMail
 
-	life     sync.Mutex // guards Start and Stop
-	started  bool
-	stopped  bool
-	cancel   context.CancelFunc
-	stopping atomic.Bool
+	activity    activity
+	methods     meter.Methods
+	localCounts locals.Counts
+}
+
+// life holds what Start has started, and the progress of the shutdown.
+type life struct {
+	tasksEnd  atomic.Pointer[time.Time] // set by EndTasksBy: when attempts are interrupted
+	finishing atomic.Bool               // set by FinishHandlers: only other handlers may start slow handlers
+	noWaits   atomic.Bool               // set by EndWaits: no call may wait for a wake-up
+	stopping  atomic.Bool               // set by Stop
+
+	mu          sync.Mutex      // serializes Start and Stop
+	ctx         context.Context // nil until Start; canceled once the shards have shut down
+	cancel      context.CancelFunc
+	system      *pactor.ActorSystem
+	pids        []*pactor.PID
+	stopWriting func()         // ends the metrics of methods; nil without metrics
+	background  sync.WaitGroup // the goroutines that end with ctx
+}
+
+// pools recycles the objects that turns would otherwise allocate.
+type pools struct {
+	calls    callPool
+	messages messagePool
+	batches  sync.Pool // holds *commandBatch
+	runners  sync.Pool // holds *commandRunner
+	loads    sync.Pool // holds *loadList
+	extras   sync.Pool // holds *extra, for grains that become busy
+}
+
+// sweeper is the state of the periodic work; see sweepAll.
+type sweeper struct {
+	ticks  atomic.Uint64
+	behind chan *shard // shards with a backlog of timers; has room for all shards
 }
 
 // New validates cfg and returns a runtime that has not been started. It does no I/O.
@@ -291,21 +301,23 @@ func New(cfg Config) (*Runtime, error) {
 	}
 	r.kinds = append(r.kinds, kindInfo{kind: standIn{}})      // see standInIndex
 	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
-	r.methods.init(r.kinds)
+	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
-	r.process, r.fanout = rand.Text(), r.newFanout(info.Shards)
+	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.init(&cfg, shards)
-	r.entryReads = make(chan struct{}, loaderWorkers)
+	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.limitEntryCache()
 	r.lanes.init(r)
-	r.calls.activity, r.activity.kinds = &r.activity, r.kinds
+	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	if !r.gated {
-		r.localDelivery = cfg.Carrier == nil && cfg.Now == nil
+		r.mail.local = cfg.Carrier == nil && cfg.Now == nil
 	}
 	r.scanner = r.newScanner(shards)
-	r.epochRaiser.rt, r.taskSlots.rt = r, r
-	r.startsPaused.Store(cfg.Paused)
-	r.behind, r.surveys = make(chan *shard, shards), make(chan struct{}, 1)
+	r.epochRaiser = epochRaiser{rt: r, wake: make(chan struct{}, 1)}
+	r.loader.wake = make(chan struct{}, loaderWorkers)
+	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}
+	r.mail.startsPaused.Store(cfg.Paused)
+	r.sweeper.behind, r.mail.surveys = make(chan *shard, shards), make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
 	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
@@ -317,47 +329,50 @@ func New(cfg Config) (*Runtime, error) {
 // Start starts the actors and the background goroutines. A shard does not serve until it has been
 // claimed.
 func (r *Runtime) Start(ctx context.Context) error {
-	r.life.Lock()
-	defer r.life.Unlock()
-	if r.started || r.stopped {
+	r.life.mu.Lock()
+	defer r.life.mu.Unlock()
+	if r.life.ctx != nil || r.life.stopping.Load() {
 		return errors.New("actors: runtime was already started or stopped")
 	}
 	if err := r.register(r.cfg.Metrics); err != nil {
 		return err
 	}
-	r.started = true
 	// The workers outlive the caller's context; Stop ends the workers.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	r.cancel = cancel
-	r.lanes.start(ctx)
-	r.epochRaiser.start(ctx)
+	r.life.ctx, r.life.cancel = ctx, cancel
+	for i := range r.lanes.committers {
+		r.life.background.Go(func() { r.lanes.committers[i].commitAll(ctx) })
+	}
+	r.life.background.Go(func() { r.epochRaiser.raiseAll(ctx) })
 	if r.confirmer.witness != nil {
 		r.confirmer.start(func() { r.confirmer.check(ctx) })
 	}
-	r.loader.start(ctx, loaderWorkers)
+	for range loaderWorkers {
+		r.life.background.Go(func() { r.loader.work(ctx) })
+	}
 	r.watchNotifier.start(r.watchNotifier.deliver)
-	r.dispatcher.rt, r.dispatcher.ctx = r, ctx
+	r.mail.dispatcher.rt = r
 	if r.cfg.Leased {
 		r.ownershipEvents.cfg = &r.cfg
 		r.ownershipEvents.start(r.ownershipEvents.deliver)
 	}
-	r.sweeper.Go(func() { r.sweepAll(ctx) })
-	r.sweeper.Go(func() { r.surveyAll(ctx) })
+	r.life.background.Go(func() { r.sweepAll(ctx) })
+	r.life.background.Go(func() { r.surveyAll(ctx) })
 	for range max(1, runtime.GOMAXPROCS(0)/2) {
-		r.sweeper.Go(func() { r.catchUp(ctx) })
+		r.life.background.Go(func() { r.catchUp(ctx) })
 	}
 
-	r.system = pactor.NewActorSystem(pactor.WithLoggerFactory(func(*pactor.ActorSystem) *slog.Logger { return r.log }))
+	r.life.system = pactor.NewActorSystem(pactor.WithLoggerFactory(func(*pactor.ActorSystem) *slog.Logger { return r.log }))
 	for _, s := range r.shards {
 		props := pactor.PropsFromProducer(func() pactor.Actor { return s },
 			pactor.WithMailbox(func() pactor.Mailbox { return s.box }),
 			pactor.WithDispatcher(&r.workers),
 			pactor.WithGuardian(pactor.NewRestartingStrategy()))
-		pid, err := r.system.Root.SpawnNamed(props, "shard-"+strconv.Itoa(int(s.id)))
+		pid, err := r.life.system.Root.SpawnNamed(props, "shard-"+strconv.Itoa(int(s.id)))
 		if err != nil {
 			return fmt.Errorf("actors: spawn shard %d: %w", s.id, err)
 		}
-		r.pids = append(r.pids, pid)
+		r.life.pids = append(r.life.pids, pid)
 	}
 	return nil
 }
@@ -375,7 +390,7 @@ type Claim struct {
 // background. Activate fails with NOT_OWNER if the store fences a shard, and with STOPPING after
 // Stop.
 func (r *Runtime) Activate(ctx context.Context, claims []Claim) error {
-	if r.stopping.Load() {
+	if r.life.stopping.Load() {
 		return errStopping
 	}
 	if r.cfg.Leased {
@@ -388,9 +403,7 @@ func (r *Runtime) Activate(ctx context.Context, claims []Claim) error {
 		s.box.post(func() { s.ownership.claim(c.Epoch, done[i]) })
 	}
 	for i, d := range done {
-		select {
-		case <-d:
-		case <-ctx.Done():
+		if !receive(ctx, d) {
 			return fmt.Errorf("actors: shard %d has no durable epoch yet: %w", claims[i].Shard, ctx.Err())
 		}
 		if !r.shards[claims[i].Shard].ownership.isOwned() {
@@ -423,17 +436,17 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		r.ticks.Add(1)
+		r.sweeper.ticks.Add(1)
 		if r.confirmer.witness != nil && now.Sub(checked) >= checkEvery {
 			checked = now
 			r.confirmIdle()
 		}
 		r.epochRaiser.refuseHeld(now)
-		r.dispatcher.watch()
+		r.mail.dispatcher.watch()
 		r.workers.trim()
 		r.limitEntryCache()
 		r.activity.tick(now.Sub(clockOrigin))
-		r.methods.tick(r.shards, now.Sub(clockOrigin))
+		r.methods.Tick(now.Sub(clockOrigin))
 		r.note(now)
 		for _, s := range r.shards {
 			s.tick(now)
@@ -445,7 +458,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 // waits from now on. The calls' entries stay in the states, so that clients can resume waiting on
 // another node. A node that is stopping calls EndWaits before it waits for its callers.
 func (r *Runtime) EndWaits() {
-	r.noWaits.Store(true)
+	r.life.noWaits.Store(true)
 	r.polls.Close(errStopping)
 	for _, s := range r.shards {
 		s.box.post(func() {
@@ -460,18 +473,16 @@ func (r *Runtime) EndWaits() {
 // OUTCOME_UNKNOWN and Stop returns the context's error. Stop may be called more than once, and
 // before Start.
 func (r *Runtime) Stop(ctx context.Context) error {
-	r.life.Lock()
-	defer r.life.Unlock()
-	r.stopping.Store(true)
+	r.life.mu.Lock()
+	defer r.life.mu.Unlock()
+	stopped := r.life.stopping.Swap(true)
 	r.polls.Close(errStopping)
-	if r.stopped || !r.started {
-		r.stopped = true
+	if stopped || r.life.ctx == nil {
 		return nil
 	}
-	r.stopped = true
 	err := r.shutDownShards(ctx)
-	r.taskSlots.awaitFunctions(ctx)
-	r.cancel()
+	r.awaitAttempts(ctx)
+	r.life.cancel()
 	r.closeLocals(ctx)
 	ended := make(chan error, 1)
 	go func() { ended <- r.end() }()
@@ -483,31 +494,35 @@ func (r *Runtime) Stop(ctx context.Context) error {
 	}
 }
 
+// withGrace limits one step of a shutdown to grace, and to half of the time until ctx's deadline.
+func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		grace = min(grace, time.Until(deadline)/2)
+	}
+	return context.WithTimeout(ctx, grace)
+}
+
 // end stops the actors and waits for all goroutines. The function blocks for as long as a turn or a
 // commit hangs.
 func (r *Runtime) end() error {
 	var err error
-	for _, pid := range r.pids {
-		if e := r.system.Root.StopFuture(pid).Wait(); e != nil && err == nil {
+	for _, pid := range r.life.pids {
+		if e := r.life.system.Root.StopFuture(pid).Wait(); e != nil && err == nil {
 			err = fmt.Errorf("actors: %s did not stop: %w", pid.Id, e)
 		}
 	}
-	r.lanes.wait()
-	r.epochRaiser.group.Wait()
 	if r.confirmer.witness != nil {
 		r.confirmer.end()
 	}
-	r.loader.group.Wait()
-	r.sweeper.Wait()
-	r.askers.Wait()
+	r.life.background.Wait()
 	r.watchNotifier.end()
+	r.mail.dispatcher.remote.Wait()
 	r.polls.Wait()
-	r.dispatcher.remote.Wait()
 	r.workers.close()
 	if r.cfg.Leased {
 		r.ownershipEvents.end()
 	}
-	r.system.Shutdown()
+	r.life.system.Shutdown()
 	r.unregister(r.cfg.Metrics)
 	return err
 }
@@ -519,9 +534,7 @@ func (r *Runtime) shutDownShards(ctx context.Context) error {
 		s.box.post(func() { s.ownership.shutDown(done[i]) })
 	}
 	for i, d := range done {
-		select {
-		case <-d:
-		case <-ctx.Done():
+		if !receive(ctx, d) {
 			return fmt.Errorf("actors: shard %d still had uncommitted work: %w", r.shards[i].id, ctx.Err())
 		}
 	}

@@ -76,7 +76,7 @@ func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, e
 		o.Completed(0, err)
 		return
 	}
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.task, c.opening = taskOpen, o
 	r.shards[shard].submit(c, o)
 }
@@ -92,14 +92,14 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		done(0, failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(id), session.IDBytes))
 		return
 	}
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.task, c.kindIndex, c.key = taskClose, r.sessionIndex(), id
 	r.shards[shard].submit(c, closing(done))
 }
 
 func (r *Runtime) checkShard(shard uint32) error {
 	switch {
-	case r.stopping.Load():
+	case r.life.stopping.Load():
 		return errStopping
 	case uint64(shard) >= uint64(len(r.shards)):
 		return failure.New(failure.InvalidField, "shard %d is out of range: the highest shard is %d", shard, len(r.shards)-1)

@@ -32,7 +32,7 @@ type shard struct {
 	woken      []string // names of the waiters that the running turn has woken
 	ownership  ownership
 	turnArg    Turn
-	meter      meter
+	meter      turnMeter
 	clock      shardClock
 	counts     shardCounts
 
@@ -73,7 +73,7 @@ type shardCounts struct {
 const batchCalls = 64
 
 func newShard(rt *Runtime, id uint32) *shard {
-	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.calls), polls: rt.polls.Table(id)}
+	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.pools.calls), polls: rt.polls.Table(id)}
 	s.clock.simulated = rt.cfg.Now
 	s.box.interrupted = s.interrupted
 	s.box.dead = func(c *call) {
@@ -85,7 +85,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	}
 	s.turnArg = kind.NewTurn(kind.Shard{
 		Now: s.now, Seen: s.clock.seen, Next: s.numbers.next, Log: rt.log,
-		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.fanout,
+		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.mail.fanout,
 		KindName: rt.currentName,
 		Wake:     func(waiter string) { s.woken = append(s.woken, waiter) },
 	})

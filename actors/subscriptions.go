@@ -101,7 +101,7 @@ func (sb *subscriptions) wake(g *grain, feed string) {
 // newMessage returns a message that the runtime sends on behalf of a grain.
 func (sb *subscriptions) newMessage(from, to keyID, method string, request []byte) *message {
 	s := sb.shard
-	msg := s.rt.messagePool.get()
+	msg := s.rt.pools.messages.get()
 	msg.Kind, msg.Key, msg.Method, msg.Request = to.kind, to.key, method, request
 	msg.FromKind, msg.FromKey, msg.OriginShard, msg.OriginNumber, msg.SentAtMs = from.kind, from.key, s.id, s.numbers.next(), s.now()
 	msg.bytes = msg.measure()
@@ -153,7 +153,7 @@ func (sb *subscriptions) resumePublishers() {
 }
 
 func (sb *subscriptions) pollLocalQueues() {
-	if s := sb.shard; s.rt.localDelivery && !sb.polling {
+	if s := sb.shard; s.rt.mail.local && !sb.polling {
 		sb.polling = true
 		s.activation.postAfter(localPoll, func() { sb.polling = false })
 	}

@@ -144,7 +144,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 			grains[i] = s.residents.findWithInbox(index, key)
 		}
 		for n := range e.Len(i) {
-			msg := s.rt.messagePool.get()
+			msg := s.rt.pools.messages.get()
 			e.Unpack(&msg.MessageRecord, i, n)
 			msg.bytes, msg.chain, msg.NextAtMs = msg.measure(), envelope.chain, max(s.now(), 1)
 			switch {
@@ -221,8 +221,8 @@ func (sb *subscriptions) run(index int, g *grain, n int, by *call) {
 		if msg == nil || !msg.ofFeed() || !s.mail.take(g, ib, msg, by) {
 			return
 		}
-		if !s.rt.localDelivery && msg.gone { // with local delivery, take has recycled the message
-			s.rt.messagePool.put(msg)
+		if !s.rt.mail.local && msg.gone { // with local delivery, take has recycled the message
+			s.rt.pools.messages.put(msg)
 		}
 	}
 }

@@ -155,7 +155,7 @@ func (ts *tasks) reset() {
 // interrupt drops an attempt whose task will run again.
 func (ts *tasks) interrupt(a *attempt) {
 	cause := errTaskMoving
-	if rt := ts.shard.rt; rt.stopsTasks() || rt.taskSlots.stopBy.Load() != nil {
+	if rt := ts.shard.rt; rt.stopsTasks() || rt.life.tasksEnd.Load() != nil {
 		cause = errTaskStopping
 	}
 	a.context.endWith(cause)
@@ -250,7 +250,7 @@ func (ts *tasks) stop() {
 // stopsTasks reports whether the node has begun to stop. No attempt starts from then on, and a
 // failed attempt does not count, because the shutdown may have caused the failure.
 func (r *Runtime) stopsTasks() bool {
-	return r.finishing.Load() || r.noWaits.Load() || r.stopping.Load()
+	return r.life.finishing.Load() || r.life.noWaits.Load() || r.life.stopping.Load()
 }
 
 // mayStart reports whether an attempt may start now.
@@ -317,7 +317,7 @@ func (ts *tasks) checkDeadline(a *attempt, now int64) {
 
 // busy reports whether Settle must wait for the tasks.
 func (ts *tasks) busy() bool {
-	if ts.queue.reading || ts.queue.waiting && ts.shard.rt.taskSlots.handing() {
+	if ts.queue.reading || ts.queue.waiting && ts.shard.rt.taskSlots.Handing() {
 		return true
 	}
 	now := time.Since(clockOrigin)

@@ -105,7 +105,7 @@ func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
 // queueTurn queues a call that gives the attempt a turn at its grain.
 func (ts *tasks) queueTurn(a *attempt) {
 	s := ts.shard
-	c := s.rt.calls.get()
+	c := s.rt.pools.calls.get()
 	c.task, c.admitted, c.attempt, c.done = taskAttempt, true, a, a
 	c.kindIndex, c.key = a.kindIndex, a.run.Key
 	s.box.ready.push(c)
@@ -180,7 +180,7 @@ func (ts *tasks) launch(a *attempt) {
 	s.counts.attempts.Add(1)
 	s.locals.begin(&a.run.Locals, a.grain)
 	s.meter.traceAttempt(a)
-	s.rt.taskSlots.start(a)
+	s.rt.taskSlots.Start(a.work)
 }
 
 // work runs the task's function, and passes the result to the shard.
@@ -201,7 +201,7 @@ func (a *attempt) work() {
 		a.context.end()
 		a.run.Locals.End()
 		a.releaseSlot()
-		a.activation.owner.rt.taskSlots.leave()
+		a.activation.owner.rt.taskSlots.Leave()
 		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
 	}()
 	reply, err = a.task.Run(&a.context, &a.run)
@@ -246,7 +246,7 @@ func (ts *tasks) report(a *attempt) {
 func (a *attempt) releaseSlot() bool {
 	had := a.hasSlot.Swap(false)
 	if had {
-		a.activation.owner.rt.taskSlots.release()
+		a.activation.owner.rt.taskSlots.Release()
 	}
 	return had
 }
@@ -259,7 +259,7 @@ func (a *attempt) abandon() {
 		return
 	}
 	a.context.span.End(errAbandoned) // the function may never return, and a second End has no effect
-	if !s.rt.stopping.Load() {
+	if !s.rt.life.stopping.Load() {
 		s.counts.abandoned.Add(1)
 		s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
 	}

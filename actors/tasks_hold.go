@@ -3,6 +3,7 @@ package actors
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"time"
 )
 
@@ -33,7 +34,7 @@ func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
 	}
 	ts, now := &r.shards[shard].published.Load().tasks, time.Now()
 	h := &taskHold{deadline: now.Add(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace)), renewed: now}
-	if deadline := r.taskSlots.stopBy.Load(); deadline != nil {
+	if deadline := r.life.tasksEnd.Load(); deadline != nil {
 		h.deadline = *deadline
 	} else if last := ts.hold.Load(); last != nil {
 		h.deadline = last.deadline
@@ -63,25 +64,27 @@ func (ts *tasks) holdLapsed() bool {
 
 // EndTasksBy announces that the node is stopping, and sets the time until which [Runtime.HoldTasks]
 // waits for attempts.
-func (r *Runtime) EndTasksBy(deadline time.Time) { r.taskSlots.stopBy.Store(&deadline) }
+func (r *Runtime) EndTasksBy(deadline time.Time) { r.life.tasksEnd.Store(&deadline) }
 
 // FinishTasks holds the tasks of all shards until the shards are ready to be given up, or until ctx is
 // done.
 func (r *Runtime) FinishTasks(ctx context.Context) {
-	poll := time.NewTicker(finishPoll)
-	defer poll.Stop()
 	for {
 		ready := true
 		for _, s := range r.shards {
 			ready = r.HoldTasks(s.id) && ready
 		}
-		if ready {
+		if ready || !pause(ctx, finishPoll, nil) {
 			return
 		}
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
-			return
-		}
+	}
+}
+
+// awaitAttempts gives the functions of canceled attempts time to return when the node stops.
+func (r *Runtime) awaitAttempts(ctx context.Context) {
+	ctx, cancel := withGrace(ctx, stopGrace)
+	defer cancel()
+	if running := r.taskSlots.Wait(ctx); running > 0 {
+		r.log.WarnContext(ctx, "tasks ignored the node's shutdown; their results will be dropped", slog.Int("tasks", running))
 	}
 }

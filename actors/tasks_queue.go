@@ -42,7 +42,7 @@ func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
 // free and no earlier task of the shard is known to be waiting.
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
-	if len(ts.queue.page) > 0 || !ts.mayStart() || !s.rt.taskSlots.take(nil) {
+	if len(ts.queue.page) > 0 || !ts.mayStart() || !s.rt.taskSlots.Take(nil) {
 		return
 	}
 	a := ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
@@ -86,7 +86,7 @@ func (ts *tasks) advance() {
 		return
 	}
 	for !q.waiting && ts.skipToWaiting() {
-		if q.waiting = !s.rt.taskSlots.take(s.activation); !q.waiting {
+		if q.waiting = !s.rt.taskSlots.Take(s.activation.grantSlot); !q.waiting {
 			ts.startNext()
 		}
 	}
@@ -95,13 +95,19 @@ func (ts *tasks) advance() {
 	}
 }
 
-// granted receives the slot that the shard has asked for.
-func (ts *tasks) granted() {
-	if ts.queue.waiting = false; ts.mayStart() && ts.skipToWaiting() {
-		ts.startNext()
-	} else {
-		ts.shard.rt.taskSlots.release()
-	}
+// grantSlot delivers the slot that the activation has asked for. activation.post would lose the slot
+// if the activation had ended.
+func (a *activation) grantSlot() {
+	s, ts := a.owner, &a.tasks
+	s.box.post(func() {
+		s.rt.taskSlots.Arrived()
+		ts.queue.waiting = false
+		if s.activation == a && ts.mayStart() && ts.skipToWaiting() {
+			ts.startNext()
+		} else {
+			s.rt.taskSlots.Release()
+		}
+	})
 }
 
 // skipToWaiting drops the first entries of the page if their tasks already have an attempt, or

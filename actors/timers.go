@@ -248,7 +248,7 @@ func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 		s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
 		return
 	}
-	c := s.rt.calls.get()
+	c := s.rt.pools.calls.get()
 	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
 	c.task, c.admitted = taskDue, true
 	c.kindIndex, c.key, c.due, c.dueClass = kindIndex, t.Key, t.Due, t.Class

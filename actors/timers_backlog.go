@@ -17,7 +17,7 @@ import (
 // None of these delays should starve the other shards' timers.
 const pageTimeout = 20 * time.Millisecond
 
-// backlog is a shard's entry in the queue Runtime.behind. The entry outlives activations, because
+// backlog is a shard's entry in the queue Runtime.sweeper.behind. The entry outlives activations, because
 // that queue has room for only one entry per shard.
 type backlog struct {
 	queued bool
@@ -33,7 +33,7 @@ func (r *Runtime) catchUp(ctx context.Context) {
 	for {
 		var s *shard
 		select {
-		case s = <-r.behind:
+		case s = <-r.sweeper.behind:
 		case <-ctx.Done():
 			return
 		}
@@ -69,7 +69,7 @@ func (ts *timers) fallBehind() {
 	s := ts.shard
 	if ts.cursor != nil && !s.backlog.queued && !ts.inProgress && !s.ownership.stopping() {
 		s.backlog.queued = true
-		s.rt.behind <- s
+		s.rt.sweeper.behind <- s
 	}
 }
 

@@ -64,7 +64,7 @@ func (s *shard) turn(g *grain, c *call) {
 	}
 	c.wrote = changed || identified || len(s.turnArg.Sent) > 0 || s.collections.written(g)
 	behind := s.finishTurn(g, changed, before)
-	if behind != nil && c.plain && !c.admitted && s.rt.dispatcher.hold(behind, c) {
+	if behind != nil && c.plain && !c.admitted && s.rt.mail.dispatcher.hold(behind, c) {
 		return // a sender that has waited for nothing else waits for its receivers
 	}
 	s.gate.answer(g, flags, c, err)

@@ -139,7 +139,7 @@ func (wt *waits) parkedTurn(g *grain, c *call, name string, before int, changed,
 func (wt *waits) parkRefusal(resumed bool) error {
 	s := wt.shard
 	switch {
-	case s.ownership.stopping(), s.rt.noWaits.Load():
+	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		return errStopping
 	case !resumed && s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
 		s.counts.overloaded.Add(1)

@@ -178,7 +178,7 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	c.plain, c.wrote, c.slow = false, false, r
 	s.meter.handOver(r)
 	if g.extra == nil {
-		g.extra, _ = s.rt.extras.Get().(*extra)
+		g.extra, _ = s.rt.pools.extras.Get().(*extra)
 	}
 	if r.entries = s.collections.fork(&r.slowContext, g, c.readOnly); r.entries != nil {
 		r.inner.Entries = r.entries
@@ -377,7 +377,7 @@ func (wt *waits) resumeBusy(g *grain) {
 	}
 	if g.tidy(); g.extra == nil {
 		*x = extra{}
-		s.rt.extras.Put(x)
+		s.rt.pools.extras.Put(x)
 	}
 }
 
@@ -390,7 +390,7 @@ func (wt *waits) awaitSlow(g *grain, c *call) {
 		return
 	}
 	switch {
-	case s.ownership.stopping(), s.rt.noWaits.Load():
+	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		c.complete(errStopping)
 	case l.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
 		s.counts.overloaded.Add(1)

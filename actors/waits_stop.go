@@ -18,7 +18,7 @@ const stopGrace = time.Second
 // next start. A member of a cluster passes false, because handlers that start later can run again
 // on the next owner.
 func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
-	r.finishing.Store(refuse)
+	r.life.finishing.Store(refuse)
 	finished := make([]chan struct{}, len(r.shards))
 	for i, s := range r.shards {
 		finished[i] = make(chan struct{})
@@ -31,9 +31,7 @@ func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
 		})
 	}
 	for _, done := range finished {
-		select {
-		case <-done:
-		case <-ctx.Done():
+		if !receive(ctx, done) {
 			return
 		}
 	}
@@ -50,7 +48,7 @@ func (all *slowCalls) await(n int) {
 // rerun is an ordinary handler, so a rerun may start for as long as the shard runs turns.
 func (wt *waits) stopsSlow(c *call, rerun bool) bool {
 	s := wt.shard
-	return s.ownership.stopping() || !rerun && (s.rt.noWaits.Load() || s.rt.finishing.Load() && len(c.callers()) == 0)
+	return s.ownership.stopping() || !rerun && (s.rt.life.noWaits.Load() || s.rt.life.finishing.Load() && len(c.callers()) == 0)
 }
 
 // endSlow cancels the contexts of all slow handlers, and fails the calls that are queued behind

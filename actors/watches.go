@@ -147,7 +147,7 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	}
 	index := r.kindOf(kind)
 	switch {
-	case r.stopping.Load():
+	case r.life.stopping.Load():
 		return nil, errStopping
 	case index < 0:
 		return nil, r.unknownKind(kind)
@@ -157,7 +157,7 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	}
 	s := r.shards[shard]
 	w := &watcher{shard: s, started: make(chan error, 1)}
-	c := r.calls.get()
+	c := r.pools.calls.get()
 	c.task, c.kindIndex, c.key, c.method = taskWatch, index, key, "Watch"
 	s.submit(c, w)
 	return w, nil

@@ -1,4 +1,4 @@
-package actors
+package meter
 
 import (
 	"fmt"
@@ -14,28 +14,28 @@ import (
 // This file reports the measurements of handlers, as metrics and as part of the node's activity. A
 // series is omitted until it has had a run.
 
-// writeMetrics writes the metrics in the Prometheus text format. The metrics library has no histogram
+// WriteMetrics writes the metrics in the Prometheus text format. The metrics library has no histogram
 // that accepts weighted samples. Declared names need no escaping.
-func (ms *methods) writeMetrics(w io.Writer, shards []*shard) {
-	now := ms.snapshot(shards, 0)
-	each := func(write func(of *series, labels string)) {
+func (ms *Methods) WriteMetrics(w io.Writer) {
+	now := ms.snapshot(0)
+	each := func(write func(of *Series, labels string)) {
 		for i := range ms.series {
 			if of := &ms.series[i]; now.runs(of) != [outcomes]uint64{} {
 				write(of, fmt.Sprintf("kind=%q,method=%q", of.kind, of.method))
 			}
 		}
 	}
-	each(func(of *series, labels string) {
+	each(func(of *Series, labels string) {
 		for outcome, n := range now.runs(of) {
-			fmt.Fprintf(w, "quern_method_runs_total{%s,source=%q,outcome=%q} %d\n", labels, of.source, outcomeNames[outcome], n)
+			fmt.Fprintf(w, "quern_method_runs_total{%s,source=%q,outcome=%q} %d\n", labels, of.Source, outcomeNames[outcome], n)
 		}
 	})
-	each(func(of *series, labels string) {
-		labels += fmt.Sprintf(`,source=%q,slow="%t"`, of.source, of.slow)
+	each(func(of *Series, labels string) {
+		labels += fmt.Sprintf(`,source=%q,slow="%t"`, of.Source, of.Slow)
 		now.times[of.index].handler.write(w, "quern_method_handler_seconds", labels)
 	})
-	each(func(of *series, labels string) {
-		if of.source == sourceCall {
+	each(func(of *Series, labels string) {
+		if of.Source == SourceCall {
 			now.times[of.index].reply.write(w, "quern_method_reply_seconds", labels)
 		}
 	})
@@ -80,12 +80,12 @@ func (s *snapshot) states(k measuredKind) (written, bytes uint64) {
 	return written, s.counts[k.firstSize+sizeBuckets]
 }
 
-// activity returns the recent figures of each series.
-func (ms *methods) activity(shards []*shard) (all []*quernv1.MethodActivity) {
+// Activity returns the recent figures of each series.
+func (ms *Methods) Activity(at time.Duration) (all []*quernv1.MethodActivity) {
 	ms.mu.Lock()
 	then := ms.older
 	ms.mu.Unlock()
-	now := ms.snapshot(shards, time.Since(clockOrigin))
+	now := ms.snapshot(at)
 	seconds := max(1, (now.at - then.at).Seconds())
 	for _, k := range ms.kinds {
 		written, bytes := now.states(k)
@@ -99,9 +99,9 @@ func (ms *methods) activity(shards []*shard) (all []*quernv1.MethodActivity) {
 			}
 			rate := func(outcome int) float64 { return float64(runs[outcome]-before[outcome]) / seconds }
 			all = append(all, &quernv1.MethodActivity{
-				Kind: of.kind, Method: of.method, Source: of.source, Slow: of.slow, StateBytes: stateBytes,
-				Runs: runs[outcomeOK] + runs[outcomeRefused] + runs[outcomeFailed], Refused: runs[outcomeRefused], Failed: runs[outcomeFailed],
-				Rate: rate(outcomeOK) + rate(outcomeRefused) + rate(outcomeFailed), RefusedRate: rate(outcomeRefused), FailedRate: rate(outcomeFailed),
+				Kind: of.kind, Method: of.method, Source: of.Source, Slow: of.Slow, StateBytes: stateBytes,
+				Runs: runs[OutcomeOK] + runs[OutcomeRefused] + runs[OutcomeFailed], Refused: runs[OutcomeRefused], Failed: runs[OutcomeFailed],
+				Rate: rate(OutcomeOK) + rate(OutcomeRefused) + rate(OutcomeFailed), RefusedRate: rate(OutcomeRefused), FailedRate: rate(OutcomeFailed),
 				Handler: now.times[i].handler.since(&then.times[i].handler), Reply: now.times[i].reply.since(&then.times[i].reply),
 			})
 		}
@@ -122,5 +122,5 @@ func (d *durations) since(earlier *durations) *quernv1.Latency {
 	if len(counts) == 0 {
 		return nil
 	}
-	return &quernv1.Latency{Median: Quantile(counts, 0.5), Slowest: Quantile(counts, 0.99), Mean: (d.seconds - earlier.seconds) / total, Counts: counts}
+	return &quernv1.Latency{Median: stats.Quantile(counts, 0.5), Slowest: stats.Quantile(counts, 0.99), Mean: (d.seconds - earlier.seconds) / total, Counts: counts}
 }

@@ -1,4 +1,4 @@
-package actors
+package filter
 
 import (
 	"strconv"
@@ -11,22 +11,22 @@ func TestKeyFilter(t *testing.T) {
 	t.Parallel()
 	const keys = 200_000
 	for _, tt := range []struct{ limit, wantBytes, wantWrong int }{
-		{defaultFilterBytes, 6 * keys, keys / 100},
+		{64 << 20, 6 * keys, keys / 100},
 		{4096, 4096, keys},
 	} {
-		f, wrong := newKeyFilter(0, tt.limit), 0
+		f, wrong := New(0, tt.limit), 0
 		for i := range keys {
-			f.add(hashID(strconv.Itoa(i)))
+			f.Add(strconv.Itoa(i))
 		}
 		for i := range keys {
-			if !f.mayContain(hashID(strconv.Itoa(i))) {
+			if !f.MayContain(strconv.Itoa(i)) {
 				t.Fatalf("limit %d: key %d is missing", tt.limit, i)
 			}
-			if f.mayContain(hashID(strconv.Itoa(keys + i))) {
+			if f.MayContain(strconv.Itoa(keys + i)) {
 				wrong++
 			}
 		}
-		if bytes := f.bytes(); bytes > tt.wantBytes || wrong > tt.wantWrong {
+		if bytes := f.Bytes(); bytes > tt.wantBytes || wrong > tt.wantWrong {
 			t.Errorf("limit %d: %d bytes and %d wrong answers, want at most %d and %d", tt.limit, bytes, wrong, tt.wantBytes, tt.wantWrong)
 		}
 	}

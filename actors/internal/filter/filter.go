@@ -1,38 +1,38 @@
-package actors
+// Package filter proves that most new idempotency keys are new, without a read of the store.
+// The package is part of Quern's engine; programs do not import it.
+package filter
 
 import "github.com/cespare/xxhash/v2"
 
-// keyFilter is an approximate set of idempotency keys. It can have false positives, but no false
+// Filter is an approximate set of idempotency keys. It can have false positives, but no false
 // negatives. It consists of layers, each of which is a split block Bloom filter (Putze, Sanders
 // and Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). When the last layer is
 // full, a larger one is added, so the number of keys need not be known in advance.
 //
 // Each full layer has a false positive rate of about 0.04%. A filter that has reached maxBytes
 // keeps filling its last layer, so its false positive rate keeps rising.
-type keyFilter struct {
-	layers   [][]filterBlock
+type Filter struct {
+	layers   [][]block
 	blocks   int // in all layers
 	room     int // how many more keys fit in the last layer
 	maxBytes int
 }
 
-// filterBlock is one block of a layer. Each key in the block sets one bit in each of the block's
+// block is one block of a layer. Each key in the block sets one bit in each of the block's
 // words.
-type filterBlock [8]uint32
+type block [8]uint32
 
 const (
-	filterBlockBytes = 32
-	keysPerBlock     = 12
+	blockBytes   = 32
+	keysPerBlock = 12
 	// A filter grows by a factor of four until it has smallFilter blocks, which keeps the number
 	// of layers small. After that it grows by a factor of two, which wastes less memory.
 	smallFilter = 2048
 )
 
-func hashID(id string) uint64 { return xxhash.Sum64String(id) }
-
-// newKeyFilter returns an empty filter whose first layer has room for the expected number of keys.
-func newKeyFilter(expected, maxBytes int) *keyFilter {
-	f := &keyFilter{maxBytes: max(maxBytes, filterBlockBytes)}
+// New returns an empty filter whose first layer has room for the expected number of keys.
+func New(expected, maxBytes int) *Filter {
+	f := &Filter{maxBytes: max(maxBytes, blockBytes)}
 	f.grow(1 + expected/keysPerBlock)
 	return f
 }
@@ -40,25 +40,27 @@ func newKeyFilter(expected, maxBytes int) *keyFilter {
 // grow adds a layer of n blocks, or fewer if maxBytes requires it. It does nothing if the new
 // layer would be smaller than the previous one, because a small layer would soon fill up and
 // report every key as present.
-func (f *keyFilter) grow(n int) {
-	n = min(n, f.maxBytes/filterBlockBytes-f.blocks)
+func (f *Filter) grow(n int) {
+	n = min(n, f.maxBytes/blockBytes-f.blocks)
 	if last := len(f.layers) - 1; last >= 0 && n < len(f.layers[last]) {
 		return
 	}
-	f.layers = append(f.layers, make([]filterBlock, n))
+	f.layers = append(f.layers, make([]block, n))
 	f.blocks += n
 	f.room = n * keysPerBlock
 }
 
-// bytes returns the size of the filter, which may be nil.
-func (f *keyFilter) bytes() int {
+// Bytes returns the size of the filter, which may be nil.
+func (f *Filter) Bytes() int {
 	if f == nil {
 		return 0
 	}
-	return f.blocks * filterBlockBytes
+	return f.blocks * blockBytes
 }
 
-func (f *keyFilter) add(hash uint64) {
+// Add adds a key.
+func (f *Filter) Add(key string) {
+	hash := xxhash.Sum64String(key)
 	switch {
 	case f.room > 0:
 	case f.blocks < smallFilter:
@@ -73,7 +75,9 @@ func (f *keyFilter) add(hash uint64) {
 	}
 }
 
-func (f *keyFilter) mayContain(hash uint64) bool {
+// MayContain returns false only if the key was never added.
+func (f *Filter) MayContain(key string) bool {
+	hash := xxhash.Sum64String(key)
 	mask := maskOf(hash)
 	for _, layer := range f.layers {
 		b, missing := blockOf(layer, hash), uint32(0)
@@ -88,12 +92,12 @@ func (f *keyFilter) mayContain(hash uint64) bool {
 }
 
 // blockOf uses the upper half of the hash to select a block.
-func blockOf(layer []filterBlock, hash uint64) *filterBlock {
+func blockOf(layer []block, hash uint64) *block {
 	return &layer[(hash>>32)*uint64(len(layer))>>32]
 }
 
 // maskOf uses the lower 40 bits of the hash to select one bit in each word.
-func maskOf(hash uint64) (mask filterBlock) {
+func maskOf(hash uint64) (mask block) {
 	for i := range mask {
 		mask[i] = 1 << (hash >> (5 * i) & 31)
 	}
