@@ -34,6 +34,11 @@ type activation struct {
 	owner *shard
 }
 
+// part is embedded in the parts that use their shard.
+type part struct{ shard *shard }
+
+func (p *part) init(s *shard) { p.shard = s }
+
 // replaceActivation gives the shard a new, empty activation.
 func (s *shard) replaceActivation() {
 	a := &activation{owner: s}

@@ -31,9 +31,8 @@ func (r *Runtime) SubmitBundle(shard uint32, b *Bundle) {
 	if calls.n == 0 || s.box.submitAll(calls) {
 		return
 	}
-	s.counts.overloaded.Add(uint64(calls.n))
 	for c := calls.pop(); c != nil; c = calls.pop() {
-		c.complete(errShardFull)
+		s.refuse(c, errShardFull)
 	}
 }
 

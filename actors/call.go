@@ -46,6 +46,21 @@ type call struct {
 	pool  *callPool
 	sample
 
+	common
+	rare
+	timed       []timedReply // the timed runs of handlers that wait for this reply
+	parkingSlot parking      // backing storage for parking
+	pins        []*grain     // grains that are kept resident while the call waits
+	// results are the entries of the idempotency keys that the call has looked up.
+	results []*dedupEntry
+	// parts are the parts of batches that the call stands for. Until its turn, such a call has one
+	// part. At the gate, further parts may join it. The field runner is set during the turn.
+	parts  []*commandPart
+	runner *commandRunner
+}
+
+// common holds the fields that most calls use. The struct is cleared as a whole.
+type common struct {
 	// plain is set if the operation uses none of the fields of the struct rare, and calls of the
 	// operation's kind never wait for a wake-up. See [shard.fastPath].
 	plain bool
@@ -71,17 +86,6 @@ type call struct {
 	info           *callinfo.Info // the caller and the metadata; may be nil
 	err            error
 	epoch          uint64 // the epoch of the call's turn; 0 if the call had no turn
-
-	rare
-	timed       []timedReply // the timed runs of handlers that wait for this reply
-	parkingSlot parking      // backing storage for parking
-	pins        []*grain     // grains that are kept resident while the call waits
-	// results are the entries of the idempotency keys that the call has looked up.
-	results []*dedupEntry
-	// parts are the parts of batches that the call stands for. Until its turn, such a call has one
-	// part. At the gate, further parts may join it. The field runner is set during the turn.
-	parts  []*commandPart
-	runner *commandRunner
 }
 
 // rare holds the fields that few calls use. The struct is cleared as a whole.
@@ -159,10 +163,8 @@ func (c *call) recycle() {
 		clear(c.parts)
 		c.parts, c.runner = c.parts[:0], nil
 	}
-	c.hosts, c.began = false, 0
-	c.plain, c.userCode, c.task, c.admitted, c.wrote, c.finished, c.numbered, c.reruns = false, false, taskOperation, false, false, false, false, 0
-	c.next, c.done, c.kindIndex, c.grain, c.event, c.deadline = nil, nil, 0, nil, nil, 0
-	c.key, c.method, c.command, c.reply, c.info, c.err, c.epoch = "", "", nil, nil, nil, nil, 0
+	c.common = common{}
+	c.next, c.began = nil, 0
 	c.pool.free.Put(c)
 }
 

@@ -12,7 +12,7 @@ import (
 // entries. Each collection is described by a head, which is loaded, evicted and rolled back with
 // its grain.
 type collections struct {
-	shard   *shard
+	part
 	entries *entries.Shard
 	// The field "own" is the Tx that is reused by all turns that run on the shard. The field
 	// "current" is the Tx of the running turn. It is set only for grains that can have collections,
@@ -182,7 +182,7 @@ func (cs *collections) rollback() {
 // memory.
 func (cs *collections) reset() {
 	cs.dropUploads()
-	for g := range cs.shard.residents.all() {
+	for g := range cs.shard.residents.all {
 		g.collections().Close()
 	}
 }

@@ -187,8 +187,7 @@ func (p *commandPart) enqueue() {
 	c.deadline = b.deadline
 	c.userCode = slices.ContainsFunc(p.places(), func(place uint32) bool { return runsUserCode(b.list[place].Method) })
 	if !s.box.submit(c) {
-		s.counts.overloaded.Add(1)
-		c.complete(errShardFull)
+		s.refuse(c, errShardFull)
 	}
 }
 

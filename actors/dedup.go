@@ -17,15 +17,13 @@ import (
 // is a record, which is committed and rolled back with its grain. The package comment describes the
 // design.
 type dedup struct {
-	shard *shard
+	part
 	// committing holds the entries whose records are in the commit in flight.
 	committing []*dedupEntry
 	pages      pageQueue
 	// unlimited is set once the cluster has allowed featureManyResults.
 	unlimited bool
 }
-
-func (d *dedup) init(s *shard) { d.shard = s }
 
 // dedupTable is what a resident grain knows about its kept results. The table is discarded with the
 // grain, so it never outlives a rollback or an activation.
@@ -173,8 +171,7 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 		if err = d.makeRoom(t); err == nil {
 			return false
 		}
-		s.counts.overloaded.Add(1)
-		c.complete(err)
+		s.refuse(c, err)
 	}
 	return true
 }

@@ -83,8 +83,8 @@
 // # Adding state to a shard
 //
 // Add a field to the part that the state belongs to, in the file named after that part. If no part
-// fits, declare a new type in a new file named after that type. Add the type to the struct
-// activation, and call the type's init method from replaceActivation (both in activation.go). State
+// fits, declare a new type in a new file named after that type. Embed part, add the type to
+// the struct activation, and call the type's init method from replaceActivation (both in activation.go). State
 // that must survive the end of an activation is rare, and goes into the struct lasting (shard.go)
 // instead. The architecture test finds the parts in these two structs by itself.
 //

@@ -68,7 +68,7 @@ func (r *Runtime) ResultsInMemory(shard uint32) int {
 	s := r.shards[shard]
 	s.box.post(func() {
 		n := 0
-		for g := range s.residents.all() {
+		for g := range s.residents.all {
 			if t := g.dedup(); t != nil {
 				n += len(t.entries)
 			}

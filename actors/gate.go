@@ -13,7 +13,7 @@ import (
 // reply until the state that the reply reveals is durable. A changed grain is "dirty" until the
 // next commit starts, and then "committing" until the store returns its verdict.
 type gate struct {
-	shard *shard
+	part
 	// weight estimates the size of the next commit, in bytes.
 	weight int
 	// inFlight is set while the shard waits for the store to finish a commit or to raise the

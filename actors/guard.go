@@ -34,9 +34,7 @@ const (
 
 // guards is the part that checks fencing tokens. The tokens themselves are in the guardTable
 // of each grain, and are committed and rolled back with that grain.
-type guards struct{ shard *shard }
-
-func (gs *guards) init(s *shard) { gs.shard = s }
+type guards struct{ part }
 
 // guardTable holds the highest fencing tokens that one grain has seen.
 type guardTable struct {
@@ -67,12 +65,7 @@ func (g *grain) guards() *guardTable {
 
 // find returns the index of a lock's mark, or -1 if there is none.
 func (t *guardTable) find(lock string) int {
-	for i := range t.marks {
-		if t.marks[i].Lock == lock {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(t.marks, func(m record.Mark) bool { return m.Lock == lock })
 }
 
 // oldest returns the index of the least recently used mark.
@@ -152,15 +145,6 @@ func (*guards) encode(f *pendingCommit, g *grain, t *guardTable) {
 	t.changed = false
 }
 
-// decodeGuards decodes a grain's guard record. A missing record yields an empty table.
-func decodeGuards(b []byte) (*guardTable, error) {
-	marks, err := record.DecodeMarks(b)
-	if err != nil {
-		return nil, err
-	}
-	return &guardTable{marks: marks}, nil
-}
-
 // importMarks merges imported marks into a grain's table, keeping the highest token of each lock.
 func (gs *guards) importMarks(g *grain, imported []*storev1.GuardMark) {
 	s := gs.shard
@@ -191,17 +175,17 @@ func (gs *guards) importMarks(g *grain, imported []*storev1.GuardMark) {
 	s.gate.markDirty(g)
 }
 
-func (gs *guards) install(g *grain, record []byte) error {
+func (gs *guards) install(g *grain, stored []byte) error {
 	x := g.extras()
 	x.loadGuards = false
 	if x.guards != nil {
 		return nil
 	}
-	t, err := decodeGuards(record)
+	marks, err := record.DecodeMarks(stored)
 	if err != nil {
 		return undecodable(g, err)
 	}
-	x.guards = t
-	gs.shard.residents.charge(len(t.marks))
+	x.guards = &guardTable{marks: marks}
+	gs.shard.residents.charge(len(marks))
 	return nil
 }

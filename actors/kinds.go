@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -142,10 +143,7 @@ func (r *Runtime) unknownKind(name string) error {
 	if names == nil {
 		names = []string{"only the built-in kinds"}
 	}
-	node := r.cfg.Node
-	if node == "" {
-		node = "this node"
-	}
+	node := cmp.Or(r.cfg.Node, "this node")
 	return failure.New(failure.UnknownKind, "%s does not serve kind %s (it serves %s); add the kind to Config.Kinds", node, name, strings.Join(names, ", "))
 }
 

@@ -42,7 +42,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	if err := s.gate.encode(f); err != nil {
 		return err
 	}
-	if err := s.sessions.encode(f); err != nil {
+	if err := s.gate.encodeDirty(f, true); err != nil {
 		return err
 	}
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
@@ -112,7 +112,7 @@ func (s *shard) rollback(err error) {
 	s.gate.rollback(err)
 	s.dedup.rollback()
 	s.collections.rollback()
-	s.watches.rollback()
+	s.watches.dropEvents()
 	s.outbox.rollback()
 	s.mail.rollback()
 	s.tasks.rollback()

@@ -39,8 +39,8 @@ const (
 // mail is the part that sends messages and delivers them to grains. Waiting messages are kept in
 // the inbox of each grain, and are committed and rolled back with that grain.
 type mail struct {
-	shard *shard
-	pace  mailPace
+	part
+	pace mailPace
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
@@ -77,8 +77,6 @@ type sharedMail struct {
 	notices      notices
 	dispatcher   dispatcher
 }
-
-func (ml *mail) init(s *shard) { ml.shard = s }
 
 // start is called when the shard begins to serve.
 func (ml *mail) start() {

@@ -30,8 +30,6 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 	}
 	moves.reading[t] = true
 	s.activation.readStore(func(ctx context.Context) func() {
-		ctx, cancel := context.WithTimeout(ctx, readTimeout)
-		defer cancel()
 		messages, broken, err := s.rt.scanInbox(ctx, s.id, t.Kind, t.Key)
 		return func() {
 			delete(moves.reading, t)

@@ -49,7 +49,7 @@ type Carrier interface {
 // outbox is the part that holds a shard's messages to other shards. It also records which messages
 // the shard has accepted from other shards.
 type outbox struct {
-	shard         *shard
+	part
 	read, reading bool
 	queues        map[uint32]*outQueue
 	ready         []*outQueue // queues that may have messages to send
@@ -428,7 +428,7 @@ func (o *outbox) receiveTurn(c *call) {
 		return
 	}
 	if s.residents.overfull() {
-		s.residents.refuseMemoryFull(c)
+		s.refuse(c, errMemoryFull)
 		return
 	}
 	if s.subscriptions.awaitSubscribers(c) {
@@ -458,7 +458,7 @@ func (o *outbox) receive(d *delivery, c *call) grainFlags {
 			continue
 		}
 		t.highest = msg.number
-		if !t.is(dirty) { // mark the accepted number as dirty before the delivery, because the handler may never return
+		if t.flags&dirty == 0 { // mark the accepted number as dirty before the delivery, because the handler may never return
 			t.flags |= dirty
 			o.takenDirty = append(o.takenDirty, t)
 		}
@@ -466,5 +466,3 @@ func (o *outbox) receive(d *delivery, c *call) grainFlags {
 	}
 	return t.flags
 }
-
-func (t *taken) is(f grainFlags) bool { return t.flags&f != 0 }

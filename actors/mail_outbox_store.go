@@ -43,12 +43,10 @@ type storedOutbox struct {
 }
 
 func (r *Runtime) scanOutbox(ctx context.Context, shard uint32) (found storedOutbox, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
 	found.taken = make(map[uint32]*taken)
 	var broken error
 	// The three tables are adjacent, so a single scan reads all three.
-	err = r.store.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
+	err = r.scanRecords(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
 		to, number, outgoing := record.ParseOutboxKey(key)
 		from, highest, accepted := record.ParseTaken(key, value)
 		switch {

@@ -108,9 +108,7 @@ func (ml *mail) encode(f *pendingCommit) error {
 
 // addTimer adds to the commit a timer for an inbox, which may have other timers.
 func (ml *mail) addTimer(f *pendingCommit, id keyID, due int64) {
-	start := len(f.arena)
-	f.arena = record.AppendTimerKey(f.arena, due, record.TableMail, id.kind, id.key)
-	f.add(start, len(f.arena), false)
+	f.addTimer(id, record.TableMail, due, false)
 	ml.shard.timers.add(due)
 }
 
@@ -218,12 +216,18 @@ func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err e
 	var broken error
 	at := w.grain.address()
 	w.messages, broken, err = r.scanInbox(ctx, shard, at.kind, at.key)
-	return tableError(w.grain, err, broken)
+	if err != nil {
+		return unreadable(err)
+	}
+	if broken != nil {
+		return undecodable(w.grain, broken)
+	}
+	return nil
 }
 
 func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string) (messages []*message, broken, err error) {
 	prefix := record.AppendMailPrefix(nil, kind, key)
-	err = r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
+	err = r.scanRecords(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		if len(key) != len(prefix)+8 {
 			broken = record.ErrKey
 			return false

@@ -112,10 +112,8 @@ func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error
 // the next page, or nil after the last page. It skips corrupt records, which are reported when
 // their grain is loaded.
 func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, visit func(keyID, *message)) (next []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
 	records, size := 0, 0
-	err = r.store.Scan(ctx, shard, from, []byte{record.TableMail + 1}, func(key, value []byte) bool {
+	err = r.scanRecords(ctx, shard, from, []byte{record.TableMail + 1}, func(key, value []byte) bool {
 		if records++; records > surveyPage || size > commitBytes {
 			next = bytes.Clone(key)
 			return false

@@ -93,7 +93,7 @@ func (ml *mail) turn(g *grain, c *call) {
 // find those messages only after a commit and a sweep.
 func (ml *mail) scheduleResidents() {
 	s := ml.shard
-	for g := range s.residents.all() {
+	for g := range s.residents.all {
 		ib := g.inbox()
 		if ib != nil && ib.read && !g.standsIn() && ib.next(s.now()) != nil {
 			ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)

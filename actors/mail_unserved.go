@@ -56,7 +56,7 @@ func (g *grain) address() keyID {
 	return keyID{both[:n], both[n:]}
 }
 
-// fillUnserved continues fillCall for a kind that the node does not serve. It fails with UNKNOWN_KIND
+// fillUnserved continues newCall for a kind that the node does not serve. It fails with UNKNOWN_KIND
 // unless the operation lists, retries or drops messages.
 func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 	var method string

@@ -2,6 +2,8 @@ package actors
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 )
@@ -99,14 +101,12 @@ func (w *watchNotifier) deliver() {
 
 // ownershipEvents calls Config.OnEpoch and Config.OnFenced. It uses a dedicated goroutine, because
 // the turn that reports an event may be running on a goroutine of the lease owner, and the lease
-// owner is also the receiver of the event. The queue holds each shard at most once, with the latest
-// event of each type.
+// owner is also the receiver of the event. Only a shard's latest event of each type is kept.
 type ownershipEvents struct {
 	notifier
 	cfg    *Config
 	mu     sync.Mutex
-	queue  []*shard                  // guarded by mu
-	events map[uint32]ownershipEvent // for the shards in queue; guarded by mu
+	events map[uint32]ownershipEvent // by shard; guarded by mu
 }
 
 // ownershipEvent records that a shard has raised its epoch or was fenced, until the component that
@@ -126,39 +126,36 @@ func (o *ownershipEvents) fenced(s *shard, epoch, known uint64) {
 
 func (o *ownershipEvents) add(s *shard, change func(*ownershipEvent)) {
 	o.mu.Lock()
-	e, queued := o.events[s.id]
+	e := o.events[s.id]
 	change(&e)
 	if o.events == nil {
 		o.events = make(map[uint32]ownershipEvent)
 	}
 	o.events[s.id] = e
-	if !queued {
-		o.queue = append(o.queue, s)
-	}
 	o.mu.Unlock()
 	o.signal()
 }
 
 func (o *ownershipEvents) deliver() {
 	o.mu.Lock()
-	queue, events := o.queue, o.events
-	o.queue, o.events = nil, nil
+	events := o.events
+	o.events = nil
 	o.mu.Unlock()
-	for _, s := range queue {
-		e := events[s.id]
+	for _, shard := range slices.Sorted(maps.Keys(events)) {
+		e := events[shard]
 		if e.fenced < e.raised { // the fenced epoch belongs to an earlier lease term
-			o.reportFenced(s, e)
+			o.reportFenced(shard, e)
 			e.fenced = 0
 		}
 		if e.raised != 0 && o.cfg.OnEpoch != nil {
-			o.cfg.OnEpoch(s.id, e.raised)
+			o.cfg.OnEpoch(shard, e.raised)
 		}
-		o.reportFenced(s, e)
+		o.reportFenced(shard, e)
 	}
 }
 
-func (o *ownershipEvents) reportFenced(s *shard, e ownershipEvent) {
+func (o *ownershipEvents) reportFenced(shard uint32, e ownershipEvent) {
 	if e.fenced != 0 && o.cfg.OnFenced != nil {
-		o.cfg.OnFenced(s.id, e.fenced, e.known)
+		o.cfg.OnFenced(shard, e.fenced, e.known)
 	}
 }

@@ -17,13 +17,11 @@ const shardNumbers = 1 << 24
 // numbers holds the counters of a shard. The counters outlive activations, so that this process
 // never issues a number twice.
 type numbers struct {
-	shard   *shard
+	part
 	last    uint64        // the last result of numbers.next
 	event   uint64        // the last result of nextEvent
 	unnamed atomic.Uint64 // counts the results of newIdentity
 }
-
-func (ns *numbers) init(s *shard) { ns.shard = s }
 
 // enter advances the counter to this shard's first number in an epoch.
 func (ns *numbers) enter(epoch uint64) {

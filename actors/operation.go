@@ -127,11 +127,6 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	if err := keyspace.Check(op.Key); err != nil {
 		return nil, err
 	}
-	return r.fillCall(op)
-}
-
-// fillCall is like newCall, but does not validate the key.
-func (r *Runtime) fillCall(op *Operation) (*call, error) {
 	if err := r.check(op); err != nil {
 		return nil, err
 	}
@@ -149,7 +144,7 @@ func (r *Runtime) fillCall(op *Operation) (*call, error) {
 	return r.fillRare(op, index)
 }
 
-// fillRare continues fillCall for a call that is not plain.
+// fillRare continues newCall for a call that is not plain.
 func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	var (
 		hash  kind.Hash
@@ -226,13 +221,9 @@ func (r *Runtime) check(op *Operation) error {
 	}
 	switch { // check the session and the idempotency key, the two ways to recognize a retry
 	case op.Session.ID != "":
-		if err := checkSession(&op.Session, op.IdempotencyKey); err != nil {
-			return err
-		}
+		return checkSession(&op.Session, op.IdempotencyKey)
 	case op.IdempotencyKey != "":
-		if err := checkIdempotencyKey(op.IdempotencyKey); err != nil {
-			return err
-		}
+		return checkIdempotencyKey(op.IdempotencyKey)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ type ownership struct {
 	phase        phase
 	term         *leaseTerm // the current lease term; nil if the runtime is not leased
 	durableEpoch atomic.Uint64
-	shard        *shard
+	part
 	shutDownDone chan struct{} // closed when shutDown has finished; nil until shutDown is called
 
 	owned     atomic.Bool               // the shard is serving, or is raising its epoch in order to serve again
@@ -71,8 +71,6 @@ func (tr *transitions) drainOverdue(now time.Time) bool {
 	return tr.frozen != nil && now.Sub(tr.frozen.began) >= slowShare
 }
 
-func (o *ownership) init(s *shard) { o.shard = s }
-
 func (o *ownership) is(p phase) bool       { return o.phase == p }
 func (o *ownership) active() bool          { return o.phase.active() }
 func (o *ownership) turnless() bool        { return o.phase.turnless() }
@@ -80,15 +78,18 @@ func (o *ownership) leased() bool          { return o.term != nil }
 func (o *ownership) leaseTerm() *leaseTerm { return o.term }
 func (o *ownership) stopping() bool        { return o.shutDownDone != nil }
 
-// setOwned records whether the node owns the shard. The number of owned shards determines each
+// enter changes the phase, and tells other goroutines. The number of owned shards determines each
 // shard's share of the budget.
-func (o *ownership) setOwned(owned bool) {
+func (o *ownership) enter(p phase) {
+	o.phase = p
+	owned := p.active() || (p == raising && o.isOwned())
 	switch was := o.owned.Swap(owned); {
 	case owned && !was:
 		o.shard.rt.budget.serve(1)
 	case was && !owned:
 		o.shard.rt.budget.serve(-1)
 	}
+	o.ready.Store(p == serving)
 }
 
 // Any goroutine may call the following methods.
@@ -139,7 +140,8 @@ func (o *ownership) claim(epoch uint64, done chan struct{}) {
 		close(done)
 		return
 	}
-	o.phase, o.claimDone = raising, done
+	o.enter(raising)
+	o.claimDone = done
 	o.shard.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: epoch}))
 }
 
@@ -177,10 +179,8 @@ func (o *ownership) finishClaim() {
 // activate starts serving the shard under a new epoch, which is already durable.
 func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s := o.shard
-	o.phase = serving
 	o.durableEpoch.Store(epoch)
-	o.setOwned(true)
-	o.ready.Store(true)
+	o.enter(serving)
 	s.clock.start(lastTime)
 	s.numbers.enter(epoch)
 	s.beginActivation()
@@ -206,8 +206,7 @@ func (o *ownership) reload(err error) {
 		o.releaseAfterDefect(err)
 		return
 	}
-	o.phase = raising
-	o.ready.Store(false)
+	o.enter(raising)
 	next := max(o.epoch()+1, s.transitions.nextEpoch)
 	s.endActivation(err)
 	s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
@@ -225,11 +224,10 @@ func (o *ownership) onFenced(why error, known uint64) {
 // fence stops serving until this node gets the shard again.
 func (o *ownership) fence(known uint64) {
 	s := o.shard
-	if o.phase = fenced; s.transitions.frozen != nil {
+	o.enter(fenced)
+	if s.transitions.frozen != nil {
 		s.transitions.frozen.end(errNotOwner)
 	}
-	o.setOwned(false)
-	o.ready.Store(false)
 	s.endActivation(errNotOwner)
 	s.failAll(&o.held, errNotOwner)
 	o.finishClaim()
@@ -272,9 +270,7 @@ func (o *ownership) close() {
 	if o.phase == closed {
 		return
 	}
-	o.phase = closed
-	o.setOwned(false)
-	o.ready.Store(false)
+	o.enter(closed)
 	s.endActivation(failure.New(failure.OutcomeUnknown, "the node stopped before the operation was durable; it may have been applied"))
 	s.failAll(&o.held, errStopping)
 	o.finishClaim()

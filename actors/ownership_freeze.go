@@ -108,8 +108,8 @@ func (o *ownership) freeze(f *freeze) {
 	case o.phase == serving:
 		s.counts.drains.Add(1)
 		s.handoverBegins()
-		o.phase, s.transitions.frozen = frozen, f
-		o.ready.Store(false)
+		o.enter(frozen)
+		s.transitions.frozen = f
 	default: // the term is already ending
 	}
 }
@@ -121,8 +121,8 @@ func (o *ownership) thaw(f *freeze) {
 		return
 	}
 	f.term.validToEnd.Store(false)
-	s.transitions.frozen, o.phase, s.needsFlush = nil, serving, true
-	o.ready.Store(true)
+	o.enter(serving)
+	s.transitions.frozen, s.needsFlush = nil, true
 	s.resume(&o.held)
 }
 

@@ -148,8 +148,8 @@ func (o *ownership) revoke(t *leaseTerm) {
 // are still waiting then fail with the given error.
 func (o *ownership) startDraining(refusal *failure.Error) {
 	s := o.shard
-	o.phase, o.refusal, s.transitions.frozen = draining, refusal, nil
-	o.ready.Store(false)
+	o.enter(draining)
+	o.refusal, s.transitions.frozen = refusal, nil
 	s.waits.failSlow(refusal)
 	s.rt.lanes.of(s.id).commitNow()
 }
@@ -186,9 +186,8 @@ func (o *ownership) releaseAfterDefect(why error) {
 // turn fail with the given error, and later calls fail with NOT_OWNER.
 func (o *ownership) endTerm(refusal *failure.Error) {
 	s := o.shard
-	o.phase, o.refusal = idle, refusal
-	o.setOwned(false)
-	o.ready.Store(false)
+	o.enter(idle)
+	o.refusal = refusal
 	s.endActivation(errLeaseExpired)
 	s.failAll(&o.held, refusal)
 	o.refusal = nil

@@ -9,12 +9,10 @@ import (
 // replies are sent once this node is known to have still owned the shard when the turn or commit
 // ended.
 type replies struct {
-	shard       *shard
+	part
 	outgoing    callList      // sent at the end of the batch if the lease is valid
 	unconfirmed []unconfirmed // waiting for the store to confirm the epoch; oldest first
 }
-
-func (rs *replies) init(s *shard) { rs.shard = s }
 
 // empty reports whether no reply waits for the end of the batch.
 func (rs *replies) empty() bool { return rs.outgoing.n == 0 }

@@ -69,7 +69,7 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 // submitPolled starts a read on behalf of polls.
 func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 	in := &read.Command
-	c, err := r.fillCall(&Operation{
+	c, err := r.newCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
 		Info:  read.Info,
 		Short: true, // keeps the call from being plain; the task of a plain call is ignored

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"iter"
 	"strings"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -14,7 +13,7 @@ import (
 // A cursor (the clock's "hand") moves around a ring of all grains, and evicts the grains that have
 // not been used since the cursor last passed them.
 type residents struct {
-	shard  *shard
+	part
 	load   loadQueue
 	ring   []*grain
 	hand   int
@@ -64,7 +63,7 @@ func (r *residents) init(s *shard) {
 // grains, because a session's memo or a stuck handler may keep the activation reachable.
 func (r *residents) reset() {
 	s := r.shard
-	for g := range r.all() {
+	for g := range r.all {
 		if g.extra != nil {
 			s.ownership.holdAll(&g.extra.loadWaiters)
 		}
@@ -86,14 +85,12 @@ func (r *residents) sessions() *kindGrains { return &r.kinds[len(r.kinds)-1] }
 // lookup returns a resident grain, or nil. Unlike residents.find, lookup starts no load.
 func (r *residents) lookup(kindIndex int, key string) *grain { return r.kinds[kindIndex].grains[key] }
 
-// This method yields every resident grain, kind by kind.
-func (r *residents) all() iter.Seq[*grain] {
-	return func(yield func(*grain) bool) {
-		for i := range r.kinds {
-			for _, g := range r.kinds[i].grains {
-				if !yield(g) {
-					return
-				}
+// all yields every resident grain, kind by kind.
+func (r *residents) all(yield func(*grain) bool) {
+	for i := range r.kinds {
+		for _, g := range r.kinds[i].grains {
+			if !yield(g) {
+				return
 			}
 		}
 	}
@@ -130,11 +127,7 @@ func (r *residents) find(kindIndex int, key string) *grain {
 	return r.findOrLoad(kindIndex, key, false)
 }
 
-// findWithInbox is like residents.find, but a new load always includes the grain's inbox.
-func (r *residents) findWithInbox(kindIndex int, key string) *grain {
-	return r.findOrLoad(kindIndex, key, true)
-}
-
+// findOrLoad is like find. If inbox is true, a new load always includes the grain's inbox.
 func (r *residents) findOrLoad(kindIndex int, key string, inbox bool) *grain {
 	k := &r.kinds[kindIndex]
 	g := k.grains[key]
@@ -173,11 +166,6 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 // too few resident grains can be evicted.
 func (r *residents) memoryFull(kindIndex int, key string) bool {
 	return r.overfull() && r.lookup(kindIndex, key) == nil
-}
-
-func (r *residents) refuseMemoryFull(c *call) {
-	r.shard.counts.overloaded.Add(1)
-	c.complete(errMemoryFull)
 }
 
 func (r *residents) add(g *grain) {

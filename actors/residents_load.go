@@ -102,17 +102,11 @@ func undecodable(g *grain, err error) error {
 	return failure.Wrap(err, failure.Internal, "cannot decode a record of this grain; nothing was done")
 }
 
-// tableError returns the reason why a table of a grain cannot be used, or nil. The argument err is
-// the error from the scan, and the argument named broken is the error from decoding a record.
-func tableError(g *grain, err, broken error) error {
-	switch {
-	case err != nil:
-		return unreadable(err)
-	case broken != nil:
-		return undecodable(g, broken)
-	default:
-		return nil
-	}
+// scanRecords is Store.Scan with readTimeout.
+func (r *Runtime) scanRecords(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	return r.store.Scan(ctx, shard, from, to, yield)
 }
 
 // loaded installs the records that were read, and resumes the calls that waited for those records.

@@ -183,9 +183,7 @@ func (c Config) withDefaults() (Config, error) {
 		if *n.value < 0 {
 			return c, fmt.Errorf("actors: Config.%s is %d, must not be negative", n.name, *n.value)
 		}
-		if *n.value == 0 {
-			*n.value = n.zero
-		}
+		*n.value = cmp.Or(*n.value, n.zero)
 	}
 	if c.MemoryBudget < 0 {
 		return c, fmt.Errorf("actors: Config.MemoryBudget is %d, must not be negative", c.MemoryBudget)
@@ -309,9 +307,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.limitEntryCache()
 	r.lanes.init(r)
 	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
-	if !r.gated {
-		r.mail.local = cfg.Carrier == nil && cfg.Now == nil
-	}
+	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.scanner = r.newScanner(shards)
 	r.epochRaiser = epochRaiser{rt: r, wake: make(chan struct{}, 1)}
 	r.loader.wake = make(chan struct{}, loaderWorkers)

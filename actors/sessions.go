@@ -34,7 +34,7 @@ const sessionLimit = 8192
 // the part itself only counts the open sessions. The part initializes that count from the records
 // in the store, before an activation opens its first session.
 type sessions struct {
-	shard   *shard
+	part
 	scratch []byte // the buffer in which replies are encoded
 
 	open     int // number of open sessions; valid only if the field counted is set
@@ -49,11 +49,6 @@ type sessions struct {
 	// openers are the calls that want to open a session and are waiting for the count to finish.
 	openers callList
 }
-
-func (ss *sessions) init(s *shard) { ss.shard = s }
-
-// encode adds the dirty sessions to the commit.
-func (ss *sessions) encode(f *pendingCommit) error { return ss.shard.gate.encodeDirty(f, true) }
 
 // rollback invalidates the count of sessions, so they are counted again when the next one opens.
 func (ss *sessions) rollback() {
@@ -137,8 +132,7 @@ func (ss *sessions) openSession(c *call) {
 		return
 	}
 	if ss.open >= sessionLimit {
-		s.counts.overloaded.Add(1)
-		c.complete(errSessionsFull)
+		s.refuse(c, errSessionsFull)
 		return
 	}
 	var id [session.IDBytes]byte
@@ -196,10 +190,8 @@ func (ss *sessions) startCount() {
 
 // readSessions returns the IDs of a shard's stored sessions.
 func (r *Runtime) readSessions(ctx context.Context, shard uint32) (ids []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
 	prefix := record.AppendStateKey(nil, session.KindName, "")
-	err = r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
+	err = r.scanRecords(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
 		ids = append(ids, string(key[len(prefix):]))
 		return true
 	})
@@ -272,12 +264,10 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		s.gate.answer(g, 0, c, c.replay(kept))
 	case n-window.Settled() > session.WindowSize:
 		s.waits.abandonWait(c)
-		s.counts.overloaded.Add(1)
-		c.complete(errWindow)
+		s.refuse(c, errWindow)
 	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
 		s.waits.abandonWait(c)
-		s.counts.overloaded.Add(1)
-		c.complete(errSessionFull)
+		s.refuse(c, errSessionFull)
 	default:
 		c.client = g
 		return false

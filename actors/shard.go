@@ -245,7 +245,7 @@ func (s *shard) admit(c *call) {
 		return
 	}
 	if !c.internal() && s.residents.memoryFull(c.kindIndex, c.key) {
-		s.residents.refuseMemoryFull(c)
+		s.refuse(c, errMemoryFull)
 		return
 	}
 	s.dispatch(s.residents.find(c.kindIndex, c.key), c)
@@ -303,6 +303,12 @@ func (s *shard) interrupted() {
 	}
 	s.counts.panics.Add(1)
 	c.complete(failure.New(failure.OutcomeUnknown, "the turn was interrupted; the operation may have been applied"))
+}
+
+// refuse fails a call that exceeds a limit, and counts it.
+func (s *shard) refuse(c *call, err error) {
+	s.counts.overloaded.Add(1)
+	c.complete(err)
 }
 
 // failAll fails all calls in l with err.

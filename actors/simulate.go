@@ -41,11 +41,9 @@ type settled struct {
 // settlers are the callers that wait in Settle. The struct outlives activations, because a shard
 // that reloads has not settled yet.
 type settlers struct {
-	shard   *shard
+	part
 	waiting []chan settled
 }
-
-func (sl *settlers) init(s *shard) { sl.shard = s }
 
 func (sl *settlers) any() bool { return len(sl.waiting) > 0 }
 

@@ -29,7 +29,7 @@ const (
 
 // subscriptions is the part that moves the entries of feeds from publishers to subscribers.
 type subscriptions struct {
-	shard *shard
+	part
 	// crowded holds the publishers that wait for room in the outbox. Each of them also has a timer,
 	// so an entry may be dropped.
 	crowded map[*grain]struct{}
@@ -39,8 +39,6 @@ type subscriptions struct {
 	// receipts holds the confirmations that the next commit sends, by publisher.
 	receipts map[keyID][]*receipt
 }
-
-func (sb *subscriptions) init(s *shard) { sb.shard = s }
 
 // rollback discards the receipts, because their checkpoints have returned to their inboxes.
 func (sb *subscriptions) rollback() { sb.receipts = nil }

@@ -111,7 +111,7 @@ func (sb *subscriptions) loadSubscribers(envelope *message) (loading bool) {
 		return false
 	}
 	for _, key := range e.Keys() {
-		if sb.owns(key) && s.residents.needsLoad(s.residents.findWithInbox(index, key), false, true) {
+		if sb.owns(key) && s.residents.needsLoad(s.residents.findOrLoad(index, key, true), false, true) {
 			loading = true
 		}
 	}
@@ -141,7 +141,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 	for i, key := range e.Keys() {
 		owned := sb.owns(key)
 		if served && owned {
-			grains[i] = s.residents.findWithInbox(index, key)
+			grains[i] = s.residents.findOrLoad(index, key, true)
 		}
 		for n := range e.Len(i) {
 			msg := s.rt.pools.messages.get()

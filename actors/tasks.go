@@ -34,7 +34,7 @@ const (
 
 // tasks is the part that runs the attempts of tasks.
 type tasks struct {
-	shard *shard
+	part
 	// attempts holds the current attempts by the tickets of their tasks. An attempt that is missing
 	// here can neither write to its grain nor report a result.
 	attempts map[uint64]*attempt
@@ -66,8 +66,6 @@ const (
 	stepCancel
 	stepFinish
 )
-
-func (ts *tasks) init(s *shard) { ts.shard = s }
 
 // start is called when the shard begins to serve. The stored queue holds both the tasks that were
 // waiting and the tasks that were running when the last activation ended.

@@ -149,9 +149,7 @@ func (ts *tasks) readPage() {
 }
 
 func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64) (page []record.QueuedTask, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
-	err = r.store.Scan(ctx, shard, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
+	err = r.scanRecords(ctx, shard, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
 		if entry, ok := record.ParseQueuedTask(key, value); ok {
 			page = append(page, entry)
 		} else {

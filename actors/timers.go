@@ -29,7 +29,7 @@ const (
 
 // timers is the part that finds due timers in the store and gives their grains a turn.
 type timers struct {
-	shard *shard
+	part
 	// cursor is the key at which the next sweep continues after a full page, even if nothing
 	// on that page could run.
 	cursor []byte
@@ -48,8 +48,6 @@ type timers struct {
 	// Each field is 0 if there is no such timer.
 	committing, missed int64
 }
-
-func (ts *timers) init(s *shard) { ts.shard = s }
 
 // start makes the sweeper check the timer table once, when the shard begins to serve.
 func (ts *timers) start() { ts.next.Store(1) }
@@ -118,21 +116,20 @@ func (ts *timers) encode(f *pendingCommit, g *grain, class byte, timer *int64, d
 		return
 	}
 	id := g.address()
-	for _, t := range [...]struct {
-		at     int64
-		remove bool
-	}{{*timer, true}, {due, false}} {
-		if t.at == 0 {
-			continue
-		}
-		start := len(f.arena)
-		f.arena = record.AppendTimerKey(f.arena, t.at, class, id.kind, id.key)
-		f.add(start, len(f.arena), t.remove)
+	if *timer != 0 {
+		f.addTimer(id, class, *timer, true)
 	}
 	*timer = due
 	if due != 0 {
+		f.addTimer(id, class, due, false)
 		ts.add(due)
 	}
+}
+
+func (f *pendingCommit) addTimer(id keyID, class byte, due int64, remove bool) {
+	start := len(f.arena)
+	f.arena = record.AppendTimerKey(f.arena, due, class, id.kind, id.key)
+	f.add(start, len(f.arena), remove)
 }
 
 // sweep starts to read the timers that are due.
@@ -175,13 +172,11 @@ type timerPage struct {
 // readTimers returns at most one page of due timers, starting at the given key, or at the start of
 // the table if that key is nil.
 func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now int64) (page timerPage, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
 	table, limit := []byte{record.TableTimer}, sweepPage
 	if from == nil {
 		from, limit = table, firstPage
 	}
-	err = r.store.Scan(ctx, shard, from, record.PrefixEnd(table), func(key, _ []byte) bool {
+	err = r.scanRecords(ctx, shard, from, record.PrefixEnd(table), func(key, _ []byte) bool {
 		t, err := record.ParseTimerKey(key)
 		if err != nil {
 			r.log.ErrorContext(ctx, "timer record ignored", slog.Any("shard", shard), slog.Any("err", err))

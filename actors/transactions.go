@@ -32,15 +32,13 @@ func grainOf(st *Step) *grain {
 // transactions is the part that runs calls on several grains: transactions, independent steps and
 // imports. This part stores nothing itself; its changes are committed with the grains.
 type transactions struct {
-	shard  *shard
+	part
 	items  []*grain // the grains of the running call
 	undone undoLog
 	// stateParts holds the pieces received so far of each state that is imported in several
 	// pieces.
 	stateParts map[*grain][]byte
 }
-
-func (tx *transactions) init(s *shard) { tx.shard = s }
 
 // undoLog records how to undo the steps of the running transaction.
 type undoLog struct {
@@ -125,7 +123,7 @@ func (tx *transactions) admit(c *call) {
 	}
 	for i := range c.steps {
 		if s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
-			s.residents.refuseMemoryFull(c)
+			s.refuse(c, errMemoryFull)
 			return
 		}
 	}

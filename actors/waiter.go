@@ -78,10 +78,7 @@ func (w *Waiter) Wait(ctx context.Context) (unanswered bool) {
 // using its command and reply.
 func (w *Waiter) Answer(i int) (epoch uint64, err error) {
 	s := &w.sinks[i]
-	if s.state.CompareAndSwap(slotWaiting, slotAbandoned) {
-		return 0, w.err
-	}
-	if s.state.Load() == slotAbandoned {
+	if s.state.CompareAndSwap(slotWaiting, slotAbandoned) || s.state.Load() == slotAbandoned {
 		return 0, w.err
 	}
 	return s.epoch, s.err

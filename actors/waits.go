@@ -4,12 +4,10 @@ package actors
 // three types of such calls: parked calls (which wait for a wake-up), the calls of running slow
 // handlers, and the calls that are queued behind those handlers.
 type waits struct {
-	shard  *shard
+	part
 	parked parkedCalls
 	slow   slowCalls
 }
-
-func (wt *waits) init(s *shard) { wt.shard = s }
 
 // reset passes the parked calls and the calls of slow handlers to the next activation, in which
 // they start again.

@@ -352,7 +352,7 @@ func (wt *waits) failParked(err error) {
 	if wt.parked.n == 0 {
 		return
 	}
-	for g := range wt.shard.residents.all() {
+	for g := range wt.shard.residents.all {
 		wt.failWaiters(g, err)
 	}
 }
@@ -362,7 +362,7 @@ func (wt *waits) failParked(err error) {
 func (wt *waits) holdParked() {
 	s := wt.shard
 	var calls []*call
-	for g := range s.residents.all() {
+	for g := range s.residents.all {
 		if wt.parked.n == 0 {
 			break
 		}
@@ -400,9 +400,7 @@ func (wt *waits) publishDeadline() {
 	if len(wt.parked.byDeadline) > 0 {
 		next = wt.parked.byDeadline[0].call.deadline
 	}
-	if wt.parked.next.Load() != next {
-		wt.parked.next.Store(next)
-	}
+	publishCount(&wt.parked.next, next)
 }
 
 // deadlines is a heap of parked calls, ordered by deadline.

@@ -170,8 +170,7 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 		c.complete(errStopping)
 		return
 	case c.readOnly && s.collections.snapshots() >= maxSnapshots:
-		s.counts.overloaded.Add(1)
-		c.complete(failure.New(failure.Overloaded, "too many reads on this shard are waiting for collection entries to load: limit %d; try again later", maxSnapshots).After(fullRetryAfter))
+		s.refuse(c, failure.New(failure.Overloaded, "too many reads on this shard are waiting for collection entries to load: limit %d; try again later", maxSnapshots).After(fullRetryAfter))
 		return
 	}
 	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1, rerun: rerun}
@@ -393,8 +392,7 @@ func (wt *waits) awaitSlow(g *grain, c *call) {
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		c.complete(errStopping)
 	case l.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
-		s.counts.overloaded.Add(1)
-		c.complete(failure.New(failure.Overloaded, "%s is busy with %s, and %d calls are waiting for it", g.key, methodName(g.extra.slow.call.method, g.extra.slow.call.command), l.n))
+		s.refuse(c, failure.New(failure.Overloaded, "%s is busy with %s, and %d calls are waiting for it", g.key, methodName(g.extra.slow.call.method, g.extra.slow.call.command), l.n))
 	default:
 		if c.arrival.number == 0 {
 			c.arrival = arrival{number: s.numbers.next(), at: s.now()}

@@ -30,12 +30,10 @@ const (
 // watchdog is the part that watches the running handler from the sweeper's goroutine. The watchdog
 // outlives activations, because the sweeper keeps using it from one activation to the next.
 type watchdog struct {
-	shard *shard
+	part
 	call  uint64       // the number of the handler run that was last seen
 	since atomic.Int64 // when that run was first seen, as the time since clockOrigin
 }
-
-func (wd *watchdog) init(s *shard) { wd.shard = s }
 
 // lostHandler records the handlers of a grain that did not return.
 type lostHandler struct {
@@ -165,14 +163,10 @@ const maxStacks = 64 << 20
 
 // stack returns the stack of the goroutine that runs a turn of this shard.
 func (wd *watchdog) stack() string {
-	all := make([]byte, 1<<20)
-	for {
-		n := runtime.Stack(all, true)
-		if n < len(all) || len(all) >= maxStacks {
-			all = all[:n]
-			break
-		}
-		all = make([]byte, 2*len(all))
+	var all []byte
+	for size := 1 << 20; len(all) == cap(all) && size <= maxStacks; size *= 2 {
+		all = make([]byte, size)
+		all = all[:runtime.Stack(all, true)]
 	}
 	turn := fmt.Appendf(nil, ".(*shard).apply(%p", wd.shard)
 	for one := range bytes.SplitSeq(all, []byte("\n\n")) {

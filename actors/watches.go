@@ -48,7 +48,7 @@ func (t *topic) wake() {
 
 // watches is the part that publishes the events of watched grains.
 type watches struct {
-	shard *shard
+	part
 	// noted lists the watched grains that changed in this batch. The list is only used if events do
 	// not wait for commits.
 	noted []*grain
@@ -59,8 +59,6 @@ type watches struct {
 	// still valid.
 	unpublished []topicEvent
 }
-
-func (ws *watches) init(s *shard) { ws.shard = s }
 
 func (ws *watches) anyUnpublished() bool { return len(ws.unpublished) > 0 }
 
@@ -335,9 +333,6 @@ func (ws *watches) committed() {
 	}
 	ws.dropEvents()
 }
-
-// rollback drops the events of a commit that failed.
-func (ws *watches) rollback() { ws.dropEvents() }
 
 // dropEvents clears the events of a commit that has ended.
 func (ws *watches) dropEvents() {
