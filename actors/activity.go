@@ -35,7 +35,7 @@ type activity struct {
 	failed [64]atomic.Uint64
 	kinds  []kindInfo
 
-	mu     sync.Mutex // guards the fields below
+	mu     sync.Mutex // protects the fields below
 	ticked time.Duration
 
 	hot     stats.TopKeys // ranked by operations
@@ -80,7 +80,7 @@ func (a *activity) measured(c *call) {
 	now, represents := time.Since(clockOrigin), c.represents
 	took := now - c.began
 	c.began = 0
-	if c.replied(took); c.task != taskOperation || represents == 0 {
+	if c.replied(took); c.purpose != callOperation || represents == 0 {
 		return
 	}
 	a.mu.Lock()

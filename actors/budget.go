@@ -24,7 +24,7 @@ type budget struct {
 	// bytesEach are the shares of one shard. All three fields are written under mu.
 	forGrains, grainsEach, bytesEach atomic.Int64
 
-	mu     sync.Mutex // guards the fields below
+	mu     sync.Mutex // protects the fields below
 	served int64      // the number of shards
 	cached int64      // the bytes of cached entries
 }

@@ -53,9 +53,9 @@ type call struct {
 	pins        []*grain     // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
-	// parts are the parts of batches that the call stands for. Until its turn, such a call has one
-	// part. At the gate, further parts may join it. The field runner is set during the turn.
-	parts  []*commandPart
+	// slices holds the slices of batches that the call stands for. Until its turn, such a call has one
+	// slice. At the gate, further slices may join it. The field runner is set during the turn.
+	slices []*commandSlice
 	runner *commandRunner
 }
 
@@ -67,7 +67,7 @@ type common struct {
 	// userCode is set if the handler belongs to the user's program and so may never return. Other
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
-	task      task
+	purpose   purpose
 	admitted  bool  // the call was admitted before it had to wait
 	wrote     bool  // the call's turn changed something, or must not be repeated for another reason
 	hosts     bool  // the submitting goroutine may run any handler
@@ -110,30 +110,30 @@ type rare struct {
 	commitSpan     tracing.Span     // set once the reply of a traced call waits at the gate
 	short          bool             // Operation.Short
 	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key
-	deliveries     []*delivery      // the delivery batches of a taskDeliver
-	localQueue     *localQueue      // the local messages of a taskDeliver
+	deliveries     []*delivery      // the delivery batches of a callDeliver
+	localQueue     *localQueue      // the local messages of a callDeliver
 	opened         kind.Opened      // holds the request and reply of the message being handled
 	message        *message         // the message being handled
-	attempt        *attempt         // the attempt of a taskAttempt
+	attempt        *attempt         // the attempt of a callAttempt
 	activation     *activation      // the activation in which the event may run; nil means any
-	loads          uint8            // the number of loads for which a taskDeliver has waited
-	pauses         bool             // for taskPause: true to pause, false to resume
+	loads          uint8            // the number of loads for which a callDeliver has waited
+	pauses         bool             // for callPause: true to pause, false to resume
 }
 
-// task is the type of work that a call does: an operation, or internal work of the shard.
-type task uint8
+// purpose is the type of work that a call does: an operation, or internal work of the shard.
+type purpose uint8
 
 const (
-	taskOperation task = iota
-	taskDue            // runs a timer
-	taskOpen           // opens a session
-	taskClose          // closes a session
-	taskWatch          // starts a watch
-	taskPolled         // runs a read on behalf of polls
-	taskMail           // handles a message from a grain's inbox
-	taskDeliver        // receives messages from another shard
-	taskPause          // pauses or resumes the grains
-	taskAttempt        // claims an attempt of a grain's task, or stores the attempt's result
+	callOperation purpose = iota
+	callDue               // runs a timer
+	callOpen              // opens a session
+	callClose             // closes a session
+	callWatch             // starts a watch
+	callPolled            // runs a read on behalf of polls
+	callMail              // handles a message from a grain's inbox
+	callDeliver           // receives messages from another shard
+	callPause             // pauses or resumes the grains
+	callAttempt           // claims an attempt of a grain's task, or stores the attempt's result
 )
 
 // callPool recycles the calls of one runtime. Runtimes do not share a pool, because a channel that
@@ -160,8 +160,8 @@ func (c *call) recycle() {
 		if cap(c.pins) > keptPins {
 			c.pins = nil
 		}
-		clear(c.parts)
-		c.parts, c.runner = c.parts[:0], nil
+		clear(c.slices)
+		c.slices, c.runner = c.slices[:0], nil
 	}
 	c.common = common{}
 	c.next, c.began = nil, 0
@@ -175,7 +175,7 @@ const keptPins = 1024
 func (c *call) abandoned() bool { return c.state.Load() == slotAbandoned }
 
 // givenUp reports whether the caller has given up or canceled the call's ticket.
-func (c *call) givenUp() bool { return c.abandoned() || c.ticket != nil && c.ticket.given.Load() }
+func (c *call) givenUp() bool { return c.abandoned() || (c.ticket != nil && c.ticket.given.Load()) }
 
 // wait blocks until the call completes or ctx ends. It returns the epoch of the call's turn, or 0
 // if the epoch is not known. The caller must not use the call afterwards.
@@ -283,7 +283,7 @@ func (l *callList) take() callList {
 
 // internal reports whether the call was caused by a timer, a message or an attempt. No client waits for
 // such a call. If the call is dropped, the shard creates another one later.
-func (c *call) internal() bool { return c.task == taskDue || c.needsInbox() }
+func (c *call) internal() bool { return c.purpose == callDue || c.needsInbox() }
 
 // needsInbox reports whether the inbox of the call's grain must be loaded before the call's turn.
-func (c *call) needsInbox() bool { return c.task == taskMail || c.task == taskAttempt }
+func (c *call) needsInbox() bool { return c.purpose == callMail || c.purpose == callAttempt }

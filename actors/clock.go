@@ -41,7 +41,7 @@ var clockOrigin = time.Now()
 // seen returns the shard's current time without caching it. Any goroutine may call it.
 func (k *shardClock) seen() int64 { return k.at(time.Since(clockOrigin)) }
 
-// This method returns the shard's time at the given duration after clockOrigin. A simulated clock
+// at returns the shard's time at the given duration after clockOrigin. A simulated clock
 // ignores the duration and returns its current time.
 func (k *shardClock) at(passed time.Duration) int64 {
 	if k.simulated != nil {
@@ -91,7 +91,7 @@ func (k *shardClock) beginAt(passed time.Duration) {
 	k.cached, k.asked = max(k.cached, k.at(passed)), true
 }
 
-// This method returns the shard's time in Unix milliseconds. It reads the clock at most once per
+// now returns the shard's time in Unix milliseconds. It reads the clock at most once per
 // batch.
 func (s *shard) now() int64 {
 	k := &s.clock

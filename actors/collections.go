@@ -14,7 +14,7 @@ import (
 type collections struct {
 	part
 	entries *entries.Shard
-	// The field "own" is the Tx that is reused by all turns that run on the shard. The field
+	// own is the Tx that is reused by all turns that run on the shard. The field
 	// "current" is the Tx of the running turn. It is set only for grains that can have collections,
 	// and is nil after the turn has ended.
 	own, current *entries.Tx
@@ -48,7 +48,7 @@ func (g *grain) collections() *entries.Grain {
 	return g.extra.collections
 }
 
-// The method named "of" is like grain.collections, but never returns nil.
+// of is like grain.collections, but never returns nil.
 func (cs *collections) of(g *grain) *entries.Grain {
 	x := g.extras()
 	if x.collections == nil {

@@ -14,7 +14,7 @@ import (
 const (
 	// maxUploads limits the number of uploads that a shard can have in progress at the same time.
 	maxUploads = 64
-	// An upload is abandoned once it has received no part for uploadIdle. The check is periodic,
+	// An upload is abandoned once it has received no chunk for uploadIdle. The check is periodic,
 	// so this can take up to twice as long.
 	uploadIdle = 5 * time.Minute
 )
@@ -23,12 +23,12 @@ const (
 type upload struct {
 	*entries.Import
 
-	id    string
-	parts uint32      // the number of parts that have arrived
-	idle  *time.Timer // see watchUpload
+	id     string
+	chunks uint32      // the number of chunks that have arrived
+	idle   *time.Timer // see watchUpload
 }
 
-// uploadKey identifies a grain, which may be evicted between the parts of its upload.
+// uploadKey identifies a grain, which may be evicted between the chunks of its upload.
 type uploadKey struct {
 	kind int
 	key  string
@@ -51,8 +51,8 @@ func (cs *collections) admitImport(c *call) error {
 				return err
 			}
 		}
-		// Handlers read staged entries from the store, so the last part must wait until they are
-		// committed. The replies to the earlier parts do not always wait for that commit.
+		// Handlers read staged entries from the store, so the last chunk must wait until they are
+		// committed. The replies to the earlier chunks do not always wait for that commit.
 		if u := cs.uploads[uploadKey{st.KindIndex, st.Key}]; u != nil && !st.Imported.GetMore() && !u.Stored() {
 			return failure.New(failure.Overloaded, "earlier parts of the grain's entries are still being stored").After(50 * time.Millisecond)
 		}
@@ -60,14 +60,14 @@ func (cs *collections) admitImport(c *call) error {
 	return nil
 }
 
-// stage stores the entries of one part of an upload. It is not called for the last part.
+// stage stores the entries of one chunk of an upload. It is not called for the last chunk.
 func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
 	at, r := uploadKey{st.KindIndex, st.Key}, st.Imported
 	u := cs.uploads[at]
 	switch {
 	case r.GetUploadId() == "":
 		return failure.New(failure.InvalidField, "a part with entries needs an upload ID")
-	case u != nil && u.id == r.GetUploadId() && u.parts == r.GetPart()+1: // a retry
+	case u != nil && u.id == r.GetUploadId() && u.chunks == r.GetPart()+1: // a retry
 		cs.shard.gate.markDirty(g)
 		return nil
 	case r.GetPart() == 0:
@@ -83,15 +83,15 @@ func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
 		cs.abandonUpload(at)
 		return failure.Wrap(err, failure.InvalidField, "%v", err)
 	}
-	u.parts++
+	u.chunks++
 	cs.shard.gate.charge(size)
 	cs.shard.gate.markDirty(g) // so that the reply waits for the commit
 	return nil
 }
 
-// continuesWith reports whether r is the next part of u, which may be nil.
+// continuesWith reports whether r is the next chunk of u, which may be nil.
 func (u *upload) continuesWith(r *quernv1.KeyRecord) bool {
-	return u != nil && u.id == r.GetUploadId() && u.parts == r.GetPart()
+	return u != nil && u.id == r.GetUploadId() && u.chunks == r.GetPart()
 }
 
 func (cs *collections) beginUpload(g *grain, at uploadKey, id string) *upload {
@@ -104,13 +104,13 @@ func (cs *collections) beginUpload(g *grain, at uploadKey, id string) *upload {
 	return u
 }
 
-// watchUpload abandons an upload once no more parts arrive.
+// watchUpload abandons an upload once no more chunks arrive.
 func (cs *collections) watchUpload(at uploadKey, u *upload) {
-	parts := u.parts
+	chunks := u.chunks
 	u.idle = cs.shard.activation.postAfter(uploadIdle, func() {
 		switch {
 		case cs.uploads[at] != u:
-		case u.parts == parts && cs.shard.ownership.is(serving):
+		case u.chunks == chunks && cs.shard.ownership.is(serving):
 			cs.abandonUpload(at)
 		default:
 			cs.watchUpload(at, u)
@@ -135,7 +135,7 @@ func (cs *collections) abandonUpload(at uploadKey) {
 	}
 }
 
-// replace runs the last part of an import. The function apply imports the state. If apply replaces
+// replace runs the last chunk of an import. The function apply imports the state. If apply replaces
 // the state, the collections are replaced as well. The time of the export is 0 if it is unknown.
 func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt int64, apply func() error) error {
 	r := st.Imported
@@ -177,8 +177,8 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt i
 	return nil
 }
 
-// rollbackUploads ends all uploads, because a part may have been lost, and lets the sweep delete
-// the parts that were stored.
+// rollbackUploads ends all uploads, because a chunk may have been lost, and lets the sweep delete
+// the chunks that were stored.
 func (cs *collections) rollbackUploads() {
 	if cs.dropUploads(); cs.entries.ForgetImports() {
 		cs.sweep.startOver()

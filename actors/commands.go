@@ -12,12 +12,12 @@ import (
 	"github.com/quern-io/quern/internal/op"
 )
 
-// commandBatch is a batch of commands on its way through the runtime. It is divided into parts, one
-// for each shard. A pass (commands_pass.go) takes the parts to their shards, where they have their
-// turns (commands_turn.go). Each part then finishes by itself, so that no shard waits for another.
+// commandBatch is a batch of commands on its way through the runtime. It is divided into slices, one
+// for each shard. A pass (commands_pass.go) takes the slices to their shards, where they have their
+// turns (commands_turn.go). Each slice then finishes by itself, so that no shard waits for another.
 //
 // Unless a comment says otherwise, the fields do not change once the pass has begun. The entries of
-// the slices that are indexed by place belong to whoever has the command's part.
+// the slices that are indexed by place belong to whoever has the command's slice.
 type commandBatch struct {
 	rt       *Runtime
 	list     []op.Command
@@ -25,11 +25,11 @@ type commandBatch struct {
 	info     *callinfo.Info
 	deadline int64    // see moment; 0 means no deadline
 	places   []uint32 // the submitted places, grouped by shard
-	parts    []commandPart
+	slices   []commandSlice
 	hashes   []kind.Hash     // by place; empty if no command can have an idempotency key
 	changes  []commandChange // by place; used only if replies wait for commits
-	// partOf holds, by shard, the index in parts plus one. It is all zeros outside of divide.
-	partOf []uint16
+	// sliceOf holds, by shard, the index in slices plus one. It is all zeros outside of divide.
+	sliceOf []uint16
 
 	sample
 	measured int          // the position in places of the command whose key is sampled, or -1
@@ -44,14 +44,14 @@ type commandBatch struct {
 	pass commandPass
 }
 
-// commandPart holds the commands of a batch that belong to one shard. A part has one owner at a
-// time: the pass, or the shard once the part is in a call.
-type commandPart struct {
+// commandSlice holds the commands of a batch that belong to one shard. A slice has one owner at a
+// time: the pass, or the shard once the slice is in a call.
+type commandSlice struct {
 	batch    *commandBatch
 	shard    *shard
-	from, to uint32 // the part's range in commandBatch.places
+	from, to uint32 // the slice's range in commandBatch.places
 	retried  bool   // the pass has found the shard busy once
-	// If the part has had its turn under a lease and need not wait for a commit, these fields are
+	// If the slice has had its turn under a lease and need not wait for a commit, these fields are
 	// the lease term and the activation of that turn. Otherwise they are nil.
 	term       *leaseTerm
 	activation *activation
@@ -64,7 +64,8 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 		return
 	}
 	b := r.takeBatch()
-	b.list, b.done, b.info, b.deadline, b.measured = c.List, c.Done, c.Info, moment(c.Deadline), -1
+	b.list, b.done, b.info = c.List, c.Done, c.Info
+	b.deadline, b.measured = moment(c.Deadline), -1
 	if b.draw(&r.activity); b.began != 0 {
 		b.measured = rand.IntN(len(places))
 	}
@@ -91,14 +92,14 @@ func (r *Runtime) takeBatch() *commandBatch {
 	if b, ok := r.pools.batches.Get().(*commandBatch); ok {
 		return b
 	}
-	return &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}}
+	return &commandBatch{rt: r, sliceOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}}
 }
 
 // divide groups the places by shard, and keeps their order within each shard. It reports whether
 // any command runs user code, and whether any write has no number, and so may have an idempotency
 // key.
 func (b *commandBatch) divide(places []uint32) (userCode, unnumbered bool) {
-	parts := b.parts[:0]
+	divided := b.slices[:0]
 	var method *handles.Method
 	for _, place := range places {
 		cmd := &b.list[place]
@@ -106,26 +107,26 @@ func (b *commandBatch) divide(places []uint32) (userCode, unnumbered bool) {
 			method = cmd.Method
 			userCode = userCode || runsUserCode(method)
 		}
-		unnumbered = unnumbered || cmd.Session == nil && method.Write
-		if b.partOf[cmd.Shard] == 0 {
-			parts = append(parts, commandPart{batch: b, shard: b.rt.shards[cmd.Shard]})
-			b.partOf[cmd.Shard] = uint16(len(parts))
+		unnumbered = unnumbered || (cmd.Session == nil && method.Write)
+		if b.sliceOf[cmd.Shard] == 0 {
+			divided = append(divided, commandSlice{batch: b, shard: b.rt.shards[cmd.Shard]})
+			b.sliceOf[cmd.Shard] = uint16(len(divided))
 		}
-		parts[b.partOf[cmd.Shard]-1].to++
+		divided[b.sliceOf[cmd.Shard]-1].to++
 	}
 	end := uint32(0)
-	for i := range parts {
-		p := &parts[i]
+	for i := range divided {
+		p := &divided[i]
 		p.from, p.to, end = end, end, end+p.to
 	}
-	b.parts, b.places = parts, slices.Grow(b.places[:0], len(places))[:len(places)]
+	b.slices, b.places = divided, slices.Grow(b.places[:0], len(places))[:len(places)]
 	for _, place := range places {
-		p := &parts[b.partOf[b.list[place].Shard]-1]
+		p := &divided[b.sliceOf[b.list[place].Shard]-1]
 		b.places[p.to] = place
 		p.to++
 	}
 	for _, place := range places {
-		b.partOf[b.list[place].Shard] = 0
+		b.sliceOf[b.list[place].Shard] = 0
 	}
 	return userCode, unnumbered
 }
@@ -164,25 +165,25 @@ func (b *commandBatch) release(n int32) {
 	b.rt.pools.batches.Put(b)
 }
 
-func (p *commandPart) places() []uint32 { return p.batch.places[p.from:p.to] }
+func (p *commandSlice) places() []uint32 { return p.batch.places[p.from:p.to] }
 
-// leaveFrom leaves the part's commands to the caller, from the given position in
-// commandBatch.places to the end of the part.
-func (p *commandPart) leaveFrom(position int) {
+// leaveFrom leaves the slice's commands to the caller, from the given position in
+// commandBatch.places to the end of the slice.
+func (p *commandSlice) leaveFrom(position int) {
 	for _, place := range p.batch.places[position:p.to] {
 		p.batch.leave(place)
 	}
 }
 
-// newCall returns a call that stands for the part.
-func (p *commandPart) newCall() *call {
+// newCall returns a call that stands for the slice.
+func (p *commandSlice) newCall() *call {
 	c := p.batch.rt.pools.calls.get()
-	c.parts, c.wrote = append(c.parts, p), true // a part never runs again; see commandPart.fail
+	c.slices, c.wrote = append(c.slices, p), true // a slice never runs again; see commandSlice.fail
 	return c
 }
 
-// enqueue sends a part that has not had its turn through its shard's mailbox.
-func (p *commandPart) enqueue() {
+// enqueue sends a slice that has not had its turn through its shard's mailbox.
+func (p *commandSlice) enqueue() {
 	s, b, c := p.shard, p.batch, p.newCall()
 	c.deadline = b.deadline
 	c.userCode = slices.ContainsFunc(p.places(), func(place uint32) bool { return runsUserCode(b.list[place].Method) })
@@ -191,17 +192,17 @@ func (p *commandPart) enqueue() {
 	}
 }
 
-// prove sends a part back to its shard, because the part's lease was not valid after its turn. The
-// shard treats the part like any other reply: it withholds the reply, or has the store confirm it.
-func (p *commandPart) prove() {
+// prove sends a slice back to its shard, because the slice's lease was not valid after its turn. The
+// shard treats the slice like any other reply: it withholds the reply, or has the store confirm it.
+func (p *commandSlice) prove() {
 	if s, c := p.shard, p.newCall(); !s.box.submit(c) {
 		c.complete(errLeaseExpired)
 	}
 }
 
-// completeParts is call.complete for a call that stands for parts of batches.
-func (c *call) completeParts(err error) {
-	for _, p := range c.parts {
+// completeSlices is call.complete for a call that stands for slices of batches.
+func (c *call) completeSlices(err error) {
+	for _, p := range c.slices {
 		if err != nil {
 			p.fail(asFailure(err))
 		}
@@ -210,10 +211,10 @@ func (c *call) completeParts(err error) {
 	c.recycle()
 }
 
-// fail replaces the results of a part with an error that concerns the whole part. The writes fail,
+// fail replaces the results of a slice with an error that concerns the whole slice. The writes fail,
 // and the reads are left to the caller, which runs them again. If another node owns the shard,
 // nothing was applied, so the writes are left to the caller too.
-func (p *commandPart) fail(e *failure.Error) {
+func (p *commandSlice) fail(e *failure.Error) {
 	if p.term != nil { // the writes were applied, and no commit has failed
 		e = errLeaseExpired
 	}

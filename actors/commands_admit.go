@@ -16,7 +16,7 @@ import (
 // If the command may run, admitCommand describes it to s.turnArg. It returns the grain, and the
 // session or the idempotency key, if any, that keeps the result. Otherwise g is nil.
 func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, place uint32) (g, client *grain, id string) {
-	b, m := r.part.batch, r.last
+	b, m := r.slice.batch, r.last
 	index, key := m.decode(s.rt, cmd.Request)
 	if index < 0 || b.replyBytes.Load() > batchReplies {
 		return nil, nil, ""

@@ -7,37 +7,38 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// commandPass takes the parts of a batch to their shards. One goroutine enters each shard in turn
-// and runs the part there, so it holds only one shard at a time. If a shard is busy, the pass tries
-// that shard once more at the end, and then puts the part into the shard's mailbox.
+// commandPass takes the slices of a batch to their shards. One goroutine enters each shard in turn
+// and runs the slice there, so it holds only one shard at a time. If a shard is busy, the pass tries
+// that shard once more at the end, and then puts the slice into the shard's mailbox.
 //
 // The submitting goroutine runs the pass, unless the batch has commands for user-defined kinds.
 // Their handlers may never return, so a worker runs such a pass. If the worker has not finished
-// after scatterAfter, a timer scatters the remaining parts to the mailboxes of their shards, and
-// reports the parts that have run.
+// after scatterAfter, a timer scatters the remaining slices to the mailboxes of their shards, and
+// reports the slices that have run.
 type commandPass struct {
 	batch *commandBatch
 	timed bool // the timer is used, so mu must be held for the fields below it
 	timer *time.Timer
 
 	mu   sync.Mutex
-	todo []*commandPart
-	next int // the parts in todo before this index have been taken
-	// ran holds the parts that have had their turns and do not wait for a commit. Those before the
+	todo []*commandSlice
+	next int // the slices in todo before this index have been taken
+	// ran holds the slices that have had their turns and do not wait for a commit. Those before the
 	// index in the field reported have been reported.
-	ran      []*commandPart
+	ran      []*commandSlice
 	reported int
 }
 
-// scatterAfter is how long a slow handler can delay the other shards' parts of its batch.
+// scatterAfter is how long a slow handler can delay the other shards' slices of its batch.
 const scatterAfter = 5 * time.Millisecond
 
 // begin starts the pass over a batch that has been divided.
 func (ps *commandPass) begin(b *commandBatch, userCode bool) {
-	ps.batch, ps.timed = b, userCode && len(b.parts) > 1
-	ps.todo, ps.next, ps.ran, ps.reported = ps.todo[:0], 0, ps.ran[:0], 0
-	for i := range b.parts {
-		ps.todo = append(ps.todo, &b.parts[i])
+	ps.batch, ps.timed = b, userCode && len(b.slices) > 1
+	ps.todo, ps.next = ps.todo[:0], 0
+	ps.ran, ps.reported = ps.ran[:0], 0
+	for i := range b.slices {
+		ps.todo = append(ps.todo, &b.slices[i])
 	}
 	if userCode {
 		b.rt.workers.run(ps)
@@ -54,7 +55,7 @@ func (ps *commandPass) run() {
 	}
 	var (
 		entered   *shard
-		ran, busy *commandPart // the outcome of the latest part, which take has not recorded yet
+		ran, busy *commandSlice // the outcome of the latest slice, which take has not recorded yet
 	)
 	defer func() { // also runs if a turn ends the goroutine
 		if entered != nil {
@@ -83,7 +84,7 @@ func (ps *commandPass) run() {
 			ran = p
 		case s.box.enter():
 			entered = s
-			if waits := s.runPart(r, p, now); !waits {
+			if waits := s.runSlice(r, p, now); !waits {
 				ran = p
 			}
 			if s.needsFlush || s.gate.mustCommit() {
@@ -97,20 +98,20 @@ func (ps *commandPass) run() {
 			p.retried, busy = true, p
 		}
 	}
-	b.parts[0].shard.putRunner(r)
+	b.slices[0].shard.putRunner(r)
 }
 
-// runPart runs a part in a shard that the pass has entered, and reports whether the part waits at the
+// runSlice runs a slice in a shard that the pass has entered, and reports whether the slice waits at the
 // gate. The argument now is the time since clockOrigin at which the pass began.
-func (s *shard) runPart(r *commandRunner, p *commandPart, now time.Duration) (waits bool) {
+func (s *shard) runSlice(r *commandRunner, p *commandSlice, now time.Duration) (waits bool) {
 	s.clock.beginAt(now)
 	if !s.free() {
 		p.leaveFrom(int(p.from))
 		return false
 	}
-	s.current, r.call.parts[0] = r.call, p
+	s.current, r.call.slices[0] = r.call, p
 	flags := r.turn(s, p)
-	waits = s.gate.holdPart(p, flags)
+	waits = s.gate.holdSlice(p, flags)
 	s.current = nil
 	if t := s.ownership.leaseTerm(); t != nil && !waits {
 		p.term, p.activation = t, s.activation
@@ -131,9 +132,9 @@ func (ps *commandPass) startTimer() {
 	})
 }
 
-// take records a part that has run, or a part whose shard was busy. Both may be nil. It returns the
-// next part, or nil if no part remains.
-func (ps *commandPass) take(ran, busy *commandPart) (p *commandPart) {
+// take records a slice that has run, or a slice whose shard was busy. Both may be nil. It returns the
+// next slice, or nil if no slice remains.
+func (ps *commandPass) take(ran, busy *commandSlice) (p *commandSlice) {
 	if ps.timed {
 		ps.mu.Lock()
 	}
@@ -153,9 +154,9 @@ func (ps *commandPass) take(ran, busy *commandPart) (p *commandPart) {
 	return p
 }
 
-// scatter puts the parts that have not been taken into the mailboxes of their shards, and reports the
-// parts that have run. The argument is a further part that has run, or nil.
-func (ps *commandPass) scatter(last *commandPart) {
+// scatter puts the slices that have not been taken into the mailboxes of their shards, and reports the
+// slices that have run. The argument is a further slice that has run, or nil.
+func (ps *commandPass) scatter(last *commandSlice) {
 	ps.mu.Lock()
 	if last != nil {
 		ps.ran = append(ps.ran, last)
@@ -169,17 +170,17 @@ func (ps *commandPass) scatter(last *commandPart) {
 	}
 }
 
-// report finishes parts that have had their turns, if their leases are still valid. It reads the
+// report finishes slices that have had their turns, if their leases are still valid. It reads the
 // clock once for all of them, because each reading takes a system call.
-func (ps *commandPass) report(parts []*commandPart) {
+func (ps *commandPass) report(ran []*commandSlice) {
 	b := ps.batch
 	var (
-		from, to uint32 // adjacent parts are reported together
+		from, to uint32 // adjacent slices are reported together
 		now      time.Duration
 		read     bool
-		unproven []*commandPart
+		unproven []*commandSlice
 	)
-	for _, p := range parts {
+	for _, p := range ran {
 		if p.term != nil {
 			if !read {
 				now, read = b.rt.cfg.Clock(), true

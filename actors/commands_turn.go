@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/internal/op"
 )
 
-// This file runs the commands of one part in a turn of their shard. It decodes, runs and encodes
+// This file runs the commands of one slice in a turn of their shard. It decodes, runs and encodes
 // each command without allocating a call or protobuf messages. The commands that admitCommand
 // rejects are left to the caller, which submits them as single operations.
 
@@ -17,13 +17,13 @@ import (
 type commandRunner struct {
 	messages methodCache
 	last     *methodMessages // the messages of the latest command
-	// call stands for the running part in shard.current if the part has no call of its own.
+	// call stands for the running slice in shard.current if the slice has no call of its own.
 	call *call
 
-	part  *commandPart
+	slice *commandSlice
 	next  int        // the position of the running command in commandBatch.places
 	grain *grain     // the grain of the latest handler
-	flags grainFlags // the flags of all grains that the part has read or changed
+	flags grainFlags // the flags of all grains that the slice has read or changed
 	turns uint64     // the number of commands that have run and have not been counted yet
 }
 
@@ -43,7 +43,7 @@ func (r *Runtime) takeRunner() *commandRunner {
 		return cr
 	}
 	cr := &commandRunner{call: r.pools.calls.get()}
-	cr.call.runner, cr.call.parts = cr, append(cr.call.parts, nil)
+	cr.call.runner, cr.call.slices = cr, append(cr.call.slices, nil)
 	return cr
 }
 
@@ -51,17 +51,17 @@ func (r *Runtime) takeRunner() *commandRunner {
 // sum, so any shard will do.
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
-	r.part, r.call.parts[0] = nil, nil
+	r.slice, r.call.slices[0] = nil, nil
 	r.grain = nil
 	r.turns = 0
 	s.rt.pools.runners.Put(r)
 }
 
-// handleCommands handles the call of a part that has come through the mailbox.
+// handleCommands handles the call of a slice that has come through the mailbox.
 func (s *shard) handleCommands(c *call) {
-	p := c.parts[0]
+	p := c.slices[0]
 	switch {
-	case p.activation == s.activation: // see commandPart.prove
+	case p.activation == s.activation: // see commandSlice.prove
 		s.ownership.reply(c, nil)
 	case p.activation != nil:
 		s.counts.withheld.Add(1)
@@ -84,10 +84,10 @@ func (s *shard) free() bool {
 	return s.ownership.is(serving) && !s.gate.full() && s.waiting < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
 }
 
-// turn runs the commands of a part that do not have to wait. It returns the combined flags of all
+// turn runs the commands of a slice that do not have to wait. It returns the combined flags of all
 // grains that those commands read or changed. s.current must be a call whose runner is r.
-func (r *commandRunner) turn(s *shard, p *commandPart) grainFlags {
-	r.part, r.next, r.flags = p, int(p.from), 0
+func (r *commandRunner) turn(s *shard, p *commandSlice) grainFlags {
+	r.slice, r.next, r.flags = p, int(p.from), 0
 	s.turnArg.Ended, s.turnArg.Info = nil, p.batch.info
 	for b := p.batch; r.next < int(p.to); r.next++ {
 		if place := b.places[r.next]; !r.command(s, b, place) {
@@ -150,7 +150,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 // goes into the session in the argument client if that is not nil, and otherwise under the
 // idempotency key id if that is not empty.
 func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id string) {
-	b := r.part.batch
+	b := r.slice.batch
 	switch cmd := &b.list[place]; {
 	case cmd.Err != nil && isNoAnswer(cmd.Err):
 	case client != nil:
@@ -167,8 +167,8 @@ func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id 
 // leaveRest leaves the commands after the running one to the caller, and makes the running one the
 // last of the turn.
 func (r *commandRunner) leaveRest() {
-	r.part.leaveFrom(r.next + 1)
-	r.next = int(r.part.to) - 1
+	r.slice.leaveFrom(r.next + 1)
+	r.next = int(r.slice.to) - 1
 }
 
 // needsOperation reports whether the error of a handler means that the command has to wait, which
@@ -182,11 +182,11 @@ func needsOperation(err error) bool {
 	}
 }
 
-// abandonCommands ends the turn of a part whose handler will not return to it. The running command
+// abandonCommands ends the turn of a slice whose handler will not return to it. The running command
 // fails with err, and the later commands are left to the caller. The earlier commands keep their
 // results, which pass the gate as usual.
 func (s *shard) abandonCommands(c *call, err error) {
-	r, b := c.runner, c.parts[0].batch
+	r, b := c.runner, c.slices[0].batch
 	b.fail(&b.list[b.places[r.next]], err)
 	r.leaveRest()
 	s.counts.turns.Add(r.turns)
@@ -209,7 +209,7 @@ type commandChange struct{ grain, client *grain }
 // takeBackCommands fails the commands that used a grain whose change is rolled back. It removes
 // those commands' results from their sessions, and adds the keys of the results to the given map.
 func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
-	for _, p := range c.parts {
+	for _, p := range c.slices {
 		b := p.batch
 		for _, place := range p.places() {
 			if b.changes[place].grain != g {

@@ -35,9 +35,9 @@ type dedupTable struct {
 	grain *grain
 	// entries holds the results that calls are using or that are not durable yet, by idempotency key.
 	entries map[string]*dedupEntry
-	filter  *filter.Filter // nil until a pass has seen all records
-	pass    *pass          // nil if no pass is in progress
-	// total summarizes the grain's records. The summary is incomplete until a pass has seen all
+	filter  *filter.Filter // nil until a scan has seen all records
+	scan    *resultScan    // nil if no scan is in progress
+	// total summarizes the grain's records. The summary is incomplete until a scan has seen all
 	// records.
 	total tally
 
@@ -75,8 +75,8 @@ func (d *dedup) table(g *grain) *dedupTable {
 func (t *dedupTable) bytes() int {
 	const fixed = 400 // the table and the grain's extra
 	n := fixed + t.filter.Bytes()
-	if t.pass != nil {
-		n += t.pass.filter.Bytes()
+	if t.scan != nil {
+		n += t.scan.filter.Bytes()
 	}
 	return n
 }
@@ -98,7 +98,7 @@ func (e *dedupEntry) release() {
 		e.holds--
 		return
 	}
-	if p := t.pass; p != nil && p.reading && t.part.holdForPage(p, e) {
+	if p := t.scan; p != nil && p.reading && t.part.holdForPage(p, e) {
 		return
 	}
 	if delete(t.entries, e.id); len(t.entries) == 0 {
@@ -134,7 +134,7 @@ func (d *dedup) result(e *dedupEntry) (_ record.Result, found bool, err error) {
 	return r, d.answers(r.At, r.KeptFor), nil
 }
 
-// The method named "answers" reports whether a result is still returned to repeats. A result
+// answers reports whether a result is still returned to repeats. A result
 // expires on time, although its record is deleted later. A result that is kept for a message is
 // returned until its record is deleted.
 func (d *dedup) answers(at int64, keptFor string) bool { return at > d.expiredUntil() || keptFor != "" }
@@ -244,7 +244,7 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	if t.filter != nil {
 		t.filter.Add(e.id)
 	}
-	if p := t.pass; p != nil && e.id < p.cursor { // later pages cover the other keys
+	if p := t.scan; p != nil && e.id < p.cursor { // later pages cover the other keys
 		p.note(e.id, at, len(encoded))
 	}
 	e.record = encoded

@@ -41,7 +41,7 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 	return nil
 }
 
-// The method named "imports" reports whether a result should be imported. If the grain already has
+// imports reports whether a result should be imported. If the grain already has
 // a result for the idempotency key, it keeps that result, because a client has already received it.
 func (d *dedup) imports(t *dedupTable, a *quernv1.KeptAnswer) bool {
 	_, found, _ := d.result(t.entries[a.GetIdempotencyKey()])

@@ -15,7 +15,7 @@ type DedupLimits struct {
 	// Retention is how long retries of an operation get its stored result. The default is 24
 	// hours.
 	Retention time.Duration
-	// Page is the number of records that a pass over a grain's results reads at a time. The
+	// Page is the number of records that a scan over a grain's results reads at a time. The
 	// default is 1,024.
 	Page int
 	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
@@ -74,7 +74,7 @@ func (n *tally) add(at int64, bytes int) {
 func (n *tally) reaches(limit int) bool { return n.count >= limit || n.bytes >= loadableBytes }
 
 // farExceeds reports whether the records exceed the limits of earlier releases by more than an
-// eighth. This margin lets calls continue while the cluster records the feature, or while a pass
+// eighth. This margin lets calls continue while the cluster records the feature, or while a scan
 // makes room.
 func (n *tally) farExceeds(limit int) bool {
 	return n.count > limit+limit/8 || n.bytes > loadableBytes+loadableBytes/8

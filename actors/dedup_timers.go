@@ -9,26 +9,26 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A grain with stored results has a timer, which starts a pass once the oldest result has expired.
-// A pass reads all of the grain's results, so the timer may fire only at fixed times, of which
-// there are passesPerRetention in each retention period. A record is therefore read about that
+// A grain with stored results has a timer, which starts a scan once the oldest result has expired.
+// A scan reads all of the grain's results, so the timer may fire only at fixed times, of which
+// there are scansPerRetention in each retention period. A record is therefore read about that
 // many times, and after it expires, it is deleted at about the next fixed time. The fixed times
 // also prevent duplicate timers: a reloaded grain does not know which timers are stored, but it
 // computes the same time as before.
-const passesPerRetention = 8
+const scansPerRetention = 8
 
 // dedupTimers is what a resident grain knows about the timers of its results.
 type dedupTimers struct {
-	// This field is the due time of the grain's current timer in the store, or 0 if no such timer
+	// stored is the due time of the grain's current timer in the store, or 0 if no such timer
 	// is known.
 	stored int64
-	// This field is the earliest expiry for which the next commit must ensure a timer, or 0 if
+	// wanted is the earliest expiry for which the next commit must ensure a timer, or 0 if
 	// there is none.
 	wanted int64
-	// This field holds the timers that wait for the pass in progress. Those timers stay in the
-	// store until the pass ends, so that a pass that is interrupted starts again.
+	// fired holds the timers that wait for the scan in progress. Those timers stay in the
+	// store until the scan ends, so that a scan that is interrupted starts again.
 	fired []int64
-	// The field "replaced" holds the timers that the next commit deletes. replacedAt is when a pass
+	// replaced holds the timers that the next commit deletes. replacedAt is when a scan
 	// last replaced all due timers.
 	replaced   []int64
 	replacedAt int64
@@ -36,7 +36,7 @@ type dedupTimers struct {
 
 func (ts *dedupTimers) want(expiry int64) { ts.wanted = earlier(ts.wanted, expiry) }
 
-// timerFired starts a pass for a due timer.
+// timerFired starts a scan for a due timer.
 func (d *dedup) timerFired(g *grain, due int64) {
 	t := d.table(g)
 	switch ts := &t.timers; {
@@ -49,7 +49,7 @@ func (d *dedup) timerFired(g *grain, due int64) {
 	}
 }
 
-// replaceFired is called when a pass ends. It replaces the timers that have fired with a single
+// replaceFired is called when a scan ends. It replaces the timers that have fired with a single
 // timer for the oldest remaining result.
 func (d *dedup) replaceFired(t *dedupTable) {
 	ts := &t.timers
@@ -71,7 +71,7 @@ func (d *dedup) encodeTimers(f *pendingCommit, t *dedupTable) {
 		s.timers.encode(f, t.grain, record.TableDedup, &due, 0)
 	}
 	if ts.wanted != 0 && (ts.stored == 0 || ts.wanted < ts.stored) {
-		if due := d.passTime(t.grain, ts.wanted); due != ts.stored {
+		if due := d.scanTime(t.grain, ts.wanted); due != ts.stored {
 			ts.stored = 0 // any later timer stays in the store until it fires
 			s.timers.encode(f, t.grain, record.TableDedup, &ts.stored, due)
 		}
@@ -79,11 +79,11 @@ func (d *dedup) encodeTimers(f *pendingCommit, t *dedupTable) {
 	ts.replaced, ts.wanted = nil, 0
 }
 
-// passTime rounds expiry up to the next of the grain's fixed times. The result is always in the
-// future. The fixed times depend on the key, so that the passes of different grains are spread
+// scanTime rounds expiry up to the next of the grain's fixed times. The result is always in the
+// future. The fixed times depend on the key, so that the scans of different grains are spread
 // out.
-func (d *dedup) passTime(g *grain, expiry int64) int64 {
-	interval := max(1, d.retention()/passesPerRetention)
+func (d *dedup) scanTime(g *grain, expiry int64) int64 {
+	interval := max(1, d.retention()/scansPerRetention)
 	at := max(min(expiry, kind.MaxDue), d.shard.now()+1)
 	phase := int64(xxhash.Sum64String(g.key) % uint64(interval))
 	return at + ((phase-at)%interval+interval)%interval

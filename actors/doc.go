@@ -139,8 +139,8 @@
 // The result of an operation with an idempotency key is a record beside the grain, which is written
 // in the same commit as the state and kept for Config.Dedup.Retention. A call looks up its
 // idempotency key in the store, unless the grain's filter proves that the key is new
-// (dedup_lookup.go). A pass over the grain's records builds that filter and deletes the expired
-// results (dedup_pass.go, dedup_timers.go). If the handler of a message made the call, the result
+// (dedup_lookup.go). A scan of the grain's records builds that filter and deletes the expired
+// results (dedup_scan.go, dedup_timers.go). If the handler of a message made the call, the result
 // is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
 // only while a member of the cluster runs an earlier release (dedup_limit.go).
 //
@@ -186,16 +186,16 @@
 // # Batches
 //
 // A batch holds commands for grains of any shards, each with its own result, which is kept under a
-// number or an idempotency key. The runtime divides the batch into one part per shard (commands.go),
-// and one goroutine takes the parts through their shards (commands_pass.go). Such a part is not one
-// of the parts of a shard that are listed above. All commands of a part that can run immediately do
+// number or an idempotency key. The runtime divides the batch into one slice per shard (commands.go),
+// and one goroutine takes the slices through their shards (commands_pass.go).
+// All commands of a slice that can run immediately do
 // so in one turn (commands_turn.go). The caller submits each remaining command as a separate
 // operation.
 //
-// A part passes the gate when everything that it saw or changed is durable. The parts that need not
+// A slice passes the gate when everything that it saw or changed is durable. The slices that need not
 // wait share one reading of the clock for their lease checks. A refusal, a panic or a state that
 // cannot be encoded fails only its own command, and a failed commit fails the writes of its shard.
-// A part is put into a call only if it has to wait: in the mailbox, at the gate, or for the store
+// A slice is put into a call only if it has to wait: in the mailbox, at the gate, or for the store
 // to confirm the epoch. From there on, it follows the rules of all calls.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many

@@ -24,7 +24,7 @@ type gate struct {
 	// allOrNothing is set if some of the dirty states must be committed together. If the flag is
 	// set and any dirty state cannot be encoded, all dirty states are rolled back.
 	allOrNothing bool
-	// This field makes the next commit happen even if that commit has no records, so that the store
+	// forced makes the next commit happen even if that commit has no records, so that the store
 	// records that the states belong to this epoch.
 	forced      bool
 	dirtyGrains []*grain
@@ -330,13 +330,13 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	}
 }
 
-// sharedParts is the maximum number of parts of batches that wait at the gate as one call.
-const sharedParts = 64
+// sharedSlices is the maximum number of slices of batches that wait at the gate as one call.
+const sharedSlices = 64
 
-// holdPart is like answer for a part of a batch that has no call. It returns false if the part need
-// not wait for a commit. Consecutive parts that wait for the same commit share a call, because they
+// holdSlice is like answer for a slice of a batch that has no call. It returns false if the slice need
+// not wait for a commit. Consecutive slices that wait for the same commit share a call, because they
 // have the same fate.
-func (gt *gate) holdPart(p *commandPart, flags grainFlags) bool {
+func (gt *gate) holdSlice(p *commandSlice, flags grainFlags) bool {
 	s := gt.shard
 	if !s.rt.gated || flags&(dirty|committing) == 0 {
 		return false
@@ -345,8 +345,8 @@ func (gt *gate) holdPart(p *commandPart, flags grainFlags) bool {
 	if flags&dirty == 0 {
 		l, closed = &gt.committingCalls, gt.carried // the commit proves nothing about a later turn; see answerCarried
 	}
-	if c := l.last; l.n > closed && len(c.parts) > 0 && len(c.parts) < sharedParts {
-		c.parts = append(c.parts, p)
+	if c := l.last; l.n > closed && len(c.slices) > 0 && len(c.slices) < sharedSlices {
+		c.slices = append(c.slices, p)
 	} else {
 		s.wait(l, p.newCall())
 	}

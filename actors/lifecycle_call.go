@@ -17,8 +17,8 @@ func (c *call) proceed(result error) {
 // complete delivers the call's result to its caller, which may reuse the call immediately.
 func (c *call) complete(err error) {
 	if !c.plain {
-		if len(c.parts) > 0 {
-			c.completeParts(err)
+		if len(c.slices) > 0 {
+			c.completeSlices(err)
 			return
 		}
 		if len(c.pins) > 0 {
@@ -45,7 +45,7 @@ func (c *call) complete(err error) {
 	}
 	if err != nil {
 		c.pool.activity.fail(err)
-		if c.task == taskOperation && c.reply != nil {
+		if c.purpose == callOperation && c.reply != nil {
 			// The operation may be submitted again, and handlers expect an empty reply.
 			proto.Reset(c.reply)
 		}

@@ -60,7 +60,7 @@ func (lv *localValues) closeIdle() { lv.valueSet.CloseIdle() }
 // the shard's next timer, it returns the time until that timer is due or another value becomes idle,
 // whichever happens first. Zero means never. settle must not be called in a turn.
 func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
-	if next = lv.valueSet.CloseIdle(); next == 0 || timer != 0 && timer < next {
+	if next = lv.valueSet.CloseIdle(); next == 0 || (timer != 0 && timer < next) {
 		next = timer
 	}
 	return next, lv.valueSet.AwaitCloses(ctx)

@@ -99,7 +99,8 @@ func (ml *mail) committed() {
 
 // rollback discards the changes that do not belong to a resident grain.
 func (ml *mail) rollback() {
-	ml.loose, ml.overdue, ml.unloaded, ml.moves, ml.failureChanges = nil, nil, 0, nil, nil
+	ml.loose, ml.overdue, ml.unloaded = nil, nil, 0
+	ml.moves, ml.failureChanges = nil, nil
 }
 
 // reset cancels any pending survey of the inboxes; see mail_survey.go.
@@ -154,8 +155,10 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 		if inherited != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
 			msg.info = inherited
 		}
-		msg.Kind, msg.Key, msg.Method, msg.Request, msg.Name = sent.Kind, sent.Key, sent.Method, sent.Request, sent.Name
-		msg.FromKind, msg.FromKey, msg.OriginShard, msg.OriginNumber = g.kind.kind.Name(), g.key, s.id, s.numbers.next()
+		msg.Kind, msg.Key, msg.Method = sent.Kind, sent.Key, sent.Method
+		msg.Request, msg.Name = sent.Request, sent.Name
+		msg.FromKind, msg.FromKey = g.kind.kind.Name(), g.key
+		msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
 		msg.SentAtMs, msg.DueAtMs = s.now(), sent.Due
 		msg.bytes = msg.measure() + sent.Size
 		if sent.Due <= s.now() {
@@ -330,7 +333,8 @@ func (ml *mail) queueTurn(index int, key string, due int64) *call {
 func (ml *mail) newCall(index int, key string) *call {
 	c := ml.shard.rt.pools.calls.get()
 	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
-	c.task, c.admitted, c.userCode, c.readOnly = taskMail, true, true, false
+	c.purpose, c.admitted = callMail, true
+	c.userCode, c.readOnly = true, false
 	c.kindIndex, c.key = index, key
 	return c
 }

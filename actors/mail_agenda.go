@@ -43,7 +43,7 @@ func ticketKey(msg *message) uint64 { return msg.place.ticket }
 
 // belongsInAgenda reports whether the message's position among other messages is irrelevant.
 func (msg *message) belongsInAgenda() bool {
-	return msg.reminder || msg.kept() && msg.GetRefusal() != nil && !msg.ofFeed()
+	return msg.reminder || (msg.kept() && msg.GetRefusal() != nil && !msg.ofFeed())
 }
 
 func (msg *message) inAgenda() bool { return msg.place.slot != 0 }
@@ -153,7 +153,7 @@ type agendaIndex[K comparable] struct {
 // find appends the messages that have a key.
 func (x *agendaIndex[K]) find(to []*message, slots agendaHeap, keyOf func(*message) K, key K) []*message {
 	var none K
-	if x.one == nil && len(slots) <= unindexed || key == none {
+	if (x.one == nil && len(slots) <= unindexed) || key == none {
 		for _, slot := range slots {
 			if keyOf(slot.msg) == key {
 				to = append(to, slot.msg)
@@ -210,7 +210,7 @@ func (h *agendaHeap) Len() int { return len(*h) }
 
 func (h *agendaHeap) Less(i, j int) bool {
 	a, b := &(*h)[i], &(*h)[j]
-	return a.rank < b.rank || a.rank == b.rank && a.number < b.number
+	return a.rank < b.rank || (a.rank == b.rank && a.number < b.number)
 }
 
 func (h *agendaHeap) Swap(i, j int) {

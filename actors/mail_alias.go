@@ -30,11 +30,13 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 	}
 	moves.reading[t] = true
 	s.activation.readStore(func(ctx context.Context) func() {
+		ctx, cancel := context.WithTimeout(ctx, readTimeout)
+		defer cancel()
 		messages, broken, err := s.rt.scanInbox(ctx, s.id, t.Kind, t.Key)
 		return func() {
 			delete(moves.reading, t)
 			// After a rollback, it is unknown which of the messages have moved, and the sweep starts again.
-			if moves != ml.moves || !s.ownership.is(serving) && !s.ownership.is(frozen) {
+			if moves != ml.moves || (!s.ownership.is(serving) && !s.ownership.is(frozen)) {
 				return
 			}
 			if err := cmp.Or(err, broken); err != nil {

@@ -13,7 +13,7 @@ type arrival struct {
 	passed uint64
 }
 
-// This method returns the first message that was ready to run when a call arrived, or nil.
+// before returns the first message that was ready to run when a call arrived, or nil.
 func (ib *inbox) before(a arrival) (found *message) {
 	ib.each(func(msg *message) bool {
 		if msg.number < a.number && msg.GetNextAtMs() <= a.at {

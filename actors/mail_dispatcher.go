@@ -18,11 +18,11 @@ type dispatcher struct {
 
 	local localQueues
 
-	mu      sync.Mutex       // guards the fields below
+	mu      sync.Mutex       // protects the fields below
 	waiting []dispatchable   // in order of arrival
 	groups  []*deliveryGroup // for each shard, the group that still accepts batches, or nil
 	workers int
-	// The field "taken" counts the items that workers have removed from the waiting list. The field
+	// taken counts the items that workers have removed from the waiting list. The field
 	// "seen" is the value of that count at the last call of dispatcher.watch.
 	taken, seen uint64
 }
@@ -123,7 +123,8 @@ func (dp *dispatcher) watch() {
 func (group *deliveryGroup) dispatch(dp *dispatcher) {
 	if dp.rt.cfg.Carrier == nil || dp.rt.shards[group.to].ownership.isOwned() {
 		c := dp.rt.pools.calls.get()
-		c.task, c.deliveries, c.hosts, c.userCode = taskDeliver, group.deliveries, true, true
+		c.purpose, c.deliveries = callDeliver, group.deliveries
+		c.hosts, c.userCode = true, true
 		dp.rt.shards[group.to].submit(c, group)
 		return
 	}
@@ -170,7 +171,7 @@ func (r *Runtime) Deliver(ctx context.Context, to, from uint32, numbers []uint64
 	}
 	w := NewWaiter(1)
 	c := r.pools.calls.get()
-	c.task, c.deliveries, c.userCode = taskDeliver, []*delivery{d}, true
+	c.purpose, c.deliveries, c.userCode = callDeliver, []*delivery{d}, true
 	r.shards[to].submit(c, w.For(0))
 	w.Wait(ctx)
 	_, err := w.Answer(0)

@@ -103,7 +103,8 @@ func (t *failureTable) reset(next *survey) {
 	if t.survey != nil {
 		close(t.survey.done)
 	}
-	t.grains, t.refused, t.failing, t.survey, t.complete = nil, 0, 0, next, false
+	t.grains, t.refused, t.failing = nil, 0, 0
+	t.survey, t.complete = next, false
 }
 
 // committed applies the changes of a durable commit.

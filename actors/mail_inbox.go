@@ -205,7 +205,7 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 		return true
 	}
 	n += len(ib.agenda.slots) - ib.scheduled.n // tasks and refused messages are part of a backlog
-	if n < backlog && bytes < mailBytes || g.is(busy) {
+	if (n < backlog && bytes < mailBytes) || g.is(busy) {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })
@@ -258,7 +258,7 @@ func (ib *inbox) due(now int64) (first int64) {
 	return first
 }
 
-// This method calls the given function for every message that can run as soon as it is due. It
+// each calls the given function for every message that can run as soon as it is due. It
 // stops if the function returns false. A message is skipped if an earlier message with the same
 // sender and receiver has failed and must go first. The agenda is not visited. The
 // entries of a feed always stay in order.

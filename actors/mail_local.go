@@ -10,7 +10,7 @@ import (
 // outbox record or an acknowledgment. If such a node crashes, all its shards lose their data
 // together, so no message can be lost or repeated between two of its shards.
 
-// localQueues holds the local queues of a runtime. dispatcher.mu guards the fields that are not
+// localQueues holds the local queues of a runtime. dispatcher.mu protects the fields that are not
 // atomic.
 type localQueues struct {
 	to      []localQueue  // indexed by destination shard
@@ -26,7 +26,7 @@ type localQueue struct {
 	to      uint32
 	queued  bool       // the queue is waiting for a worker, or is being dispatched
 	pending []*message // messages added since the field sent was last filled
-	// The field "sent" holds the messages that are being dispatched. The field "arrived" counts how
+	// sent holds the messages that are being dispatched. The field "arrived" counts how
 	// many of those messages have been delivered. The delivered messages are at the start of the
 	// slice, and have been set to nil.
 	sent     []*message
@@ -90,7 +90,8 @@ func (queue *localQueue) seal(*dispatcher) {
 
 func (queue *localQueue) dispatch(dp *dispatcher) {
 	c := dp.rt.pools.calls.get()
-	c.task, c.localQueue, c.hosts, c.userCode = taskDeliver, queue, true, true
+	c.purpose, c.localQueue = callDeliver, queue
+	c.hosts, c.userCode = true, true
 	dp.rt.shards[queue.to].submit(c, queue)
 }
 

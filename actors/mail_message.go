@@ -150,9 +150,12 @@ func messageBytes(request int, to, from string) int {
 // copyTo copies the message's content so that the copy can be forwarded. The message's number, its
 // failures, and the records of a task or a periodic reminder are not copied.
 func (msg *message) copyTo(to *message) {
-	to.Kind, to.Key, to.Method, to.Request, to.Encoding = msg.GetKind(), msg.GetKey(), msg.GetMethod(), msg.GetRequest(), msg.GetEncoding()
-	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
-	to.SentAtMs, to.DueAtMs, to.Name, to.Refusal = msg.GetSentAtMs(), msg.GetDueAtMs(), msg.GetName(), msg.GetRefusal()
+	to.Kind, to.Key, to.Method = msg.GetKind(), msg.GetKey(), msg.GetMethod()
+	to.Request, to.Encoding = msg.GetRequest(), msg.GetEncoding()
+	to.FromKind, to.FromKey = msg.GetFromKind(), msg.GetFromKey()
+	to.OriginShard, to.OriginNumber = msg.GetOriginShard(), msg.GetOriginNumber()
+	to.SentAtMs, to.DueAtMs = msg.GetSentAtMs(), msg.GetDueAtMs()
+	to.Name, to.Refusal = msg.GetName(), msg.GetRefusal()
 	to.value, to.bytes, to.chain = msg.value, msg.bytes, msg.chain
 	to.Info, to.info, to.StoreId = msg.GetInfo(), msg.info, msg.GetStoreId()
 }

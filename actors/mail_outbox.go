@@ -141,7 +141,8 @@ func (o *outbox) queue(to uint32) *outQueue {
 // add adds a message to the outbox.
 func (o *outbox) add(to uint32, msg *message, sender *inbox) {
 	s := o.shard
-	msg.number, msg.durable, msg.queue, msg.sender = s.numbers.next(), !s.rt.gated, o.queue(to), sender
+	msg.number, msg.durable = s.numbers.next(), !s.rt.gated
+	msg.queue, msg.sender = o.queue(to), sender
 	if sender != nil {
 		sender.away++
 	}
@@ -263,7 +264,8 @@ func (o *outbox) rollback() {
 	}
 	clear(o.posted)
 	clear(o.committing)
-	o.posted, o.committing, o.takenDirty, o.takenCommitting = o.posted[:0], o.committing[:0], o.takenDirty[:0], o.takenCommitting[:0]
+	o.posted, o.committing = o.posted[:0], o.committing[:0]
+	o.takenDirty, o.takenCommitting = o.takenDirty[:0], o.takenCommitting[:0]
 	o.dropped, o.droppedCommitting = nil, nil
 	o.pause.rollback()
 }
@@ -339,7 +341,7 @@ func (queue *outQueue) durable(limit int) (n int) {
 // shard handles them.
 type deliveryResults struct {
 	mu         sync.Mutex
-	deliveries []*delivery // guarded by mu
+	deliveries []*delivery // protected by mu
 	take       func()      // the event that is posted to the shard for the first result
 }
 

@@ -108,7 +108,7 @@ func (ml *mail) roundIsOver(msg *message) bool {
 	if p.turns++; p.turns == roundMessages {
 		p.newest = s.numbers.latest()
 	}
-	return tick != p.tick || p.turns > roundMessages && msg.number > p.newest
+	return tick != p.tick || (p.turns > roundMessages && msg.number > p.newest)
 }
 
 // isRunaway reports whether the message belongs to a runaway and is the last one of a burst of

@@ -17,7 +17,7 @@ import (
 
 // grainPause is the pause state of one shard.
 type grainPause struct {
-	// The field "since" is the time at which the grains were paused, by the shard's clock, or 0 if
+	// since is the time at which the grains were paused, by the shard's clock, or 0 if
 	// they are not paused. The field "committing" is the pause time that the commit in flight
 	// writes, and the field "stored" is the pause time that is in the store.
 	since, committing, stored int64
@@ -46,7 +46,7 @@ func (r *Runtime) setPause(ctx context.Context, paused bool) (shards []uint32, e
 	w := NewWaiter(len(r.shards))
 	for i, s := range r.shards {
 		c := r.pools.calls.get()
-		c.task, c.pauses = taskPause, paused
+		c.purpose, c.pauses = callPause, paused
 		s.submit(c, w.For(i))
 	}
 	w.Wait(ctx)

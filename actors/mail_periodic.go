@@ -125,7 +125,8 @@ func (ml *mail) endTick(g *grain, ib *inbox, msg *message, refused *failure.Erro
 	next := msg.forward()
 	next.Repeat = &storev1.RepeatRecord{Schedule: msg.GetRepeat().GetSchedule()}
 	next.StoreId = nil // even if the reminder was imported, its next tick belongs to this store
-	next.DueAtMs, next.NextAtMs, next.chain, next.refusedBefore = due, due, 0, refused != nil
+	next.DueAtMs, next.NextAtMs = due, due
+	next.chain, next.refusedBefore = 0, refused != nil
 	ml.keep(g, ib, next)
 }
 

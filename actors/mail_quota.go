@@ -46,7 +46,7 @@ func (msg *message) volume() volume {
 // scheduled reports whether a message in its sender's inbox counts as scheduled. A task does only if
 // it was started with a delay, and has not ended.
 func (msg *message) scheduled() bool {
-	return msg.reminder && (msg.GetTask() == nil || msg.awaitsAttempt() && msg.GetDueAtMs() > msg.GetSentAtMs())
+	return msg.reminder && (msg.GetTask() == nil || (msg.awaitsAttempt() && msg.GetDueAtMs() > msg.GetSentAtMs()))
 }
 
 // errInboxUnread ends a turn that sent a message before the grain's inbox was loaded. The turn
@@ -134,7 +134,7 @@ func (ml *mail) refuseScheduled(g *grain, ib *inbox, of *message) error {
 		return ml.overloaded("too many scheduled messages at %s/%s: %d, limit %d; divide them among several grains", name, g.key, total.n, limit)
 	case (more || larger) && size > scheduledBytes:
 		return ml.overloaded("the scheduled messages at %s/%s are too large: %d bytes, limit %d; keep large values in a table", name, g.key, size, scheduledBytes)
-	case needsFeature && (more || larger && ib.scheduled.bytes-freed.bytes >= mailBytes):
+	case needsFeature && (more || (larger && ib.scheduled.bytes-freed.bytes >= mailBytes)):
 		err := s.rt.cfg.UseFeature(featureManyReminders)
 		if errors.Is(err, failure.StateTooNew) {
 			return ml.overloaded("%d messages from %s/%s are already waiting for their time, and more need an upgrade: %v", ib.scheduled.n, name, g.key, err)
@@ -158,7 +158,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting volume, of *message) bool
 	freed.bytes += max(0, unscheduled.bytes-scheduled.bytes)
 	own := of != nil && of.sentBy(g)
 	tooMany, tooLarge := waiting.n-freed.n >= mailLimit, waiting.bytes-freed.bytes >= mailBytes
-	return (tooMany || tooLarge) && added.n > freed.n || tooLarge && !own && added.bytes > freed.bytes
+	return ((tooMany || tooLarge) && added.n > freed.n) || (tooLarge && !own && added.bytes > freed.bytes)
 }
 
 // added counts the messages that the running turn sends.

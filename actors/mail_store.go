@@ -61,7 +61,7 @@ func (ml *mail) forgetResting() {
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
-		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || !s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime {
+		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
 			ml.rest(g)
 			continue
 		}
@@ -227,7 +227,7 @@ func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err e
 
 func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string) (messages []*message, broken, err error) {
 	prefix := record.AppendMailPrefix(nil, kind, key)
-	err = r.scanRecords(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
+	err = r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		if len(key) != len(prefix)+8 {
 			broken = record.ErrKey
 			return false

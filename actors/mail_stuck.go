@@ -30,7 +30,7 @@ const (
 
 // stuck reports whether the message needs an operator's attention.
 func (msg *message) stuck() bool {
-	return msg.kept() || msg.awaitsKind() || msg.GetFailure() != "" && msg.GetFailures() >= keepsFailing
+	return msg.kept() || msg.awaitsKind() || (msg.GetFailure() != "" && msg.GetFailures() >= keepsFailing)
 }
 
 // trouble returns the status and the error of a stuck message.
@@ -187,7 +187,7 @@ func (p *stuckPage) visit(key, value []byte) {
 		return
 	}
 	msg, err := decodeMessage(0, value)
-	if err != nil || !msg.stuck() || q.GetMethod() != "" && q.GetMethod() != msg.handler() {
+	if err != nil || !msg.stuck() || (q.GetMethod() != "" && q.GetMethod() != msg.handler()) {
 		return
 	}
 	if status, why := msg.trouble(); (q.GetStatus() == "" || q.GetStatus() == status) && strings.Contains(why, q.GetError()) {

@@ -31,7 +31,7 @@ const (
 type survey struct {
 	done chan struct{} // closed when the survey is finished or obsolete
 	// outdated holds the grains whose failures were changed by a commit after the activation began.
-	// The mutex of the shard's failureTable guards this map.
+	// The mutex of the shard's failureTable protects this map.
 	outdated map[keyID]bool
 }
 

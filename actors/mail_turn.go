@@ -143,10 +143,11 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	if waits, ok := err.(kind.Slow); ok {
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
-		if c.task == taskDeliver { // c has more messages to deliver, so the handler needs its own call
+		if c.purpose == callDeliver { // c has more messages to deliver, so the handler needs its own call
 			own := ml.newCall(c.kindIndex, c.key)
 			own.epoch, own.command, own.reply = c.epoch, c.command, c.reply
-			own.message, own.identity, own.info, own.opened = msg, c.identity, c.info, c.opened
+			own.message, own.identity = msg, c.identity
+			own.info, own.opened = c.info, c.opened
 			c = own
 		}
 		s.waits.beginSlow(g, c, waits)
@@ -175,7 +176,8 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 // endTurn clears the fields of the shard's Turn that describe a message.
 func (ml *mail) endTurn() {
 	t := &ml.shard.turnArg
-	t.Due, t.Returned, t.Result, t.Message, t.Seq = 0, nil, nil, false, 0
+	t.Due, t.Returned, t.Result = 0, nil, nil
+	t.Message, t.Seq = false, 0
 }
 
 // beginAttempt sets up the call c to run a message's handler. It counts the attempt as a failure

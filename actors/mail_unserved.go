@@ -64,7 +64,7 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 		method = command.GetMethod()
 	}
 	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop)
-	if method != handles.GrainMessages && !changes || len(op.Kind) > maxKindName || op.Guard != nil {
+	if (method != handles.GrainMessages && !changes) || len(op.Kind) > maxKindName || op.Guard != nil {
 		return nil, r.unknownKind(op.Kind)
 	}
 	index, key := r.inboxHolder(op.Kind, op.Key)

@@ -79,7 +79,7 @@ func (m *mailbox) submit(c *call) bool {
 					m.drive(1, nil)
 				case c.finished, c.hosts:
 					m.drive(inlineCalls, &m.busy)
-				case c.done != nil, len(c.parts) > 0:
+				case c.done != nil, len(c.slices) > 0:
 					m.drive(inlineCalls, nil)
 				default:
 					m.drive(inlineCalls, c)
@@ -133,7 +133,7 @@ func (m *mailbox) pop() *call {
 		return nil
 	}
 	c := m.todo
-	resumed := c == nil || m.ready.first != nil && c.event == nil
+	resumed := c == nil || (m.ready.first != nil && c.event == nil)
 	if resumed {
 		c = m.ready.first
 	}

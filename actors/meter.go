@@ -46,7 +46,8 @@ func (m *turnMeter) init(s *shard) {
 // begin prepares for a turn of a user-defined kind. The turn that adopts the result of a slow handler
 // continues that handler's run.
 func (m *turnMeter) begin(g *grain, c *call) {
-	m.call, m.first, m.run.series, m.running = c, int(g.kind.firstSeries), nil, false
+	m.call, m.first = c, int(g.kind.firstSeries)
+	m.run.series, m.running = nil, false
 	if c.finished {
 		m.resume(c.slow)
 	}
@@ -173,7 +174,7 @@ func (m *turnMeter) failSlow(r *slowCall, err error) {
 func (m *turnMeter) attemptEnded(a *attempt) {
 	rt := m.shard.rt
 	of := rt.methods.Attempts(a.kindIndex, a.name)
-	if of == nil || a.err == kind.ErrInterrupted || a.err != nil && rt.stopsTasks() { //nolint:errorlint // tasks return it bare
+	if of == nil || a.err == kind.ErrInterrupted || (a.err != nil && rt.stopsTasks()) { //nolint:errorlint // tasks return it bare
 		return
 	}
 	m.counts.AddRun(of, outcomeOf(a.err))

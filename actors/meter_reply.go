@@ -19,18 +19,18 @@ type timedReply struct {
 
 // awaitReply records the reply time of a run when its call or its command is answered.
 func (c *call) awaitReply(t timedReply) {
-	if len(c.parts) == 0 {
+	if len(c.slices) == 0 {
 		c.timed = append(c.timed, t)
 		return
 	}
-	p := c.parts[0]
+	p := c.slices[0]
 	p.batch.timed.add(timedCommand{t, p.from})
 }
 
 // timeFrom makes the call's reply time count from the given time, unless the call has an earlier
 // start. The call does not become a sample of the node's activity.
 func (c *call) timeFrom(now time.Duration) {
-	if c.began == 0 && len(c.parts) == 0 { // a batch has its own start
+	if c.began == 0 && len(c.slices) == 0 { // a batch has its own start
 		c.began, c.represents = now, 0
 	}
 }
@@ -38,7 +38,7 @@ func (c *call) timeFrom(now time.Duration) {
 // noteWait starts the reply time of a call that has to wait for its grain. Reading the clock costs
 // little compared with such a wait.
 func (c *call) noteWait() {
-	if c.userCode && c.began == 0 && c.task == taskOperation {
+	if c.userCode && c.began == 0 && c.purpose == callOperation {
 		c.timeFrom(time.Since(clockOrigin))
 	}
 }
@@ -57,15 +57,15 @@ type timedCommands struct {
 	arrived time.Duration // since clockOrigin
 	pending atomic.Bool   // the field list is not empty
 
-	mu   sync.Mutex // guards the field list
+	mu   sync.Mutex // protects the field list
 	list []timedCommand
 }
 
-// timedCommand is a timed run, and the position in commandBatch.places at which its part starts.
+// timedCommand is a timed run, and the position in commandBatch.places at which its slice starts.
 type timedCommand struct {
 	timedReply
 
-	part uint32
+	slice uint32
 }
 
 func (ts *timedCommands) begin() { ts.arrived = time.Since(clockOrigin) }
@@ -77,7 +77,7 @@ func (ts *timedCommands) add(t timedCommand) {
 	ts.pending.Store(true)
 }
 
-// replied records the reply time of the timed runs in the parts that start in the given range.
+// replied records the reply time of the timed runs in the slices that start in the given range.
 func (ts *timedCommands) replied(from, to uint32) {
 	if !ts.pending.Load() {
 		return
@@ -86,7 +86,7 @@ func (ts *timedCommands) replied(from, to uint32) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	ts.list = slices.DeleteFunc(ts.list, func(t timedCommand) bool {
-		answered := from <= t.part && t.part < to
+		answered := from <= t.slice && t.slice < to
 		if answered {
 			t.series.Replied(took, t.weight)
 		}

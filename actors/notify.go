@@ -75,7 +75,7 @@ func (n *notifier) end() {
 type watchNotifier struct {
 	notifier
 	mu    sync.Mutex
-	queue []*topic // guarded by mu
+	queue []*topic // protected by mu
 }
 
 func (w *watchNotifier) enqueue(t *topic) {
@@ -106,7 +106,7 @@ type ownershipEvents struct {
 	notifier
 	cfg    *Config
 	mu     sync.Mutex
-	events map[uint32]ownershipEvent // by shard; guarded by mu
+	events map[uint32]ownershipEvent // by shard; protected by mu
 }
 
 // ownershipEvent records that a shard has raised its epoch or was fenced, until the component that

@@ -136,8 +136,10 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	}
 	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain {
 		c := r.pools.calls.get()
-		c.plain, c.userCode, c.kindIndex, c.readOnly = true, r.kinds[index].userCode, index, op.ReadOnly
-		c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
+		c.plain, c.userCode = true, r.kinds[index].userCode
+		c.kindIndex, c.readOnly = index, op.ReadOnly
+		c.key, c.method = op.Key, op.Method
+		c.command, c.reply, c.info = op.Command, op.Reply, op.Info
 		c.draw(&r.activity)
 		return c, nil
 	}
@@ -157,15 +159,18 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		}
 	}
 	c := r.pools.calls.get()
-	c.userCode, c.kindIndex, c.hash, c.steps, c.readOnly = r.kinds[index].userCode, index, hash, steps, op.ReadOnly
+	c.userCode, c.kindIndex = r.kinds[index].userCode, index
+	c.hash, c.steps, c.readOnly = hash, steps, op.ReadOnly
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
 	}
-	c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
+	c.key, c.method = op.Key, op.Method
+	c.command, c.reply, c.info = op.Command, op.Reply, op.Info
 	if op.IdempotencyKey != "" && c.userCode {
 		c.info = c.info.Observable()
 	}
-	c.idempotencyKey, c.keptFor, c.guard, c.short = op.IdempotencyKey, op.KeptFor, op.Guard, op.Short
+	c.idempotencyKey, c.keptFor = op.IdempotencyKey, op.KeptFor
+	c.guard, c.short = op.Guard, op.Short
 	c.draw(&r.activity)
 	return c, nil
 }

@@ -259,7 +259,7 @@ func (o *ownership) shutDown(done chan struct{}) {
 	if o.phase == frozen {
 		o.startDraining(errStopping)
 	}
-	if o.phase != serving && o.phase != draining || s.quiet() {
+	if (o.phase != serving && o.phase != draining) || s.quiet() {
 		o.close()
 	}
 }

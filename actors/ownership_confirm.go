@@ -16,7 +16,7 @@ type confirmer struct {
 
 	mu    sync.Mutex
 	begun uint64              // the number of checks that have begun
-	queue map[uint32]question // by shard, for the next check; guarded by mu
+	queue map[uint32]question // by shard, for the next check; protected by mu
 }
 
 // A question asks whether the store still has the given epoch for a shard.
@@ -131,7 +131,7 @@ func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, rai
 func (o *ownership) beginLiveRaise(q storage.Raise, notify func(*storage.Raised)) {
 	s := o.shard
 	switch {
-	case o.phase != serving && o.phase != frozen || o.term == nil || o.term.isRevoked() || q.From < o.term.firstEpoch:
+	case (o.phase != serving && o.phase != frozen) || o.term == nil || o.term.isRevoked() || q.From < o.term.firstEpoch:
 		notify(nil)
 	case s.transitions.liveRaise != nil:
 		s.transitions.liveRaise.notify = append(s.transitions.liveRaise.notify, func(result *storage.Raised) {

@@ -14,7 +14,7 @@ import (
 type leaseTerm struct {
 	shard      uint32
 	firstEpoch uint64 // the epoch with which the term began
-	// This field is the end of the lease, in nanoseconds by Config.Clock. For a revoked lease, the
+	// until is the end of the lease, in nanoseconds by Config.Clock. For a revoked lease, the
 	// field holds the constant named revoked.
 	until atomic.Int64
 	// validToEnd is set if the lease was still valid after the term's last turn. The term's
@@ -78,7 +78,7 @@ func (r *Runtime) HasLease(shard uint32) bool {
 // leaseCovers reports whether the replies of turns that ran under the term t may be sent. The last
 // argument is a reading of Config.Clock from after those turns.
 func (r *Runtime) leaseCovers(t *leaseTerm, now time.Duration) bool {
-	return int64(now) < t.until.Load() && !r.cfg.ConfirmAll || t.validToEnd.Load() || r.ignoreLeaseEnd
+	return (int64(now) < t.until.Load() && !r.cfg.ConfirmAll) || t.validToEnd.Load() || r.ignoreLeaseEnd
 }
 
 // onLeaseExpired withholds the replies of the batch, and blocks turns until the lease is extended.

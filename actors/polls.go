@@ -72,13 +72,13 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 	c, err := r.newCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
 		Info:  read.Info,
-		Short: true, // keeps the call from being plain; the task of a plain call is ignored
+		Short: true, // keeps the call from being plain; the purpose of a plain call is ignored
 	})
 	if err != nil {
 		read.Completed(0, err)
 		return
 	}
-	c.task = taskPolled
+	c.purpose = callPolled
 	r.shards[shard].submit(c, read)
 }
 
@@ -87,7 +87,7 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 func (s *shard) polledTurn(g *grain, c *call) {
 	read, _ := c.done.(*polls.Read)
 	began := time.Now()
-	c.task = taskOperation
+	c.purpose = callOperation
 	s.turn(g, c)
 	read.Ran(time.Since(began))
 }

@@ -72,7 +72,7 @@ func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, e
 		return
 	}
 	c := r.pools.calls.get()
-	c.task, c.opening = taskOpen, o
+	c.purpose, c.opening = callOpen, o
 	r.shards[shard].submit(c, o)
 }
 
@@ -88,7 +88,7 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		return
 	}
 	c := r.pools.calls.get()
-	c.task, c.kindIndex, c.key = taskClose, r.sessionIndex(), id
+	c.purpose, c.kindIndex, c.key = callClose, r.sessionIndex(), id
 	r.shards[shard].submit(c, closing(done))
 }
 
@@ -369,7 +369,7 @@ func (ss *sessions) takeBack(g *grain, l *callList, err error) {
 	changed := make(map[resultKey]bool)
 	for c := l.first; c != nil; c = c.next {
 		switch {
-		case len(c.parts) > 0:
+		case len(c.slices) > 0:
 			s.takeBackCommands(g, c, err, changed)
 		case c.grain == g && c.numbered:
 			ss.forget(c.client, c.client.session().Window(&c.session), c.session.Number)

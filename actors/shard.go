@@ -156,7 +156,7 @@ func (s *shard) handle(c *call) {
 		}
 	}
 	s.needsFlush = true
-	if len(c.parts) > 0 {
+	if len(c.slices) > 0 {
 		s.handleCommands(c)
 		s.current = nil
 		return
@@ -222,13 +222,13 @@ func (s *shard) admit(c *call) {
 		return
 	}
 	switch {
-	case c.task == taskOpen:
+	case c.purpose == callOpen:
 		s.sessions.openSession(c)
 		return
-	case c.task == taskDeliver:
+	case c.purpose == callDeliver:
 		s.outbox.receiveTurn(c)
 		return
-	case c.task == taskPause:
+	case c.purpose == callPause:
 		s.outbox.pauseTurn(c)
 		return
 	case c.session.ID != "":
@@ -255,7 +255,7 @@ func (s *shard) admit(c *call) {
 // call.
 func (s *shard) dispatch(g *grain, c *call) {
 	if g.is(quarantined) {
-		mail := c.task == taskMail
+		mail := c.purpose == callMail
 		if s.watchdog.refuseQuarantined(g, c) {
 			if ib := g.inbox(); mail && ib != nil {
 				ib.called = false // the inbox's timer will schedule another turn
@@ -269,12 +269,12 @@ func (s *shard) dispatch(g *grain, c *call) {
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}
-	if g.is(busy) && c.task == taskOperation && !c.readOnly && !c.finished {
+	if g.is(busy) && c.purpose == callOperation && !c.readOnly && !c.finished {
 		c.noteWait()
 		s.waits.awaitSlow(g, c)
 		return
 	}
-	if c.arrival.number != 0 && c.task == taskOperation && !c.finished && s.mail.runEarlierFirst(g, c) {
+	if c.arrival.number != 0 && c.purpose == callOperation && !c.finished && s.mail.runEarlierFirst(g, c) {
 		return
 	}
 	s.turn(g, c)

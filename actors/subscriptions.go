@@ -100,8 +100,11 @@ func (sb *subscriptions) wake(g *grain, feed string) {
 func (sb *subscriptions) newMessage(from, to keyID, method string, request []byte) *message {
 	s := sb.shard
 	msg := s.rt.pools.messages.get()
-	msg.Kind, msg.Key, msg.Method, msg.Request = to.kind, to.key, method, request
-	msg.FromKind, msg.FromKey, msg.OriginShard, msg.OriginNumber, msg.SentAtMs = from.kind, from.key, s.id, s.numbers.next(), s.now()
+	msg.Kind, msg.Key, msg.Method = to.kind, to.key, method
+	msg.Request = request
+	msg.FromKind, msg.FromKey = from.kind, from.key
+	msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
+	msg.SentAtMs = s.now()
 	msg.bytes = msg.measure()
 	return msg
 }

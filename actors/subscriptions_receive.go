@@ -43,7 +43,7 @@ func (msg *message) isEntry() bool {
 // endsSubscription reports whether the marker of a refused entry is waiting for the message to be
 // processed.
 func (msg *message) endsSubscription() bool {
-	return msg.GetMethod() == fanout.MethodCancel || msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() != nil
+	return msg.GetMethod() == fanout.MethodCancel || (msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() != nil)
 }
 
 // feedOrder identifies the messages of a subscription that are processed in order.

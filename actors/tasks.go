@@ -270,7 +270,7 @@ func (ts *tasks) nextDue() int64 { return ts.next.Load() }
 // due reports whether the sweeper must post tasks.sweep. Any goroutine may call it.
 func (ts *tasks) due() bool {
 	next := ts.next.Load()
-	return ts.holdLapsed() || next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false))
+	return ts.holdLapsed() || (next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false)))
 }
 
 // sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore
@@ -315,7 +315,7 @@ func (ts *tasks) checkDeadline(a *attempt, now int64) {
 
 // busy reports whether Settle must wait for the tasks.
 func (ts *tasks) busy() bool {
-	if ts.queue.reading || ts.queue.waiting && ts.shard.rt.taskSlots.Handing() {
+	if ts.queue.reading || (ts.queue.waiting && ts.shard.rt.taskSlots.Handing()) {
 		return true
 	}
 	now := time.Since(clockOrigin)

@@ -106,7 +106,8 @@ func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
 func (ts *tasks) queueTurn(a *attempt) {
 	s := ts.shard
 	c := s.rt.pools.calls.get()
-	c.task, c.admitted, c.attempt, c.done = taskAttempt, true, a, a
+	c.purpose, c.admitted = callAttempt, true
+	c.attempt, c.done = a, a
 	c.kindIndex, c.key = a.kindIndex, a.run.Key
 	s.box.ready.push(c)
 }
@@ -157,7 +158,8 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 		ts.forget(a)
 		return
 	}
-	a.stage, a.grain, a.inbox, a.message = attemptClaimed, g, g.inbox(), msg
+	a.stage = attemptClaimed
+	a.grain, a.inbox, a.message = g, g.inbox(), msg
 	a.inbox.attempts++
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run

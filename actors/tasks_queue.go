@@ -18,7 +18,7 @@ const (
 	taskPage = 128
 	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
 	lastRescanDelay = 16_000
-	passPatience    = 300_000
+	scanPatience    = 300_000
 )
 
 // taskQueue is the part of the stored queue that a shard has in memory.
@@ -82,7 +82,7 @@ func (ts *tasks) advance() {
 	if len(ts.changed) > 0 && !s.rt.gated { // like replies, attempts do not wait for a store that is not durable
 		ts.apply(&ts.changed)
 	}
-	if !q.more && len(q.page) == 0 || !ts.mayStart() {
+	if (!q.more && len(q.page) == 0) || !ts.mayStart() {
 		return
 	}
 	for !q.waiting && ts.skipToWaiting() {
@@ -175,14 +175,15 @@ func (ts *tasks) rescan() {
 	ts.sweepAt(q.rescanAt)
 }
 
-// rescanIfDue starts a rescan that is due. It first lets the current pass over the queue continue for
-// up to passPatience, because otherwise the cursor might never get past the tasks that cannot start.
+// rescanIfDue starts a rescan that is due. It first lets the current scan of the queue continue for
+// up to scanPatience, because otherwise the cursor might never get past the tasks that cannot start.
 func (ts *tasks) rescanIfDue(now int64) {
 	switch q := &ts.queue; {
 	case q.rescanAt == 0 || q.rescanAt > now:
-	case (q.more || q.reading || len(q.page) > 0) && now-q.rescanned < passPatience:
+	case (q.more || q.reading || len(q.page) > 0) && now-q.rescanned < scanPatience:
 		q.rescanAt = now + taskRetry
 	default:
-		q.page, q.cursor, q.more, q.rescanAt, q.rescanned = nil, 0, true, 0, now
+		q.page, q.cursor, q.more = nil, 0, true
+		q.rescanAt, q.rescanned = 0, now
 	}
 }

@@ -43,7 +43,7 @@ type timers struct {
 	// their inboxes, so without this delay the shard would spin if the store kept refusing
 	// commits.
 	refused bool
-	// The field "committing" is the due time of the earliest timer in the commit in flight. The
+	// committing is the due time of the earliest timer in the commit in flight. The
 	// field "missed" is the due time of the earliest timer that the current sweep may have missed.
 	// Each field is 0 if there is no such timer.
 	committing, missed int64
@@ -81,7 +81,7 @@ func (ts *timers) due() bool {
 	return next != 0 && next <= ts.shard.clock.seen()
 }
 
-// This method makes the next sweep start from the beginning of the table, as soon as possible.
+// again makes the next sweep start from the beginning of the table, as soon as possible.
 func (ts *timers) again() {
 	ts.cursor, ts.restart = nil, ts.inProgress
 	ts.next.Store(1)
@@ -104,7 +104,7 @@ func (ts *timers) sweepAt(at int64) {
 
 // earlier returns the earlier of two times; 0 means never.
 func earlier(a, b int64) int64 {
-	if a == 0 || b != 0 && b < a {
+	if a == 0 || (b != 0 && b < a) {
 		return b
 	}
 	return a
@@ -245,7 +245,8 @@ func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 	}
 	c := s.rt.pools.calls.get()
 	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
-	c.task, c.admitted = taskDue, true
-	c.kindIndex, c.key, c.due, c.dueClass = kindIndex, t.Key, t.Due, t.Class
+	c.purpose, c.admitted = callDue, true
+	c.kindIndex, c.key = kindIndex, t.Key
+	c.due, c.dueClass = t.Due, t.Class
 	s.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
 }

@@ -35,9 +35,9 @@ type transactions struct {
 	part
 	items  []*grain // the grains of the running call
 	undone undoLog
-	// stateParts holds the pieces received so far of each state that is imported in several
-	// pieces.
-	stateParts map[*grain][]byte
+	// stateChunks holds the chunks received so far of each state that is imported in several
+	// chunks.
+	stateChunks map[*grain][]byte
 }
 
 // undoLog records how to undo the steps of the running transaction.
@@ -84,7 +84,7 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 			return nil, failure.New(failure.InvalidField, "keys %q and %q are in different shards", st.Key, key)
 		case keyspace.Shard(st.Key, count) != shard:
 			err = failure.New(failure.CrossShard, "keys %q and %q are in different shards; give them the same tag in braces", st.Key, key)
-		case st.KindIndex < 0 || r.kinds[st.KindIndex].composer != nil && st.Imported == nil:
+		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil):
 			err = r.unknownKind(st.Kind)
 		}
 		if err != nil {

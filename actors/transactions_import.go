@@ -17,8 +17,8 @@ import (
 
 // An import brings keys from another store, with one command for many keys of a shard. Each key is
 // an independent step. The kind decides whether the imported state replaces the existing state
-// ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only a
-// part of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
+// ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
+// some of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
 // merged with the data that the grain already has. Repeating an import therefore changes nothing.
 
 // importKind is the kind of the import command. Its grains have no state.
@@ -112,21 +112,21 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// joinState collects the parts of a state, or of an entry's large value. When the last part
+// joinState collects the chunks of a state, or of an entry's large value. When the last chunk
 // arrives, joinState stores the whole state or value in the import command.
 func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
 	if in.GetStateSize() == 0 {
 		return nil
 	}
-	before := tx.stateParts[g]
+	before := tx.stateChunks[g]
 	if in.GetMore() && !kind.HasUploadedValue(in.KeyRecord) {
-		if len(tx.stateParts) >= maxPartialStates || tx.stateParts == nil {
-			tx.stateParts = make(map[*grain][]byte)
+		if len(tx.stateChunks) >= maxPartialStates || tx.stateChunks == nil {
+			tx.stateChunks = make(map[*grain][]byte)
 		}
-		tx.stateParts[g] = slices.Concat(before, in.GetState())
+		tx.stateChunks[g] = slices.Concat(before, in.GetState())
 		return nil
 	}
-	delete(tx.stateParts, g)
+	delete(tx.stateChunks, g)
 	if len(before)+len(in.GetState()) != int(in.GetStateSize()) {
 		return failure.New(failure.Moving, "part of the state is missing; send all parts again")
 	}

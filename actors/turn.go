@@ -74,8 +74,8 @@ func (s *shard) turn(g *grain, c *call) {
 // with all other calls itself.
 func (s *shard) admitOperation(g *grain, c *call) bool {
 	switch {
-	case c.task != taskOperation:
-		s.taskTurn(g, c)
+	case c.purpose != callOperation:
+		s.otherTurn(g, c)
 		return false
 	case c.idempotencyKey == "":
 		return true
@@ -133,22 +133,22 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 	return behind
 }
 
-// taskTurn runs the turn of a call that is not an operation.
-func (s *shard) taskTurn(g *grain, c *call) {
-	switch c.task {
-	case taskDue:
+// otherTurn runs the turn of a call that is not an operation.
+func (s *shard) otherTurn(g *grain, c *call) {
+	switch c.purpose {
+	case callDue:
 		s.dueTurn(g, c)
-	case taskMail:
+	case callMail:
 		s.mail.turn(g, c)
-	case taskAttempt:
+	case callAttempt:
 		s.tasks.turn(g, c)
-	case taskClose:
+	case callClose:
 		s.sessions.closeSession(g, c)
-	case taskWatch:
+	case callWatch:
 		s.watches.turn(g, c)
-	case taskPolled:
+	case callPolled:
 		s.polledTurn(g, c)
-	case taskOperation, taskOpen, taskDeliver, taskPause: // these are handled elsewhere
+	case callOperation, callOpen, callDeliver, callPause: // these are handled elsewhere
 	}
 }
 
@@ -180,7 +180,7 @@ func (s *shard) dueTurn(g *grain, c *call) {
 
 // apply runs the handler, and undoes the handler's changes if the handler fails. A nil command
 // tells the state that its due time has passed. The turn with the nil command precedes the call's
-// own turn. In a batch, c stands for the whole part, and admitCommand has described the caller.
+// own turn. In a batch, c stands for the whole slice, and admitCommand has described the caller.
 func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
 	g.begin()
 	returned, last := false, uint64(0)
@@ -275,7 +275,7 @@ func (s *shard) expire(g *grain, c *call) error {
 	}
 	if ses := g.session(); ses != nil {
 		waits := c.parking != nil && c.session.ID == g.key
-		if waits || g.extra != nil && g.extra.holds > 0 { // the session has calls that are waiting or were just resumed
+		if waits || (g.extra != nil && g.extra.holds > 0) { // the session has calls that are waiting or were just resumed
 			ses.Expires = s.now() + sessionKept
 			s.gate.markDirty(g)
 			return nil

@@ -222,7 +222,7 @@ func (r *slowCall) start() {
 	s.waits.slow.running = append(s.waits.slow.running, r)
 	s.waits.slow.n.Store(int32(len(s.waits.slow.running)))
 	r.inner.Identity, r.inner.Message, r.inner.Info = c.identify(), c.keptFor, c.info
-	if c.task == taskMail {
+	if c.purpose == callMail {
 		r.inner.Message = messageName(r.grain, c.message)
 	}
 	if !r.rerun {
@@ -270,7 +270,7 @@ func (r *slowCall) sendBack() {
 func (wt *waits) finishSlow(c *call) (handled bool) {
 	s := wt.shard
 	r := c.slow
-	if r.activation != s.activation || r.grain.is(dropped) || s.ownership.is(frozen) && s.gate.full() {
+	if r.activation != s.activation || r.grain.is(dropped) || (s.ownership.is(frozen) && s.gate.full()) {
 		wt.restartSlow(c)
 		return false
 	}
@@ -299,7 +299,8 @@ func (r *slowCall) overran() bool { return time.Since(clockOrigin) >= r.until }
 func (wt *waits) restartSlow(c *call) {
 	wt.leaveSlow(c.slow)
 	c.wroteOthers = c.slow.inner.Close().Wrote || c.wroteOthers
-	c.finished, c.slow, c.client, c.wrote, c.userCode = false, nil, nil, false, wt.shard.rt.kinds[c.kindIndex].userCode
+	c.finished, c.slow = false, nil
+	c.client, c.wrote, c.userCode = nil, false, wt.shard.rt.kinds[c.kindIndex].userCode
 }
 
 // identify returns the identity that a call shares with its retries.
@@ -431,7 +432,7 @@ func (wt *waits) giveUpSlow(r *slowCall) {
 		slog.String("method", method), slog.String("key", c.key), slog.Any("shard", s.id))
 	err := failure.New(failure.HandlerFailed, "%s did not return in time; its result was dropped", method)
 	s.meter.failSlow(r, err)
-	if c.task == taskMail && s.ownership.is(serving) {
+	if c.purpose == callMail && s.ownership.is(serving) {
 		s.mail.endSlowAttempt(r.grain, c, err)
 	}
 	c.complete(err)

@@ -48,7 +48,7 @@ func (all *slowCalls) await(n int) {
 // rerun is an ordinary handler, so a rerun may start for as long as the shard runs turns.
 func (wt *waits) stopsSlow(c *call, rerun bool) bool {
 	s := wt.shard
-	return s.ownership.stopping() || !rerun && (s.rt.life.noWaits.Load() || s.rt.life.finishing.Load() && len(c.callers()) == 0)
+	return s.ownership.stopping() || (!rerun && (s.rt.life.noWaits.Load() || (s.rt.life.finishing.Load() && len(c.callers()) == 0)))
 }
 
 // endSlow cancels the contexts of all slow handlers, and fails the calls that are queued behind

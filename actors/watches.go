@@ -156,7 +156,8 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	s := r.shards[shard]
 	w := &watcher{shard: s, started: make(chan error, 1)}
 	c := r.pools.calls.get()
-	c.task, c.kindIndex, c.key, c.method = taskWatch, index, key, "Watch"
+	c.purpose = callWatch
+	c.kindIndex, c.key, c.method = index, key, "Watch"
 	s.submit(c, w)
 	return w, nil
 }
@@ -369,7 +370,7 @@ func (ws *watches) reset() {
 		}
 		k.topics = nil
 	}
-	*ws = watches{shard: s}
+	*ws = watches{part: ws.part}
 	s.counts.watchers.Store(0)
 }
 

@@ -88,7 +88,8 @@ func (g *Grain) apply(v *view) (size int) {
 
 // discard logs the removal of the entries that a view has cleared or trimmed from its run.
 func (g *Grain) discard(v *view) (size int) {
-	s, r, gone, kept := g.shard, v.run, v.base.Stored(), v.head.Stored()
+	s, r := g.shard, v.run
+	gone, kept := v.base.Stored(), v.head.Stored()
 	switch {
 	case v.cleared:
 	case gone.IsFeed() && kept.First() > gone.First():

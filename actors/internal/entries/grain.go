@@ -13,7 +13,7 @@ type Grain struct {
 	kind, key string
 	listed    bool // the grain is in Shard.changed
 
-	// mu guards the fields below. Only the shard's turn changes those fields, so the turn may read
+	// mu protects the fields below. Only the shard's turn changes those fields, so the turn may read
 	// them without the mutex.
 	mu     sync.Mutex
 	heads  []record.Head

@@ -149,7 +149,8 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 			garbage, _ := stored.Entries(g.kind, g.key)
 			size += s.discard(g, garbage)
 			g.retire(old)
-			h.Generation, h.Len, h.Version, g.runs[i] = 0, 0, 0, nil
+			h.Generation, h.Len, h.Version = 0, 0, 0
+			g.runs[i] = nil
 		}
 		h.Needed = 0
 	}

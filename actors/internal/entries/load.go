@@ -149,7 +149,7 @@ func (l *loader) collect(stop func(next []byte)) func(key, value []byte) bool {
 	n, size := 0, 0
 	return func(key, value []byte) bool {
 		key = key[len(l.prefix):]
-		if size += len(key) + len(value); n == l.most || n > 0 && size > l.most*aheadBytes {
+		if size += len(key) + len(value); n == l.most || (n > 0 && size > l.most*aheadBytes) {
 			stop(key)
 			return false
 		}

@@ -28,11 +28,11 @@ type page struct {
 	// commit is the number of the commit that writes the page's latest change. The number is 0 if
 	// the page has not changed since it was read.
 	commit uint64
-	// This field is the size that the cache has counted, and is 0 if the page is not in the cache.
+	// charged is the size that the cache has counted, and is 0 if the page is not in the cache.
 	charged int
 	touched bool // the page has been used since the clock hand last passed it
 
-	prev, next *page // guarded by Cache.mu
+	prev, next *page // protected by Cache.mu
 }
 
 // A slot locates an entry in page.data. The value follows the key.

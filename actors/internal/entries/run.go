@@ -21,11 +21,11 @@ type run struct {
 	grain  *Grain
 	prefix []byte  // the prefix of the entries' keys in the store
 	pages  []*page // in key order; their ranges do not overlap
-	// This field is the number of entries that the next miss reads. Each miss doubles the number
+	// ahead is the number of entries that the next miss reads. Each miss doubles the number
 	// and each eviction halves it. A collection that fits into the cache is thus soon cached
 	// completely, and a larger collection wastes few reads.
 	ahead int
-	// This field counts the changed pages that have left the cache; see install.
+	// forgotten counts the changed pages that have left the cache; see install.
 	forgotten uint64
 }
 
@@ -39,7 +39,7 @@ func (r *run) find(key []byte, below bool) (i int, covered bool) {
 	}
 	i = sort.Search(n, func(i int) bool {
 		order := bytes.Compare(r.pages[i].hi, key)
-		return order > 0 || below && order == 0
+		return order > 0 || (below && order == 0)
 	})
 	return i, i < n && r.pages[i].covers(key, below)
 }
@@ -128,14 +128,15 @@ func (r *run) write(key []byte, c change, isLast bool) {
 		p.remove(i)
 	case c.exists && i == len(p.slots) && p.full(): // start a new page, so that keys written in ascending order fill their pages
 		next := &page{lo: bytes.Clone(key), hi: p.hi, data: make([]byte, 0, min(p.live, 2*pageBytes)), slots: make([]slot, 0, i)}
-		p.hi, p, at, i = next.lo, next, at+1, 0
+		p.hi = next.lo
+		p, at, i = next, at+1, 0
 		r.insert(at, next)
 	}
 	p.commit = shard.commit
 	switch {
 	case c.exists:
 		p.insert(i, key, c.value)
-		if len(p.slots) > pageEntries || len(p.slots) > 1 && p.live > 2*pageBytes {
+		if len(p.slots) > pageEntries || (len(p.slots) > 1 && p.live > 2*pageBytes) {
 			r.insert(at+1, p.split())
 		}
 	case len(p.slots) == 0 && r.dissolve(at):

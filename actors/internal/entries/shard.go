@@ -55,7 +55,7 @@ type Shard struct {
 
 	forks     []*Tx // the open forks, oldest first
 	snapshots int   // the number of read-only forks
-	// This field identifies, by number, the garbage ranges that hold an Import's staged entries. A
+	// spared identifies, by number, the garbage ranges that hold an Import's staged entries. A
 	// number stays in the map after the import has ended, because the sweep may already have read
 	// its range.
 	spared map[uint64]bool
@@ -238,6 +238,6 @@ func (tx *Tx) endReads(err error) {
 	}
 }
 
-// The method named "holds" reports whether an open fork may still read the range of garbage with
+// holds reports whether an open fork may still read the range of garbage with
 // the given number.
 func (s *Shard) holds(number uint64) bool { return len(s.forks) > 0 && s.forks[0].fork.number < number }

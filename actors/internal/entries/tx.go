@@ -21,7 +21,7 @@ type Tx struct {
 	views []*view
 	// arena holds the keys and values in the overlays.
 	arena []byte
-	// The field "written" is the size of the changes. The field "overhead" is the number of extra
+	// written is the size of the changes. The field "overhead" is the number of extra
 	// bytes that each change adds to that size.
 	written, overhead int
 	// work estimates the time that the handler has spent on reading entries; see pace.
@@ -34,7 +34,7 @@ type fork struct {
 	ctx      context.Context // the context of the handler, because reads take no context
 	readOnly bool
 	number   uint64 // garbage with a higher number was discarded after the fork began
-	// The grain's mutex guards the fields below.
+	// The grain's mutex protects the fields below.
 	preserved int64 // the size of the previous values in the overlays of a snapshot
 	err       error // why the fork can no longer read
 }

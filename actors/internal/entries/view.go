@@ -18,12 +18,12 @@ type view struct {
 	base, head record.Head
 	run        *run                                 // nil if base is empty
 	overlay    *btreemap.BTreeMap[[]byte, override] // nil until it is needed
-	// This field is set if all entries of the run have been removed in one step.
+	// cleared is set if all entries of the run have been removed in one step.
 	cleared bool
 	changed bool
 	// finger is the page that was used last. That page remains usable even if it leaves the cache.
 	finger *page
-	// This field is the number of entries to read the next time that a seek misses.
+	// ahead is the number of entries to read the next time that a seek misses.
 	ahead int
 	// vacant lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
 	// passed such an entry.
@@ -49,7 +49,9 @@ type override struct {
 const overlayDegree = 16
 
 func (v *view) reset(base record.Head, r *run) {
-	v.base, v.head, v.run, v.cleared, v.changed, v.finger, v.ahead = base, base, r, false, false, nil, 0
+	v.base, v.head, v.run = base, base, r
+	v.cleared, v.changed = false, false
+	v.finger, v.ahead = nil, 0
 	v.vacant = nil
 	if v.overlay != nil {
 		v.overlay.Clear(true)
@@ -148,7 +150,7 @@ func (v *view) Delete(key []byte) error { return v.write(key, change{}) }
 
 func (v *view) write(key []byte, c change) error {
 	o, err := v.lookup(key)
-	if err != nil || !o.exists && !c.exists {
+	if err != nil || (!o.exists && !c.exists) {
 		return err
 	}
 	if err := v.set(key, c, o.was); err != nil {
@@ -186,7 +188,8 @@ func (v *view) clear() {
 	if v.head.Len == 0 && v.head.Needed == 0 {
 		return
 	}
-	v.head.Len, v.head.Needed, v.cleared, v.changed = 0, 0, true, true
+	v.head.Len, v.head.Needed = 0, 0
+	v.cleared, v.changed = true, true
 	if v.overlay != nil {
 		v.overlay.Clear(true)
 	}

@@ -74,7 +74,7 @@ type Methods struct {
 	counters int           // the length of a shard's array of counters
 	ticked   time.Duration // only the sweeper uses this field
 
-	mu sync.Mutex // guards the fields below
+	mu sync.Mutex // protects the fields below
 	// Recent figures are the differences from the older snapshot. See Methods.Tick.
 	older, newer *snapshot
 }
@@ -96,7 +96,7 @@ type Series struct {
 	Slow     bool
 	SpanName string
 
-	mu    sync.Mutex // guards the field times, and serializes the sampler's methods
+	mu    sync.Mutex // protects the field times, and serializes the sampler's methods
 	times seriesTimes
 }
 
@@ -128,7 +128,8 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 	ms.series = make([]Series, len(all)*slots)
 	for i := range ms.series {
 		h, of := all[i/slots], &ms.series[i]
-		of.index, of.kind, of.method, of.Source = i, h.Kind, h.Name, sources[h.Role][i%slots]
+		of.index = i
+		of.kind, of.method, of.Source = h.Kind, h.Name, sources[h.Role][i%slots]
 		of.Slow = h.Slow || of.Source == sourceTask
 		if of.SpanName = "handle " + h.Kind + "/" + h.Name; of.Source == sourceTask {
 			of.SpanName = "task " + h.Kind + "/" + h.Name

@@ -21,7 +21,7 @@ type Read struct {
 	// observed is set if the query is shared and the handler has read the caller or the metadata.
 	observed atomic.Bool
 
-	// The table's mutex guards the fields below.
+	// The table's mutex protects the fields below.
 	table   *Table
 	query   *query
 	version uint64 // the topic's version before the read started
@@ -51,7 +51,8 @@ func (tb *Table) newRead(q *query) *Read {
 	t := q.topic
 	r := &Read{table: tb, query: q, version: t.version, queued: true}
 	c := &r.Command
-	c.Kind, c.Key, c.Method, c.Request, c.Encoding, c.Strict = t.kind, t.key, q.method, []byte(q.request), q.encoding, q.strict
+	c.Kind, c.Key, c.Method = t.kind, t.key, q.method
+	c.Request, c.Encoding, c.Strict = []byte(q.request), q.encoding, q.strict
 	q.refresh()
 	r.polls.init(nil)
 	r.polls.takeAll(&q.stale)

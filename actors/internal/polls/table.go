@@ -23,7 +23,7 @@ type Table struct {
 	// inUse is set while there are topics, so that the turns of a shard without topics need not lock mu.
 	inUse atomic.Bool
 
-	mu      sync.Mutex // guards the fields below, and all topics, queries and polls
+	mu      sync.Mutex // protects the fields below, and all topics, queries and polls
 	topics  map[topicKey]*topic
 	queries map[queryKey]*query
 	version uint64      // the last version that a topic was given

@@ -131,7 +131,7 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 		if format == headsFormat {
 			h.Needed = binary.BigEndian.Uint64(b[32:])
 		}
-		if (h.Generation != 0) != h.HasStored() || h.IsFeed() && h.Len > h.Last || h.Needed > h.Last+1 {
+		if (h.Generation != 0) != h.HasStored() || (h.IsFeed() && h.Len > h.Last) || h.Needed > h.Last+1 {
 			return nil, errHeads
 		}
 		heads = append(heads, h)

@@ -21,7 +21,7 @@ func SameCounts(stored, imported []Head) bool {
 		if at := slices.IndexFunc(stored, func(h Head) bool { return h.Collection == in.Collection }); at >= 0 {
 			h = stored[at].Stored()
 		}
-		if h.Len != in.Len || h.Last < in.Last || h.Last > in.Last && in.Len > 0 {
+		if h.Len != in.Len || h.Last < in.Last || (h.Last > in.Last && in.Len > 0) {
 			return false
 		}
 	}

@@ -112,7 +112,7 @@ func (p *exporter) first(ctx context.Context) (string, error) {
 	return name, err
 }
 
-// The method named "sends" reports whether grains of the kind can have messages and collections.
+// sends reports whether grains of the kind can have messages and collections.
 func (p *exporter) sends() bool { return p.kind == nil || p.kind.UserCode }
 
 // keys adds the keys of the page to p.out. It returns the cursor of the next page, or "" if the kind
@@ -125,7 +125,7 @@ func (p *exporter) keys(ctx context.Context) (next string, err error) {
 	records := make([]quernv1.KeyRecord, min(len(found), int(p.q.GetLimit()))) // one allocation for all keys
 	for i := range records {
 		_, marked := kind.CutMark(found[i].state)
-		records[i].Key, records[i].State, records[i].More = found[i].key, found[i].state, found[i].more || marked && p.sends()
+		records[i].Key, records[i].State, records[i].More = found[i].key, found[i].state, found[i].more || (marked && p.sends())
 	}
 	n, rest, err := p.complete(ctx, records)
 	if err != nil {

@@ -77,10 +77,10 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 // state, and must be read again by readKey.
 func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err error) {
 	q := &Query{Prefix: p.q.GetPrefix(), After: p.after, Most: int(p.q.GetLimit())}
-	parts := make([][]shardPart, p.s.Shards)
+	chunks := make([][]chunk, p.s.Shards)
 	err = p.s.eachShard(func(shard uint32) error {
-		parts[shard] = make([]shardPart, 1)
-		if err := p.s.readStates(ctx, shard, p.name, q, &parts[shard][0]); err != nil {
+		chunks[shard] = make([]chunk, 1)
+		if err := p.s.readStates(ctx, shard, p.name, q, &chunks[shard][0]); err != nil {
 			return err
 		}
 		// Read the other tables after the states, so that no record that was committed with one of
@@ -91,14 +91,14 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 			if err != nil {
 				return err
 			}
-			parts[shard] = append(parts[shard], more...)
+			chunks[shard] = append(chunks[shard], more...)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, false, err
 	}
-	all := page{parts: append(slices.Concat(parts...), p.incomingKeys())}
+	all := page{chunks: append(slices.Concat(chunks...), p.incomingKeys())}
 	complete = all.merge()
 	found = make([]entry, len(all.order))
 	for i := range found {
@@ -116,26 +116,26 @@ func (p *exporter) tables() []byte {
 }
 
 // incomingKeys returns the keys after the previous page that have a message in transit.
-func (p *exporter) incomingKeys() shardPart {
+func (p *exporter) incomingKeys() chunk {
 	keys := slices.Sorted(maps.Keys(p.incoming))
 	start, _ := slices.BinarySearch(keys, p.after+"\x00")
-	return partOf(keys[start:])
+	return chunkOf(keys[start:])
 }
 
-// partOf returns a part that consists of the given sorted keys.
-func partOf(keys []string) shardPart {
-	part := shardPart{more: true, keys: strings.Join(keys, ""), ends: make([]recordEnd, len(keys))}
+// chunkOf returns a chunk that consists of the given sorted keys.
+func chunkOf(keys []string) chunk {
+	c := chunk{more: true, keys: strings.Join(keys, ""), ends: make([]recordEnd, len(keys))}
 	end := uint32(0)
 	for i, key := range keys {
 		end += uint32(len(key))
-		part.ends[i].key = end
+		c.ends[i].key = end
 	}
-	return part
+	return c
 }
 
 // tableScan finds the keys of a page that have records in one table of one shard. The tables of
 // guards and heads are sorted by grain key. The other tables store the key's length first, so they
-// are sorted only within a group of keys of equal length, and each group becomes a separate part.
+// are sorted only within a group of keys of equal length, and each group becomes a separate chunk.
 type tableScan struct {
 	s     *Scanner
 	shard uint32
@@ -144,10 +144,10 @@ type tableScan struct {
 	q     *Query
 }
 
-func (t *tableScan) keys(ctx context.Context) (parts []shardPart, err error) {
+func (t *tableScan) keys(ctx context.Context) (chunks []chunk, err error) {
 	if t.table == record.TableGuard || t.table == record.TableHeads {
-		part, err := t.scan(ctx, t.base, keyspace.MaxKeyBytes, false)
-		return []shardPart{part}, err
+		c, err := t.scan(ctx, t.base, keyspace.MaxKeyBytes, false)
+		return []chunk{c}, err
 	}
 	for from := t.base; from != nil; {
 		var group []byte // the prefix of the next group
@@ -160,15 +160,15 @@ func (t *tableScan) keys(ctx context.Context) (parts []shardPart, err error) {
 			return false
 		})
 		if err != nil || group == nil {
-			return parts, err
+			return chunks, err
 		}
-		part, err := t.scan(ctx, group, size, true)
+		c, err := t.scan(ctx, group, size, true)
 		if err != nil {
 			return nil, err
 		}
-		parts, from = append(parts, part), record.PrefixEnd(group)
+		chunks, from = append(chunks, c), record.PrefixEnd(group)
 	}
-	return parts, nil
+	return chunks, nil
 }
 
 // maxSkipped is the number of records of one key that a scan skips one by one before it seeks to
@@ -178,10 +178,10 @@ const maxSkipped = 16
 // scan finds the grain keys among the records whose keys start with the bytes in group. If exact
 // is true, every grain key has the given size and may be followed by a suffix. Otherwise the grain
 // key is the rest of the record key, and size is its maximum length.
-func (t *tableScan) scan(ctx context.Context, group []byte, size int, exact bool) (part shardPart, err error) {
+func (t *tableScan) scan(ctx context.Context, group []byte, size int, exact bool) (c chunk, err error) {
 	prefix, after := t.q.Prefix, t.q.After
 	if size < len(prefix) {
-		return part, nil
+		return c, nil
 	}
 	from, to := append(bytes.Clone(group), prefix...), record.PrefixEnd(append(bytes.Clone(group), prefix...))
 	if after != "" {
@@ -220,7 +220,7 @@ func (t *tableScan) scan(ctx context.Context, group []byte, size int, exact bool
 		}
 		from = record.PrefixEnd(append(bytes.Clone(group), keys[len(keys)-1]...))
 	}
-	part = partOf(keys)
-	part.truncated = truncated
-	return part, err
+	c = chunkOf(keys)
+	c.truncated = truncated
+	return c, err
 }

@@ -63,7 +63,7 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 				return nil, err
 			}
 		}
-		if retry || c.Changed && attempt < maxAttempts {
+		if retry || (c.Changed && attempt < maxAttempts) {
 			before = after
 			continue
 		}

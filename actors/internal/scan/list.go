@@ -28,10 +28,10 @@ type Query struct {
 func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key string, value proto.Message)) (next string, err error) {
 	p, ok := s.pages.Get().(*page)
 	if !ok {
-		p = &page{parts: make([]shardPart, s.Shards)}
+		p = &page{chunks: make([]chunk, s.Shards)}
 	}
 	defer s.pages.Put(p)
-	err = s.eachShard(func(shard uint32) error { return s.readStates(ctx, shard, k.Name(), q, &p.parts[shard]) })
+	err = s.eachShard(func(shard uint32) error { return s.readStates(ctx, shard, k.Name(), q, &p.chunks[shard]) })
 	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return "", err
 	}

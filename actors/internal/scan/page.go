@@ -15,7 +15,7 @@ const (
 	// pageBytes limits the total size of the records that are read for a page.
 	pageBytes = 8 << 20
 	// A shard may exceed its share of pageBytes until it has read fewRecords records or fewBytes
-	// bytes. A page ends where the shortest shard's part ends, so reading only one record per
+	// bytes. A page ends where the shortest shard's chunk ends, so reading only one record per
 	// shard would give pages with a single key.
 	fewRecords, fewBytes = 4, 256 << 10
 	// typicalSuffix is the number of bytes to reserve for the part of a key after the prefix.
@@ -25,20 +25,20 @@ const (
 // page holds the records that follow the previous page. List reuses pages, because allocating a
 // page would dominate the cost of List when the heap is large.
 type page struct {
-	parts []shardPart
-	order []position // the positions of the records, sorted by key
+	chunks []chunk
+	order  []position // the positions of the records, sorted by key
 }
 
 // entry is a key and its stored state.
 type entry struct {
 	key   string
 	state []byte
-	more  bool // see shardPart
+	more  bool // see chunk
 }
 
-// shardPart holds the records that one table of one shard contributes to a page, in key order.
-type shardPart struct {
-	// This field is true if the keys were found in a table other than the state table.
+// chunk holds the records that one table of one shard contributes to a page, in key order.
+type chunk struct {
+	// more is true if the keys were found in a table other than the state table.
 	more      bool
 	keys      string // concatenated
 	buffer    []byte // reused for building keys
@@ -47,21 +47,21 @@ type shardPart struct {
 	truncated bool // the shard has further records
 }
 
-// recordEnd holds the offsets at which a record ends in the keys and states of its part.
+// recordEnd holds the offsets at which a record ends in the keys and states of its chunk.
 type recordEnd struct{ key, state uint32 }
 
-// A position locates a record in the parts of a page. The struct has no pointers, so that positions
+// A position locates a record in the chunks of a page. The struct has no pointers, so that positions
 // sort quickly.
 type position struct {
-	head        uint64 // the start of the key after the prefix that all keys share; see keyHead
-	part, index uint32
+	head         uint64 // the start of the key after the prefix that all keys share; see keyHead
+	chunk, index uint32
 }
 
-// This method returns the ith record in key order. The record's state is valid only until the parts
+// at returns the ith record in key order. The record's state is valid only until the chunks
 // are read again, but the record's key may be retained.
-func (p *page) at(i int) entry { return p.parts[p.order[i].part].at(int(p.order[i].index)) }
+func (p *page) at(i int) entry { return p.chunks[p.order[i].chunk].at(int(p.order[i].index)) }
 
-func (p *shardPart) at(i int) entry {
+func (p *chunk) at(i int) entry {
 	var start recordEnd
 	if i > 0 {
 		start = p.ends[i-1]
@@ -71,7 +71,7 @@ func (p *shardPart) at(i int) entry {
 }
 
 // readStates reads one shard's states for a page into p.
-func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *Query, p *shardPart) error {
+func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *Query, p *chunk) error {
 	prefix := record.AppendStateKey(nil, name, q.Prefix)
 	from, to := prefix, record.PrefixEnd(prefix)
 	if q.After != "" {
@@ -84,7 +84,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+typicalSuffix))
 	p.states, p.ends, p.truncated = p.states[:0], slices.Grow(p.ends[:0], most), false
 	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
-		if p.truncated = len(p.ends) >= most || len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes); p.truncated {
+		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {
 			return false
 		}
 		keys, p.states = append(keys, key[named:]...), append(p.states, value...)
@@ -103,27 +103,27 @@ func recordsPerShard(most, shards int) int {
 	return int(share+3*math.Sqrt(share)) + 4
 }
 
-// merge sorts the records of all parts by key. It stops at the lowest key at which a truncated
-// part ends, because records after that key may be missing. It returns true if no part was
+// merge sorts the records of all chunks by key. It stops at the lowest key at which a truncated
+// chunk ends, because records after that key may be missing. It returns true if no chunk was
 // truncated. Among records with the same key, a record whose field more is set comes first.
 func (p *page) merge() (complete bool) {
-	parts, complete := p.parts, true
+	chunks, complete := p.chunks, true
 	var first, last, end string
 	n := 0
-	for i := range parts {
-		part := &parts[i]
-		if len(part.ends) == 0 {
+	for i := range chunks {
+		c := &chunks[i]
+		if len(c.ends) == 0 {
 			continue
 		}
-		low, high := part.at(0).key, part.at(len(part.ends)-1).key
+		low, high := c.at(0).key, c.at(len(c.ends)-1).key
 		if n == 0 || low < first {
 			first = low
 		}
 		last = max(last, high)
-		if part.truncated && (complete || high < end) {
+		if c.truncated && (complete || high < end) {
 			complete, end = false, high
 		}
-		n += len(part.ends)
+		n += len(c.ends)
 	}
 	if !complete {
 		last = end
@@ -133,9 +133,9 @@ func (p *page) merge() (complete bool) {
 		shared++
 	}
 	order := slices.Grow(p.order[:0], n)
-	for i := range parts {
-		for j := range parts[i].ends {
-			key := parts[i].at(j).key
+	for i := range chunks {
+		for j := range chunks[i].ends {
+			key := chunks[i].at(j).key
 			if key > last {
 				break
 			}
@@ -146,7 +146,7 @@ func (p *page) merge() (complete bool) {
 		if a.head != b.head {
 			return cmp.Compare(a.head, b.head)
 		}
-		one, other := parts[a.part].at(int(a.index)), parts[b.part].at(int(b.index))
+		one, other := chunks[a.chunk].at(int(a.index)), chunks[b.chunk].at(int(b.index))
 		if one.key == other.key && one.more {
 			return -1
 		}

@@ -72,7 +72,7 @@ func (s *Scanner) eachShard(read func(shard uint32) error) error {
 	return s.each(s.Shards, func(i int) error { return read(uint32(i)) })
 }
 
-// This method calls the given function for the numbers from 0 to n-1, several at a time, and
+// each calls the given function for the numbers from 0 to n-1, several at a time, and
 // returns the first error. It starts the calls in order.
 func (s *Scanner) each(n int, read func(i int) error) error {
 	var next atomic.Int64

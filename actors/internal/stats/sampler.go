@@ -23,7 +23,7 @@ type Sampler struct {
 	// threshold is the lowest pseudorandom number that selects an event.
 	threshold atomic.Uint64
 	_         [56]byte // keeps the field threshold, which every event reads, apart from the fields that samples write
-	// The field "taken" is the number of samples since the last call of Adapt. The field
+	// taken is the number of samples since the last call of Adapt. The field
 	// "represented" is the number of events that those samples stand for.
 	taken       int
 	represented float64

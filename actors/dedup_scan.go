@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// pass is one scan of all kept results of a grain, in pages. It deletes the records that have
+// resultScan is one scan of all kept results of a grain, in pages. It deletes the records that have
 // expired, and builds a new filter and a new tally from the remaining records. Turns continue
 // meanwhile, with the previous filter if there is one.
 //
@@ -17,28 +17,28 @@ import (
 // of date for a key that changed during the read, or whose change was not yet durable when the
 // read began. Such a key still has an entry in the table when the page arrives, because no entry
 // is removed during the read. That entry takes precedence over the page.
-type pass struct {
+type resultScan struct {
 	// cursor is the idempotency key at which the next page starts.
 	cursor string
 	filter *filter.Filter
 	seen   tally
-	// removeUntil, if not 0, makes the pass delete all results stored up to that time, even if
+	// removeUntil, if not 0, makes the scan delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
-	// The flag "queued" is set while the pass waits for a page, and keeps the grain resident. The
-	// flag "reading" is set while that page is being read, unless the pass has abandoned the page.
-	// The field "held" lists the entries that stay in the table only because of the read.
+	// queued is set while the scan waits for a page, and keeps the grain resident. The
+	// flag "reading" is set while that page is being read, unless the scan has abandoned the page.
+	// held lists the entries that stay in the table only because of the read.
 	queued, reading bool
 	held            []*dedupEntry
 }
 
-// note adds a surviving record to the pass's filter and tally.
-func (p *pass) note(id string, at int64, bytes int) {
+// note adds a surviving record to the scan's filter and tally.
+func (p *resultScan) note(id string, at int64, bytes int) {
 	p.filter.Add(id)
 	p.seen.add(at, bytes)
 }
 
-// pageQueue holds the tables whose passes wait for a page. A shard has one read of pages in progress
+// pageQueue holds the tables whose scans wait for a page. A shard has one read of pages in progress
 // at a time.
 type pageQueue struct {
 	waiting    []*dedupTable
@@ -49,7 +49,7 @@ type pageQueue struct {
 const (
 	// pagesAtOnce is the maximum number of grains in one read.
 	pagesAtOnce = 64
-	// pagesQueued is the queue length at which lookups no longer start passes, and a backlog of
+	// pagesQueued is the queue length at which lookups no longer start scans, and a backlog of
 	// due timers has to wait.
 	pagesQueued = 256
 	// pageBytes limits the size of the records in one read. A read may exceed the limit by one
@@ -59,14 +59,14 @@ const (
 	entryBytes = 128
 )
 
-// busy reports whether a pass waits for a page.
+// busy reports whether a scan waits for a page.
 func (d *dedup) busy() bool { return d.pages.inProgress || len(d.pages.waiting) > 0 }
 
-// backedUp reports whether many passes wait for a page.
+// backedUp reports whether many scans wait for a page.
 func (d *dedup) backedUp() bool { return len(d.pages.waiting) >= pagesQueued }
 
 // advanceFilter is called after a lookup, and requests the next page if the grain has no filter
-// yet. Each lookup advances the pass by at most one page, so a grain with many results pays for
+// yet. Each lookup advances the scan by at most one page, so a grain with many results pays for
 // building a filter only if it keeps needing lookups.
 func (d *dedup) advanceFilter(t *dedupTable) {
 	if t.filter == nil && !d.backedUp() {
@@ -77,18 +77,18 @@ func (d *dedup) advanceFilter(t *dedupTable) {
 // removeEarly deletes a grain's results up to the given time, unless such a deletion is already in
 // progress.
 func (d *dedup) removeEarly(t *dedupTable, until int64) {
-	if d.requestPage(t); t.pass.removeUntil == 0 {
-		t.pass.removeUntil = until
+	if d.requestPage(t); t.scan.removeUntil == 0 {
+		t.scan.removeUntil = until
 	}
 }
 
-// requestPage queues the next page of a grain's pass, and starts a pass if there is none.
+// requestPage queues the next page of a grain's scan, and starts a scan if there is none.
 func (d *dedup) requestPage(t *dedupTable) {
-	if t.pass == nil {
-		t.pass = &pass{filter: filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
+	if t.scan == nil {
+		t.scan = &resultScan{filter: filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
 	}
-	if !t.pass.queued {
-		t.pass.queued = true
+	if !t.scan.queued {
+		t.scan.queued = true
 		t.grain.extra.holds++
 		d.pages.waiting = append(d.pages.waiting, t)
 		d.shard.needsFlush = true
@@ -97,9 +97,9 @@ func (d *dedup) requestPage(t *dedupTable) {
 
 // holdForPage keeps an entry in memory until the current read finishes, because the page may
 // contain an older record for the same key. If the read is so slow that too many entries have
-// accumulated, holdForPage returns false. The pass then abandons the page and reads it again
+// accumulated, holdForPage returns false. The scan then abandons the page and reads it again
 // later.
-func (d *dedup) holdForPage(p *pass, e *dedupEntry) bool {
+func (d *dedup) holdForPage(p *resultScan, e *dedupEntry) bool {
 	if d.pages.heldBytes += entryBytes + len(e.id) + len(e.record); d.pages.heldBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
 		p.held = append(p.held, e)
 		return true
@@ -112,7 +112,7 @@ func (d *dedup) holdForPage(p *pass, e *dedupEntry) bool {
 	return false
 }
 
-// resultPage is the request for one page of a pass, and its result.
+// resultPage is the request for one page of a scan, and its result.
 type resultPage struct {
 	table *dedupTable
 	from  string
@@ -130,7 +130,7 @@ type pagedResult struct {
 	at    int64 // 0 if the record cannot be decoded; such a record is not deleted
 	bytes int
 	due   bool // the record is to be deleted
-	// This field is set if the result is due for deletion, but belongs to a message that may still
+	// kept is set if the result is due for deletion, but belongs to a message that may still
 	// be waiting.
 	kept *record.Result
 }
@@ -145,8 +145,8 @@ func (d *dedup) startPages() {
 	pages := make([]resultPage, min(len(q.waiting), pagesAtOnce))
 	for i := range pages {
 		t := q.waiting[i]
-		t.pass.reading = true
-		pages[i] = resultPage{table: t, from: t.pass.cursor, until: max(d.expiredUntil(), t.pass.removeUntil)}
+		t.scan.reading = true
+		pages[i] = resultPage{table: t, from: t.scan.cursor, until: max(d.expiredUntil(), t.scan.removeUntil)}
 	}
 	q.waiting, q.inProgress = slices.Delete(q.waiting, 0, len(pages)), true
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
@@ -194,18 +194,18 @@ func (page *resultPage) describe(id string, value []byte) pagedResult {
 	return r
 }
 
-// pageArrived continues a pass with the page that it has waited for.
+// pageArrived continues a scan with the page that it has waited for.
 func (d *dedup) pageArrived(page *resultPage) {
 	s, t := d.shard, page.table
-	p, held, usable := t.pass, t.pass.held, page.read && t.pass.reading
+	p, held, usable := t.scan, t.scan.held, page.read && t.scan.reading
 	p.queued, p.reading, p.held = false, false, nil
 	t.grain.extra.holds--
 	switch {
 	case t.grain.is(dropped):
-		d.abandonPass(t)
+		d.abandonScan(t)
 	case page.err != nil:
 		s.logFailedRead("cannot read the results of idempotency keys", page.err)
-		d.abandonPass(t)
+		d.abandonScan(t)
 	case !usable || !s.ownership.is(serving):
 		d.requestPage(t)
 	default:
@@ -217,19 +217,19 @@ func (d *dedup) pageArrived(page *resultPage) {
 	s.residents.measure(t.grain)
 }
 
-// abandonPass ends a pass that cannot continue. The grain's timers are still stored, and will start
-// another pass.
-func (d *dedup) abandonPass(t *dedupTable) {
+// abandonScan ends a scan that cannot continue. The grain's timers are still stored, and will start
+// another scan.
+func (d *dedup) abandonScan(t *dedupTable) {
 	if len(t.timers.fired) > 0 {
 		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
 	}
-	t.pass, t.timers.fired = nil, nil
+	t.scan, t.timers.fired = nil, nil
 }
 
 // applyPage deletes the page's records that are due for deletion. It adds all other records in the
-// page's range of keys to the pass's filter and tally.
+// page's range of keys to the scan's filter and tally.
 func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
-	p := t.pass
+	p := t.scan
 	for _, r := range page.records {
 		switch e := t.entries[r.id]; {
 		case e != nil && e.known: // noted below
@@ -248,7 +248,7 @@ func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 		}
 	}
 	if page.next == "" {
-		t.filter, t.total, t.pass = p.filter, p.seen, nil
+		t.filter, t.total, t.scan = p.filter, p.seen, nil
 		d.replaceFired(t)
 		return
 	}
