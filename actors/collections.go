@@ -18,8 +18,13 @@ type collections struct {
 	// "current" is the Tx of the running turn. It is set only for grains that can have collections,
 	// and is nil after the turn has ended.
 	own, current *entries.Tx
-	sweep        entrySweep
-	uploads      map[uploadKey]*upload // see collections_import.go
+	// Invariant: the phase is sweepCommitting only while a commit is in flight.
+	sweep   entrySweep
+	uploads map[uploadKey]*upload // see collections_import.go
+}
+
+func (cs *collections) audit(a *audit) {
+	a.require("collections.sweep", cs.sweep.phase != sweepCommitting || cs.shard.gate.busy())
 }
 
 // sharedEntries holds what the collections of all shards share.

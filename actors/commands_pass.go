@@ -90,6 +90,7 @@ func (ps *commandPass) run() {
 			if s.needsFlush || s.gate.mustCommit() {
 				s.endBatch()
 			}
+			s.checkInvariants()
 			entered = nil
 			s.box.leave()
 		case p.retried:

@@ -19,10 +19,15 @@ import (
 type dedup struct {
 	part
 	// committing holds the entries whose records are in the commit in flight.
+	// Invariant: empty unless a commit is in flight.
 	committing []*dedupEntry
 	pages      pageQueue
 	// unlimited is set once the cluster has allowed featureManyResults.
 	unlimited bool
+}
+
+func (d *dedup) audit(a *audit) {
+	a.require("dedup.committing", len(d.committing) == 0 || d.shard.gate.busy())
 }
 
 // dedupTable is what a resident grain knows about its kept results. The table is discarded with the

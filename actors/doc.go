@@ -80,6 +80,10 @@
 //	commit      encode, committed, rollback                    hasChanges
 //	call        proceed, rewind, complete
 //
+// A part states its invariants beside its fields, and checks them in a method named audit. If
+// invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation
+// ends the process; see lifecycle_audit.go.
+//
 // # Adding state to a shard
 //
 // Add a field to the part that the state belongs to, in the file named after that part. If no part

@@ -20,23 +20,27 @@ type gate struct {
 	// epoch.
 	inFlight bool
 	// request records whether the committer has been told about the dirty states.
+	// Invariant: if a serving shard has dirty grains, something will start their commit.
 	request commitRequest
 	// allOrNothing is set if some of the dirty states must be committed together. If the flag is
 	// set and any dirty state cannot be encoded, all dirty states are rolled back.
 	allOrNothing bool
 	// forced makes the next commit happen even if that commit has no records, so that the store
 	// records that the states belong to this epoch.
-	forced      bool
+	forced bool
+	// Invariant: each dirty resident grain is listed exactly once.
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
 	deletions [][]byte
 	// stalled holds the calls that have had no turn yet because the next commit is full.
-	stalled    callList
+	stalled callList
+	// Invariant: empty unless the next commit has changes.
 	dirtyCalls callList
 
 	// carried is the number of committingCalls that had their turns before the commit started.
-	carried          int
-	commit           *pendingCommit
+	carried int
+	commit  *pendingCommit
+	// Invariant: like dirtyGrains, for the flag committing. Both lists are empty unless inFlight is set.
 	committingGrains []*grain
 	committingCalls  callList
 
@@ -45,6 +49,29 @@ type gate struct {
 	commitWaiters []commitWaiter
 	// onAsked is the event with which the committer asks for the next commit.
 	onAsked func()
+}
+
+func (gt *gate) audit(a *audit) {
+	s := gt.shard
+	a.waiting += gt.stalled.n + gt.dirtyCalls.n + gt.committingCalls.n
+	willCommit := gt.inFlight || gt.request != notRequested || s.needsFlush
+	a.require("gate.request", willCommit || len(gt.dirtyGrains) == 0 || !s.ownership.is(serving))
+	a.require("gate.dirtyCalls", gt.dirtyCalls.n == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
+	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.n == 0)
+}
+
+// auditGrains compares the lists with the flags that the audit has found on the resident grains.
+func (gt *gate) auditGrains(a *audit) {
+	count := func(grains []*grain, flag grainFlags) (n int) {
+		for _, g := range grains {
+			if g.is(flag) && !g.is(dropped) {
+				n++
+			}
+		}
+		return n
+	}
+	a.require("gate.dirtyGrains", count(gt.dirtyGrains, dirty) == a.dirty)
+	a.require("gate.committingGrains", count(gt.committingGrains, committing) == a.committing)
 }
 
 type commitRequest uint8

@@ -8,7 +8,8 @@ import (
 // grain is a grain in memory: the state of one key, and the shard's bookkeeping for it. Only the
 // shard's turn may touch a grain.
 //
-// Invariant: a grain that is neither dirty nor committing equals its stored record.
+// Invariant: a grain that is neither dirty nor committing equals its stored record. Only a dirty grain
+// has changed results, guards or messages.
 type grain struct {
 	key   string
 	state State
@@ -86,6 +87,7 @@ type extra struct {
 	lost *lostHandler
 	// slow is the handler of a busy grain, and busyCalls are the calls that wait for that handler
 	// to end.
+	// Invariant: slow is set if and only if the grain is busy. Otherwise no call waits.
 	slow      *slowCall
 	busyCalls callList
 }

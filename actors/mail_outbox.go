@@ -51,13 +51,16 @@ type Carrier interface {
 type outbox struct {
 	part
 	read, reading bool
-	queues        map[uint32]*outQueue
-	ready         []*outQueue // queues that may have messages to send
-	inFlight      int         // the number of delivery batches in flight
-	n, bytes      int
-	posted        []*message // added since the last commit started
-	committing    []*message // in the commit in flight
-	settled       [][]byte   // keys of delivered messages, which the next commit deletes
+	// Invariant: the numbers in a queue increase, and its durable messages come first.
+	queues   map[uint32]*outQueue
+	ready    []*outQueue // queues that may have messages to send
+	inFlight int         // the number of delivery batches in flight
+	// Invariant: these are the totals of the queues.
+	n, bytes int
+	posted   []*message // added since the last commit started
+	// Invariant: empty unless a commit is in flight.
+	committing []*message // in the commit in flight
+	settled    [][]byte   // keys of delivered messages, which the next commit deletes
 	// dropped holds the messages that an operator has dropped, which the next commit deletes.
 	// droppedCommitting holds the dropped messages that the commit in flight deletes. Dropped
 	// messages stay in their queues until the deletion is durable.
@@ -75,6 +78,25 @@ type outbox struct {
 	// retryAt is when a delivery or the load is next retried, as the time since clockOrigin, or 0
 	// if nothing has failed. The sweeper reads this field.
 	retryAt atomic.Int64
+}
+
+func (o *outbox) audit(a *audit) {
+	a.waiting += o.loadWaiters.n
+	a.require("outbox.committing", len(o.committing) == 0 || o.shard.gate.busy())
+	if o.n+len(o.queues) > auditLimit {
+		return
+	}
+	n, bytes := 0, 0
+	for _, queue := range o.queues {
+		var last *message
+		for _, msg := range queue.messages {
+			a.require("outbox.queues", last == nil || (last.number < msg.number && (last.durable || !msg.durable)))
+			last = msg
+			n++
+			bytes += msg.bytes
+		}
+	}
+	a.require("outbox.n", n == o.n && bytes == o.bytes)
 }
 
 func (o *outbox) init(s *shard) {

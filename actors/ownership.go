@@ -42,18 +42,29 @@ func (p phase) turnless() bool { return p == draining || p == frozen }
 // This part starts and ends the activations, and so outlives each activation. Other goroutines may
 // read the atomic fields.
 type ownership struct {
-	phase        phase
+	// Invariant: the phase is frozen if and only if transitions.frozen is set.
+	phase phase
+	// Invariant: an active shard of a leased runtime has a term.
 	term         *leaseTerm // the current lease term; nil if the runtime is not leased
 	durableEpoch atomic.Uint64
 	part
 	shutDownDone chan struct{} // closed when shutDown has finished; nil until shutDown is called
 
-	owned     atomic.Bool               // the shard is serving, or is raising its epoch in order to serve again
-	ready     atomic.Bool               // the phase is serving
-	granted   atomic.Pointer[leaseTerm] // the latest term that the lease owner granted
-	refusal   *failure.Error            // the error for calls while idle or draining; nil means NOT_OWNER
-	held      callList                  // calls that wait until the shard serves again
-	claimDone chan struct{}             // closed when a claim has succeeded or failed
+	owned   atomic.Bool               // the shard is serving, or is raising its epoch in order to serve again
+	ready   atomic.Bool               // the phase is serving
+	granted atomic.Pointer[leaseTerm] // the latest term that the lease owner granted
+	refusal *failure.Error            // the error for calls while idle or draining; nil means NOT_OWNER
+	// Invariant: empty while the shard is serving, unless an import waits for an epoch.
+	held      callList      // calls that wait until the shard serves again
+	claimDone chan struct{} // closed when a claim has succeeded or failed
+}
+
+func (o *ownership) audit(a *audit) {
+	s := o.shard
+	a.waiting += o.held.n
+	a.require("ownership.phase", o.is(frozen) == (s.transitions.frozen != nil))
+	a.require("ownership.term", !o.active() || o.leased() == s.rt.cfg.Leased)
+	a.require("ownership.held", o.held.n == 0 || !o.is(serving) || s.transitions.importWaits())
 }
 
 // transitions holds the changes of ownership that are in progress during one activation.

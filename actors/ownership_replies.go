@@ -10,8 +10,16 @@ import (
 // ended.
 type replies struct {
 	part
+	// Invariant: empty between batches.
 	outgoing    callList      // sent at the end of the batch if the lease is valid
 	unconfirmed []unconfirmed // waiting for the store to confirm the epoch; oldest first
+}
+
+func (rs *replies) audit(a *audit) {
+	a.require("replies.outgoing", rs.empty())
+	for _, u := range rs.unconfirmed {
+		a.waiting += u.calls.n
+	}
 }
 
 // empty reports whether no reply waits for the end of the batch.

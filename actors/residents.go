@@ -14,14 +14,33 @@ import (
 // not been used since the cursor last passed them.
 type residents struct {
 	part
-	load   loadQueue
+	load loadQueue
+	// Invariant: each grain is at its ringIndex and in kinds. The ring is empty unless the shard is active.
 	ring   []*grain
 	hand   int
-	weight int // the sum of the grains' weights
-	bytes  residentBytes
+	weight int           // Invariant: the sum of the grains' weights.
+	bytes  residentBytes // Invariant: the total is the sum of the grains' charges.
 	// kinds is indexed like Runtime.kinds. Every turn reads this field, so the field comes last in
 	// the struct, next to the gate in memory.
 	kinds []kindGrains
+}
+
+// audit reports whether it has visited the grains.
+func (r *residents) audit(a *audit) (complete bool) {
+	a.require("residents.ring", len(r.ring) == 0 || r.shard.ownership.active())
+	if len(r.ring) > auditLimit {
+		return false
+	}
+	weight, bytes := 0, int64(0)
+	for i, g := range r.ring {
+		a.require("residents.ring", int(g.ringIndex) == i && g.kind.grains[g.key] == g && !g.is(dropped))
+		weight += g.weight()
+		bytes += g.charged.bytes()
+		g.audit(a)
+	}
+	a.require("residents.weight", weight == r.weight)
+	a.require("residents.bytes", bytes == r.bytes.total)
+	return true
 }
 
 // kindGrains holds a shard's grains of one kind.

@@ -47,7 +47,13 @@ type sessions struct {
 	// progress.
 	ended map[string]struct{}
 	// openers are the calls that want to open a session and are waiting for the count to finish.
+	// Invariant: empty unless counting is set.
 	openers callList
+}
+
+func (ss *sessions) audit(a *audit) {
+	a.waiting += ss.openers.n
+	a.require("sessions.openers", ss.openers.n == 0 || ss.counting)
 }
 
 // rollback invalidates the count of sessions, so they are counted again when the next one opens.

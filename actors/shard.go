@@ -25,6 +25,7 @@ type shard struct {
 	*activation
 	current *call // the call whose turn is running
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
+	// Invariant: it is the total length of the lists in which those calls wait.
 	waiting int
 	// needsFlush is set if turns have left work for endBatch, such as a commit or a load.
 	needsFlush bool
@@ -135,6 +136,7 @@ func (s *shard) run() {
 	if s.needsFlush || s.ownership.leased() {
 		s.endBatch()
 	}
+	s.checkInvariants()
 }
 
 // publishCount updates a gauge. It stores the value only if the value has changed, because an

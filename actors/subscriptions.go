@@ -40,6 +40,8 @@ type subscriptions struct {
 	receipts map[keyID][]*receipt
 }
 
+func (sb *subscriptions) audit(a *audit) { a.waiting += sb.loading.n }
+
 // rollback discards the receipts, because their checkpoints have returned to their inboxes.
 func (sb *subscriptions) rollback() { sb.receipts = nil }
 

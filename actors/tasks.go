@@ -40,6 +40,7 @@ type tasks struct {
 	attempts map[uint64]*attempt
 	// changed holds the steps since the last commit started, and committing holds the steps in the
 	// commit in flight.
+	// Invariant: committing is empty unless a commit is in flight.
 	changed, committing []taskStep
 	queue               taskQueue
 	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
@@ -50,6 +51,11 @@ type tasks struct {
 	// Runtime.HoldTasks sets the hold, and reads the count, which is the length of the map attempts.
 	hold  atomic.Pointer[taskHold]
 	count atomic.Int32
+}
+
+func (ts *tasks) audit(a *audit) {
+	a.require("tasks.committing", len(ts.committing) == 0 || ts.shard.gate.busy())
+	a.require("tasks.count", int(ts.count.Load()) == len(ts.attempts))
 }
 
 // taskStep is a change to an attempt that takes effect when the change to its grain is durable.

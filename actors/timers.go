@@ -46,7 +46,12 @@ type timers struct {
 	// committing is the due time of the earliest timer in the commit in flight. The
 	// field "missed" is the due time of the earliest timer that the current sweep may have missed.
 	// Each field is 0 if there is no such timer.
+	// Invariant: committing is 0 unless a commit is in flight.
 	committing, missed int64
+}
+
+func (ts *timers) audit(a *audit) {
+	a.require("timers.committing", ts.committing == 0 || ts.shard.gate.busy())
 }
 
 // start makes the sweeper check the timer table once, when the shard begins to serve.

@@ -33,12 +33,15 @@ func grainOf(st *Step) *grain {
 // imports. This part stores nothing itself; its changes are committed with the grains.
 type transactions struct {
 	part
-	items  []*grain // the grains of the running call
+	items []*grain // the grains of the running call
+	// Invariant: empty between turns.
 	undone undoLog
 	// stateChunks holds the chunks received so far of each state that is imported in several
 	// chunks.
 	stateChunks map[*grain][]byte
 }
+
+func (tx *transactions) audit(a *audit) { a.require("transactions.undone", len(tx.undone.steps) == 0) }
 
 // undoLog records how to undo the steps of the running transaction.
 type undoLog struct {

@@ -6,7 +6,14 @@ package actors
 type waits struct {
 	part
 	parked parkedCalls
-	slow   slowCalls
+	// Invariant: each running handler is at its index, and belongs to this activation.
+	slow slowCalls
+}
+
+func (wt *waits) audit(a *audit) {
+	for i, r := range wt.slow.running[:min(len(wt.slow.running), auditLimit)] {
+		a.require("waits.slow", r.index == i && r.activation == wt.shard.activation)
+	}
 }
 
 // reset passes the parked calls and the calls of slow handlers to the next activation, in which

@@ -54,10 +54,15 @@ type watches struct {
 	noted []*grain
 	n     int // the number of watchers
 	// committing holds the events of the commit in flight.
+	// Invariant: empty unless a commit is in flight.
 	committing []topicEvent
 	// unpublished holds the events that are published at the end of the batch, if the lease is
 	// still valid.
 	unpublished []topicEvent
+}
+
+func (ws *watches) audit(a *audit) {
+	a.require("watches.committing", len(ws.committing) == 0 || ws.shard.gate.busy())
 }
 
 func (ws *watches) anyUnpublished() bool { return len(ws.unpublished) > 0 }

@@ -1,0 +1,91 @@
+package actors
+
+import (
+	"testing"
+
+	"github.com/quern-io/quern/storage/memory"
+)
+
+// auditedShard returns a serving shard with one grain. Its runtime has no goroutines.
+func auditedShard(t *testing.T) (*shard, *grain) {
+	t.Helper()
+	r, err := New(Config{Store: memory.New(1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := r.shards[0]
+	s.ownership.enter(serving)
+	return s, s.residents.newGrain(s.residents.ofKind(0), "a")
+}
+
+func TestAuditDoesNotAllocate(t *testing.T) {
+	s, g := auditedShard(t)
+	s.gate.markDirty(g)
+	s.outbox.add(1, new(message), nil)
+	var field string
+	if n := testing.AllocsPerRun(1000, func() { field = s.audit() }); n > 0 || field != "" {
+		t.Errorf("%v allocations, and a violation of %q", n, field)
+	}
+}
+
+// TestAuditNotices breaks each invariant.
+func TestAuditNotices(t *testing.T) {
+	t.Parallel()
+	var (
+		s *shard
+		g *grain
+	)
+	for field, plant := range map[string]func(){
+		"shard.waiting":         func() { s.gate.stalled.push(new(call)) },
+		"ownership.phase":       func() { s.ownership.enter(frozen) },
+		"ownership.term":        func() { s.rt.cfg.Leased = true },
+		"ownership.held":        func() { s.ownership.hold(new(call)) },
+		"replies.outgoing":      func() { s.replies.outgoing.push(new(call)) },
+		"gate.request":          func() { s.gate.markDirty(g); s.needsFlush = false },
+		"gate.dirtyCalls":       func() { s.wait(&s.gate.dirtyCalls, new(call)) },
+		"gate.dirtyGrains":      func() { g.set(dirty) },
+		"gate.committingGrains": func() { g.set(committing) },
+		"residents.ring":        func() { s.ownership.enter(fenced) },
+		"residents.weight":      func() { s.residents.charge(1) },
+		"residents.bytes":       func() { g.charged++ },
+		"extra.slow":            func() { g.set(busy) },
+		"extra.holds":           func() { g.extras().holds-- },
+		"extra.busyCalls":       func() { g.extras().busyCalls.push(new(call)) },
+		"dedupTable.changed":    func() { s.dedup.table(g).changed = []*dedupEntry{{}} },
+		"guardTable.changed":    func() { g.extras().guards = &guardTable{changed: true} },
+		"inbox.changed":         func() { g.ownInbox().changed = []*message{{}} },
+		"waits.slow":            func() { s.waits.slow.running = []*slowCall{{}} },
+		"watches.committing":    func() { s.watches.committing = []topicEvent{{}} },
+		"timers.committing":     func() { s.timers.add(1) },
+		"sessions.openers":      func() { s.wait(&s.sessions.openers, new(call)) },
+		"dedup.committing":      func() { s.dedup.committing = []*dedupEntry{{}} },
+		"transactions.undone":   func() { s.transactions.undone.steps = []undoStep{{}} },
+		"outbox.committing":     func() { s.outbox.committing = []*message{{}} },
+		"outbox.queues":         func() { s.outbox.queue(1).messages = []*message{{number: 2}, {number: 1}} },
+		"outbox.n":              func() { s.outbox.n++ },
+		"tasks.committing":      func() { s.tasks.committing = []taskStep{{}} },
+		"tasks.count":           func() { s.tasks.count.Add(1) },
+		"collections.sweep":     func() { s.collections.sweep.phase = sweepCommitting },
+	} {
+		s, g = auditedShard(t)
+		plant()
+		if got := s.audit(); got != field {
+			t.Errorf("got a violation of %q, want %q", got, field)
+		}
+	}
+}
+
+// TestEmptyCommitReleasesItsGrains checks that a grain can be evicted after a message has come and gone
+// between two commits.
+func TestEmptyCommitReleasesItsGrains(t *testing.T) {
+	t.Parallel()
+	s, g := auditedShard(t)
+	msg := new(message)
+	s.mail.keep(g, g.ownInbox(), msg)
+	s.mail.remove(g, g.inbox(), msg)
+	s.gate.onAsked()
+	s.startCommit()
+	if field := s.audit(); field != "" || !g.evictable(0, false) {
+		t.Errorf("the grain has the flags %b, with a violation of %q", g.flags, field)
+	}
+}
