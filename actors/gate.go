@@ -171,6 +171,7 @@ func (gt *gate) submit(f *pendingCommit) {
 	gt.carried = gt.committingCalls.n
 	if len(f.batch.Records) == 0 && !gt.forced { // the replies have nothing left to wait for
 		gt.commitEnded()
+		gt.committed()
 		gt.answerAll(&gt.committingCalls)
 		return
 	}
