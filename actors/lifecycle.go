@@ -30,12 +30,12 @@ func (s *shard) endBatch() {
 	}
 	s.residents.startLoad()
 	s.watches.publishNoted()
-	s.startCommit()
+	s.subscriptions.resumePublishers()
+	s.startCommit() // the steps below must not make a grain dirty, because no commit would follow
 	s.dedup.startPages()
 	s.ownership.continueLiveRaise()
 	s.outbox.send()
 	s.tasks.advance()
-	s.subscriptions.resumePublishers()
 	s.gate.unstall()
 	s.timers.nextPage()
 	s.collections.continueSweep()
