@@ -17,7 +17,7 @@ import (
 // turns (commands_turn.go). Each slice then finishes by itself, so that no shard waits for another.
 //
 // Unless a comment says otherwise, the fields do not change once the pass has begun. The entries of
-// the slices that are indexed by place belong to whoever has the command's slice.
+// the lists that are indexed by place belong to whoever has the command's slice.
 type commandBatch struct {
 	rt       *Runtime
 	list     []op.Command

@@ -25,8 +25,8 @@ type resultScan struct {
 	// removeUntil, if not 0, makes the scan delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
-	// queued is set while the scan waits for a page, and keeps the grain resident. The
-	// flag "reading" is set while that page is being read, unless the scan has abandoned the page.
+	// queued is set while the scan waits for a page, and keeps the grain resident.
+	// reading is set while that page is being read, unless the scan has abandoned the page.
 	// held lists the entries that stay in the table only because of the read.
 	queued, reading bool
 	held            []*dedupEntry

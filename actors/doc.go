@@ -23,7 +23,8 @@
 //	        all rules for operations. admitCommand knows only the common case, and rejects any
 //	        grain flag or request field that is not on its lists.
 //	apply   shard.apply runs the handler, recovers from its panic, and undoes it if it fails. No other
-//	        function of this package calls State.Apply.
+//	        function of this package calls State.Apply. Lists and exports do, in internal/scan, but
+//	        only on private copies of stored states.
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
 //	finish  shard.finishTurn applies the handler's effects. A transaction marks its grains dirty only
