@@ -192,6 +192,8 @@
 //     supports at most six members. A member keeps 6 connections open from startup (pool_min_conns
 //     increases that number). With several servers, it keeps only the connection for probes open
 //     to each server, and closes the others after a minute without use. A beat uses one of those.
+//     It opens 4 in advance before its first shard moves to a server, and when the store gets
+//     its second server, so that calls do not wait for them.
 //   - An attempt takes at most Options.Timeout (10 s), and retries extend a call by at most
 //     Options.Patience (5 s).
 //   - A key is limited to 2,600 bytes, so that it fits in an index entry, and a value to

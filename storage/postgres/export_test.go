@@ -148,3 +148,9 @@ func Confirming(o Options, owns func(shard uint32) bool, timeout time.Duration) 
 func Advisory(s *Spread, name string) int64 {
 	return s.view.Load().servers[0].store.Load().advisory(name)
 }
+
+// Conns returns the number of connections for calls to the named server, and whether their pool is lean.
+func Conns(s *Spread, name string) (n int32, lean bool) {
+	pool := s.view.Load().named(name).store.Load().pool.current.Load()
+	return pool.Stat().TotalConns(), pool.Config().MinConns == 0
+}

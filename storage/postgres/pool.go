@@ -2,9 +2,11 @@ package postgres
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -15,6 +17,11 @@ const (
 	warmConns = 6
 	// leanIdleTime is how long a lean pool keeps a connection that is not used.
 	leanIdleTime = time.Minute
+	// servingConns is the number of connections that shards need on a server: for reads, for commits, and
+	// for a beat or a move.
+	servingConns = maxReaders + 2
+	// leanPause is the time between the connections that Store.makeLean opens.
+	leanPause = 500 * time.Millisecond
 )
 
 // A pool holds the connections for calls to one server. The pool of a store's only server keeps
@@ -22,7 +29,9 @@ const (
 // pools are lean: they open connections on demand, and close them when they are no longer used.
 type pool struct {
 	current atomic.Pointer[pgxpool.Pool]
-	lean    *pgxpool.Config
+	// next is nil before Store.makeLean. Afterwards it is the lean pool, which becomes current.
+	next atomic.Pointer[pgxpool.Pool]
+	lean *pgxpool.Config
 }
 
 // open creates the pool without waiting for a connection. The argument "warm" says whether the
@@ -49,13 +58,42 @@ func leanConfig(cfg *pgxpool.Config) *pgxpool.Config {
 	return cfg
 }
 
-// makeLean replaces the connections by those of a lean pool, because a pgxpool.Pool cannot be
-// reconfigured. It waits for the calls that use the old connections, and must not run
-// concurrently with Close.
-func (p *pool) makeLean(ctx context.Context) {
-	if old := p.current.Load(); p.open(ctx, p.lean, false) == nil { // the old pool's limits were valid
-		old.Close()
+// makeLean replaces the pool by a lean one in the background, because a pgxpool.Pool cannot be reconfigured.
+// Calls use the old connections until the new ones are ready. Those are opened slowly, because all nodes
+// replace their pools at the same time.
+func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup) {
+	next, err := pgxpool.NewWithConfig(s.quit, s.pool.lean.Copy())
+	if err != nil {
+		return // cannot happen, because the old pool has the same limits
 	}
+	s.pool.next.Store(next)
+	running.Go(func() {
+		if s.hasShards() {
+			s.warm(ctx, next, min(servingConns, s.pool.lean.MaxConns), leanPause)
+		}
+		s.pool.current.Swap(next).Close()
+	})
+}
+
+// expectShard opens the connections that this process's first shard on the server will need.
+func (s *Store) expectShard(ctx context.Context) error {
+	current := s.pool.current.Load()
+	if n := min(servingConns, s.pool.lean.MaxConns); current.Stat().TotalConns() < n && !s.hasShards() {
+		s.warm(ctx, current, n, 0)
+	}
+	return ctx.Err()
+}
+
+// warm makes a pool have n admitted connections, and pauses before each. It holds each connection while it
+// acquires the next. After a failure, calls open the remaining connections when they need them.
+func (s *Store) warm(ctx context.Context, p *pgxpool.Pool, n int32, delay time.Duration) {
+	if n == 0 || !pause(ctx, delay) {
+		return
+	}
+	_ = s.attemptOn(ctx, p, s.checked(func(ctx context.Context, _ *pgx.Conn) error {
+		s.warm(ctx, p, n-1, delay)
+		return nil
+	}))
 }
 
 // Acquire is like pgxpool.Pool.Acquire.
@@ -82,7 +120,16 @@ func (p *pool) AcquireFunc(ctx context.Context, f func(*pgxpool.Conn) error) err
 func (p *pool) Config() *pgxpool.Config { return p.current.Load().Config() }
 
 // Reset closes all connections, but leaves the pool open.
-func (p *pool) Reset() { p.current.Load().Reset() }
+func (p *pool) Reset() { p.each((*pgxpool.Pool).Reset) }
 
 // Close waits until all connections have been released, and closes them.
-func (p *pool) Close() { p.current.Load().Close() }
+func (p *pool) Close() { p.each((*pgxpool.Pool).Close) }
+
+// each calls f for the current pool, and for the pool that is about to replace it.
+func (p *pool) each(f func(*pgxpool.Pool)) {
+	current := p.current.Load()
+	f(current)
+	if next := p.next.Load(); next != nil && next != current {
+		f(next)
+	}
+}

@@ -109,6 +109,9 @@ func (m *move) run(ctx context.Context, limit time.Duration) error {
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
+	if err := m.target.call(ctx, func(ctx context.Context, store *Store) error { return store.expectShard(ctx) }); err != nil {
+		return err
+	}
 	p.takeChanged()
 	defer p.stopCollecting()
 	if err := m.copyAll(ctx); err != nil {

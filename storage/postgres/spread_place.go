@@ -139,3 +139,13 @@ func (s *Store) isHome(shard uint32) bool {
 	// Just after server.takeOver, the home may still be the server's predecessor, which has the same store.
 	return v == nil || v.spread.places[shard].home.Load().store.Load() == s
 }
+
+// hasShards reports whether this process has raised the epoch of a shard whose home is the store's server.
+func (s *Store) hasShards() bool {
+	for shard := range s.info.Shards {
+		if s.isHome(shard) && s.claims[shard].progress().epoch != 0 {
+			return true
+		}
+	}
+	return false
+}

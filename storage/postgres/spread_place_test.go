@@ -40,6 +40,33 @@ func testFewConnections(t *testing.T, f farm) {
 	await(openSpread(t, o), 1, 1, 3)
 }
 
+// testReadyConnections checks that an owner has its connections before calls need them: when its pool
+// becomes lean, and when its first shard moves to another server.
+func testReadyConnections(t *testing.T, f farm) {
+	var s *postgres.Spread
+	wantReady := func(server string) {
+		if n, _ := postgres.Conns(s, server); n < 4 {
+			t.Errorf("%s has %d connections, want at least 4", server, n)
+		}
+	}
+	o := f.options(func(step string) error {
+		if step == "caught up" {
+			wantReady("pg2")
+		}
+		return nil
+	})
+	o.Timeout = patience
+	s = openSpread(t, o)
+	own(t, s, 1)
+	must(t, s.Add(t.Context(), "pg2", f.url(1), allow))
+	eventually(t, func() bool {
+		_, lean := postgres.Conns(s, "main")
+		return lean
+	})
+	wantReady("main")
+	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
+}
+
 // testServersOfShards checks that a process reports the shards' servers only once all shards are at their
 // planned homes, even if another process moves them.
 func testServersOfShards(t *testing.T, f farm) {

@@ -87,7 +87,7 @@ func (v *server) takeOver(only *server) {
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
-	v.spread.running.Go(func() { store.pool.makeLean(store.quit) })
+	store.makeLean(v.life, &v.spread.running)
 }
 
 // call runs f, and cancels it if the server goes down. It returns ErrServer if the server is down.

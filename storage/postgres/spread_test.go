@@ -192,7 +192,7 @@ func TestSpread(t *testing.T) {
 		"one server": testOneServer, "refusals": testRefusals, "interrupted add": testInterruptedAdd, "interrupted moves": testInterruptedMoves,
 		"stale mover": testStaleMover, "unclear commit": testUnclearCommit, "grow and shrink": testGrowAndShrink,
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
-		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome,
+		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome, "ready connections": testReadyConnections,
 		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
 		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
 	} {
