@@ -129,7 +129,6 @@ func (s *Store) settle(verdicts []storage.Verdict, status storage.Status, err er
 // applies the frame to the tail. s.write must be held.
 func (s *Store) append(g *generation, active *states.Tail, frame []byte) error {
 	start := time.Now()
-	g.journal.Seal(frame)
 	if err := g.journal.Write(frame); err != nil {
 		return err
 	}
@@ -141,7 +140,6 @@ func (s *Store) append(g *generation, active *states.Tail, frame []byte) error {
 	if err := g.journal.Sync(); err != nil {
 		return err
 	}
-	s.o.hooks.at("synced")
 	s.metrics.sync.UpdateDuration(start)
 	s.metrics.bytes.Add(len(frame))
 	if s.o.hooks.showBeforeSync {

@@ -6,15 +6,15 @@ const MirrorTimeout, MirrorMemory = mirrorTimeout, mirrorMemory
 // Hooks are the bugs that tests can inject.
 type Hooks struct {
 	SkipSync, ShowBeforeSync, DropBeforeFlush, Lenient, KeepOldTail bool
-	// This hook is called at named points, sometimes by several goroutines.
-	Reached func(point string)
+	// Written is called when a checkpoint is about to flush.
+	Written func()
 }
 
 // WithHooks returns o with hooks set.
 func (o Options) WithHooks(h Hooks) Options {
-	o.hooks = &hooks{
+	o.hooks = hooks{
 		skipSync: h.SkipSync, showBeforeSync: h.ShowBeforeSync, dropBeforeFlush: h.DropBeforeFlush,
-		lenient: h.Lenient, keepOldTail: h.KeepOldTail, reached: h.Reached,
+		lenient: h.Lenient, keepOldTail: h.KeepOldTail, written: h.Written,
 	}
 	return o
 }

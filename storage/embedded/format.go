@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -33,18 +34,14 @@ func inspect(o *Options) (datadir.State, error) {
 
 // create initializes a directory that is empty or whose creation was interrupted.
 func (s *Store) create() error {
-	if s.o.Shards == 0 {
-		s.o.Shards = defaultShards
-	}
+	s.o.Shards = cmp.Or(s.o.Shards, defaultShards)
 	if s.info.ClusterID = s.o.ClusterID; s.info.ClusterID == [16]byte{} {
 		_, _ = rand.Read(s.info.ClusterID[:])
 	}
 	s.info.Shards = s.o.Shards
 	f := datadir.New(formatStore, s.info.ClusterID, s.o.Shards)
 	return datadir.Create(s.o.FS, s.o.Dir, f, []string{journalDir, statesDir}, func() error {
-		err := firstJournal(&journal.Directory{FS: s.o.FS, Dir: s.o.FS.PathJoin(s.o.Dir, journalDir), Cluster: s.info.ClusterID, Hooks: s.o.hooks.journal()}, 1)
-		s.o.hooks.at("directory filled")
-		return err
+		return firstJournal(&journal.Directory{FS: s.o.FS, Dir: s.o.FS.PathJoin(s.o.Dir, journalDir), Cluster: s.info.ClusterID, Hooks: s.o.hooks.journal()}, 1)
 	})
 }
 

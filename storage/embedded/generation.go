@@ -42,7 +42,7 @@ func newGeneration(s *Store) *generation {
 			g.directory.Drop(f.Log)
 			s.metrics.checkpoint.Update(took.Seconds())
 		},
-		Reached: s.o.hooks.reached,
+		Written: s.o.hooks.written,
 	}
 	if s.o.hooks.dropBeforeFlush {
 		o.Begun = func(f *states.Frozen) {
@@ -70,7 +70,6 @@ func (s *Store) openGeneration() (g *generation, err error) {
 	if err := g.Open(); err != nil {
 		return g, fmt.Errorf("open %s: %w", s.o.FS.PathJoin(s.o.Dir, statesDir), err)
 	}
-	s.o.hooks.at("states open")
 	rows := make([]payload.Row, s.info.Shards)
 	position, err := g.Load(rows)
 	if err != nil {
@@ -82,11 +81,9 @@ func (s *Store) openGeneration() (g *generation, err error) {
 	if err != nil {
 		return g, err
 	}
-	s.o.hooks.at("replayed")
 	if err := g.Pin(); err != nil {
 		return g, err
 	}
-	s.o.hooks.at("states pinned")
 	active, err := g.rewrite(old, rows, position.Seq, &found)
 	if err != nil {
 		return g, err
@@ -116,7 +113,6 @@ func (g *generation) rewrite(old *states.Tail, rows []payload.Row, position uint
 	if err := g.journal.Publish(); err != nil {
 		return nil, err
 	}
-	s.o.hooks.at("rewritten")
 	// A file that cannot be deleted is harmless: the rewritten file replaces all older files, so
 	// they are never read again. The next generation retries the deletion.
 	g.directory.Clear(found.all)
@@ -172,7 +168,6 @@ func (w *rewriter) begin(n int) []byte {
 }
 
 func (w *rewriter) finish(frame []byte) error {
-	w.journal.Seal(frame)
 	if err := w.journal.Write(frame); err != nil {
 		return err
 	}
@@ -207,7 +202,6 @@ func (g *generation) freeze() error {
 		}
 		return err
 	}
-	g.s.o.hooks.at("rotated")
 	g.Freeze(slices.Clone(g.s.rows), position, g.journal.Number())
 	return nil
 }

@@ -196,12 +196,10 @@ func TestMirrorTimeout(t *testing.T) {
 				defer cancel()
 				fs, broken := newFaultFS(vfs.NewMem()), make(chan struct{})
 				o := embedded.Options{Dir: "/data", FS: fs, RetryMin: time.Minute, RetryMax: time.Minute}
-				o = o.WithHooks(embedded.Hooks{Reached: func(point string) {
-					if point == "states written" {
-						select {
-						case <-broken:
-						case <-ctx.Done():
-						}
+				o = o.WithHooks(embedded.Hooks{Written: func() {
+					select {
+					case <-broken:
+					case <-ctx.Done():
 					}
 				}})
 				var start time.Time

@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -16,7 +17,6 @@ import (
 // Defaults and fixed limits.
 const (
 	defaultShards     = keyspace.SingleNodeShards
-	maxShards         = 1 << 16
 	defaultMaxBatch   = 16 << 20
 	defaultMaxFrame   = 64 << 20
 	defaultGrowBytes  = 1 << 20
@@ -71,7 +71,7 @@ type Options struct {
 	RetryMin, RetryMax time.Duration
 
 	mirror bool // the store is opened by Mirror
-	hooks  *hooks
+	hooks  hooks
 }
 
 // hooks inject bugs into the store. Tests set the hooks to prove that the tests would catch such
@@ -87,19 +87,13 @@ type hooks struct {
 	lenient bool
 	// keepOldTail reuses the old journal file after a recovery instead of rewriting the tail.
 	keepOldTail bool
-	// reached, if not nil, is called at named points in the code.
-	reached func(point string)
+	// written is states.Options.Written.
+	written func()
 }
 
 // journal returns the hooks that apply to the journal.
 func (h *hooks) journal() *journal.Hooks {
-	return &journal.Hooks{SkipSync: h.skipSync, Lenient: h.lenient, Reached: h.reached}
-}
-
-func (h *hooks) at(point string) {
-	if h.reached != nil {
-		h.reached(point)
-	}
+	return &journal.Hooks{SkipSync: h.skipSync, Lenient: h.lenient}
 }
 
 // withDefaults returns o with every zero field filled in.
@@ -107,35 +101,22 @@ func (o Options) withDefaults() (Options, error) {
 	if o.Dir == "" {
 		return o, fmt.Errorf("%w: no directory specified", ErrUnwritable)
 	}
-	if o.Shards > maxShards || o.Shards&(o.Shards-1) != 0 {
+	if o.Shards != 0 && !keyspace.ValidShards(o.Shards) {
 		return o, fmt.Errorf("%w: got %d", ErrShardCount, o.Shards)
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
-	if o.Metrics == nil {
-		o.Metrics = metrics.NewSet()
-	}
-	if o.hooks == nil {
-		o.hooks = &hooks{}
-	}
+	o.Metrics = cmp.Or(o.Metrics, metrics.NewSet())
 	tail := states.DefaultTail()
-	orDefault(&o.TailBytes, tail)
-	orDefault(&o.MaxBatchBytes, defaultMaxBatch)
-	orDefault(&o.MaxFrameBytes, defaultMaxFrame)
-	orDefault(&o.GrowBytes, defaultGrowBytes)
-	orDefault(&o.CacheBytes, 2*tail)
-	orDefault(&o.RetryMin, defaultRetryPause)
-	orDefault(&o.RetryMax, defaultRetryMax)
+	o.TailBytes = cmp.Or(o.TailBytes, tail)
+	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, defaultMaxBatch)
+	o.MaxFrameBytes = cmp.Or(o.MaxFrameBytes, defaultMaxFrame)
+	o.GrowBytes = cmp.Or(o.GrowBytes, defaultGrowBytes)
+	o.CacheBytes = cmp.Or(o.CacheBytes, 2*tail)
+	o.RetryMin = cmp.Or(o.RetryMin, defaultRetryPause)
+	o.RetryMax = cmp.Or(o.RetryMax, defaultRetryMax)
 	o.MaxFrameBytes = min(max(o.MaxFrameBytes, o.MaxBatchBytes), journal.MaxPayload)
 	return o, nil
-}
-
-func orDefault[T int | int64 | time.Duration](field *T, value T) {
-	if *field == 0 {
-		*field = value
-	}
 }

@@ -1,8 +1,6 @@
 package embedded
 
-import (
-	"time"
-)
+import "github.com/quern-io/quern/storage/internal/wake"
 
 // supervise recovers the store whenever it breaks, until Close.
 func (s *Store) supervise() {
@@ -28,10 +26,7 @@ func (s *Store) failed(g *generation, err error) {
 	s.mu.cause = err
 	s.change(phaseBroken)
 	s.o.Logger.Error("store is broken, recovering", causeOf(err))
-	select {
-	case s.broken <- struct{}{}:
-	default:
-	}
+	wake.Signal(s.broken)
 }
 
 // recover replaces the failed generation with a new generation. The method retries until it
@@ -54,21 +49,9 @@ func (s *Store) recover() {
 		if pause == s.o.RetryMin {
 			s.o.Logger.Error("store recovery failed, retrying", causeOf(advised(err)))
 		}
-		if !s.wait(pause) {
+		if !wake.After(pause, s.closing) {
 			return
 		}
-	}
-}
-
-// wait sleeps for d. It returns false if the store is closed first.
-func (s *Store) wait(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-s.closing:
-		return false
 	}
 }
 

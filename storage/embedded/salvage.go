@@ -2,7 +2,7 @@ package embedded
 
 import (
 	"bytes"
-	"container/heap"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -26,9 +26,17 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 	if err != nil {
 		return fmt.Errorf("embedded: %w", err)
 	}
-	var all tables
+	var all []*table // sorted by compareTables
+	advance := func(t *table) {
+		if !t.next() {
+			t.close()
+			return
+		}
+		i, _ := slices.BinarySearchFunc(all, t, compareTables)
+		all = slices.Insert(all, i, t)
+	}
 	defer func() {
-		for _, t := range all.heap {
+		for _, t := range all {
 			t.close()
 		}
 	}()
@@ -41,17 +49,12 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 			bad(fmt.Errorf("%w: %s: %w", ErrCorrupt, fsys.PathJoin(dir, name), err))
 			continue
 		}
-		if t.next() {
-			all.heap = append(all.heap, t)
-		} else {
-			t.close()
-		}
+		advance(t)
 	}
-	heap.Init(&all)
 	w := &salvager{ctx: ctx, into: into, rows: make([]payload.Row, into.Info().Shards)}
 	var last []byte
-	for len(all.heap) > 0 {
-		t := all.heap[0]
+	for len(all) > 0 {
+		t := all[len(all)-1]
 		if !bytes.Equal(last, t.key) { // skip older versions of the previous key
 			last = append(last[:0], t.key...)
 			if !t.deleted {
@@ -60,37 +63,15 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 				}
 			}
 		}
-		if t.next() {
-			heap.Fix(&all, 0)
-		} else {
-			heap.Pop(&all)
-			t.close()
-		}
+		all = all[:len(all)-1]
+		advance(t)
 	}
 	return w.end()
 }
 
-// tables is a heap of tables, ordered by their current keys. Among equal keys, the newest version
-// comes first.
-type tables struct{ heap []*table }
-
-func (t *tables) Len() int { return len(t.heap) }
-
-func (t *tables) Less(i, j int) bool {
-	if c := bytes.Compare(t.heap[i].key, t.heap[j].key); c != 0 {
-		return c < 0
-	}
-	return t.heap[i].number > t.heap[j].number
-}
-
-func (t *tables) Swap(i, j int) { t.heap[i], t.heap[j] = t.heap[j], t.heap[i] }
-
-func (t *tables) Push(any) {}
-
-func (t *tables) Pop() any {
-	last := len(t.heap) - 1
-	t.heap = slices.Delete(t.heap, last, last+1)
-	return nil
+// compareTables orders tables so that the last one has the smallest current key, in its newest version.
+func compareTables(a, b *table) int {
+	return cmp.Or(bytes.Compare(b.key, a.key), cmp.Compare(a.number, b.number))
 }
 
 // table is a cursor in one of Pebble's tables.

@@ -214,7 +214,9 @@ func (s *Store) lockWrite(ctx context.Context, limit int64) (*generation, error)
 		g, phase := s.mu.gen, s.mu.phase
 		var wait <-chan struct{} = s.mu.changed
 		s.mu.Unlock()
+		var stopped <-chan struct{} // nil unless the store is open
 		if phase == phaseOpen {
+			stopped = g.Stopped()
 			var err error
 			if wait, err = g.makeRoom(limit); err == nil && wait == nil {
 				return g, nil
@@ -229,19 +231,11 @@ func (s *Store) lockWrite(ctx context.Context, limit int64) (*generation, error)
 		}
 		select {
 		case <-wait:
-		case <-g.stopped(phase):
+		case <-stopped:
 		case <-ctx.Done():
 			return nil, s.why(ctx)
 		}
 	}
-}
-
-// stopped returns a channel that is closed when g ends, or nil if the store is not open.
-func (g *generation) stopped(p phase) <-chan struct{} {
-	if p == phaseOpen {
-		return g.Stopped()
-	}
-	return nil
 }
 
 // makeRoom ensures that the active tail is smaller than limit. If the caller must first wait for a

@@ -53,15 +53,7 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, epochs []storage.Sh
 	found, warned := make(map[uint32]uint64, len(epochs)), warnings(conn)
 	var b pgx.Batch
 	b.Queue("begin")
-	b.Queue(query, shards).Query(func(rows pgx.Rows) error {
-		var shard int32
-		var epoch int64
-		_, err := pgx.ForEachRow(rows, []any{&shard, &epoch}, func() error {
-			found[uint32(shard)] = uint64(epoch)
-			return nil
-		})
-		return err
-	})
+	queueEpochs(&b, query, shards, found)
 	b.Queue("commit").Exec(committed)
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (
@@ -71,7 +72,7 @@ func readCut(ctx context.Context, read func(context.Context, storage.Frozen) err
 			return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
 		}
 		c.close(ctx)
-		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutAttempts || !pause(ctx, limit) {
+		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutAttempts || !wake.After(limit, ctx.Done()) {
 			return err
 		}
 	}

@@ -150,14 +150,18 @@ func lockless(err error) error {
 // errNotMade means that Options.BeforeCreate refused to let the schema be created.
 var errNotMade = errors.New("postgres: the schema was not created")
 
+// finalErrors need no advice from Store.explain, and a retry does not change them.
+var finalErrors = []error{ErrHalf, ErrUnfit, ErrTooOld, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrSpread, errOvertaken, errNotMade, errSlow}
+
+func isAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
+
 // settled reports whether an error is permanent, so that a retry cannot help.
 func settled(err error) bool {
-	for _, final := range []error{ErrHalf, ErrUnfit, ErrTooOld, ErrUnsafe, ErrOtherCluster, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, ErrSpread, ErrChange, errOvertaken, errNotMade, errSlow} {
-		if errors.Is(err, final) {
-			return true
-		}
-	}
 	switch code := sqlState(err); {
+	case isAny(err, finalErrors...), isAny(err, ErrUnsafe, ErrOtherCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, ErrChange):
+		return true
 	case !refused(err):
 		// Another connection may succeed, unless the login was rejected.
 		return strings.HasPrefix(code, classBadLogin) || code == codeNoDatabase || code == codeNoPrivilege
@@ -175,7 +179,7 @@ func (s *Store) explain(err error) error {
 	at := fmt.Sprintf("server %s, database %q, role %q", s.where(), s.pool.Config().ConnConfig.Database, s.pool.Config().ConnConfig.User)
 	var known interface{ Reason() failure.Reason }
 	switch code := sqlState(err); {
-	case err == nil, errors.Is(err, errNotMade), errors.Is(err, errSlow), errors.As(err, &known), errors.Is(err, ErrHalf), errors.Is(err, ErrUnfit), errors.Is(err, ErrTooOld), errors.Is(err, ErrForeign), errors.Is(err, ErrNewer), errors.Is(err, ErrSpread), errors.Is(err, errOvertaken), errors.Is(err, ErrShards), errors.Is(err, ErrCluster), errors.Is(err, ErrTaken), blamesRecords(err):
+	case err == nil, isAny(err, finalErrors...), errors.As(err, &known), errors.Is(err, ErrTaken), blamesRecords(err):
 		return err
 	case code == codeBadPassword, code == codeBadAuthorization:
 		return fmt.Errorf("%w: %s: %s: %w", ErrDenied, at, loginAdvice(err), err)

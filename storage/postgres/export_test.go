@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -79,7 +80,7 @@ func WithDistant(o Options, name string) Options {
 
 // Lenient returns o for a Spread that does not mistake a server on a busy machine for one that is down.
 func Lenient(o Options) Options {
-	orDefault(&o.hooks.probeTimeout, time.Minute)
+	o.hooks.probeTimeout = cmp.Or(o.hooks.probeTimeout, time.Minute)
 	return o
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // admittedKey is the key in a connection's custom data that holds the verdict with which the connection
@@ -180,7 +182,7 @@ func (s *Store) tend(ctx context.Context, conn *pgx.Conn) error {
 // no beat, because its process knows every commit.
 func (s *Store) watch(ctx context.Context) {
 	logged := false
-	for pause(ctx, probeEvery) {
+	for wake.After(probeEvery, ctx.Done()) {
 		v, err := s.review(ctx, false)
 		if err != nil {
 			continue // Store.failed logs an outage

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Members of release 0.3.0, and members whose store is bare, do not use historyTable. Shared advisory locks
@@ -100,7 +102,7 @@ func (v *server) acceptOnly(ctx context.Context) error {
 		if others, err = store.readPeers(ctx, conn); err == nil && !others.doubt {
 			return nil
 		}
-		pause(ctx, acceptPoll)
+		wake.After(acceptPoll, ctx.Done())
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w %s: not every node has accepted the loss yet; run the command again: %w", ErrServer, v.name, err)

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Timing of a single node's lock. The node regularly proves that it still holds the lock. A proof
@@ -165,19 +167,17 @@ func (g *guard) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool
 func (g *guard) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) error {
 	s := g.store
 	var alone bool
-	if err := conn.QueryRow(ctx, s.sql.owned, g.owner[:]).Scan(&alone); err != nil {
+	if err := conn.QueryRow(ctx, s.expand(`SELECT coalesce(owner = $1, true) FROM $meta`), g.owner[:]).Scan(&alone); err != nil {
 		return s.explain(err)
 	}
 	if !alone {
 		s.options.Logger.InfoContext(ctx, "previous node on this store was not stopped cleanly, delaying takeover", slog.Duration("delay", takeoverDelay))
-		if !pause(ctx, takeoverDelay) {
+		if !wake.After(takeoverDelay, ctx.Done()) {
 			return ctx.Err()
 		}
 	}
-	if _, err := conn.Exec(ctx, s.sql.own, g.owner[:]); err != nil {
-		return s.explain(err)
-	}
-	return nil
+	_, err := conn.Exec(ctx, s.expand(`UPDATE $meta SET owner = $1`), g.owner[:])
+	return s.explain(err)
 }
 
 // holder describes the session that holds the lock.
@@ -235,10 +235,7 @@ func (g *guard) due(ctx context.Context) bool {
 
 // suspect triggers an immediate proof, for example because another connection was lost.
 func (g *guard) suspect() {
-	select {
-	case g.recheck <- struct{}{}:
-	default:
-	}
+	wake.Signal(g.recheck)
 }
 
 func (g *guard) retake(ctx context.Context) bool {
@@ -255,7 +252,7 @@ func (g *guard) retake(ctx context.Context) bool {
 			g.mu.Unlock()
 			g.store.options.Logger.WarnContext(ctx, "cannot acquire the lock on the store, retrying", slog.Any("err", err))
 		}
-		if !pause(ctx, wait) {
+		if !wake.After(wait, ctx.Done()) {
 			return false
 		}
 	}
@@ -317,7 +314,8 @@ func (g *guard) release(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proofTimeout)
 	defer cancel()
-	_, _ = g.conn.Exec(ctx, g.store.sql.disown, g.owner[:]) // if the statement fails, the next owner waits briefly
+	disown := g.store.expand(`UPDATE $meta SET owner = NULL WHERE owner = $1`)
+	_, _ = g.conn.Exec(ctx, disown, g.owner[:]) // if the statement fails, the next owner waits briefly
 	closeConn(ctx, g.conn)
 }
 

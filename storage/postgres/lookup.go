@@ -239,16 +239,8 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 			s.queuePage(&b, l)
 		}
 	}
-	epochs := make(map[int32]uint64, len(group))
-	b.Queue(s.sql.epochs, shards).Query(func(rows pgx.Rows) error {
-		var shard int32
-		var epoch int64
-		_, err := pgx.ForEachRow(rows, []any{&shard, &epoch}, func() error {
-			epochs[shard] = uint64(epoch)
-			return nil
-		})
-		return err
-	})
+	epochs := make(map[uint32]uint64, len(group))
+	queueEpochs(&b, s.sql.epochs, shards, epochs)
 	if snapshot {
 		b.Queue("commit")
 	}
@@ -256,14 +248,27 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 		return err
 	}
 	timeline := timelineOf(conn)
-	for i, l := range group {
-		if epoch, found := epochs[shards[i]]; found {
+	for _, l := range group {
+		if epoch, found := epochs[l.shard]; found {
 			l.err = s.checkClaim(l.shard, epoch, 0, timeline)
 		} else {
 			l.err = s.noRow(l.shard)
 		}
 	}
 	return nil
+}
+
+// queueEpochs adds a query that selects shards and their epochs, and stores its rows in epochs.
+func queueEpochs(b *pgx.Batch, query string, shards []int32, epochs map[uint32]uint64) {
+	b.Queue(query, shards).Query(func(rows pgx.Rows) error {
+		var shard int32
+		var epoch int64
+		_, err := pgx.ForEachRow(rows, []any{&shard, &epoch}, func() error {
+			epochs[uint32(shard)] = uint64(epoch)
+			return nil
+		})
+		return err
+	})
 }
 
 // queueKeys adds one query for the keys of all lookups.

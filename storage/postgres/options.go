@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
@@ -130,12 +131,8 @@ type hooks struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.Metrics == nil {
-		o.Metrics = metrics.NewSet()
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	o.Metrics = cmp.Or(o.Metrics, metrics.NewSet())
 	if o.OnLost == nil {
 		o.OnLost = func(error) {}
 	}
@@ -145,24 +142,16 @@ func (o Options) withDefaults() Options {
 	if o.Clock == nil {
 		o.Clock = clock.SinceBoot
 	}
-	if o.hooks.rowLock == "" {
-		o.hooks.rowLock = rowLock
-	}
+	o.hooks.rowLock = cmp.Or(o.hooks.rowLock, rowLock)
 	o.cold = o.cold || slices.ContainsFunc(splitURLs(o.URL), turnsHotOff)
-	orDefault(&o.hooks.probeTimeout, probeTimeout)
-	orDefault(&o.hooks.confirmTimeout, confirmTimeout)
-	orDefault(&o.Patience, defaultPatience)
-	orDefault(&o.Timeout, defaultTimeout)
-	orDefault(&o.LockTimeout, defaultLockTimeout)
-	orDefault(&o.LockWait, defaultLockWait)
-	orDefault(&o.MaxValueBytes, defaultMaxValue)
+	o.hooks.probeTimeout = cmp.Or(o.hooks.probeTimeout, probeTimeout)
+	o.hooks.confirmTimeout = cmp.Or(o.hooks.confirmTimeout, confirmTimeout)
+	o.Patience = cmp.Or(o.Patience, defaultPatience)
+	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
+	o.LockTimeout = cmp.Or(o.LockTimeout, defaultLockTimeout)
+	o.LockWait = cmp.Or(o.LockWait, defaultLockWait)
+	o.MaxValueBytes = cmp.Or(o.MaxValueBytes, defaultMaxValue)
 	return o
-}
-
-func orDefault[T int | time.Duration](field *T, value T) {
-	if *field == 0 {
-		*field = value
-	}
 }
 
 // Check validates the options without connecting. Like Open, it returns ErrURL or ErrShards.
@@ -305,9 +294,7 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	if !conns {
 		cfg.MaxConns = defaultConns
 	}
-	if cfg.ConnConfig.ConnectTimeout == 0 {
-		cfg.ConnConfig.ConnectTimeout = connectTimeout
-	}
+	cfg.ConnConfig.ConnectTimeout = cmp.Or(cfg.ConnConfig.ConnectTimeout, connectTimeout)
 	cfg.PingTimeout = connectTimeout
 	if cfg.ConnConfig.RuntimeParams["application_name"] == "" {
 		cfg.ConnConfig.RuntimeParams["application_name"] = "quern"

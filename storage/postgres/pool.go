@@ -8,6 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (
@@ -87,7 +89,7 @@ func (s *Store) expectShard(ctx context.Context) error {
 // warm makes a pool have n admitted connections, and pauses before each. It holds each connection while it
 // acquires the next. After a failure, calls open the remaining connections when they need them.
 func (s *Store) warm(ctx context.Context, p *pgxpool.Pool, n int32, delay time.Duration) {
-	if n == 0 || !pause(ctx, delay) {
+	if n == 0 || !wake.After(delay, ctx.Done()) {
 		return
 	}
 	_ = s.attemptOn(ctx, p, s.checked(func(ctx context.Context, _ *pgx.Conn) error {

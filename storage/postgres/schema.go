@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -26,6 +27,14 @@ const (
 // on to update the rows' time, so two transactions that shared the lock would deadlock.
 const rowLock = "FOR NO KEY UPDATE"
 
+// baseTables creates the tables that every release has.
+const baseTables = `CREATE TABLE $meta (one boolean PRIMARY KEY DEFAULT true CHECK (one), format integer NOT NULL,
+	cluster_id bytea NOT NULL, shards integer NOT NULL, hash text NOT NULL, owner bytea, cluster text);
+CREATE TABLE $shards (shard integer PRIMARY KEY, epoch bigint NOT NULL, incarnation bytea NOT NULL,
+	time bigint NOT NULL) WITH (fillfactor = 10);
+CREATE TABLE $states (shard integer NOT NULL, key bytea NOT NULL, value bytea NOT NULL,
+	PRIMARY KEY (shard, key)) WITH (fillfactor = 85);`
+
 // addedTables creates the tables that earlier releases neither create nor use.
 const addedTables = `CREATE TABLE IF NOT EXISTS ` + historyTable + rowColumns + `;
 CREATE TABLE IF NOT EXISTS $commits (shard integer, time bigint, id bigint, PRIMARY KEY (shard, time, id))`
@@ -33,7 +42,6 @@ CREATE TABLE IF NOT EXISTS $commits (shard integer, time bigint, id bigint, PRIM
 // statements holds the store's SQL statements, with the schema name filled in.
 type statements struct {
 	exists, meta, identity   string
-	create                   []string
 	insertMeta, insertShards string
 	lockShards, lockFree     string
 	upsert, remove, touch    string
@@ -42,7 +50,6 @@ type statements struct {
 	rows, raise              string
 	read, epochs             string
 	ascending, descending    scans
-	owned, own, disown       string
 	witness, witnessFree     string
 }
 
@@ -70,16 +77,8 @@ func newStatements(schema, rowLock string) statements {
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,
-		meta:     `SELECT format, cluster_id, shards, hash, ` + sourceColumn + ` FROM ` + meta + ` m`,
-		identity: `SELECT cluster_id, ` + sourceColumn + ` FROM ` + meta + ` m`,
-		create: []string{
-			`CREATE TABLE ` + meta + ` (one boolean PRIMARY KEY DEFAULT true CHECK (one), format integer NOT NULL,
-	cluster_id bytea NOT NULL, shards integer NOT NULL, hash text NOT NULL, owner bytea, cluster text)`,
-			`CREATE TABLE ` + shards + ` (shard integer PRIMARY KEY, epoch bigint NOT NULL, incarnation bytea NOT NULL,
-	time bigint NOT NULL) WITH (fillfactor = 10)`,
-			`CREATE TABLE ` + states + ` (shard integer NOT NULL, key bytea NOT NULL, value bytea NOT NULL,
-	PRIMARY KEY (shard, key)) WITH (fillfactor = 85)`,
-		},
+		meta:       `SELECT format, cluster_id, shards, hash, ` + sourceColumn + ` FROM ` + meta + ` m`,
+		identity:   `SELECT cluster_id, ` + sourceColumn + ` FROM ` + meta + ` m`,
 		insertMeta: `INSERT INTO ` + meta + ` (format, cluster_id, shards, hash) VALUES ($1, $2, $3, $4)`,
 		insertShards: `INSERT INTO ` + shards + ` (shard, epoch, incarnation, time)
 	SELECT n, 0, '\x00000000000000000000000000000000', 0 FROM generate_series(0, $1::integer - 1) AS n`,
@@ -103,9 +102,6 @@ func newStatements(schema, rowLock string) statements {
 		epochs:     `SELECT shard, epoch FROM ` + shards + ` WHERE shard = ANY($1)`,
 		ascending:  newScans(states, "ASC"),
 		descending: newScans(states, "DESC"),
-		owned:      `SELECT coalesce(owner = $1, true) FROM ` + meta,
-		own:        `UPDATE ` + meta + ` SET owner = $1`,
-		disown:     `UPDATE ` + meta + ` SET owner = NULL WHERE owner = $1`,
 	}
 }
 
@@ -167,10 +163,7 @@ func (s *Store) create(ctx context.Context, tx pgx.Tx, schema bool) error {
 	if err := s.createTables(ctx, tx, schema); err != nil {
 		return err
 	}
-	shards := s.options.Shards
-	if shards == 0 {
-		shards = keyspace.DefaultShards
-	}
+	shards := cmp.Or(s.options.Shards, keyspace.DefaultShards)
 	id := make([]byte, 16)
 	_, _ = rand.Read(id) // never fails
 	if _, err := tx.Exec(ctx, s.sql.insertMeta, formatVersion, id, int32(shards), formatHash); err != nil {
@@ -187,12 +180,7 @@ func (s *Store) createTables(ctx context.Context, tx pgx.Tx, schema bool) error 
 			return err
 		}
 	}
-	for _, table := range s.sql.create {
-		if _, err := tx.Exec(ctx, table); err != nil {
-			return err
-		}
-	}
-	_, err := tx.Exec(ctx, s.expand(addedTables))
+	_, err := tx.Exec(ctx, s.expand(baseTables+addedTables))
 	return err
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Spread is a [storage.Store] on one or more PostgreSQL servers, for the members of a cluster. While
@@ -24,7 +25,7 @@ type Spread struct {
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
 	claims  []claim       // indexed by shard
-	replan  chan struct{} // see Spread.wake
+	replan  chan struct{} // makes Spread.run take its next step now
 	// The context quit ends the mover and the goroutines that watch the servers.
 	quit    context.Context // it lasts as long as the store
 	cancel  context.CancelFunc
@@ -181,15 +182,7 @@ func (s *Spread) adopt(l list, from string) {
 			s.running.Go(v.retire)
 		}
 	}
-	s.wake()
-}
-
-// wake makes Spread.run take its next step now.
-func (s *Spread) wake() {
-	select {
-	case s.replan <- struct{}{}:
-	default:
-	}
+	wake.Signal(s.replan)
 }
 
 // survey checks the given servers concurrently.

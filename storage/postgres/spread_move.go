@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (
@@ -86,7 +87,7 @@ func (m *mover) run(ctx context.Context, mv *move, planned bool) {
 		m.setbacks[mv.shard] = 0
 		log.InfoContext(ctx, "moved a shard to another PostgreSQL server", slog.Duration("held", mv.held))
 	}
-	pause(ctx, mv.held) // the source's other shards have waited too, and now catch up
+	wake.After(mv.held, ctx.Done()) // the source's other shards have waited too, and now catch up
 }
 
 // A move copies a shard from its home to another server, and makes that server the home.

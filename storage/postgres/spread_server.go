@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (
@@ -160,10 +161,7 @@ func (v *server) suspect(err error) {
 	if err == nil || isRowError(err) || refused(err) || errors.Is(err, errOvertaken) {
 		return
 	}
-	select {
-	case v.failing <- struct{}{}:
-	default:
-	}
+	wake.Signal(v.failing)
 }
 
 // watch probes the server until the server's life ends.
@@ -171,11 +169,11 @@ func (v *server) watch() {
 	defer v.spread.options.Metrics.UnregisterMetric(v.spread.measure(v.name))
 	for ctx := v.life; ctx.Err() == nil; {
 		if v.probe(ctx); ctx.Err() != nil || v.problem() != nil {
-			pause(ctx, probeWhileDown)
+			wake.After(probeWhileDown, ctx.Done())
 			continue
 		}
 		v.beat(ctx)
-		pause(ctx, probeAfterError)
+		wake.After(probeAfterError, ctx.Done())
 		timer := time.NewTimer(probeEvery - probeAfterError)
 		select {
 		case <-timer.C:

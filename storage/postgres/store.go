@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Store is a [storage.Store] on a PostgreSQL server. All methods may be called concurrently.
@@ -202,7 +203,7 @@ func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *p
 			return s.failed(ctx, err)
 		}
 		s.retries.Inc()
-		if !pause(ctx, wait) {
+		if !wake.After(wait, ctx.Done()) {
 			return s.failed(ctx, err)
 		}
 	}
@@ -344,16 +345,4 @@ func (s *Store) end(ctx context.Context) {
 	}
 	s.sessions.wait(ctx)
 	s.open.Store(0)
-}
-
-// pause sleeps for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

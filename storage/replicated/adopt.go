@@ -26,10 +26,7 @@ type Folder struct {
 	Member uint64
 }
 
-// Inspect describes a directory without modifying it. The directory need not exist.
-func Inspect(dir string) (Folder, error) { return InspectIn(vfs.Default, dir) }
-
-// InspectIn is like [Inspect], for a directory in the file system fs.
+// InspectIn describes a directory in fs without modifying it. The directory need not exist.
 func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	if _, err := fs.Stat(dir); files.IsNotExist(err) {
 		return Folder{}, nil

@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"encoding/binary"
+	"slices"
 	"sync/atomic"
 
 	"go.etcd.io/raft/v3"
@@ -38,8 +39,6 @@ type applyWait struct {
 
 // askTicks is the number of ticks after which an unanswered request is sent again.
 const askTicks = 3
-
-func (bs *barriers) add(b *barrier) { bs.waiting = append(bs.waiting, b) }
 
 // ask sends the next request, unless a request is already in flight.
 func (bs *barriers) ask(raw *raft.RawNode) {
@@ -94,12 +93,5 @@ func (bs *barriers) reached(applied uint64) {
 }
 
 func stillWaiting(all []*barrier) []*barrier {
-	kept := all[:0]
-	for _, b := range all {
-		if !b.abandoned.Load() {
-			kept = append(kept, b)
-		}
-	}
-	clear(all[len(kept):])
-	return kept
+	return slices.DeleteFunc(all, func(b *barrier) bool { return b.abandoned.Load() })
 }

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,10 +31,7 @@ func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	voters := members.GetVoters()
 	ahead := s.others.clocks(ctx, voters)
 	if len(ahead) <= len(voters)/2 {
-		why := context.Cause(ctx)
-		if why == nil {
-			why = ErrNoMajority
-		}
+		why := cmp.Or[error](context.Cause(ctx), ErrNoMajority)
 		return time.Time{}, fmt.Errorf("replicated: compare clocks: %d of %d voters responded: %w", len(ahead), len(voters), why)
 	}
 	slices.Sort(ahead)

@@ -278,7 +278,7 @@ func (c *core) install(m *raftpb.Message, image received) {
 func (c *core) propose(p *proposal) bool { return c.proposals.add(p) }
 
 // await queues a caller's barrier.
-func (c *core) await(b *barrier) { c.barriers.add(b) }
+func (c *core) await(b *barrier) { c.barriers.waiting = append(c.barriers.waiting, b) }
 
 // appliedAll is called when a batch of entries has been applied.
 func (c *core) appliedAll(a *applying) {

@@ -57,18 +57,12 @@ func (o dirOptions) withDefaults() dirOptions {
 	if o.fs == nil {
 		o.fs = vfs.Default
 	}
-	if o.log == nil {
-		o.log = slog.New(slog.DiscardHandler)
-	}
+	o.log = cmp.Or(o.log, slog.New(slog.DiscardHandler))
 	if o.tailBytes == 0 {
 		o.tailBytes = states.DefaultTail()
 	}
-	if o.cacheBytes == 0 {
-		o.cacheBytes = 2 * o.tailBytes
-	}
-	if o.retry == 0 {
-		o.retry = 100 * time.Millisecond
-	}
+	o.cacheBytes = cmp.Or(o.cacheBytes, 2*o.tailBytes)
+	o.retry = cmp.Or(o.retry, 100*time.Millisecond)
 	o.logs.fileBytes = cmp.Or(o.logs.fileBytes, o.tailBytes)
 	o.logs.growBytes = cmp.Or(o.logs.growBytes, min(max(o.logs.fileBytes, 4<<10), 1<<20))
 	o.logs.keepBytes = cmp.Or(o.logs.keepBytes, 8*o.tailBytes)

@@ -70,8 +70,8 @@ func (r *diskRig) save() error {
 			continue
 		}
 		now := r.model.Row(shard)
-		now.epoch, now.time = max(now.epoch, 1), r.rng.Int64N(1000)
-		b := storage.Batch{Shard: shard, Epoch: now.epoch, Time: now.time}
+		now.Epoch, now.Time = max(now.Epoch, 1), r.rng.Int64N(1000)
+		b := storage.Batch{Shard: shard, Epoch: now.Epoch, Time: now.Time}
 		for range r.rng.IntN(4) {
 			record := storage.Record{Key: fmt.Appendf(nil, "k%02d", r.rng.IntN(20)), Delete: r.rng.IntN(4) == 0}
 			if !record.Delete {

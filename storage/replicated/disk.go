@@ -47,7 +47,7 @@ type disk interface {
 
 	// Row returns the shard's row as of the last Apply. Only the goroutine that calls Apply may
 	// call Row.
-	Row(shard uint32) row
+	Row(shard uint32) payload.Row
 	// Epoch returns the epoch of the shard's row. Any goroutine may call Epoch.
 	Epoch(shard uint32) uint64
 	// Read and Scan work like the corresponding methods of storage.Store, as of the last Apply.
@@ -110,13 +110,6 @@ type received interface {
 	Meta() *raftpb.SnapshotMetadata
 }
 
-// row is the metadata that the store keeps for each shard.
-type row struct {
-	epoch       uint64
-	incarnation [16]byte
-	time        int64
-}
-
 // effects are the changes that a committed entry makes.
 type effects struct {
 	// rows holds the new rows of the shards whose raise was granted.
@@ -130,5 +123,5 @@ type effects struct {
 
 type shardRow struct {
 	shard uint32
-	row   row
+	row   payload.Row
 }

@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Timing of snapshot transfers.
@@ -43,7 +45,7 @@ func (t *transport) fill(m *raftpb.Message) {
 			status = raft.SnapshotFailure
 			t.log.Info("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
 		}
-		t.group.sleep(t.nextFillPause(to, err)) // sleeping here delays the next attempt, because raft waits for ReportSnapshot
+		wake.After(t.nextFillPause(to, err), t.group.quit) // sleeping here delays the next attempt, because raft waits for ReportSnapshot
 		t.mu.Lock()
 		delete(t.filling, to)
 		t.mu.Unlock()
@@ -87,7 +89,7 @@ func (t *transport) sendImage(m *raftpb.Message) error {
 	release := t.disk.Hold(i.Meta().GetIndex())
 	t.running.Go(func() {
 		defer release()
-		t.group.sleep(catchUpTime)
+		wake.After(catchUpTime, t.group.quit)
 	})
 	return nil
 }
@@ -131,10 +133,8 @@ func (t *transport) takeImage(f *frames, from uint64) error {
 	if m.GetType() != raftpb.MsgSnap || m.GetFrom() != from || m.GetTo() != t.id.member {
 		return errFrame
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
 	t.log.Info("receiving snapshot", slog.Uint64("member", from))
-	image, err := t.disk.Receive(ctx, m.GetSnapshot().GetMetadata(), &content{frames: f})
+	image, err := t.disk.Receive(context.Background(), m.GetSnapshot().GetMetadata(), &content{frames: f})
 	if err != nil {
 		return err
 	}

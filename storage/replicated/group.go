@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // A group runs a core. One goroutine owns the core, a second writes the raft log, and a third
@@ -88,9 +90,9 @@ func newGroup(d disk, c *core, log *slog.Logger, send func(*raftpb.Message)) *gr
 // start starts the group's goroutines. tick is the interval between ticks.
 func (g *group) start(tick time.Duration) {
 	g.failingTicks = max(int(failingAfter/tick), stuckTicks)
-	g.running.Go(func() { g.guard(func() { g.run(tick) }) })
-	g.running.Go(func() { g.guard(g.saveAll) })
-	g.running.Go(func() { g.guard(g.applyAll) })
+	g.spawn(func() { g.run(tick) })
+	g.spawn(func() { work(g, g.toSave, g.save, g.saved) })
+	g.spawn(func() { work(g, g.toApply, g.apply, g.applied) })
 	g.running.Go(func() {
 		select {
 		case err := <-g.disk.Damaged():
@@ -109,16 +111,18 @@ func (g *group) stop(err error) {
 	})
 }
 
-// guard calls the given function, and stops the replica if the function panics. Package raft
+// spawn runs a function on a goroutine, and stops the replica if the function panics. Package raft
 // panics when it finds that its log is inconsistent.
-func (g *group) guard(run func()) {
-	defer func() {
-		if r := recover(); r != nil {
-			g.log.Debug("raft panicked", slog.String("stack", string(debug.Stack())))
-			g.fail(fmt.Errorf("raft: %v", r))
-		}
-	}()
-	run()
+func (g *group) spawn(run func()) {
+	g.running.Go(func() {
+		defer func() {
+			if r := recover(); r != nil {
+				g.log.Debug("raft panicked", slog.String("stack", string(debug.Stack())))
+				g.fail(fmt.Errorf("raft: %v", r))
+			}
+		}()
+		run()
+	})
 }
 
 // fail stops the replica permanently, unless it is already stopping.
@@ -251,14 +255,14 @@ func (g *group) propose(p *proposal) {
 	}
 }
 
-// saveAll performs raft's saves, retrying each save until it succeeds.
-func (g *group) saveAll() {
+// work performs the jobs from one channel and returns them on another, until the group stops.
+func work[T any](g *group, jobs <-chan T, perform func(T) bool, done chan<- T) {
 	for {
 		select {
 		case <-g.quit:
 			return
-		case s := <-g.toSave:
-			if !g.save(s) || !hand(g, g.saved, s) {
+		case job := <-jobs:
+			if !perform(job) || !hand(g, done, job) {
 				return
 			}
 		}
@@ -281,19 +285,6 @@ func (g *group) save(s *save) bool {
 	}
 	return s.hard == nil && len(s.entries) == 0 ||
 		g.persist("write the log", func() error { return g.disk.Save(s.hard, s.entries, s.sync) })
-}
-
-func (g *group) applyAll() {
-	for {
-		select {
-		case <-g.quit:
-			return
-		case a := <-g.toApply:
-			if !g.apply(a) || !hand(g, g.applied, a) {
-				return
-			}
-		}
-	}
 }
 
 func (g *group) apply(a *applying) bool {
@@ -328,21 +319,9 @@ func (g *group) persist(what string, do func() error) bool {
 		}
 		g.diskErr.Store(&err)
 		g.log.Error("disk failed", slog.String("op", what), slog.Any("err", err))
-		if !g.sleep(pause) {
+		if !wake.After(pause, g.quit) {
 			return false
 		}
-	}
-}
-
-// sleep waits for d. The result is false if the group stops first.
-func (g *group) sleep(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-g.quit:
-		return false
 	}
 }
 
@@ -394,16 +373,18 @@ func hand[T any](g *group, to chan<- T, v T) bool {
 	}
 }
 
-// wait calls handOver to submit work to the group, and then waits until the given channel is
-// closed.
-func (g *group) wait(ctx context.Context, handOver func() bool, done <-chan struct{}) error {
-	if handOver() {
+// submit sends a job to one of the group's goroutines, and waits until done is closed.
+func submit[T any](ctx context.Context, g *group, to chan<- T, job T, done <-chan struct{}) error {
+	select {
+	case to <- job:
 		select {
 		case <-done:
 			return nil
 		case <-ctx.Done():
 		case <-g.quit:
 		}
+	case <-ctx.Done():
+	case <-g.quit:
 	}
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -411,20 +392,9 @@ func (g *group) wait(ctx context.Context, handOver func() bool, done <-chan stru
 	return g.err
 }
 
-// handIn is like hand, but also gives up when ctx ends.
-func handIn[T any](ctx context.Context, g *group, to chan<- T, v T) bool {
-	select {
-	case to <- v:
-		return true
-	case <-ctx.Done():
-	case <-g.quit:
-	}
-	return false
-}
-
 // barrier waits until this replica has applied every entry that was committed when the call began.
 func (g *group) barrier(ctx context.Context) error {
 	b := newBarrier()
 	defer b.abandoned.Store(true)
-	return g.wait(ctx, func() bool { return handIn(ctx, g, g.barriers, b) }, b.done)
+	return submit(ctx, g, g.barriers, b, b.done)
 }

@@ -52,10 +52,10 @@ func TestFailing(t *testing.T) {
 		}
 		for _, own := range []int{g.leader(), (g.leader() + 1) % 3} {
 			other := (own + 1) % 3
-			g.raise(other, 1, g.disks[other].Row(1).epoch+1)
+			g.raise(other, 1, g.disks[other].Row(1).Epoch+1)
 			hang := make(chan struct{})
 			g.disks[own].hang.Store(&hang)
-			if v := g.commit(other, 1, g.disks[other].Row(1).epoch, "k", "v"); v.Status != storage.Done {
+			if v := g.commit(other, 1, g.disks[other].Row(1).Epoch, "k", "v"); v.Status != storage.Done {
 				t.Fatal(v)
 			}
 			within("disk hangs", own, ErrDisk)

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -25,8 +26,6 @@ const (
 )
 
 var (
-	pieceSums = crc32.MakeTable(crc32.Castagnoli)
-
 	errPiece    = errors.New("replicated: snapshot is corrupt or incomplete")
 	errArriving = errors.New("replicated: another snapshot is being received")
 	errReplaced = errors.New("replicated: a snapshot has replaced the state database")
@@ -123,7 +122,7 @@ func (i *dirImage) next() error {
 		return err
 	}
 	binary.LittleEndian.PutUint32(piece, uint32(len(piece)-pieceHeader))
-	binary.LittleEndian.PutUint32(piece[4:], crc32.Checksum(piece[pieceHeader:], pieceSums))
+	binary.LittleEndian.PutUint32(piece[4:], crc32.Checksum(piece[pieceHeader:], castagnoli))
 	i.buf, i.rest = piece, piece
 	return nil
 }
@@ -193,7 +192,7 @@ func (d *dirDisk) receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r 
 
 func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 	var header [pieceHeader]byte
-	var piece []byte
+	var buf bytes.Buffer
 	for ctx.Err() == nil {
 		if _, err := io.ReadFull(r, header[:]); err != nil {
 			return fmt.Errorf("%w: %w", errPiece, err)
@@ -204,15 +203,12 @@ func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 		}
 		// Grow the buffer as data arrives, so that a corrupt length cannot cause a huge
 		// allocation.
-		piece = piece[:0]
-		for len(piece) < n {
-			begin := len(piece)
-			piece = append(piece, make([]byte, min(n-begin, 1<<20))...)
-			if _, err := io.ReadFull(r, piece[begin:]); err != nil {
-				return fmt.Errorf("%w: %w", errPiece, err)
-			}
+		buf.Reset()
+		if _, err := io.CopyN(&buf, r, int64(n)); err != nil {
+			return fmt.Errorf("%w: %w", errPiece, err)
 		}
-		if crc32.Checksum(piece, pieceSums) != binary.LittleEndian.Uint32(header[4:]) {
+		piece := buf.Bytes()
+		if crc32.Checksum(piece, castagnoli) != binary.LittleEndian.Uint32(header[4:]) {
 			return errPiece
 		}
 		if n == 1 && piece[0] == payload.End {

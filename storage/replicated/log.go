@@ -110,7 +110,6 @@ func (l *entryLog) begin(hard hardState, after entryID) error {
 		return err
 	}
 	frame := appendFileFrame(make([]byte, journal.HeaderSize), hard, after)
-	next.Seal(frame)
 	if err := next.Write(frame); err != nil {
 		return errors.Join(err, next.Close())
 	}
@@ -308,7 +307,6 @@ func (l *entryLog) write(hard hardState, entries []*raftpb.Entry, size int) erro
 		l.buf = nil
 	}
 	off, seq := l.journal.Offset(), l.journal.Next()
-	l.journal.Seal(frame)
 	err := l.journal.Write(frame)
 	if errors.Is(err, journal.ErrGrow) {
 		return fmt.Errorf("log: %w", err)
@@ -358,7 +356,6 @@ func (l *entryLog) renew() error {
 	}
 	_, _, err = l.directory.Frames(old.File, data, old.next, func(_ uint64, off int64, content []byte) error {
 		frame := data[off : off+journal.HeaderSize+int64(len(content))]
-		next.Seal(frame)
 		return next.Write(frame)
 	})
 	if err == nil {

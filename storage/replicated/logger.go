@@ -32,7 +32,7 @@ func (l raftLog) Warningf(format string, v ...any) { l.linef(format, v...) }
 func (l raftLog) Error(v ...any)                   { l.line(v...) }
 func (l raftLog) Errorf(format string, v ...any)   { l.linef(format, v...) }
 
-// Raft calls the Fatal and Panic methods when its log is inconsistent. group.guard recovers the
+// Raft calls the Fatal and Panic methods when its log is inconsistent. group.spawn recovers the
 // panic and stops the replica.
 func (l raftLog) Fatal(v ...any)                 { panic(fmt.Sprint(v...)) }          //nolint:forbidigo // see above
 func (l raftLog) Fatalf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) } //nolint:forbidigo // see above

@@ -97,7 +97,7 @@ func (m *machine) decideAll(data []byte) (out outcome, err error) {
 }
 
 func (m *machine) raise(r *storage.Raise) storage.Raised {
-	var now row
+	var now payload.Row
 	i := m.changed[r.Shard] - 1
 	if i >= 0 { // an earlier request in this entry has raised the shard
 		now = m.effects.rows[i].row
@@ -106,9 +106,9 @@ func (m *machine) raise(r *storage.Raise) storage.Raised {
 	}
 	// Every granted request puts its row into the effects, even a retry that does not change the
 	// row.
-	granted, _ := r.Decide(now.epoch, now.incarnation)
+	granted, _ := r.Decide(now.Epoch, now.Incarnation)
 	if granted {
-		now.epoch, now.incarnation = r.Epoch, r.Incarnation
+		now.Epoch, now.Incarnation = r.Epoch, r.Incarnation
 		if i < 0 {
 			i = len(m.effects.rows)
 			m.effects.rows = append(m.effects.rows, shardRow{shard: r.Shard})
@@ -116,12 +116,12 @@ func (m *machine) raise(r *storage.Raise) storage.Raised {
 		}
 		m.effects.rows[i].row = now
 	}
-	return storage.Raised{OK: granted, Epoch: now.epoch, Time: now.time}
+	return storage.Raised{OK: granted, Epoch: now.Epoch, Time: now.Time}
 }
 
 func (m *machine) commit(b payload.Batch) storage.Verdict {
-	if now := m.disk.Row(b.Shard); b.Epoch == 0 || b.Epoch != now.epoch {
-		err := fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", ErrFenced, b.Shard, b.Epoch, now.epoch)
+	if now := m.disk.Row(b.Shard); b.Epoch == 0 || b.Epoch != now.Epoch {
+		err := fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", ErrFenced, b.Shard, b.Epoch, now.Epoch)
 		return storage.Verdict{Status: storage.Fenced, Err: err}
 	}
 	m.effects.batches = append(m.effects.batches, b)

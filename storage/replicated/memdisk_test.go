@@ -236,7 +236,7 @@ func (d *memDisk) Apply(index, term uint64, e *effects) error {
 		d.states.Members, d.changed = e.members, index
 	}
 	for _, r := range e.rows {
-		d.states.Rows[r.shard] = memRow{r.row.epoch, r.row.incarnation, r.row.time}
+		d.states.Rows[r.shard] = memRow(r.row)
 	}
 	for _, b := range e.batches {
 		d.states.Rows[b.Shard].Time = b.Time
@@ -258,14 +258,14 @@ func (d *memDisk) Release(index uint64) {
 	d.released = index
 }
 
-func (d *memDisk) Row(shard uint32) row {
+func (d *memDisk) Row(shard uint32) payload.Row {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := d.states.Rows[shard]
-	return row{r.Epoch, r.Incarnation, r.Time}
+	return payload.Row(r)
 }
 
-func (d *memDisk) Epoch(shard uint32) uint64 { return d.Row(shard).epoch }
+func (d *memDisk) Epoch(shard uint32) uint64 { return d.Row(shard).Epoch }
 
 func (d *memDisk) Room() error {
 	if d.full.Load() {

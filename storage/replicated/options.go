@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -58,18 +59,10 @@ func (o Options) withDefaults() Options {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.Patience == 0 {
-		o.Patience = 5 * time.Second
-	}
-	if o.Tick == 0 {
-		o.Tick = 100 * time.Millisecond
-	}
-	if o.LostAfter == 0 {
-		o.LostAfter = 10 * time.Minute
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	o.Patience = cmp.Or(o.Patience, 5*time.Second)
+	o.Tick = cmp.Or(o.Tick, 100*time.Millisecond)
+	o.LostAfter = cmp.Or(o.LostAfter, 10*time.Minute)
 	if o.now == nil {
 		o.now = func() time.Time { return clock.TimeOfDay(time.Now()) }
 	}

@@ -446,7 +446,7 @@ func (s *sim) checkStep() {
 		default:
 			return
 		}
-		if now := r.member.disk.Row(r.shard).epoch; now < r.began.epoch {
+		if now := r.member.disk.Row(r.shard).Epoch; now < r.began.epoch {
 			s.fail("shard %d: a barrier confirms epoch %d after %d was acknowledged", r.shard, now, r.began.epoch)
 		}
 		s.contains(r.shard, r.member, r.began.value, "a barrier")

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // openStates opens the state database and loads the rows, the configuration and the position from
@@ -43,10 +44,7 @@ func (d *dirDisk) openPebble() (db *states.DB, p states.Position, rows []payload
 			return
 		}
 		d.o.log.Error("state database failed, reopening", slog.String("err", err.Error()))
-		select {
-		case d.broken <- struct{}{}:
-		default:
-		}
+		wake.Signal(d.broken)
 	}
 	o.Flushed = func(f *states.Frozen, _ time.Duration) {
 		keep := d.o.logs.keepBytes
@@ -221,23 +219,20 @@ func (d *dirDisk) show(e *effects) error {
 	tail := d.db.Active()
 	content := tail.Room(size)
 	for _, r := range e.rows {
-		content = payload.AppendRowEntry(content, r.shard, &payload.Row{Epoch: r.row.epoch, Incarnation: r.row.incarnation, Time: r.row.time})
+		content = payload.AppendRowEntry(content, r.shard, &r.row)
 	}
 	for i := range e.batches {
 		content = append(content, e.batches[i].Entry...)
 	}
 	_, err := tail.Apply(d.rows, content, tail.Accept(len(content)))
 	for _, r := range e.rows {
-		d.epochs[r.shard].Store(r.row.epoch)
+		d.epochs[r.shard].Store(r.row.Epoch)
 	}
 	return err
 }
 
 // Row implements disk.
-func (d *dirDisk) Row(shard uint32) row {
-	r := &d.rows[shard]
-	return row{epoch: r.Epoch, incarnation: r.Incarnation, time: r.Time}
-}
+func (d *dirDisk) Row(shard uint32) payload.Row { return d.rows[shard] }
 
 // Epoch implements disk.
 func (d *dirDisk) Epoch(shard uint32) uint64 { return d.epochs[shard].Load() }

@@ -180,7 +180,7 @@ func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(),
 // error, the result named "unclear" reports whether the entry may have been applied or may be
 // applied later.
 func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bool, err error) {
-	err = s.group.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.proposals, p) }, p.done)
+	err = submit(ctx, s.group, s.group.proposals, p, p.done)
 	if err == nil {
 		return p.outcome, errors.Is(p.err, errSkipped), p.err
 	}
@@ -271,13 +271,11 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 	verdicts := make([]storage.Verdict, len(batches))
 	ctx, end, err := s.begin(ctx)
 	if err != nil {
-		refuse(verdicts, err)
-		return verdicts
+		return refuse(verdicts, err)
 	}
 	defer end()
 	if s.group.core.room.full.Load() {
-		refuse(verdicts, ErrDiskFull)
-		return verdicts
+		return refuse(verdicts, ErrDiskFull)
 	}
 	var entries sync.WaitGroup
 	for first := 0; first < len(batches); {
@@ -305,10 +303,11 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 	return verdicts
 }
 
-func refuse(verdicts []storage.Verdict, err error) {
+func refuse(verdicts []storage.Verdict, err error) []storage.Verdict {
 	for i := range verdicts {
 		verdicts[i] = storage.Verdict{Status: storage.Refused, Err: err}
 	}
+	return verdicts
 }
 
 func (s *Store) check(b *storage.Batch) error {
@@ -345,13 +344,11 @@ func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []stor
 	verdicts := make([]storage.Verdict, len(epochs))
 	ctx, end, err := s.begin(ctx)
 	if err != nil {
-		refuse(verdicts, err)
-		return verdicts
+		return refuse(verdicts, err)
 	}
 	defer end()
 	if err := s.group.barrier(ctx); err != nil {
-		refuse(verdicts, err)
-		return verdicts
+		return refuse(verdicts, err)
 	}
 	for i, e := range epochs {
 		if e.Shard >= s.info.Shards {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // ErrOther means that the directory or the bucket holds backups of another store.
@@ -182,11 +183,6 @@ func (w *writer) rest(ctx context.Context) {
 	if !w.Gentle {
 		return
 	}
-	pause := time.NewTimer(3 * time.Since(w.rested))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-ctx.Done():
-	}
+	wake.After(3*time.Since(w.rested), ctx.Done())
 	w.rested = time.Now()
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -24,8 +25,6 @@ const (
 	FormatFile = "FORMAT"
 	// MaxFormat is the maximum size of a format file, in bytes.
 	MaxFormat = 4096
-	// MaxShards is the maximum number of shards.
-	MaxShards = 1 << 16
 
 	tempFile = "FORMAT.new"
 	// replacement is the name prefix of the directory in which Replace builds the new data. The
@@ -104,7 +103,7 @@ func decode(path, store string, b []byte) (*Format, error) {
 	}
 	id, err := hex.DecodeString(f.Cluster)
 	if err != nil || len(id) != 16 || f.Sum != f.sum() || f.Hash != hash ||
-		f.Version < 1 || f.Shards == 0 || f.Shards > MaxShards || f.Shards&(f.Shards-1) != 0 {
+		f.Version < 1 || !keyspace.ValidShards(f.Shards) {
 		return nil, files.Corrupt(path, 0, "invalid field or checksum in the format file")
 	}
 	return f, nil

@@ -9,6 +9,8 @@ import (
 
 	"github.com/cockroachdb/errors/oserror"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Fence can revoke write access to the disk from one generation of a store, that is, from one
@@ -76,12 +78,7 @@ func (f *Fence) Pause(err error) error {
 	if f.Up() {
 		d, raised = stoppedPause, nil
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-raised:
-	}
+	wake.After(d, raised)
 	return err
 }
 

@@ -67,18 +67,10 @@ type Hooks struct {
 	SkipSync bool
 	// Lenient treats every bad frame as a torn append.
 	Lenient bool
-	// Reached, if not nil, is called at named points in the code.
-	Reached func(point string)
 }
 
 // Lenient reports whether every bad frame is treated as a torn append.
 func (f *Directory) Lenient() bool { return f.Hooks != nil && f.Hooks.Lenient }
-
-func (f *Directory) at(point string) {
-	if f.Hooks != nil && f.Hooks.Reached != nil {
-		f.Hooks.Reached(point)
-	}
-}
 
 // File describes a journal file on disk.
 type File struct {

@@ -112,7 +112,6 @@ func (j *Journal) settle() error {
 	if err := j.file.Sync(); err != nil {
 		return fmt.Errorf("sync journal file: %w", err)
 	}
-	j.directory.at("journal synced")
 	return nil
 }
 
@@ -121,7 +120,6 @@ func (j *Journal) name() error {
 	if err != nil {
 		return fmt.Errorf("rename journal file: %w", err)
 	}
-	j.directory.at("journal named")
 	return files.SyncDir(j.directory.FS, j.directory.Dir)
 }
 
@@ -133,7 +131,6 @@ func (j *Journal) Rotate(frames ...[]byte) error {
 		return err
 	}
 	for _, frame := range frames {
-		next.Seal(frame)
 		if err := next.Write(frame); err != nil {
 			return errors.Join(err, next.Close())
 		}
@@ -166,13 +163,11 @@ func (j *Journal) File() File {
 // Number returns the number of the current file.
 func (j *Journal) Number() uint64 { return j.header.Number }
 
-// Seal fills in the header of frame, which must be the next frame to be written.
-func (j *Journal) Seal(frame []byte) { SealFrame(frame, j.next, j.header.Salt) }
-
-// Write writes a sealed frame without syncing it. After ErrGrow, the journal is unchanged. After
-// any other error, and after any error from Sync, the frame may have been written and the journal
-// must not be used again.
+// Write fills in the header of a frame, and writes the frame without syncing it. After ErrGrow, the
+// journal is unchanged. After any other error, and after any error from Sync, the frame may have been
+// written and the journal must not be used again.
 func (j *Journal) Write(frame []byte) error {
+	SealFrame(frame, j.next, j.header.Salt)
 	if err := j.reserve(int64(len(frame))); err != nil {
 		return err
 	}

@@ -69,7 +69,6 @@ func TestDroppedFileIsReused(t *testing.T) {
 	const size = 1000
 	for range 3 {
 		frame := make([]byte, size)
-		r.journal.Seal(frame)
 		r.check(r.journal.Write(frame))
 		r.check(r.journal.Sync())
 		r.check(r.journal.Rotate())

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // checkpointRetry is the delay before a failed checkpoint is retried.
@@ -39,12 +40,8 @@ func (d *DB) checkpointer() {
 			}
 			d.ReportCheckpointError(err)
 			d.refuseSnapshot(fmt.Errorf("%w: %w", ErrBehind, err))
-			timer := time.NewTimer(checkpointRetry)
-			select {
-			case <-d.stop:
-				timer.Stop()
+			if !wake.After(checkpointRetry, d.stop) {
 				return
-			case <-timer.C:
 			}
 		}
 	}
@@ -63,7 +60,9 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if err := d.writeStates(f); err != nil {
 		return err
 	}
-	d.at("states written")
+	if d.o.Written != nil {
+		d.o.Written()
+	}
 	flushed, err := d.pebble.AsyncFlush()
 	if err != nil {
 		return fmt.Errorf("flush states: %w", err)
@@ -76,10 +75,8 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so a finished flush may not be durable
 		return files.ErrStopped
 	}
-	d.at("states flushed")
 	d.tails.Store(&tails{active: d.tails.Load().active})
 	d.o.Flushed(f, time.Since(start))
-	d.at("checkpointed")
 	d.caughtUp()
 	return nil
 }
@@ -164,7 +161,7 @@ func (w *stateWriter) flush() error {
 // Pebble retries failed flushes and compactions.
 func (d *DB) backgroundError(err error) {
 	d.ReportCheckpointError(err)
-	signal(d.backgroundFailed)
+	wake.Signal(d.backgroundFailed)
 }
 
 // ReportCheckpointError records an error that prevents checkpoints.
@@ -188,8 +185,6 @@ func (d *DB) lastCheckpointError() error {
 	defer d.mu.Unlock()
 	return d.mu.behind
 }
-
-func (d *DB) compactionEnded() { signal(d.compacted) }
 
 // dataCorruption is called by Pebble when Pebble finds a corrupt table. Each read of that table
 // fails with its own error; nothing else is affected.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Options configure a DB.
@@ -46,9 +47,9 @@ type Options struct {
 	// checkpoint.
 	Flushed func(f *Frozen, took time.Duration)
 
-	// Reached and Begun are nil except in tests. Reached is called at named points in the code,
-	// and Begun is called before each checkpoint.
-	Reached func(point string)
+	// Begun and Written are nil except in tests. A checkpoint calls Begun first, and Written before
+	// it flushes.
+	Written func()
 	Begun   func(f *Frozen)
 }
 
@@ -133,12 +134,6 @@ func New(o Options) *DB {
 	return d
 }
 
-func (d *DB) at(point string) {
-	if d.o.Reached != nil {
-		d.o.Reached(point)
-	}
-}
-
 // Start makes t the active tail and starts the checkpointer.
 func (d *DB) Start(t *Tail) {
 	t.chunkBytes = d.o.chunkBytes()
@@ -152,7 +147,7 @@ func (d *DB) Start(t *Tail) {
 func (d *DB) Resume(old *DB) {
 	<-old.checkpointed
 	d.tails.Store(old.tails.Load())
-	signal(d.kick)
+	wake.Signal(d.kick)
 	go d.checkpointer()
 }
 
@@ -169,7 +164,7 @@ func (d *DB) Freeze(rows []payload.Row, position Position, log uint64) {
 	next := NewTail(len(rows))
 	next.chunkBytes = f.chunkBytes
 	d.tails.Store(&tails{active: next, frozen: f})
-	signal(d.kick)
+	wake.Signal(d.kick)
 }
 
 // Room returns a channel that is closed when a checkpoint finishes or starts to fail. Room also
@@ -262,13 +257,6 @@ func (d *DB) Close() error {
 	}
 	_, err := isolated(func() (struct{}, error) { return struct{}{}, d.pebble.Close() })
 	return err
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // causeOf returns err as a log attribute. The attribute holds only the message, because Pebble's

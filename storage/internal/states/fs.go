@@ -103,7 +103,7 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 	}
 	if err != nil {
 		f.failed(fmt.Errorf("create %s: %w", name, err))
-		file = discard{}
+		file, _ = vfs.NewMem().Create(base, c) // takes the writes; an empty file system cannot refuse
 	}
 	return &vitalFile{File: file, name: name, failed: f.failed}, nil
 }
@@ -121,11 +121,7 @@ func (f *pebbleFS) OpenDir(name string) (vfs.File, error) {
 
 // Lock does nothing. The store's own lock covers Pebble's directory, and a fenced Pebble instance
 // must not lock out its successor.
-func (f *pebbleFS) Lock(string) (io.Closer, error) { return nopCloser{}, nil }
-
-type nopCloser struct{}
-
-func (nopCloser) Close() error { return nil }
+func (f *pebbleFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
 
 // vitalFile is a MANIFEST, a marker or Pebble's directory. A vitalFile passes errors to the
 // callback pebbleFS.failed instead of returning the errors.
@@ -161,19 +157,3 @@ func (f *vitalFile) Close() error {
 	}
 	return nil
 }
-
-// discard is a file that accepts all writes and stores nothing.
-type discard struct{}
-
-func (discard) Close() error                           { return nil }
-func (discard) Read([]byte) (int, error)               { return 0, io.EOF }
-func (discard) ReadAt([]byte, int64) (int, error)      { return 0, io.EOF }
-func (discard) Write(p []byte) (int, error)            { return len(p), nil }
-func (discard) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
-func (discard) Preallocate(int64, int64) error         { return nil }
-func (discard) Stat() (vfs.FileInfo, error)            { return nil, files.ErrStopped }
-func (discard) Sync() error                            { return nil }
-func (discard) SyncTo(int64) (bool, error)             { return true, nil }
-func (discard) SyncData() error                        { return nil }
-func (discard) Prefetch(int64, int64) error            { return nil }
-func (discard) Fd() uintptr                            { return vfs.InvalidFd }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (
@@ -94,8 +95,8 @@ func (d *DB) Open() error {
 		Logger:                      &pebbleLogger{d: d},
 		EventListener: &pebble.EventListener{
 			BackgroundError: d.backgroundError,
-			CompactionEnd:   func(pebble.CompactionInfo) { d.compactionEnded() },
-			DataCorruption:  func(i pebble.DataCorruptionInfo) { d.dataCorruption(i) },
+			CompactionEnd:   func(pebble.CompactionInfo) { wake.Signal(d.compacted) },
+			DataCorruption:  d.dataCorruption,
 		},
 	}
 	if d.o.Archive {

@@ -3,7 +3,6 @@ package states
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
@@ -88,10 +87,8 @@ func upperBound(shard uint32, to []byte) []byte {
 	if len(to) > 0 {
 		return appendStateKey(nil, shard, to)
 	}
-	b := []byte{kindState, 0, 0, 0, 0}
 	// This cannot overflow, because there are at most 65,536 shards.
-	binary.BigEndian.PutUint32(b[1:], shard+1)
-	return b
+	return appendStateKey(nil, shard+1, nil)
 }
 
 // scanCheck is the number of records between checks of the context.

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/quern-io/quern/storage/internal/files"
+	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // snapshotRequest asks the checkpointer for a snapshot.
@@ -41,7 +42,7 @@ func (d *DB) AskView(position uint64) (*View, Snapshot) {
 func (d *DB) ask(position uint64, take func() error) Snapshot {
 	r := &snapshotRequest{take: take, position: position, done: make(chan error, 1)}
 	d.snapshot.Store(r)
-	signal(d.kick)
+	wake.Signal(d.kick)
 	return Snapshot{d, r}
 }
 
@@ -70,7 +71,6 @@ func (d *DB) takeSnapshot(next *Frozen) {
 	}
 	// Pebble panics if it cannot sync a directory.
 	_, err := isolated(func() (struct{}, error) { return struct{}{}, r.take() })
-	d.at("snapshot taken")
 	r.done <- errors.Join(err, d.Failure())
 }
 
