@@ -49,7 +49,7 @@ func Parse(text string) (Location, error) {
 	}
 	query, err := url.ParseQuery(u.RawQuery)
 	for name, values := range query {
-		if len(values) > 1 || name != "endpoint" && name != "region" && name != "credentials" {
+		if len(values) > 1 || (name != "endpoint" && name != "region" && name != "credentials") {
 			err = errors.ErrUnsupported
 		}
 	}
@@ -92,7 +92,7 @@ func parseEndpoint(text string) (url.URL, error) {
 		return url.URL{}, errors.New("the S3 server is not named: set AWS_ENDPOINT_URL_S3 to its address, such as https://s3.example.com, or append ?endpoint=ADDRESS to the URL")
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery != "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.User != nil || u.RawQuery != "" {
 		return url.URL{}, errors.New("invalid endpoint: must be https://HOST or http://HOST, with an optional port and path")
 	}
 	return url.URL{Scheme: u.Scheme, Host: u.Host, Path: strings.TrimRight(u.Path, "/")}, nil
@@ -106,8 +106,8 @@ func (l Location) String() string { return "s3://" + path.Join(l.Bucket, l.Prefi
 
 // Below returns the location of a slash-separated path inside l.
 func (l Location) Below(name string) (Location, error) {
-	for part := range strings.SplitSeq(name, "/") {
-		if part == ".." || strings.ContainsFunc(part, func(r rune) bool { return r < ' ' || r == '\\' }) || strings.ToValidUTF8(part, "") != part {
+	for segment := range strings.SplitSeq(name, "/") {
+		if segment == ".." || strings.ContainsFunc(segment, func(r rune) bool { return r < ' ' || r == '\\' }) || strings.ToValidUTF8(segment, "") != segment {
 			return Location{}, fmt.Errorf("invalid path %q in %s: must be UTF-8 without control characters, backslashes and ..", name, l) //nolint:revive,staticcheck // the dots are a path element
 		}
 	}

@@ -36,7 +36,9 @@ var errOtherStore = errors.New("embedded: the mirror belongs to another store")
 // The copy is a cache: Mirror replaces it if it is missing, damaged or of another store.
 func Mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, error) {
 	o.ClusterID, o.Shards = from.Info().ClusterID, from.Info().Shards
-	o.TailBytes, o.CacheBytes, o.MaxBatchBytes, o.mirror = mirrorMemory, mirrorMemory, mirrorBatch, true
+	o.TailBytes, o.CacheBytes = mirrorMemory, mirrorMemory
+	o.MaxBatchBytes = mirrorBatch
+	o.mirror = true
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, err
@@ -113,7 +115,7 @@ func (s *Store) match(ctx context.Context, f storage.Frozen) error {
 		return err
 	}
 	return mirrorStep(ctx, func(ctx context.Context) error {
-		if err := m.matchRange(ctx, from, nil, nil); err != nil || len(m.batch.Records) == 0 && rows[0].Time == f.Time {
+		if err := m.matchRange(ctx, from, nil, nil); err != nil || (len(m.batch.Records) == 0 && rows[0].Time == f.Time) {
 			return err
 		}
 		return m.commit(ctx)

@@ -15,8 +15,8 @@ func (s *Store) supervise() {
 	}
 }
 
-// The method failed marks the store as broken because of err, if g is the current generation. The
-// method does not block and may be called while Pebble holds its locks.
+// failed marks the store as broken because of err, if g is the current generation. The method does
+// not block and may be called while Pebble holds its locks.
 func (s *Store) failed(g *generation, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

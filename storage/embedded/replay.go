@@ -13,11 +13,10 @@ import (
 type replayed struct {
 	// next is the sequence number after the last intact frame.
 	next uint64
-	// The field "last" is the last journal file, and the field "end" is the offset after its last
-	// intact frame.
+	// last is the last journal file, and the field "end" is the offset after its last intact frame.
 	last journal.File
 	end  int64
-	// This field holds the paths of all journal files.
+	// all holds the paths of all journal files.
 	all []string
 }
 

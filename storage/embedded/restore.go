@@ -82,7 +82,7 @@ func clearForRestore(o *Options, dir string) error {
 	began := slices.Contains(names, RestoreDir) && !slices.Contains(names, datadir.FormatFile)
 	for _, name := range names {
 		switch {
-		case datadir.IsAuxiliary(name) || began && name == RestoreDir:
+		case datadir.IsAuxiliary(name) || (began && name == RestoreDir):
 		case began && (name == journalDir || name == statesDir): // the interrupted restore had already moved this subdirectory into place
 			if err := o.FS.RemoveAll(o.FS.PathJoin(o.Dir, name)); err != nil {
 				return fmt.Errorf("embedded: restore: %w", err)

@@ -33,8 +33,8 @@ type Store struct {
 
 	// The channel broken holds at most one signal for the supervisor.
 	broken chan struct{}
-	// These channels are closed, respectively, when Close is called, when the supervisor exits,
-	// and when the shutdown is complete.
+	// closing is closed when Close is called, supervised when the supervisor exits, and done when
+	// the shutdown is complete.
 	closing, supervised, done chan struct{}
 	// retiring counts generations that are not closed yet.
 	retiring sync.WaitGroup

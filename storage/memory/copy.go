@@ -13,7 +13,7 @@ type Copy struct {
 	sh   *shard
 	part Part // the move and the number of the next part
 
-	// These fields are guarded by sh.mu. The copy first walks the keys in order: last is the last
+	// sh.mu guards the fields below. The copy first walks the keys in order: last is the last
 	// key copied, walked is set when the walk is complete, and changed holds the keys that were
 	// written after the walk had passed them.
 	last    string
@@ -80,7 +80,7 @@ func (c *Copy) add(p *Part, r storage.Record, size int) int {
 	return size - len(r.Key) - len(r.Value)
 }
 
-// walk continues the pass through the keys in order.
+// walk continues through the keys in order.
 func (c *Copy) walk(p *Part, size int) {
 	c.sh.sort()
 	from := btreemap.Min[string]()
@@ -114,7 +114,7 @@ func (c *Copy) again(p *Part, size int) {
 
 // noteWrite is called for each record that is written.
 func (c *Copy) noteWrite(key []byte) {
-	if c.walked || c.begun && string(key) <= c.last {
+	if c.walked || (c.begun && string(key) <= c.last) {
 		c.changed[string(key)] = struct{}{}
 	}
 }

@@ -302,7 +302,8 @@ func (s *Store) Empty(shard uint32) {
 	sh := &s.shards[shard]
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.records, sh.order, sh.copy, sh.written = nil, nil, nil, 0
+	sh.records, sh.order, sh.copy = nil, nil, nil
+	sh.written = 0
 }
 
 // Close makes every later call fail. It returns nil.

@@ -76,7 +76,7 @@ func (s *Store) prepare(it *item) {
 	for i := range records {
 		r := &it.batch.Records[i]
 		records[i] = r
-		if len(r.Key) > maxKey || !r.Delete && len(r.Value) > s.options.MaxValueBytes {
+		if len(r.Key) > maxKey || (!r.Delete && len(r.Value) > s.options.MaxValueBytes) {
 			it.settle(storage.Refused, fmt.Errorf("%w: %s: limits are %d bytes for a key and %d bytes for a value", ErrRecord, describe(it.batch.Shard, r), maxKey, s.options.MaxValueBytes))
 			return
 		}
@@ -267,9 +267,9 @@ func (s *Store) acknowledge(items []*item, timeline string) error {
 	return s.checkTimeline(timeline)
 }
 
-// The method unanswered handles an error that arrives before the reply to COMMIT. If the server
-// rejected a statement and the transaction is in the failed state, nothing was written, because
-// the server skips the remaining statements. Otherwise the transaction may have committed.
+// unanswered handles an error that arrives before the reply to COMMIT. If the server rejected a
+// statement and the transaction is in the failed state, nothing was written, because the server
+// skips the remaining statements. Otherwise the transaction may have committed.
 func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 	if refused(err) && conn.PgConn().TxStatus() == 'E' {
 		return err
@@ -285,7 +285,7 @@ func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 // though the transaction has committed.
 func notCommitted(err error) bool {
 	code := sqlState(err)
-	return refused(err) && (code == codeSerialization || code == codeDeadlock) || blamesRecords(err)
+	return (refused(err) && (code == codeSerialization || code == codeDeadlock)) || blamesRecords(err)
 }
 
 func (s *Store) queueSets(b *pgx.Batch, items []*item) {
@@ -296,7 +296,8 @@ func (s *Store) queueSets(b *pgx.Batch, items []*item) {
 		if len(shards) > 0 {
 			b.Queue(s.sql.upsert, shards, keys, values)
 		}
-		shards, keys, values, size = nil, nil, nil, 0
+		shards, keys, values = nil, nil, nil
+		size = 0
 	}
 	for _, it := range items {
 		for _, r := range it.sets {

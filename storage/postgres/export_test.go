@@ -116,11 +116,11 @@ func Move(ctx context.Context, s *Spread, shard uint32, to string) error {
 // ErrOvertaken means that a move was abandoned.
 var ErrOvertaken = errOvertaken
 
-// Settle makes one pass of the mover.
+// Settle lets the mover visit every shard once.
 func Settle(ctx context.Context, s *Spread) {
 	s.survey(ctx, s.view.Load().servers)
 	m := mover{spread: s, setbacks: slices.Repeat([]int{setbacksPerDoubling * maxDoublings}, int(s.info.Shards))}
-	m.pass(ctx)
+	m.visitAll(ctx)
 }
 
 // Home returns the name of the server on which s looks for a shard.

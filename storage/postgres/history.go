@@ -84,7 +84,7 @@ func (s *Store) checked(f func(context.Context, *pgx.Conn) error) func(context.C
 		if err != nil {
 			return err
 		}
-		if v.pending || v.lost != "" && v.table == serverTable {
+		if v.pending || (v.lost != "" && v.table == serverTable) {
 			return s.objection(v)
 		}
 		return f(ctx, conn)

@@ -87,7 +87,7 @@ func (s *Store) equip(ctx context.Context, conn *pgx.Conn) error {
 	if err == nil && !exist {
 		err = s.addTables(ctx, conn, addedTables, "history", "commits")
 	}
-	denied := sqlState(err) == codeNoPrivilege || err == nil && !usable
+	denied := sqlState(err) == codeNoPrivilege || (err == nil && !usable)
 	if !denied || s.history.table != "" {
 		return err
 	}

@@ -197,7 +197,7 @@ func (t *trial) findCommits(ctx context.Context) (epochs map[uint32]uint64, lost
 		epochs[shard] = uint64(epoch)
 		w := wanted[shard]
 		order := cmp.Or(cmp.Compare(uint64(epoch), w.epoch), cmp.Compare(time, w.time))
-		if w.epoch != 0 && (order < 0 || order == 0 && !found) {
+		if w.epoch != 0 && (order < 0 || (order == 0 && !found)) {
 			lost = fmt.Sprintf(lostCommit, shard)
 		}
 		return nil

@@ -48,8 +48,9 @@ func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) error {
 	if l.current == nil {
 		return nil
 	}
-	// These fields depend on each other, so they must be copied together.
-	cfg.Host, cfg.Port, cfg.TLSConfig, cfg.Fallbacks = l.current.Host, l.current.Port, l.current.TLSConfig, l.current.Fallbacks
+	// The hosts and their TLS settings depend on each other, so they must be copied together.
+	cfg.Host, cfg.Port = l.current.Host, l.current.Port
+	cfg.TLSConfig, cfg.Fallbacks = l.current.TLSConfig, l.current.Fallbacks
 	cfg.Password = l.current.Password
 	if l.refused && l.lastAccepted != "" {
 		cfg.Password = l.lastAccepted

@@ -31,11 +31,11 @@ const (
 
 var errNotHeld = errors.New("postgres: the session does not hold the lock")
 
-// guard holds the advisory lock of a single node, on a dedicated connection.
-type guard struct {
+// A lockKeeper holds the advisory lock of a single node, on a dedicated connection.
+type lockKeeper struct {
 	store   *Store
 	owner   [16]byte  // distinguishes this process from earlier owners
-	mark    int64     // key of a lock shared by this guard's sessions; see terminateLostSessions
+	mark    int64     // key of a lock shared by this lockKeeper's sessions; see terminateLostSessions
 	conn    *pgx.Conn // owned by run
 	group   sync.WaitGroup
 	recheck chan struct{} // see suspect
@@ -45,50 +45,50 @@ type guard struct {
 	lostErr error         // why the lock was lost or could not be reacquired
 }
 
-func newGuard(s *Store) *guard {
-	g := &guard{store: s, held: make(chan struct{}), recheck: make(chan struct{}, 1)}
-	_, _ = rand.Read(g.owner[:]) // never fails (documented since Go 1.24)
-	g.mark = s.advisory("owner " + hex.EncodeToString(g.owner[:]))
-	return g
+func newLockKeeper(s *Store) *lockKeeper {
+	k := &lockKeeper{store: s, held: make(chan struct{}), recheck: make(chan struct{}, 1)}
+	_, _ = rand.Read(k.owner[:]) // never fails (documented since Go 1.24)
+	k.mark = s.advisory("owner " + hex.EncodeToString(k.owner[:]))
+	return k
 }
 
 // start acquires the lock, waiting out a previous owner that did not shut down cleanly.
-func (g *guard) start(ctx context.Context) error {
-	ctx, cancel := g.store.bounded(ctx)
+func (k *lockKeeper) start(ctx context.Context) error {
+	ctx, cancel := k.store.bounded(ctx)
 	defer cancel()
-	if err := g.take(ctx); err != nil {
+	if err := k.take(ctx); err != nil {
 		return err
 	}
-	if err := g.prove(ctx); err != nil {
-		closeConn(ctx, g.conn)
+	if err := k.prove(ctx); err != nil {
+		closeConn(ctx, k.conn)
 		if errors.Is(err, errNotHeld) {
 			return fmt.Errorf("%w: it granted an advisory lock, but the session does not hold it: use a PostgreSQL server", ErrUnfit)
 		}
-		return g.store.explain(err)
+		return k.store.explain(err)
 	}
-	close(g.held)
-	g.group.Go(func() { g.run(g.store.quit) })
+	close(k.held)
+	k.group.Go(func() { k.run(k.store.quit) })
 	return nil
 }
 
-func (g *guard) take(ctx context.Context) error {
-	s := g.store
+func (k *lockKeeper) take(ctx context.Context) error {
+	s := k.store
 	ctx, cancel := context.WithTimeout(ctx, s.options.LockWait+takeoverDelay+s.options.Timeout)
 	defer cancel()
 	conn, err := s.dial(ctx, s.pool.Config().ConnConfig)
 	if err != nil {
 		return s.explain(err)
 	}
-	if err := g.lock(ctx, conn); err != nil {
+	if err := k.lock(ctx, conn); err != nil {
 		closeConn(ctx, conn)
 		return err
 	}
-	g.conn = conn
+	k.conn = conn
 	return nil
 }
 
-func (g *guard) lock(ctx context.Context, conn *pgx.Conn) error {
-	s := g.store
+func (k *lockKeeper) lock(ctx context.Context, conn *pgx.Conn) error {
+	s := k.store
 	if err := s.afterConnect(ctx, conn); err != nil {
 		return s.explain(err)
 	}
@@ -98,7 +98,7 @@ func (g *guard) lock(ctx context.Context, conn *pgx.Conn) error {
 		return s.explain(err)
 	}
 	key := s.advisory("lone node")
-	if shared, err := g.shared(ctx, conn, key); err != nil {
+	if shared, err := k.shared(ctx, conn, key); err != nil {
 		return s.explain(err)
 	} else if shared {
 		return fmt.Errorf("%w: schema %q of server %s is in use by the nodes of a cluster: join the cluster with Consul, or choose another schema with ?schema=NAME in the URL", ErrTaken, s.schema, s.where())
@@ -106,17 +106,17 @@ func (g *guard) lock(ctx context.Context, conn *pgx.Conn) error {
 	if !s.sessions.lock(conn) {
 		return ErrClosed
 	}
-	if err := g.terminateLostSessions(ctx, conn); err != nil {
+	if err := k.terminateLostSessions(ctx, conn); err != nil {
 		return s.explain(err)
 	}
 	_, err := conn.Exec(ctx, `SELECT pg_advisory_lock($1)`, key)
 	if sqlState(err) == codeLockNotAvailable {
-		return fmt.Errorf("%w: schema %q of server %s%s: stop that node, or choose another schema with ?schema=NAME in the URL; nodes can share a store only if they use Consul", ErrTaken, s.schema, s.where(), g.holder(ctx, conn))
+		return fmt.Errorf("%w: schema %q of server %s%s: stop that node, or choose another schema with ?schema=NAME in the URL; nodes can share a store only if they use Consul", ErrTaken, s.schema, s.where(), k.holder(ctx, conn))
 	}
 	if err != nil {
 		return s.explain(err)
 	}
-	return g.awaitPreviousOwner(ctx, conn)
+	return k.awaitPreviousOwner(ctx, conn)
 }
 
 // granted is a condition on pg_locks that selects the holders of advisory lock $1 in this
@@ -125,22 +125,22 @@ const granted = `locktype = 'advisory' AND granted
 	AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 	AND classid::bigint = ($1::bigint >> 32) & 4294967295 AND objid::bigint = $1::bigint & 4294967295`
 
-// terminateLostSessions terminates the sessions that this guard has abandoned but that are still
+// terminateLostSessions terminates the sessions that this lockKeeper has abandoned but that are still
 // open on the server. After a network outage, the server may learn of a closed connection only
 // after a delay as long as the outage. If a proxy keeps its own connection to the server open, the
 // server may never learn that the client has gone.
 //
 // The abandoned sessions are recognized by a shared advisory lock that, like the main lock, lasts
-// as long as the session. If the server does not let this role terminate sessions, the guard has
+// as long as the session. If the server does not let this role terminate sessions, the lockKeeper has
 // to wait for the abandoned sessions to end.
-func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error {
-	if _, err := conn.Exec(ctx, `SELECT pg_advisory_lock_shared($1)`, g.mark); err != nil {
+func (k *lockKeeper) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error {
+	if _, err := conn.Exec(ctx, `SELECT pg_advisory_lock_shared($1)`, k.mark); err != nil {
 		return err
 	}
 	const query = `SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) FROM pg_locks WHERE pid <> pg_backend_pid() AND ` + granted
 	var ended int
-	err := conn.QueryRow(ctx, query, g.mark).Scan(&ended)
-	log := g.store.options.Logger
+	err := conn.QueryRow(ctx, query, k.mark).Scan(&ended)
+	log := k.store.options.Logger
 	switch {
 	case refused(err):
 		log.WarnContext(ctx, "this role may not terminate the node's disconnected PostgreSQL sessions; waiting for the server to drop them", slog.Any("err", err))
@@ -155,7 +155,7 @@ func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error
 // shared reports whether members of a cluster hold the lock. A single node must not queue for the
 // lock behind the members, because the server grants locks in order, and the waiting node would
 // block every member that connects later.
-func (g *guard) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool, err error) {
+func (k *lockKeeper) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool, err error) {
 	const query = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'ShareLock' AND ` + granted + `)`
 	err = conn.QueryRow(ctx, query, key).Scan(&has)
 	return has, err
@@ -164,10 +164,10 @@ func (g *guard) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool
 // awaitPreviousOwner waits until the previous owner must have noticed that it has lost the lock,
 // unless that owner shut down cleanly. The previous owner stays recorded until the wait is over,
 // so a node that is disconnected while waiting has to start the wait again.
-func (g *guard) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) error {
-	s := g.store
+func (k *lockKeeper) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) error {
+	s := k.store
 	var alone bool
-	if err := conn.QueryRow(ctx, s.expand(`SELECT coalesce(owner = $1, true) FROM $meta`), g.owner[:]).Scan(&alone); err != nil {
+	if err := conn.QueryRow(ctx, s.expand(`SELECT coalesce(owner = $1, true) FROM $meta`), k.owner[:]).Scan(&alone); err != nil {
 		return s.explain(err)
 	}
 	if !alone {
@@ -176,81 +176,81 @@ func (g *guard) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) error {
 			return ctx.Err()
 		}
 	}
-	_, err := conn.Exec(ctx, s.expand(`UPDATE $meta SET owner = $1`), g.owner[:])
+	_, err := conn.Exec(ctx, s.expand(`UPDATE $meta SET owner = $1`), k.owner[:])
 	return s.explain(err)
 }
 
 // holder describes the session that holds the lock.
-func (g *guard) holder(ctx context.Context, conn *pgx.Conn) string {
+func (k *lockKeeper) holder(ctx context.Context, conn *pgx.Conn) string {
 	var who string
 	const query = `SELECT format(' (held by server process %s, %s from %s since %s)', pid, application_name, coalesce(host(client_addr), 'a local socket'), backend_start)
 	FROM pg_stat_activity WHERE pid IN (SELECT pid FROM pg_locks WHERE ` + granted + `) LIMIT 1`
-	if err := conn.QueryRow(ctx, query, g.store.advisory("lone node")).Scan(&who); err != nil {
+	if err := conn.QueryRow(ctx, query, k.store.advisory("lone node")).Scan(&who); err != nil {
 		return ""
 	}
 	return who
 }
 
 // run periodically verifies that the lock is still held, and reacquires the lock when it is lost.
-func (g *guard) run(ctx context.Context) {
-	defer g.release(ctx)
-	for g.due(ctx) {
-		err := g.prove(ctx)
+func (k *lockKeeper) run(ctx context.Context) {
+	defer k.release(ctx)
+	for k.due(ctx) {
+		err := k.prove(ctx)
 		if err == nil || ctx.Err() != nil {
 			continue
 		}
-		log := g.store.options.Logger
+		log := k.store.options.Logger
 		log.ErrorContext(ctx, "lost the lock on the store, not serving until it is reacquired", slog.Any("err", err))
-		g.mu.Lock()
-		g.held, g.lostErr = make(chan struct{}), err
-		g.mu.Unlock()
-		g.store.locked.Store(false)
-		g.store.options.OnLost(fmt.Errorf("%w: the lock was lost: %w", ErrUnavailable, err))
-		g.store.pool.Reset() // the other connections were probably lost too
-		closeConn(ctx, g.conn)
-		g.conn = nil
-		if !g.retake(ctx) {
+		k.mu.Lock()
+		k.held, k.lostErr = make(chan struct{}), err
+		k.mu.Unlock()
+		k.store.locked.Store(false)
+		k.store.options.OnLost(fmt.Errorf("%w: the lock was lost: %w", ErrUnavailable, err))
+		k.store.pool.Reset() // the other connections were probably lost too
+		closeConn(ctx, k.conn)
+		k.conn = nil
+		if !k.retake(ctx) {
 			return
 		}
 		log.InfoContext(ctx, "reacquired the lock on the store")
-		g.store.locked.Store(true)
-		g.mu.Lock()
-		close(g.held)
-		g.mu.Unlock()
-		g.suspect() // the node cannot serve until the next proof, so start a proof now
+		k.store.locked.Store(true)
+		k.mu.Lock()
+		close(k.held)
+		k.mu.Unlock()
+		k.suspect() // the node cannot serve until the next proof, so start a proof now
 	}
 }
 
 // due waits until the next proof is due. The method returns false if ctx ends first.
-func (g *guard) due(ctx context.Context) bool {
+func (k *lockKeeper) due(ctx context.Context) bool {
 	timer := time.NewTimer(proofEvery)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-	case <-g.recheck:
+	case <-k.recheck:
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
 }
 
 // suspect triggers an immediate proof, for example because another connection was lost.
-func (g *guard) suspect() {
-	wake.Signal(g.recheck)
+func (k *lockKeeper) suspect() {
+	wake.Signal(k.recheck)
 }
 
-func (g *guard) retake(ctx context.Context) bool {
+func (k *lockKeeper) retake(ctx context.Context) bool {
 	var last string
 	for wait := retryPause; ; wait = min(2*wait, retryPauseMax) {
-		err := g.take(ctx)
+		err := k.take(ctx)
 		if err == nil {
 			return true
 		}
 		if text := err.Error(); ctx.Err() == nil && text != last {
 			last = text
-			g.mu.Lock()
-			g.lostErr = err
-			g.mu.Unlock()
-			g.store.options.Logger.WarnContext(ctx, "cannot acquire the lock on the store, retrying", slog.Any("err", err))
+			k.mu.Lock()
+			k.lostErr = err
+			k.mu.Unlock()
+			k.store.options.Logger.WarnContext(ctx, "cannot acquire the lock on the store, retrying", slog.Any("err", err))
 		}
 		if !wake.After(wait, ctx.Done()) {
 			return false
@@ -259,64 +259,64 @@ func (g *guard) retake(ctx context.Context) bool {
 }
 
 // prove asks the server whether the session still holds the lock.
-func (g *guard) prove(ctx context.Context) error {
+func (k *lockKeeper) prove(ctx context.Context) error {
 	// Canceling the query would close the connection, which release needs.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proofTimeout)
 	defer cancel()
-	if v := g.store.history.verdict.Load(); v.good() && succession(v.timeline, timelineOf(g.conn), true) == lostTimeline {
+	if v := k.store.history.verdict.Load(); v.good() && succession(v.timeline, timelineOf(k.conn), true) == lostTimeline {
 		return fmt.Errorf("%w: the lock is on the former primary", ErrTimeline)
 	}
 	var has bool
-	until := g.store.options.Clock() + trustTime
+	until := k.store.options.Clock() + trustTime
 	const query = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'ExclusiveLock' AND pid = pg_backend_pid() AND ` + granted + `)`
-	if err := g.conn.QueryRow(ctx, query, g.store.advisory("lone node")).Scan(&has); err != nil {
+	if err := k.conn.QueryRow(ctx, query, k.store.advisory("lone node")).Scan(&has); err != nil {
 		return err
 	}
 	if !has {
 		return errNotHeld
 	}
-	g.store.options.OnProof(until)
+	k.store.options.OnProof(until)
 	return nil
 }
 
 // wait blocks until the lock is held. The method returns ErrUnavailable after Options.Patience.
-func (g *guard) wait(ctx context.Context) error {
-	g.mu.Lock()
-	held := g.held
-	g.mu.Unlock()
-	timeout := time.NewTimer(g.store.options.Patience)
+func (k *lockKeeper) wait(ctx context.Context) error {
+	k.mu.Lock()
+	held := k.held
+	k.mu.Unlock()
+	timeout := time.NewTimer(k.store.options.Patience)
 	defer timeout.Stop()
 	select {
 	case <-held:
 		return nil
 	case <-timeout.C:
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if errors.Is(g.lostErr, ErrUnavailable) {
-			return g.lostErr
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if errors.Is(k.lostErr, ErrUnavailable) {
+			return k.lostErr
 		}
-		return fmt.Errorf("%w: the lock on the store was lost: %w", ErrUnavailable, g.lostErr)
+		return fmt.Errorf("%w: the lock on the store was lost: %w", ErrUnavailable, k.lostErr)
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-g.store.quit.Done():
+	case <-k.store.quit.Done():
 		return ErrClosed
 	}
 }
 
 // stop waits until the method run has released the lock and exited.
-func (g *guard) stop() { g.group.Wait() }
+func (k *lockKeeper) stop() { k.group.Wait() }
 
 // release clears the recorded owner and closes the connection, so that the next owner need not
 // wait.
-func (g *guard) release(ctx context.Context) {
-	if g.conn == nil {
+func (k *lockKeeper) release(ctx context.Context) {
+	if k.conn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proofTimeout)
 	defer cancel()
-	disown := g.store.expand(`UPDATE $meta SET owner = NULL WHERE owner = $1`)
-	_, _ = g.conn.Exec(ctx, disown, g.owner[:]) // if the statement fails, the next owner waits briefly
-	closeConn(ctx, g.conn)
+	disown := k.store.expand(`UPDATE $meta SET owner = NULL WHERE owner = $1`)
+	_, _ = k.conn.Exec(ctx, disown, k.owner[:]) // if the statement fails, the next owner waits briefly
+	closeConn(ctx, k.conn)
 }
 
 func closeConn(ctx context.Context, conn *pgx.Conn) {

@@ -167,7 +167,7 @@ func (s *Store) runBatch(group []*lookup) {
 		s.options.hooks.reading(len(group))
 	}
 	err := s.trip(group)
-	if len(group) > 1 && (errors.Is(err, errSlow) || sqlState(err) != "" && s.settled(err)) {
+	if len(group) > 1 && (errors.Is(err, errSlow) || (sqlState(err) != "" && s.settled(err))) {
 		s.lookups.split(group)
 		return
 	}

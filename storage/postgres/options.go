@@ -237,7 +237,7 @@ func (o Options) secured() bool {
 		return false
 	}
 	secured := func(host string, with *tls.Config) bool {
-		return strings.HasPrefix(host, "/") || machine.LocalHost(host) || with != nil && !with.InsecureSkipVerify
+		return strings.HasPrefix(host, "/") || machine.LocalHost(host) || (with != nil && !with.InsecureSkipVerify)
 	}
 	for _, f := range pool.ConnConfig.Fallbacks {
 		if !secured(f.Host, f.TLSConfig) {
@@ -262,7 +262,7 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 		return nil, nil, fmt.Errorf("%w: got %d, must be a power of two no larger than %d", ErrShards, o.Shards, keyspace.MaxShards)
 	}
 	u, err := url.Parse(o.URL)
-	if err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" {
+	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
 		return nil, nil, fmt.Errorf("%w: it must have the form postgres://user@host/database", ErrURL) // omit the URL, which may contain a password
 	}
 	query := decodeQuery(u)

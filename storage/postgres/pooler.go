@@ -46,11 +46,11 @@ func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// This function reports whether each of two sessions stays on its own server process. The function
-// detects both ways in which a pooler can share connections. If the pooler hands out the most
-// recently used connection, the second session gets the first session's process and holds that
-// process in a transaction. If the pooler hands out connections in rotation, the process ids change
-// from one query to the next.
+// apart reports whether each of two sessions stays on its own server process. The function detects
+// both ways in which a pooler can share connections. If the pooler hands out the most recently used
+// connection, the second session gets the first session's process and holds that process in a
+// transaction. If the pooler hands out connections in rotation, the process ids change from one
+// query to the next.
 func apart(ctx context.Context, conn, other *pgx.Conn) (bool, error) {
 	var first [2]int
 	for round := range 4 {

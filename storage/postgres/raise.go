@@ -42,8 +42,8 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 			return nil, err
 		}
 	}
-	if s.guard != nil {
-		if err := s.guard.wait(ctx); err != nil {
+	if s.lone != nil {
+		if err := s.lone.wait(ctx); err != nil {
 			return nil, err
 		}
 	}

@@ -223,7 +223,7 @@ func (s *Store) readMeta(ctx context.Context, tx pgx.Tx) error {
 	var hash string
 	if err := tx.QueryRow(ctx, s.sql.meta).Scan(&format, &id, &shards, &hash, &s.source); err != nil {
 		// A permission error says nothing about whether the schema is Quern's.
-		if refusedFor(err, classBadStatement) && sqlState(err) != codeNoPrivilege || errors.Is(err, pgx.ErrNoRows) {
+		if (refusedFor(err, classBadStatement) && sqlState(err) != codeNoPrivilege) || errors.Is(err, pgx.ErrNoRows) {
 			return s.foreign(err)
 		}
 		return err

@@ -34,8 +34,8 @@ func (s *sessions) connect(ctx context.Context, network, addr string) (net.Conn,
 	return &session{Conn: conn, of: s}, nil
 }
 
-// The method lock must be called before a connection requests a lock, because the lock may be
-// granted even if the reply is lost. The method returns false if the store is closed.
+// lock must be called before a connection requests a lock, because the lock may be granted even if
+// the reply is lost. The method returns false if the store is closed.
 func (s *sessions) lock(conn *pgx.Conn) bool {
 	over := conn.PgConn().Conn()
 	if secure, ok := over.(*tls.Conn); ok {

@@ -31,7 +31,7 @@ func (s *Store) settings() []setting {
 		{"lock_timeout", ms(s.options.LockTimeout), true},
 		{"transaction_timeout", "0", true},
 		{"idle_in_transaction_session_timeout", ms(idleInTransaction), true},
-		{"idle_session_timeout", "0", true}, // idle connections of the guard and of members hold locks
+		{"idle_session_timeout", "0", true}, // idle connections of the lockKeeper and of members hold locks
 		{"default_transaction_isolation", "read committed", true},
 		{"client_min_messages", "warning", true}, // see onNotice
 		{"exit_on_error", "off", true},           // a rejected statement must not end the connection

@@ -217,7 +217,7 @@ func (s *Spread) run() {
 		switch w := s.view.Load(); {
 		case s.options.hooks.still:
 		case w.several():
-			m.pass(s.quit)
+			m.visitAll(s.quit)
 		case w.servers[0].review(s.quit, false) == nil && w.servers[0].problem() == nil:
 			// Every member beats, because no other server records this one's beat.
 			store := w.servers[0].store.Load()

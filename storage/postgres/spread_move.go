@@ -43,8 +43,8 @@ type mover struct {
 	setbacks []int
 }
 
-// pass visits every shard once.
-func (m *mover) pass(ctx context.Context) {
+// visitAll visits every shard once.
+func (m *mover) visitAll(ctx context.Context) {
 	s, worked := m.spread, false
 	for shard := uint32(0); shard < s.info.Shards && ctx.Err() == nil; shard++ {
 		epoch, w, home := s.claims[shard].progress().epoch, s.view.Load(), s.home(shard)
@@ -53,7 +53,7 @@ func (m *mover) pass(ctx context.Context) {
 		}
 		for _, v := range w.servers {
 			planned := v.name == w.list.Homes[shard]
-			if v == home || !planned && !v.hasCopy(shard) || v.problem() != nil {
+			if v == home || (!planned && !v.hasCopy(shard)) || v.problem() != nil {
 				continue
 			}
 			worked = true

@@ -45,54 +45,54 @@ func isRowError(err error) bool {
 	return ok
 }
 
-// A task is a list of requests for different shards, which Spread.scatter sends to the shards' homes.
-type task struct {
+// A job is a list of requests for different shards, which Spread.scatter sends to the shards' homes.
+type job struct {
 	shards []uint32
 	// run executes the requests with the given indexes on one server, and stores their results.
-	run func(ctx context.Context, store *Store, part []int)
+	run func(ctx context.Context, store *Store, slice []int)
 	// fail makes err the result of a request that did nothing. err returns the error in a result.
 	fail func(i int, err error)
 	err  func(i int) error
 }
 
-// scatter runs a task on all of its servers concurrently, and follows the shards that have moved.
-func (s *Spread) scatter(ctx context.Context, t task) {
-	all := make([]int, len(t.shards))
+// scatter runs a job on all of its servers concurrently, and follows the shards that have moved.
+func (s *Spread) scatter(ctx context.Context, j job) {
+	all := make([]int, len(j.shards))
 	for i := range all {
 		all[i] = i
 	}
-	s.dispatch(ctx, t, all, maxHops)
+	s.dispatch(ctx, j, all, maxHops)
 }
 
-func (s *Spread) dispatch(ctx context.Context, t task, requests []int, hops int) {
-	parts, homes := make(map[*server][]int, 1), make(map[uint32]*server, len(requests))
+func (s *Spread) dispatch(ctx context.Context, j job, requests []int, hops int) {
+	byServer, homes := make(map[*server][]int, 1), make(map[uint32]*server, len(requests))
 	for _, i := range requests {
-		shard := t.shards[i]
+		shard := j.shards[i]
 		if homes[shard] == nil { // the requests for one shard must stay in order
 			homes[shard] = s.home(shard)
 		}
-		parts[homes[shard]] = append(parts[homes[shard]], i)
+		byServer[homes[shard]] = append(byServer[homes[shard]], i)
 	}
 	var others sync.WaitGroup
-	for v, part := range parts {
-		if len(part) == len(requests) {
-			s.visit(ctx, t, v, part, hops)
+	for v, slice := range byServer {
+		if len(slice) == len(requests) {
+			s.visit(ctx, j, v, slice, hops)
 		} else {
-			others.Go(func() { s.visit(ctx, t, v, part, hops) })
+			others.Go(func() { s.visit(ctx, j, v, slice, hops) })
 		}
 	}
 	others.Wait()
 }
 
-// visit runs a part of a task on one server.
-func (s *Spread) visit(ctx context.Context, t task, v *server, part []int, hops int) {
+// visit runs a slice of a job on one server.
+func (s *Spread) visit(ctx context.Context, j job, v *server, slice []int, hops int) {
 	began := time.Now()
 	err := v.call(ctx, func(ctx context.Context, store *Store) error {
-		t.run(ctx, store, part)
+		j.run(ctx, store, slice)
 		return nil
 	})
 	if err == nil {
-		if part = slices.DeleteFunc(part, func(i int) bool { return !isRowError(t.err(i)) }); len(part) == 0 {
+		if slice = slices.DeleteFunc(slice, func(i int) bool { return !isRowError(j.err(i)) }); len(slice) == 0 {
 			return
 		}
 		// A call that took this long has waited for a row that another transaction holds.
@@ -100,20 +100,20 @@ func (s *Spread) visit(ctx context.Context, t task, v *server, part []int, hops 
 		if err := s.discover(ctx); err != nil || !s.view.Load().several() {
 			return
 		}
-		shards := make([]uint32, len(part))
-		for n, i := range part {
-			shards[n] = t.shards[i]
+		shards := make([]uint32, len(slice))
+		for n, i := range slice {
+			shards[n] = j.shards[i]
 		}
 		var moved bool
-		if moved, err = s.locate(ctx, v, shards, maxHops); hops == 0 || !moved && waited {
+		if moved, err = s.locate(ctx, v, shards, maxHops); hops == 0 || (!moved && waited) {
 			err = errors.Join(err, fmt.Errorf("%w %s: a shard is moving, or its row is locked or missing", ErrServer, v.name))
 		} else if moved || err == nil {
-			s.dispatch(ctx, t, part, hops-1)
+			s.dispatch(ctx, j, slice, hops-1)
 			return
 		}
 	}
-	for _, i := range part {
-		t.fail(i, err)
+	for _, i := range slice {
+		j.fail(i, err)
 	}
 }
 
@@ -193,11 +193,11 @@ func pick[T any](all []T, indexes []int) []T {
 // verdicts runs a method of Store that returns a verdict for each request.
 func verdicts[T any](ctx context.Context, s *Spread, requests []T, shards []uint32, method func(*Store, context.Context, []T) []storage.Verdict) []storage.Verdict {
 	all := make([]storage.Verdict, len(requests))
-	s.scatter(ctx, task{
+	s.scatter(ctx, job{
 		shards: shards,
-		run: func(ctx context.Context, store *Store, part []int) {
-			for n, v := range method(store, ctx, pick(requests, part)) {
-				all[part[n]] = v
+		run: func(ctx context.Context, store *Store, slice []int) {
+			for n, v := range method(store, ctx, pick(requests, slice)) {
+				all[slice[n]] = v
 			}
 		},
 		fail: func(i int, err error) { all[i] = storage.Verdict{Status: storage.Refused, Err: err} },
@@ -250,11 +250,11 @@ func (s *Spread) Raise(ctx context.Context, requests []storage.Raise) ([]storage
 	}
 	all := make([]storage.Raised, len(requests))
 	fail := func(i int, err error) { all[i] = storage.Raised{Err: err, Unknown: true} }
-	s.scatter(ctx, task{
+	s.scatter(ctx, job{
 		shards: shards, fail: fail, err: func(i int) error { return all[i].Err },
-		run: func(ctx context.Context, store *Store, part []int) {
-			raised, err := store.Raise(ctx, pick(requests, part))
-			for n, i := range part {
+		run: func(ctx context.Context, store *Store, slice []int) {
+			raised, err := store.Raise(ctx, pick(requests, slice))
+			for n, i := range slice {
 				if err != nil {
 					fail(i, err)
 					continue
@@ -273,7 +273,7 @@ func (s *Spread) Raise(ctx context.Context, requests []storage.Raise) ([]storage
 
 // follow runs f on a shard's home, and runs f again if the shard has moved.
 func (s *Spread) follow(ctx context.Context, shard uint32, f func(ctx context.Context, store *Store) error) (err error) {
-	s.scatter(ctx, task{
+	s.scatter(ctx, job{
 		shards: []uint32{shard},
 		run:    func(ctx context.Context, store *Store, _ []int) { err = f(ctx, store) },
 		fail:   func(_ int, reason error) { err = reason },

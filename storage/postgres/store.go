@@ -40,7 +40,7 @@ type Store struct {
 	checkFsync  bool
 	synchronous atomic.Pointer[string] // the synchronous_commit of new sessions at the last check
 	unwatch     func()                 // ends Store.watch and waits for it
-	guard       *guard                 // nil unless Options.Lone is set
+	lone        *lockKeeper            // nil unless Options.Lone is set
 	server      atomic.Pointer[server] // nil unless the store is one of several servers
 	closed      atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
@@ -48,7 +48,7 @@ type Store struct {
 	cancel  context.CancelFunc
 	working workers
 	lookups lookups
-	// sessions tracks the connections of the pool and of the guard.
+	// sessions tracks the connections of the pool and of the lockKeeper.
 	sessions sessions
 	pooler   pooler
 	logins   logins
@@ -115,7 +115,8 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	}
 	if o.spread {
 		cfg = cfg.Copy()
-		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns, cfg.MaxConnIdleTime = 0, 0, 1, leanIdleTime
+		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns = 0, 0, 1
+		cfg.MaxConnIdleTime = leanIdleTime
 		if s.probes, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
 			s.end(ctx)
 			return nil, fmt.Errorf("%w: %w", ErrURL, err)
@@ -149,8 +150,8 @@ func (s *Store) start(ctx context.Context) error {
 		return nil
 	}
 	if s.options.Lone {
-		s.guard = newGuard(s)
-		if err := s.guard.start(ctx); err != nil {
+		s.lone = newLockKeeper(s)
+		if err := s.lone.start(ctx); err != nil {
 			return err
 		}
 	}
@@ -209,7 +210,7 @@ func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *p
 	}
 }
 
-// The method failed returns the error to report for a call that ends with err.
+// failed returns the error to report for a call that ends with err.
 func (s *Store) failed(ctx context.Context, err error) error {
 	if s.quit.Err() != nil {
 		return ErrClosed
@@ -254,8 +255,8 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	if conn.Conn().IsClosed() && caller.Err() == nil && !errors.Is(err, errSlow) {
 		// The other connections were probably lost too.
 		s.pool.Reset()
-		if s.guard != nil {
-			s.guard.suspect()
+		if s.lone != nil {
+			s.lone.suspect()
 		}
 	}
 	return err
@@ -335,8 +336,8 @@ func (s *Store) Close(ctx context.Context) error {
 
 func (s *Store) end(ctx context.Context) {
 	s.cancel()
-	if s.guard != nil {
-		s.guard.stop()
+	if s.lone != nil {
+		s.lone.stop()
 	}
 	s.lookups.end()
 	s.pool.Close()

@@ -81,7 +81,7 @@ func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
 func (s *Store) sweep(ctx context.Context) {
 	t := &s.times
 	horizon := t.horizon.Load()
-	if s.bare.Load() || t.swept.Swap(horizon) == horizon && t.appending.Load() || t.clean.Swap(true) {
+	if s.bare.Load() || (t.swept.Swap(horizon) == horizon && t.appending.Load()) || t.clean.Swap(true) {
 		return
 	}
 	// A sweep must not wait for one shard's row while it holds another, so it may leave some shards behind.

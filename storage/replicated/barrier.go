@@ -23,9 +23,9 @@ func newBarrier() *barrier { return &barrier{done: make(chan struct{})} }
 type barriers struct {
 	waiting []*barrier
 	asked   []*barrier
-	// The field question is the id of the request in flight, which serves the barriers in the
-	// field named "asked". The id starts at a random value, so that responses meant for an earlier
-	// process are ignored.
+	// question is the id of the request in flight, which serves the barriers in the field named
+	// "asked". The id starts at a random value, so that responses meant for an earlier process are
+	// ignored.
 	question   uint64
 	idleTicks  int // ticks since the request was sent
 	catchingUp []applyWait
@@ -70,8 +70,7 @@ func (bs *barriers) tick(raw *raft.RawNode) {
 	}
 }
 
-// The method answered handles a response to the request. The second argument is this replica's
-// applied index.
+// answered handles a response to the request. The second argument is this replica's applied index.
 func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	if len(s.RequestCtx) != 8 || binary.LittleEndian.Uint64(s.RequestCtx) != bs.question || len(bs.asked) == 0 {
 		return
@@ -81,7 +80,7 @@ func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	bs.reached(applied)
 }
 
-// The method reached releases the barriers whose index is at most the given applied index.
+// reached releases the barriers whose index is at most the given applied index.
 func (bs *barriers) reached(applied uint64) {
 	for len(bs.catchingUp) > 0 && bs.catchingUp[0].index <= applied {
 		for _, b := range bs.catchingUp[0].barriers {

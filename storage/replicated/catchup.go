@@ -13,10 +13,10 @@ const catchUpBytes = 4 << 20
 type rationedLog struct {
 	disk
 
-	// This field points to core.applied. Entries after that index are never rationed, because raft
-	// must read an entry before the entry can be applied.
+	// applied points to core.applied. Entries after that index are never rationed, because raft must
+	// read an entry before the entry can be applied.
 	applied *uint64
-	// This field counts the bytes of applied entries that were read since the last flush.
+	// read counts the bytes of applied entries that were read since the last flush.
 	read int64
 }
 

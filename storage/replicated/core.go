@@ -41,26 +41,26 @@ type core struct {
 	votes      votes
 
 	term, leader uint64
-	// This field holds the term and the vote that have been saved or are queued for saving.
+	// hard holds the term and the vote that have been saved or are queued for saving.
 	hard *raftpb.HardState
-	// The field "applied" is the index of the last applied entry. appliedTerm is that entry's term,
-	// or 0 until this process has applied an entry.
+	// applied is the index of the last applied entry. appliedTerm is that entry's term, or 0 until this
+	// process has applied an entry.
 	applied, appliedTerm uint64
 	// image is a received snapshot that raft has not accepted yet.
 	image received
-	// This field is the index of the last membership change that raft has handed out to be applied.
-	// A snapshot that arrives before that change has been applied is held in c.early.
+	// changing is the index of the last membership change that raft has handed out to be applied. A
+	// snapshot that arrives before that change has been applied is held in c.early.
 	changing uint64
 	early    *arrival
 
-	// This flag is set while the disk is working on a save.
+	// saving is set while the disk is working on a save.
 	saving   bool
 	saves    []*save
 	applies  []*applying
 	messages []*raftpb.Message
 
-	// This field is the index of the last log entry. On the leader, the field "owed" maps each
-	// replica that is waiting to learn the commit index to the index that the replica waits for.
+	// last is the index of the last log entry. On the leader, the field "owed" maps each replica that
+	// is waiting to learn the commit index to the index that the replica waits for.
 	last uint64
 	owed map[uint64]uint64
 
@@ -68,8 +68,8 @@ type core struct {
 	rationed rationedLog // raft reads the log through this wrapper
 	room     room
 	vacancy  vacancy
-	// The field "heard" holds the tick of each replica's last heartbeat response. The field "since"
-	// is the tick at which the leader or the term last changed.
+	// heard holds the tick of each replica's last heartbeat response. The field "since" is the tick at
+	// which the leader or the term last changed.
 	heard map[uint64]int
 	since int
 	// turn is the number of ticks until this replica campaigns, after the leader's process has
@@ -81,8 +81,8 @@ type core struct {
 	// applyStalled is set while the state database accepts no entries. Appends are dropped
 	// meanwhile, because their entries would pile up in memory.
 	applyStalled bool
-	// This flag is set when the disk turns out to be an old copy. The replica must then stop.
-	old bool
+	// diskIsOld is set when the disk turns out to be an old copy. The replica must then stop.
+	diskIsOld bool
 }
 
 // arrival is a received snapshot together with the raft message that announces it.
@@ -91,7 +91,7 @@ type arrival struct {
 	image   received
 }
 
-// The type applying is a batch of committed entries to apply, with their outcomes.
+// applying is a batch of committed entries to apply, with their outcomes.
 type applying struct {
 	entries   []*raftpb.Entry
 	responses []*raftpb.Message
@@ -190,7 +190,7 @@ func (c *core) step(m *raftpb.Message) {
 		// entries.
 		var last uint64
 		if last, err = c.disk.LastIndex(); err == nil && m.GetCommit() > last {
-			c.old = true
+			c.diskIsOld = true
 			return
 		}
 		c.vacancy.observe(m)
@@ -231,12 +231,12 @@ func (c *core) needless(m *raftpb.Message) bool {
 	}
 	streams := false
 	c.raw.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
-		streams = streams || id == m.GetTo() && p.State == tracker.StateReplicate
+		streams = streams || (id == m.GetTo() && p.State == tracker.StateReplicate)
 	})
 	return streams
 }
 
-// The method lost is called when messages to a replica may have been lost.
+// lost is called when messages to a replica may have been lost.
 func (c *core) lost(member uint64) {
 	c.raw.ReportUnreachable(member)
 	if member == c.leader {

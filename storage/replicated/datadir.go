@@ -94,9 +94,9 @@ type dirDisk struct {
 	// "installing" is set while a snapshot is being installed, including between attempts.
 	applying   sync.Mutex
 	installing bool
-	// This field is a semaphore that is held while a goroutine waits for an image or a backup
-	// snapshot. The semaphore is not a mutex because that wait lasts for a whole checkpoint, and a
-	// goroutine blocked on a mutex stops the clock of a simulation.
+	// asking is a semaphore that is held while a goroutine waits for an image or a backup snapshot. The
+	// semaphore is not a mutex because that wait lasts for a whole checkpoint, and a goroutine blocked
+	// on a mutex stops the clock of a simulation.
 	asking chan struct{}
 	// The mutex arriving is held while a snapshot is being received.
 	arriving sync.Mutex
@@ -108,7 +108,7 @@ type dirDisk struct {
 	// rows is guarded by d.applying. epochs mirrors the rows' epochs for other goroutines.
 	rows   []payload.Row
 	epochs []atomic.Uint64
-	// This field is the position of the last checkpoint that was started. The field is guarded by
+	// frozen is the position of the last checkpoint that was started. The field is guarded by
 	// d.applying.
 	frozen uint64
 

@@ -104,7 +104,7 @@ type image interface {
 	Meta() *raftpb.SnapshotMetadata
 }
 
-// The type received is an image that was received from another replica.
+// received is an image that was received from another replica.
 type received interface {
 	io.Closer
 	Meta() *raftpb.SnapshotMetadata

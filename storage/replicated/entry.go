@@ -42,7 +42,7 @@ func (h header) append(b []byte) []byte {
 
 // cutHeader splits an entry into its header and its body.
 func cutHeader(b []byte) (h header, body []byte, err error) {
-	if len(b) < headerSize || b[0] != kindCommit && b[0] != kindRaise {
+	if len(b) < headerSize || (b[0] != kindCommit && b[0] != kindRaise) {
 		return h, nil, errEntry
 	}
 	h.kind = b[0]

@@ -38,13 +38,13 @@ type group struct {
 	toSave, saved    chan *save
 	toApply, applied chan *applying
 	applying         bool
-	// The field "stuck" counts the ticks that the current save has taken. The replica counts as
-	// failing once a save has taken the number of ticks in failingTicks, or once the replica has
-	// had no majority for that long.
+	// stuck counts the ticks that the current save has taken. The replica counts as failing once a save
+	// has taken the number of ticks in failingTicks, or once the replica has had no majority for that
+	// long.
 	stuck, failingTicks int
-	// This field counts the ticks during which entries were waiting to be applied but the applied
-	// index stayed at stalledAt. The limit for this count is twice failingTicks, because a backup
-	// normally delays entries for the duration of one checkpoint.
+	// stalled counts the ticks during which entries were waiting to be applied but the applied index
+	// stayed at stalledAt. The limit for this count is twice failingTicks, because a backup normally
+	// delays entries for the duration of one checkpoint.
 	stalled   int
 	stalledAt uint64
 	failing   atomic.Pointer[error]
@@ -139,7 +139,7 @@ func (g *group) run(tick time.Duration) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
 	for {
-		if g.core.old {
+		if g.core.diskIsOld {
 			g.fail(ErrOldFolder)
 			return
 		}
@@ -167,7 +167,7 @@ func (g *group) next(tick <-chan time.Time) bool {
 	var s *save
 	if c := g.core; !c.saving && len(c.saves) > 0 {
 		s = c.saves[0]
-		if s.image == nil || !g.applying && len(c.applies) == 0 {
+		if s.image == nil || (!g.applying && len(c.applies) == 0) {
 			toSave = g.toSave
 		}
 	}
@@ -283,7 +283,7 @@ func (g *group) save(s *save) bool {
 	if s.image != nil && !g.persist("install an image", func() error { return g.disk.Install(s.image) }) {
 		return false
 	}
-	return s.hard == nil && len(s.entries) == 0 ||
+	return (s.hard == nil && len(s.entries) == 0) ||
 		g.persist("write the log", func() error { return g.disk.Save(s.hard, s.entries, s.sync) })
 }
 

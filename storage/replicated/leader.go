@@ -54,8 +54,8 @@ func (c *core) lead(term, leader uint64) {
 	c.term, c.leader = term, leader
 }
 
-// The method gone is called when a replica's process appears to have exited. If that replica was
-// the leader, its followers take turns to campaign without waiting for the election timeout.
+// gone is called when a replica's process appears to have exited. If that replica was the leader,
+// its followers take turns to campaign without waiting for the election timeout.
 func (c *core) gone(member uint64) {
 	if member != c.leader {
 		return

@@ -52,11 +52,9 @@ type entryLog struct {
 	buf     []byte
 
 	mu sync.Mutex
-	// This field is the latest hard state. That state has been saved, or will be saved with the
-	// next entries.
+	// hard is the latest hard state. That state has been saved, or will be saved with the next entries.
 	hard hardState
-	// The field "base" is the last entry that has been dropped, and the field "last" is the last
-	// entry in the log.
+	// base is the last entry that has been dropped, and the field "last" is the last entry in the log.
 	base, last entryID
 	// terms holds the first entry of each term after base, in order.
 	terms []entryID
@@ -66,7 +64,7 @@ type entryLog struct {
 	recent     []*raftpb.Entry
 	recentSize int64
 	applied    uint64
-	// This field lists the indexes of open snapshots; the entries after those indexes are kept.
+	// held lists the indexes of open snapshots; the entries after those indexes are kept.
 	held []uint64
 }
 
@@ -138,7 +136,9 @@ func (l *entryLog) restart(after entryID) error {
 
 // reset forgets all entries. l.mu must be held.
 func (l *entryLog) reset(after entryID) {
-	l.base, l.last, l.terms, l.files, l.marks, l.recent, l.recentSize = after, after, nil, nil, nil, nil, 0
+	l.base, l.last = after, after
+	l.terms, l.files, l.marks = nil, nil, nil
+	l.recent, l.recentSize = nil, 0
 }
 
 // addFile registers a file that starts after the given entry, which becomes the log's last entry.
@@ -264,9 +264,9 @@ func (l *entryLog) save(hard hardState, entries []*raftpb.Entry, sync bool) erro
 	}
 }
 
-// The method ready ensures that there is a file to write to. After a failure, the method copies
-// the last file. The method starts a new file if the current file is large enough, or if the new
-// entries replace entries in an earlier file.
+// ready ensures that there is a file to write to. After a failure, the method copies the last file.
+// The method starts a new file if the current file is large enough, or if the new entries replace
+// entries in an earlier file.
 func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry) error {
 	if l.journal == nil {
 		if err := l.renew(); err != nil {
@@ -376,7 +376,7 @@ func (l *entryLog) renew() error {
 }
 
 // hold keeps the entries after index until release is called, unless the log grows beyond the size
-// heldPart * keepBytes.
+// heldFactor * keepBytes.
 func (l *entryLog) hold(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -391,7 +391,7 @@ func (l *entryLog) release(index uint64) {
 	}
 }
 
-const heldPart = 4
+const heldFactor = 4
 
 // drop deletes the oldest files until the log's size is within the limit in the argument "keep".
 // The method deletes only files whose entries are durable in the state database. The argument
@@ -412,7 +412,7 @@ func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	for _, f := range l.files {
 		total += f.size
 	}
-	if total <= heldPart*l.o.keepBytes && keep > 0 {
+	if total <= heldFactor*l.o.keepBytes && keep > 0 {
 		flushed = min(flushed, slices.Min(append(l.held, flushed)))
 	}
 	n := 0

@@ -99,8 +99,8 @@ func decodeEntries(b []byte, index uint64) (entries []*raftpb.Entry, err error) 
 // logFrame is a decoded frame. The entries' data aliases the encoded frame.
 type logFrame struct {
 	hard hardState
-	// The flag "begins" means that the frame starts a file. The field "last" then identifies the
-	// entry that precedes the file's first entry.
+	// begins means that the frame starts a file. The field "last" then identifies the entry that
+	// precedes the file's first entry.
 	begins  bool
 	last    entryID
 	entries []*raftpb.Entry

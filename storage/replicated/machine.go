@@ -20,8 +20,8 @@ type machine struct {
 	change func(*raftpb.ConfChangeV2) *raftpb.ConfState
 
 	effects effects
-	// This field holds, for each shard, one plus the index of the shard's row in effects.rows, or 0
-	// if the row is not in that list.
+	// changed holds, for each shard, one plus the index of the shard's row in effects.rows, or 0 if the
+	// row is not in that list.
 	changed []int
 }
 

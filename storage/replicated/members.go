@@ -19,8 +19,7 @@ const checkTicks = 2 * electionTicks
 // membership is the state that the leader uses to decide which replicas hold a copy and which
 // replicas vote.
 type membership struct {
-	// This field lists the replicas that belong to the cluster. The list is nil until SetMembers is
-	// called.
+	// wanted lists the replicas that belong to the cluster. The list is nil until SetMembers is called.
 	wanted []uint64
 	// lostTicks is how long a voter may be unreachable before its vote goes to another replica.
 	lostTicks int
@@ -75,8 +74,8 @@ type standing struct {
 	id uint64
 	// member is set if the replica is in the group, even if it is still catching up.
 	member, voter bool
-	// The flag "wanted" is set if the replica belongs to the cluster. The flag "lost" is set if the
-	// replica has been unreachable for too long.
+	// wanted is set if the replica belongs to the cluster. The flag "lost" is set if the replica has
+	// been unreachable for too long.
 	wanted, lost bool
 	// filled means that the replica has nearly all committed entries.
 	filled bool

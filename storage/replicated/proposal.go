@@ -162,8 +162,7 @@ func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	return again
 }
 
-// The method applied settles the proposal whose entry was applied, if this process made the
-// proposal.
+// applied settles the proposal whose entry was applied, if this process made the proposal.
 func (ps *proposals) applied(o outcome) {
 	if o.origin != ps.origin {
 		return
@@ -182,8 +181,8 @@ func (ps *proposals) applied(o outcome) {
 	}
 }
 
-// The method reached is called when an entry of the given term has been applied. Proposals of
-// earlier terms that still have no outcome were lost, and are queued again.
+// reached is called when an entry of the given term has been applied. Proposals of earlier terms
+// that still have no outcome were lost, and are queued again.
 func (ps *proposals) reached(term uint64) {
 	n := 0
 	for n < len(ps.sent) && ps.sent[n].term < term {
@@ -196,8 +195,8 @@ func (ps *proposals) reached(term uint64) {
 	ps.sent = ps.sent[n:]
 }
 
-// The method skipped is called when this replica has installed a snapshot, which may include any
-// proposal that was sent.
+// skipped is called when this replica has installed a snapshot, which may include any proposal that
+// was sent.
 func (ps *proposals) skipped() {
 	for _, p := range ps.sent {
 		ps.bytes -= len(p.data)

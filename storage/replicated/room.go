@@ -13,16 +13,15 @@ import (
 // whether too many disks are full. Both reports use the Reject field, which raft does not use in
 // those messages.
 type room struct {
-	// This flag is set while commits are refused. The flag is atomic because callers' goroutines
-	// read it.
+	// full is set while commits are refused. The flag is atomic because callers' goroutines read it.
 	full atomic.Bool
-	// This field marks the replicas that have reported a full disk to the current leader.
+	// short marks the replicas that have reported a full disk to the current leader.
 	short map[uint64]bool
 }
 
 // annotate adds the disk space flag to a heartbeat or a heartbeat response.
 func (r *room) annotate(m *raftpb.Message, d disk) {
-	if m.GetType() == raftpb.MsgHeartbeat && r.full.Load() || m.GetType() == raftpb.MsgHeartbeatResp && d.Room() != nil {
+	if (m.GetType() == raftpb.MsgHeartbeat && r.full.Load()) || (m.GetType() == raftpb.MsgHeartbeatResp && d.Room() != nil) {
 		m.Reject = new(true)
 	}
 }

@@ -79,7 +79,7 @@ func (c *core) nextSave() *save {
 	return s
 }
 
-// The method saved is called when a save is completely on disk.
+// saved is called when a save is completely on disk.
 func (c *core) saved(s *save) {
 	c.saving = false
 	if s == c.votes.keeping {

@@ -266,7 +266,7 @@ func (s *sim) deliver(loss int) {
 			}
 		}
 		m.core.step(f.Message)
-		if m.core.old {
+		if m.core.diskIsOld {
 			s.fail("the disk of member %d lacks what it has acknowledged", m.disk.id.member)
 			return
 		}

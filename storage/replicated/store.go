@@ -30,8 +30,8 @@ type Store struct {
 	group   *group
 	others  *transport
 
-	// This field holds, for each shard, the epoch that this process set with its last raise. While
-	// the row still has that epoch, all of the shard's commits come from this process.
+	// raised holds, for each shard, the epoch that this process set with its last raise. While the row
+	// still has that epoch, all of the shard's commits come from this process.
 	raised []atomic.Uint64
 
 	snapshotting sync.Mutex // held while a Snapshot is open
@@ -292,11 +292,11 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 			}
 			size += n
 		}
-		part, to := batches[first:next], verdicts[first:next]
+		slice, to := batches[first:next], verdicts[first:next]
 		if first = next; first == len(batches) {
-			s.commit(ctx, part, to, size)
+			s.commit(ctx, slice, to, size)
 		} else {
-			entries.Go(func() { s.commit(ctx, part, to, size) })
+			entries.Go(func() { s.commit(ctx, slice, to, size) })
 		}
 	}
 	entries.Wait()

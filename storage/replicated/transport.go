@@ -42,7 +42,7 @@ type transport struct {
 	queues map[connKey]chan *raftpb.Message
 	conns  map[net.Conn]struct{}
 	ended  bool
-	// This field marks the replicas to which a snapshot is being sent.
+	// filling marks the replicas to which a snapshot is being sent.
 	filling map[uint64]bool
 	// fillPause holds the latest backoff for each replica whose last snapshot transfer failed.
 	fillPause map[uint64]time.Duration

@@ -14,14 +14,14 @@ import (
 // a voter. The leader uses the Vote field of its heartbeats, which raft leaves unused. A leader of
 // an older release does not set the field, which means that the replica will not become a voter.
 type vacancy struct {
-	// This field counts, for each learner, the ticks during which the leader has not planned to
-	// make that learner a voter. The leader tells a learner that it will not become a voter only
-	// after the count reaches electionTicks, because the leader may not have heard yet from another
-	// replica that was just added.
+	// spare counts, for each learner, the ticks during which the leader has not planned to make that
+	// learner a voter. The leader tells a learner that it will not become a voter only after the count
+	// reaches electionTicks, because the leader may not have heard yet from another replica that was
+	// just added.
 	spare map[uint64]int
-	// This flag is set once this replica is a voter or has been told that it will not become a
-	// voter. The flag stays set, so that a replica is not taken out of service when the group later
-	// needs another voter. The flag is atomic because callers' goroutines read it.
+	// decided is set once this replica is a voter or has been told that it will not become a voter. The
+	// flag stays set, so that a replica is not taken out of service when the group later needs another
+	// voter. The flag is atomic because callers' goroutines read it.
 	decided atomic.Bool
 }
 

@@ -21,18 +21,17 @@ import (
 // voters. Raft uses neither field in those messages. A replica of an older release reports
 // nothing, and the leader does not wait for such a replica.
 type votes struct {
-	// This field is the pending save that makes the last membership change durable, or nil.
+	// keeping is the pending save that makes the last membership change durable, or nil.
 	keeping *save
-	// The field "known" is the index that this replica reports. The field "reports" holds the
-	// indexes that the other replicas have reported, and the field "agreed" is the lowest reported
-	// index.
+	// known is the index that this replica reports. The field "reports" holds the indexes that the
+	// other replicas have reported, and the field "agreed" is the lowest reported index.
 	known, agreed uint64
 	reports       map[uint64]uint64
-	// The field "latest" lists the voters as of the last applied entry. The field "since" is the
-	// index at which that list was first seen.
+	// latest lists the voters as of the last applied entry. The field "since" is the index at which
+	// that list was first seen.
 	latest []uint64
 	since  uint64
-	// This field is the last list of voters that all reachable voters have on disk.
+	// reliable is the last list of voters that all reachable voters have on disk.
 	reliable []uint64
 }
 

@@ -36,7 +36,7 @@ import (
 // Frames follow. Each frame has a length (4 bytes) and a CRC-32C (4 bytes), both little endian,
 // and then its content.
 //
-//   - A message is one frame. The frame has three parts: a length (4 bytes), the raft message of
+//   - A message is one frame. The frame has three pieces: a length (4 bytes), the raft message of
 //     that length without its entries, and the entries in the format of the log.
 //   - An image consists of the raft message that announces the image, frames with the image's
 //     content, and an empty frame. The peer replies with one byte when it has accepted the image.
@@ -132,7 +132,7 @@ type frames struct {
 	// timeout limits the write of each frame, and the read of each frame of an image.
 	timeout time.Duration
 	out     []byte
-	parts   [][]byte
+	pieces  [][]byte
 	// process identifies the peer's process, and the field named "ahead" is the peer's clock minus
 	// the local clock.
 	process uint64
@@ -143,13 +143,13 @@ func newFrames(conn net.Conn, timeout time.Duration) *frames {
 	return &frames{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), w: bufio.NewWriterSize(conn, 64<<10), timeout: timeout}
 }
 
-// write writes one frame whose content is the concatenation of parts.
-func (f *frames) write(parts ...[]byte) error {
+// write writes one frame whose content is the concatenation of pieces.
+func (f *frames) write(pieces ...[]byte) error {
 	if err := f.conn.SetWriteDeadline(time.Now().Add(f.timeout)); err != nil {
 		return err
 	}
 	size, sum := 0, uint32(0)
-	for _, b := range parts {
+	for _, b := range pieces {
 		size += len(b)
 		sum = crc32.Update(sum, castagnoli, b)
 	}
@@ -159,7 +159,7 @@ func (f *frames) write(parts ...[]byte) error {
 	if _, err := f.w.Write(header[:]); err != nil {
 		return err
 	}
-	for _, b := range parts {
+	for _, b := range pieces {
 		if _, err := f.w.Write(b); err != nil {
 			return err
 		}
@@ -184,12 +184,12 @@ func (f *frames) writeMessage(m *raftpb.Message) (err error) {
 	begin := 0
 	for _, e := range entries {
 		f.out = appendEntryHead(f.out, e)
-		f.parts = append(f.parts, f.out[begin:], e.GetData())
+		f.pieces = append(f.pieces, f.out[begin:], e.GetData())
 		begin = len(f.out)
 	}
-	err = f.write(append(f.parts, f.out[begin:])...)
-	clear(f.parts)
-	f.parts = f.parts[:0]
+	err = f.write(append(f.pieces, f.out[begin:])...)
+	clear(f.pieces)
+	f.pieces = f.pieces[:0]
 	return err
 }
 

@@ -165,6 +165,6 @@ func (p *player) scanSome() {
 		to = p.key()
 	}
 	want := maps.Clone(p.model.records[shard])
-	maps.DeleteFunc(want, func(key, _ string) bool { return key < from || to != "" && key >= to })
+	maps.DeleteFunc(want, func(key, _ string) bool { return key < from || (to != "" && key >= to) })
 	p.want("scan", p.scan(shard, from, to), want)
 }

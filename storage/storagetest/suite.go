@@ -203,7 +203,7 @@ func (f *fixture) scanIn(d direction, shard uint32, from, to string) map[string]
 			f.Errorf("%s yielded keys out of order: %q after %q", d.name, key, last)
 			return false
 		}
-		if string(key) < from || to != "" && string(key) >= to {
+		if string(key) < from || (to != "" && string(key) >= to) {
 			f.Errorf("%s of [%q, %q) yielded the key %q, which is outside that range", d.name, from, to, key)
 		}
 		last = bytes.Clone(key)

@@ -33,7 +33,7 @@ type Bucket interface {
 	Delete(ctx context.Context, key string) error
 }
 
-// These constants are the parts of the keys in a bucket; see doc.go.
+// Suffixes and prefixes of the keys in a bucket; see doc.go.
 const (
 	ManifestSuffix = ".manifest"
 	doneSuffix     = ".done"

@@ -21,11 +21,11 @@ type dirWriter struct {
 	*writer
 
 	dir string // the backup's directory; it is renamed at the end
-	// This field holds the tables that earlier backups already contain.
+	// had holds the tables that earlier backups already contain.
 	had      map[table]storedFile
 	list     listWriter
 	listFile vfs.File
-	// These fields count the bytes stored so far, and the bytes reused from earlier backups.
+	// done counts the bytes stored so far, and kept the bytes reused from earlier backups.
 	done, kept int64
 }
 

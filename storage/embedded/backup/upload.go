@@ -26,7 +26,7 @@ type uploader struct {
 	*writer
 
 	name string
-	// This field holds the tables that the bucket already contains.
+	// had holds the tables that the bucket already contains.
 	had map[table]storedObject
 	// relied holds the names of the manifests from which the backup has taken tables.
 	relied  []string
@@ -90,7 +90,7 @@ func (u *uploader) findPrevious(ctx context.Context) error {
 			continue
 		}
 		l, err := getList(ctx, u.Bucket, name)
-		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || err != nil && c.archived[name] {
+		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || (err != nil && c.archived[name]) {
 			continue
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (u *uploader) checkOwner(ctx context.Context, c catalog) error {
 	}
 	for _, name := range slices.Backward(names) {
 		l, err := getList(ctx, u.Bucket, name)
-		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || err != nil && c.archived[name] {
+		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) || (err != nil && c.archived[name]) {
 			continue
 		}
 		if err == nil {

@@ -61,8 +61,8 @@ func (s *Space) Room() float64 {
 }
 
 // Check returns ErrFull if writing n more bytes would leave less free space than the reserve
-// divided by the argument "part".
-func (s *Space) Check(n int64, part uint64) error {
+// divided by divisor.
+func (s *Space) Check(n int64, divisor uint64) error {
 	if s.want < 0 {
 		return nil
 	}
@@ -79,14 +79,14 @@ func (s *Space) Check(n int64, part uint64) error {
 		}
 		s.unknown = err != nil
 	}
-	refused := !s.unknown && s.free < uint64(s.want)/part+uint64(n)
-	if part == 1 {
+	refused := !s.unknown && s.free < uint64(s.want)/divisor+uint64(n)
+	if divisor == 1 {
 		s.logTransition(refused)
 	}
 	if !refused {
 		return nil
 	}
-	return fmt.Errorf("%w: %d bytes free in %s, %d bytes reserved: free some disk space", ErrFull, s.free, s.dir, uint64(s.want)/part)
+	return fmt.Errorf("%w: %d bytes free in %s, %d bytes reserved: free some disk space", ErrFull, s.free, s.dir, uint64(s.want)/divisor)
 }
 
 // logTransition logs when writes start to be refused and when space is available again. The

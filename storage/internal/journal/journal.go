@@ -33,8 +33,8 @@ type Journal struct {
 
 	file   vfs.File
 	header Header
-	// The field "off" is the offset of the next frame, and the field "filled" is the offset up to
-	// which the file has been written or zero-filled.
+	// off is the offset of the next frame, and the field "filled" is the offset up to which the file
+	// has been written or zero-filled.
 	off, filled int64
 	// next is the sequence number of the next frame.
 	next uint64

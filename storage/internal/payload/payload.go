@@ -108,7 +108,7 @@ func DecodeRecord(b []byte) (key, value []byte, deleted bool, size int, ok bool)
 	deleted = vlen&1 != 0
 	vlen >>= 1
 	rest := uint64(len(b) - n - m)
-	if klen > rest || vlen > rest-klen || deleted && vlen != 0 {
+	if klen > rest || vlen > rest-klen || (deleted && vlen != 0) {
 		return nil, nil, false, 0, false
 	}
 	at := n + m

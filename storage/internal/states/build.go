@@ -98,7 +98,7 @@ func (b *Builder) flush() error {
 	return b.d.flush()
 }
 
-// The type building implements payload.Visitor for a Builder.
+// building implements payload.Visitor for a Builder.
 type building Builder
 
 func (b *building) Batch(shard uint32, _ uint64, _ int64, _ int) error {

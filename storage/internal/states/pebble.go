@@ -57,7 +57,7 @@ func appendStateKey(b []byte, shard uint32, key []byte) []byte {
 // row; if not, the result rest is the key of a record. The result ok is false for keys that are
 // neither rows nor records.
 func ParseKey(key []byte) (shard uint32, rest []byte, row, ok bool) {
-	if len(key) < 5 || key[0] != kindRow && key[0] != kindState {
+	if len(key) < 5 || (key[0] != kindRow && key[0] != kindState) {
 		return 0, nil, false, false
 	}
 	return binary.BigEndian.Uint32(key[1:]), key[5:], key[0] == kindRow, true

@@ -102,13 +102,13 @@ const (
 	maxItems   = 1024
 )
 
-// A run iterates over the records of a tail during a scan, fetching the records in parts.
+// A run iterates over the records of a tail during a scan, fetching the records in pages.
 type run struct {
 	tail  *Tail
-	keys  Range // the range from which part was fetched
-	part  []Item
-	items []Item // the unread rest of part
-	most  int    // the size of the next part; 0 if no records follow items
+	keys  Range // the range from which page was fetched
+	page  []Item
+	items []Item // the unread rest of page
+	most  int    // the size of the next page; 0 if no records follow items
 }
 
 // runs is a pool of finished runs, whose buffers are reused.
@@ -116,7 +116,7 @@ var runs = sync.Pool{New: func() any { return new(run) }}
 
 func newRun(t *Tail, keys Range) *run {
 	r, _ := runs.Get().(*run)
-	*r = run{tail: t, keys: keys, part: r.part, most: firstItems}
+	*r = run{tail: t, keys: keys, page: r.page, most: firstItems}
 	r.take()
 	return r
 }
@@ -124,15 +124,15 @@ func newRun(t *Tail, keys Range) *run {
 // end returns the run to the pool, after clearing the references that would keep the run's tail in
 // memory.
 func (r *run) end() {
-	clear(r.part)
-	*r = run{part: r.part[:0]}
+	clear(r.page)
+	*r = run{page: r.page[:0]}
 	runs.Put(r)
 }
 
 func (r *run) take() {
-	clear(r.part)
-	r.part = r.tail.first(r.part[:0], r.keys, r.most)
-	r.items = r.part
+	clear(r.page)
+	r.page = r.tail.first(r.page[:0], r.keys, r.most)
+	r.items = r.page
 	if len(r.items) < r.most {
 		r.most = 0
 	} else {

@@ -66,7 +66,7 @@ func (s Snapshot) Wait(ctx context.Context) error {
 // argument is the tail that will be written into Pebble next, or nil.
 func (d *DB) takeSnapshot(next *Frozen) {
 	r := d.snapshot.Load()
-	if r == nil || next != nil && next.Position.Seq <= r.position || !d.snapshot.CompareAndSwap(r, nil) {
+	if r == nil || (next != nil && next.Position.Seq <= r.position) || !d.snapshot.CompareAndSwap(r, nil) {
 		return
 	}
 	// Pebble panics if it cannot sync a directory.
