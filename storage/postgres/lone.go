@@ -234,9 +234,7 @@ func (k *lockKeeper) due(ctx context.Context) bool {
 }
 
 // suspect triggers an immediate proof, for example because another connection was lost.
-func (k *lockKeeper) suspect() {
-	wake.Signal(k.recheck)
-}
+func (k *lockKeeper) suspect() { wake.Signal(k.recheck) }
 
 func (k *lockKeeper) retake(ctx context.Context) bool {
 	var last string

@@ -179,7 +179,8 @@ func TestLockLostWithoutAWord(t *testing.T) {
 	server := testservice.Postgres(t)
 	url, path := pathTo(t, server, time.Hour)
 	lost := make(chan error, 1)
-	options := postgres.Hasty(postgres.Options{URL: url, Lone: true, OnLost: func(err error) { lost <- err }})
+	log, waited := delays()
+	options := postgres.Hasty(postgres.Options{URL: url, Lone: true, Logger: log, OnLost: func(err error) { lost <- err }})
 	options.Patience = time.Minute
 	s := open(t, options)
 	defer func() { _ = s.Close(context.WithoutCancel(t.Context())) }()
@@ -189,11 +190,9 @@ func TestLockLostWithoutAWord(t *testing.T) {
 		if err := <-lost; !errors.Is(err, postgres.ErrUnavailable) {
 			t.Errorf("lost: %v", err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), postgres.TakeoverDelay)
-		raised, err := s.Raise(ctx, []storage.Raise{{Shard: 1, From: epoch - 1, Epoch: epoch, Incarnation: self}})
-		cancel()
-		if err != nil || !raised[0].OK {
-			t.Fatalf("raise to %d, while nobody else has the lock: %+v, %v", epoch, raised, err)
-		}
+		raise(t, s, storage.Raise{Shard: 1, From: epoch - 1, Epoch: epoch})
+	}
+	if waited() {
+		t.Error("the owner waited for a previous owner, although no other node had the lock")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -128,7 +129,7 @@ func TestRecoverStore(t *testing.T) {
 	t.Parallel()
 	id := identity{[16]byte{1}, 1, 4}
 	h := newDirHardware(t, id, 1)
-	s, err := open(h.open(t), Options{})
+	s, err := open(h.open(t), Options{Patience: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os/exec"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/untar"
 	"github.com/quern-io/quern/storage"
@@ -65,7 +66,7 @@ func recordDir(t *testing.T, archive string) {
 
 func openAlone(t *testing.T, dir string) *Store {
 	t.Helper()
-	s, err := Open(Options{Dir: dir, Logger: logger()})
+	s, err := Open(Options{Dir: dir, Logger: logger(), Patience: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -29,28 +30,30 @@ func TestGreetings(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			near, far := net.Pipe()
-			s, err := open(newMemDisk(test.to, test.to.member), Options{})
-			if err != nil {
-				t.Fatal(err)
-			}
-			served := make(chan error, 1)
-			go func() { served <- s.Serve(far) }()
+			synctest.Test(t, func(t *testing.T) {
+				near, far := net.Pipe()
+				s, err := open(newMemDisk(test.to, test.to.member), Options{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				served := make(chan error, 1)
+				go func() { served <- s.Serve(far) }()
 
-			o := Options{Dial: func(context.Context, uint64) (net.Conn, error) { return near, nil }}.withDefaults()
-			id := identity{[16]byte{1}, 2, 8}
-			one := newTransport(id, newMemDisk(id), &o)
-			one.group = &group{}
-			if _, err := one.open(t.Context(), connKey{1, carriesUrgent}); !errors.Is(err, test.want) {
-				t.Errorf("who opens it: %v", err)
-			}
-			near.Close()
-			if err := <-served; test.want != nil && !errors.Is(err, test.want) {
-				t.Errorf("who serves it: %v", err)
-			}
-			if err := s.Close(t.Context()); err != nil {
-				t.Error(err)
-			}
+				o := Options{Dial: func(context.Context, uint64) (net.Conn, error) { return near, nil }}.withDefaults()
+				id := identity{[16]byte{1}, 2, 8}
+				one := newTransport(id, newMemDisk(id), &o)
+				one.group = &group{}
+				if _, err := one.open(t.Context(), connKey{1, carriesUrgent}); !errors.Is(err, test.want) {
+					t.Errorf("who opens it: %v", err)
+				}
+				near.Close()
+				if err := <-served; test.want != nil && !errors.Is(err, test.want) {
+					t.Errorf("who serves it: %v", err)
+				}
+				if err := s.Close(t.Context()); err != nil {
+					t.Error(err)
+				}
+			})
 		})
 	}
 }
