@@ -82,7 +82,7 @@ func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
 	}
 }
 
-func (s *statesCopy) send(ctx context.Context, p *memory.Part) error {
+func (s *statesCopy) send(ctx context.Context, p *memory.Chunk) error {
 	in := &quernv1.PeerServiceCopyRequest{
 		From: s.from[:], To: s.to.Incarnation[:], Shard: s.shard, Handoff: p.Move[:], Part: p.Number, More: p.More,
 		Records: make([]*quernv1.CopiedRecord, len(p.Records)),
@@ -103,7 +103,7 @@ func (c copies) receive(in *quernv1.PeerServiceCopyRequest) error {
 	if len(in.GetHandoff()) != len(cluster.HandoffID{}) {
 		return failure.New(failure.InvalidField, "invalid handoff ID in copy: %d bytes, want %d", len(in.GetHandoff()), len(cluster.HandoffID{}))
 	}
-	p := memory.Part{
+	p := memory.Chunk{
 		Move: [16]byte(in.GetHandoff()), Number: in.GetPart(), More: in.GetMore(), Last: in.Time != nil, Clock: in.GetTime(),
 		Records: make([]storage.Record, len(in.GetRecords())),
 	}

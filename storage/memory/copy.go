@@ -6,12 +6,12 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Copy produces a copy of a shard for the shard's next owner. It produces the copy part by part
+// Copy produces a copy of a shard for the shard's next owner. It produces the copy chunk by chunk
 // while commits continue; a record that changes after being copied is sent again. A Copy is not
 // safe for concurrent use.
 type Copy struct {
-	sh   *shard
-	part Part // the move and the number of the next part
+	sh    *shard
+	chunk Chunk // the move and the number of the next chunk
 
 	// sh.mu guards the fields below. The copy first walks the keys in order: last is the last
 	// key copied, walked is set when the walk is complete, and changed holds the keys that were
@@ -20,7 +20,7 @@ type Copy struct {
 	begun   bool
 	walked  bool
 	changed map[string]struct{}
-	// rest is the remainder of a value that did not fit in the last part.
+	// rest is the remainder of a value that did not fit in the last chunk.
 	rest storage.Record
 }
 
@@ -30,19 +30,19 @@ func (s *Store) Copy(shard uint32, move [16]byte) *Copy {
 	sh := &s.shards[shard]
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.copy = &Copy{sh: sh, part: Part{Move: move}, changed: make(map[string]struct{})}
+	sh.copy = &Copy{sh: sh, chunk: Chunk{Move: move}, changed: make(map[string]struct{})}
 	return sh.copy
 }
 
-// Next returns the next part, of about the given size in bytes, and the number of records known to
-// remain. The caller must not modify the part. By setting the argument "frozen", the caller
-// promises that there will be no more commits. In that case, the part that completes the copy is
-// marked as the last part.
-func (c *Copy) Next(size int, frozen bool) (p Part, remaining int) {
+// Next returns the next chunk, of about the given size in bytes, and the number of records known to
+// remain. The caller must not modify the chunk. By setting the argument "frozen", the caller
+// promises that there will be no more commits. In that case, the chunk that completes the copy is
+// marked as the last chunk.
+func (c *Copy) Next(size int, frozen bool) (p Chunk, remaining int) {
 	c.sh.mu.Lock()
 	defer c.sh.mu.Unlock()
-	p = Part{Move: c.part.Move, Number: c.part.Number, Clock: c.sh.time}
-	c.part.Number++
+	p = Chunk{Move: c.chunk.Move, Number: c.chunk.Number, Clock: c.sh.time}
+	c.chunk.Number++
 	switch {
 	case len(c.rest.Value) > 0:
 		c.add(&p, c.rest, size)
@@ -70,7 +70,7 @@ func (c *Copy) Walked() bool {
 
 // add adds a record, or as much of the record as fits, to p, and returns how many more bytes fit
 // in p.
-func (c *Copy) add(p *Part, r storage.Record, size int) int {
+func (c *Copy) add(p *Chunk, r storage.Record, size int) int {
 	c.rest = storage.Record{}
 	if len(r.Value) > size {
 		c.rest = storage.Record{Key: r.Key, Value: r.Value[size:]}
@@ -81,7 +81,7 @@ func (c *Copy) add(p *Part, r storage.Record, size int) int {
 }
 
 // walk continues through the keys in order.
-func (c *Copy) walk(p *Part, size int) {
+func (c *Copy) walk(p *Chunk, size int) {
 	c.sh.sort()
 	from := btreemap.Min[string]()
 	if c.begun {
@@ -98,7 +98,7 @@ func (c *Copy) walk(p *Part, size int) {
 }
 
 // again copies the records that have changed since Copy.walk copied them.
-func (c *Copy) again(p *Part, size int) {
+func (c *Copy) again(p *Chunk, size int) {
 	for key := range c.changed {
 		if size <= 0 {
 			return

@@ -27,7 +27,7 @@ func states(t *testing.T, s *memory.Store, shard uint32) map[string]string {
 }
 
 // TestCopy checks that a copy made during commits equals the shard's final state, including values
-// that are larger than a part.
+// that are larger than a chunk.
 func TestCopy(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, tier.Size(50, 500)) {
@@ -84,17 +84,17 @@ func raise(t *testing.T, s *memory.Store, epoch uint64) {
 	}
 }
 
-// TestPartsOfCopies checks that a copy is installed only if all of its parts arrived in order and
+// TestPartsOfCopies checks that a copy is installed only if all of its chunks arrived in order and
 // in time.
 func TestPartsOfCopies(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := memory.New(2)
-		part := func(move byte, number uint32, last bool, want error) {
+		chunk := func(move byte, number uint32, last bool, want error) {
 			t.Helper()
-			p := memory.Part{Move: [16]byte{move}, Number: number, Last: last, Records: []storage.Record{{Key: []byte{byte(number)}}}}
+			p := memory.Chunk{Move: [16]byte{move}, Number: number, Last: last, Records: []storage.Record{{Key: []byte{byte(number)}}}}
 			if err := s.Receive(1, p); !errors.Is(err, want) {
-				t.Errorf("part %d of %d: %v, want %v", number, move, err, want)
+				t.Errorf("chunk %d of %d: %v, want %v", number, move, err, want)
 			}
 		}
 		installs := func(move byte, want bool) {
@@ -103,27 +103,27 @@ func TestPartsOfCopies(t *testing.T) {
 				t.Errorf("%d was installed: %t", move, ok)
 			}
 		}
-		part(1, 1, true, memory.ErrPart)
-		part(1, 0, false, nil)
+		chunk(1, 1, true, memory.ErrChunk)
+		chunk(1, 0, false, nil)
 		installs(1, false)
-		part(1, 2, true, memory.ErrPart)
-		part(2, 1, true, memory.ErrPart)
-		part(1, 1, true, nil)
-		part(1, 2, true, memory.ErrPart)
-		part(2, 0, false, nil) // starts the next move
+		chunk(1, 2, true, memory.ErrChunk)
+		chunk(2, 1, true, memory.ErrChunk)
+		chunk(1, 1, true, nil)
+		chunk(1, 2, true, memory.ErrChunk)
+		chunk(2, 0, false, nil) // starts the next move
 		installs(1, false)
-		part(2, 1, true, nil)
+		chunk(2, 1, true, nil)
 		installs(2, true)
 		installs(2, false)
 		if n := len(states(t, s, 1)); n != 2 {
 			t.Errorf("%d records", n)
 		}
-		part(3, 0, true, nil)
+		chunk(3, 0, true, nil)
 		time.Sleep(2 * time.Minute)
 		installs(3, false)
-		part(4, 0, true, nil) // install the last copy, so that no timer outlives the test
+		chunk(4, 0, true, nil) // install the last copy, so that no timer outlives the test
 		installs(4, true)
-		if err := s.Receive(2, memory.Part{}); !errors.Is(err, memory.ErrShard) {
+		if err := s.Receive(2, memory.Chunk{}); !errors.Is(err, memory.ErrShard) {
 			t.Error(err)
 		}
 	})

@@ -11,7 +11,7 @@
 // stale state with [Store.Empty].
 //
 // When an owner hands a shard over, the next owner gets a copy. The old owner produces the copy in
-// parts with [Store.Copy] while commits continue, and the new owner collects the parts with
-// [Store.Receive]. The parts have no effect until [Store.Install] is called with the id of the
+// chunks with [Store.Copy] while commits continue, and the new owner collects the chunks with
+// [Store.Receive]. The chunks have no effect until [Store.Install] is called with the id of the
 // same move.
 package memory

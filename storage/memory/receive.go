@@ -8,23 +8,23 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// ErrPart means that a part of a copy arrived out of sequence.
-var ErrPart = errors.New("memory: part of a shard copy is out of sequence")
+// ErrChunk means that a chunk of a copy arrived out of sequence.
+var ErrChunk = errors.New("memory: part of a shard copy is out of sequence")
 
-// copyTimeout is how long a received copy is kept if neither the next part arrives nor Install is
+// copyTimeout is how long a received copy is kept if neither the next chunk arrives nor Install is
 // called.
 const copyTimeout = time.Minute
 
-// Part is one part of a shard's copy; see [Copy].
-type Part struct {
-	// Move identifies the move that the copy is for. Number counts the parts, starting at 0.
+// Chunk is one chunk of a shard's copy; see [Copy].
+type Chunk struct {
+	// Move identifies the move that the copy is for. Number counts the chunks, starting at 0.
 	Move   [16]byte
 	Number uint32
 	// Records become the property of the receiving store.
 	Records []storage.Record
-	// More means that the last value continues in the next part.
+	// More means that the last value continues in the next chunk.
 	More bool
-	// Last means that this part completes the copy. Clock is the shard's clock, in Unix
+	// Last means that this chunk completes the copy. Clock is the shard's clock, in Unix
 	// milliseconds.
 	Last  bool
 	Clock int64
@@ -39,18 +39,18 @@ type incoming struct {
 
 type received struct {
 	move    [16]byte
-	parts   uint32
+	chunks  uint32
 	records map[string]*[]byte
-	more    *[]byte // the value that continues in the next part
+	more    *[]byte // the value that continues in the next chunk
 	whole   bool
 	clock   int64
 	expires *time.Timer
 }
 
-// Receive accepts one part of another node's copy of a shard. A first part replaces any earlier
-// copy. A copy that is not installed is dropped after a timeout. Receive returns ErrPart,
+// Receive accepts one chunk of another node's copy of a shard. A first chunk replaces any earlier
+// copy. A copy that is not installed is dropped after a timeout. Receive returns ErrChunk,
 // ErrClosed or ErrShard.
-func (s *Store) Receive(shard uint32, p Part) error {
+func (s *Store) Receive(shard uint32, p Chunk) error {
 	if s.closed.Load() {
 		return ErrClosed
 	}
@@ -67,16 +67,16 @@ func (s *Store) Receive(shard uint32, p Part) error {
 		in.copy = c
 	}
 	c := in.copy
-	if c == nil || c.move != p.Move || c.parts != p.Number || c.whole {
-		return ErrPart
+	if c == nil || c.move != p.Move || c.chunks != p.Number || c.whole {
+		return ErrChunk
 	}
 	c.expires.Reset(copyTimeout)
-	c.parts, c.whole, c.clock = c.parts+1, p.Last, p.Clock
+	c.chunks, c.whole, c.clock = c.chunks+1, p.Last, p.Clock
 	c.add(&p)
 	return nil
 }
 
-func (c *received) add(p *Part) {
+func (c *received) add(p *Chunk) {
 	for i := range p.Records {
 		r := &p.Records[i]
 		switch {
