@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -30,6 +31,7 @@ const rehomed = 500 * time.Millisecond
 func TestSeveralServers(t *testing.T) {
 	b := newBank(t, setting{postgres: true, rate: 600}, presentBank)
 	pg2, pg3 := testservice.Postgres(t), testservice.Postgres(t)
+	syscall.Sync() // otherwise the first timed commits would flush the new servers' files
 	for _, e := range []event{
 		{"from one server to three", rehomed, func(*testCluster, *observed) {
 			b.storeCommand("add", "pg2", pg2.URL())

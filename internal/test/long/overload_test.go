@@ -40,6 +40,10 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 		return adds, float64(metric(t, l.node.HTTP, allocations)-before) / calls
 	}
 	_, best := work(saturating, 10*time.Second, nil)
+	// The heap takes several collections to reach its size, so the warm-up is measured in adds.
+	for adds := 0.0; adds < 8*overloading && l.failed.Load() == 0; {
+		adds += l.run(t.Context(), overloading, 15*time.Second, nil)
+	}
 	before := l.overloaded.Load()
 	var sizes []int
 	adds, each := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
