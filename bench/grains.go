@@ -66,7 +66,7 @@ func checkGrain(w *worker, f *flight) {
 // lacksKind adds advice to the error of a target that does not serve the workload's kind.
 func lacksKind(err error) error {
 	f, ok := errors.AsType[*failure.Error](err)
-	if !ok || f.Reason != failure.UnknownKind && f.Reason != failure.UnknownMethod {
+	if !ok || (f.Reason != failure.UnknownKind && f.Reason != failure.UnknownMethod) {
 		return err
 	}
 	return failure.Wrap(err, f.Reason, "the target lacks the kind %s, which the grain workload needs and `quern serve` does not include: "+

@@ -43,6 +43,6 @@ func (g *generator) remove(ctx context.Context) error {
 // not count, because the difference could also come from another client.
 func (l *ledger) owns(k int, value int64) bool {
 	before, acked, _ := l.key(k)
-	isNew := before == 0 || l.filled != nil && l.filled[k]
+	isNew := before == 0 || (l.filled != nil && l.filled[k])
 	return isNew && value == before+acked
 }

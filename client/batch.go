@@ -74,7 +74,7 @@ func (st *stream) encodePending() {
 func (st *stream) encodePiece(p piece) {
 	e, r := st.engine, p.of
 	// A blocking call needs its own id, so that it can be canceled.
-	single := !st.hello.GetWideBatches() || !p.inWindow() || len(r.info) > 0 && !r.unsampled
+	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(r.info) > 0 && !r.unsampled)
 	if !single && e.draft.unsampled != r.unsampled {
 		if e.draft.batch != nil {
 			st.seal()
@@ -85,7 +85,7 @@ func (st *stream) encodePiece(p piece) {
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
 		s := e.sessions[e.shard(c)]
-		if c.state != commandPending || c.numbered && !s.number(c) {
+		if c.state != commandPending || (c.numbered && !s.number(c)) {
 			if p.inWindow() {
 				st.outstanding--
 			}

@@ -40,7 +40,7 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 			}
 		}
 		e.resumeWaiting(s)
-	case err.Retryable() || err.Outcome() == failure.Unknown && err.Reason != failure.Internal:
+	case err.Retryable() || (err.Outcome() == failure.Unknown && err.Reason != failure.Internal):
 		// If the shard did open a session, that session will expire unused.
 		s.state = sessionPaused
 		s.failures++

@@ -20,7 +20,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		return
 	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && c.repeatable():
 		c.maybeApplied = true
-	case !err.Retryable() || c.method == handles.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew):
+	case !err.Retryable() || (c.method == handles.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
 		// These refusals of a poll are not retried here, so that a new watcher or follower fails quickly.
 		// If it has already had a reply, package handles retries the poll.
 		e.answer(c, c.verdict(err))

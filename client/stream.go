@@ -405,7 +405,7 @@ func (st *stream) Session(shard uint32, id []byte, closed bool, err *failure.Err
 	if shard >= st.engine.shards {
 		return fmt.Errorf("unknown shard %d", shard)
 	}
-	st.stopping = st.stopping || err != nil && err.Reason == failure.Stopping
+	st.stopping = st.stopping || (err != nil && err.Reason == failure.Stopping)
 	st.engine.onSession(shard, string(id), closed, err)
 	return nil
 }

@@ -96,7 +96,7 @@ func (w *waiting) run(ctx context.Context) (*Lease, error) {
 	for {
 		started := time.Now()
 		g, err := w.lock.grant(ctx, w.o, w.o.remainingWait(ctx, w.began))
-		w.maybeHeld = w.maybeHeld && err != nil || g.Held || failure.OutcomeOf(err) == failure.Unknown
+		w.maybeHeld = (w.maybeHeld && err != nil) || g.Held || failure.OutcomeOf(err) == failure.Unknown
 		switch {
 		case g.Held && time.Since(started) <= w.o.TTL/2:
 			return newLease(ctx, w.lock, g, started), nil

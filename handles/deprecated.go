@@ -100,7 +100,7 @@ type Director interface{ Direct() Direct }
 // Deprecated: the engine sends a separate operation for each key.
 func Doubt(failures []*quernv1.AddManyFailure, kept func(failure.Reason) bool) {
 	for _, f := range failures {
-		if reason, known := failure.ParseReason(f.GetReason()); f.GetUnknown() || known && kept(reason) {
+		if reason, known := failure.ParseReason(f.GetReason()); f.GetUnknown() || (known && kept(reason)) {
 			continue
 		}
 		f.Message = fmt.Sprintf("the operation may have been applied; the last attempt failed: %s: %s", f.GetReason(), f.GetMessage())

@@ -345,7 +345,7 @@ func (c *Client) Acquire(ctx context.Context, s cluster.Session, locks []cluster
 			return cluster.Delayed, 0
 		case c.alive(what, s) != nil:
 			return cluster.Refused, 0
-		case found && e.index == l.Index || e.holder != "" && e.holder != s:
+		case (found && e.index == l.Index) || (e.holder != "" && e.holder != s):
 			return c.lock(k, s, l.Value, now)
 		default:
 			return cluster.Moved, 0

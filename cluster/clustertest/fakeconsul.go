@@ -272,7 +272,7 @@ func (fc *FakeConsul) tableIndex(name string) uint64 {
 func (fc *FakeConsul) table(name string, selected func(shard uint32) bool) cluster.Table {
 	var table cluster.Table
 	for k, e := range fc.state.entries {
-		if k.cluster != name || k.kind == aLock && !selected(k.shard) {
+		if k.cluster != name || (k.kind == aLock && !selected(k.shard)) {
 			continue
 		}
 		table.Index = max(table.Index, e.index)

@@ -63,7 +63,7 @@ func (f *fixture) watchPassing(a cluster.Authority, name string, stop <-chan str
 		for index := uint64(0); ; {
 			members, err := a.Members(ctx, cluster.Watch{Index: index, Wait: shortCheck / 20})
 			index = members.Index
-			gap = gap || err == nil && !slices.Contains(passing(members), name)
+			gap = gap || (err == nil && !slices.Contains(passing(members), name))
 			select {
 			case <-stop:
 				gaps <- gap

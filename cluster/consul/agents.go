@@ -29,7 +29,7 @@ func (a *Authority) agentsOf(ctx context.Context, id string) []string {
 	for _, entry := range entries {
 		lives, checked := false, false
 		for _, check := range entry.Checks {
-			lives = lives || check.CheckID == agentCheck && check.Status == api.HealthPassing
+			lives = lives || (check.CheckID == agentCheck && check.Status == api.HealthPassing)
 			checked = checked || check.CheckID == checkID(id)
 		}
 		if lives && checked {

@@ -181,7 +181,7 @@ func Secured(address string) bool {
 		return false
 	}
 	host, _, err := net.SplitHostPort(conf.Address)
-	return conf.Scheme == "https" || strings.HasPrefix(conf.Address, "/") || err == nil && machine.LocalHost(host)
+	return conf.Scheme == "https" || strings.HasPrefix(conf.Address, "/") || (err == nil && machine.LocalHost(host))
 }
 
 // takeUser moves the user name and password from the address to conf.HttpAuth, because error
@@ -229,7 +229,7 @@ func (a *Authority) watch(ctx context.Context, w cluster.Watch, read func(*api.Q
 	defer cancel()
 	began := time.Now()
 	meta, err := read(q.WithContext(ctx))
-	if err == nil && q.WaitIndex > 0 && (!meta.KnownLeader || meta.LastIndex <= q.WaitIndex && time.Since(began) < q.WaitTime) {
+	if err == nil && q.WaitIndex > 0 && (!meta.KnownLeader || (meta.LastIndex <= q.WaitIndex && time.Since(began) < q.WaitTime)) {
 		meta, err = read(query(ctx))
 	}
 	if err == nil {

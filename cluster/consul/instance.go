@@ -49,7 +49,7 @@ func (a *Authority) service() string { return "quern-" + a.cluster }
 // remains unique after the replacement, because it contains the incarnation.
 func (a *Authority) instance(m cluster.Member) string {
 	name := strings.Map(func(r rune) rune {
-		if r < 0x80 && (r == '-' || r == '.' || r == '_' || '0' <= r && r <= '9' || 'a' <= r|0x20 && r|0x20 <= 'z') {
+		if r < 0x80 && (r == '-' || r == '.' || r == '_' || ('0' <= r && r <= '9') || ('a' <= r|0x20 && r|0x20 <= 'z')) {
 			return r
 		}
 		return '_'

@@ -238,8 +238,8 @@ func (ctl *Controller) stop() {
 // noteCall counts a call to the authority and records whether the call got a response.
 func (ctl *Controller) noteCall(call string, err error) {
 	ctl.stats.call(call, err)
-	if err == nil || !errors.Is(err, cluster.ErrUnreachable) && !errors.Is(err, context.Canceled) &&
-		!errors.Is(err, context.DeadlineExceeded) {
+	if err == nil || (!errors.Is(err, cluster.ErrUnreachable) && !errors.Is(err, context.Canceled) &&
+		!errors.Is(err, context.DeadlineExceeded)) {
 		ctl.lastAnswer.Store(int64(ctl.cfg.Clock()))
 		ctl.lastFailure.Store(nil)
 	} else if !errors.Is(err, context.Canceled) {

@@ -55,7 +55,7 @@ type copying struct {
 // first.
 func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluster.Member) bool {
 	m, ctl := &c.moves, c.ctl
-	if ctl.cfg.Copies == nil || to.Incarnation == (cluster.Incarnation{}) || m.leaving != nil && m.failures >= maxOfferFailures {
+	if ctl.cfg.Copies == nil || to.Incarnation == (cluster.Incarnation{}) || (m.leaving != nil && m.failures >= maxOfferFailures) {
 		c.endCopy(shard)
 		return true
 	}
@@ -63,7 +63,7 @@ func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluste
 		return k.ready
 	}
 	c.endCopy(shard)
-	if m.copying >= maxCopies || m.failing[to.Incarnation] && m.copiesTo(to.Incarnation) {
+	if m.copying >= maxCopies || (m.failing[to.Incarnation] && m.copiesTo(to.Incarnation)) {
 		return false
 	}
 	m.copying++
@@ -175,7 +175,7 @@ func (c *core) inherit(d lease.Serve) {
 			return
 		}
 	}
-	if c.outlived(d.Shard, written) || !d.Inherit.Keep && !d.Inherit.Loads(written) {
+	if c.outlived(d.Shard, written) || (!d.Inherit.Keep && !d.Inherit.Loads(written)) {
 		ctl.cfg.Store.Empty(d.Shard)
 	}
 }

@@ -107,7 +107,7 @@ func (c *core) recordFeatures(ctx context.Context) {
 	wanted := f.wanted
 	f.wanted, f.retryAt = "", later(f.retryAt, c.now())
 	able := read != nil && c.table.Leader != "" && c.recordErr == nil && !f.writing && f.retryAt == 0
-	if !able || wanted == "" && c.record.Features == read.Features {
+	if !able || (wanted == "" && c.record.Features == read.Features) {
 		return
 	}
 	next, leader, added := *read, c.table.Leader, wanted.Without(c.record.Features)

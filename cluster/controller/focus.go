@@ -48,7 +48,7 @@ func (c *core) setFocus() {
 		f.urgent = len(awaited) > 0 || c.placement.leader || c.status.requested == cluster.Draining
 	}
 	was := c.ctl.focus.Swap(f)
-	if f.wait < was.wait || f.urgent && !was.urgent || f.partial && !was.partial || !f.within(was.shards) {
+	if f.wait < was.wait || (f.urgent && !was.urgent) || (f.partial && !was.partial) || !f.within(was.shards) {
 		c.rereadTable()
 	}
 	if c.tableApplied {

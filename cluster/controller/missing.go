@@ -124,7 +124,7 @@ func (c *core) probeMissing(ctx context.Context) {
 	}
 	c.eachMissing(func(name string, shard uint32) {
 		m, met := a.lastSeen[name]
-		if !met || now >= c.missingUntil() && !a.serves(name) {
+		if !met || (now >= c.missingUntil() && !a.serves(name)) {
 			return
 		}
 		q := a.probes[name]

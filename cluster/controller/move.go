@@ -127,7 +127,7 @@ func (c *core) moveShards(ctx context.Context) {
 	if now >= m.due() {
 		m.retryAt, m.againAt, m.pending = later(m.retryAt, now), later(m.againAt, now), true
 	}
-	if !m.pending || m.retryAt != 0 || m.leaving == nil && (c.session == "" || len(m.inProgress) > 0) {
+	if !m.pending || m.retryAt != 0 || (m.leaving == nil && (c.session == "" || len(m.inProgress) > 0)) {
 		return
 	}
 	m.pending = false

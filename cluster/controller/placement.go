@@ -150,7 +150,7 @@ func (c *core) applyPlacement() {
 		// over again. Any other node would have to wait for the lock-delay, and would have no copy
 		// of the shard's states.
 		_, offered := c.moves.offered[s]
-		want := offered && c.recordErr == nil || c.placement.known.Node(s) == c.ctl.cfg.Member.Name && (takes || c.serving[shard] != 0)
+		want := (offered && c.recordErr == nil) || (c.placement.known.Node(s) == c.ctl.cfg.Member.Name && (takes || c.serving[shard] != 0))
 		if want != c.want[shard] {
 			c.want[shard] = want
 			c.do(c.m.Want(c.now(), s, want))

@@ -66,7 +66,7 @@ func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Memb
 	for i := range members.List {
 		m := &members.List[i]
 		switch known := r.known[m.Incarnation]; {
-		case !m.Passing || m.Incarnation == self.Incarnation || known != nil && known.ended:
+		case !m.Passing || m.Incarnation == self.Incarnation || (known != nil && known.ended):
 		case m.Name == self.Name, m.Addr == self.Addr && other == nil:
 			other = m
 		}

@@ -46,7 +46,7 @@ type nodeStatus struct {
 // cordoned or still joining.
 func (m *nodeStatus) state() cluster.State {
 	switch {
-	case m.requested != cluster.Ready || !m.skewed && !m.incompatible && !m.filling:
+	case m.requested != cluster.Ready || (!m.skewed && !m.incompatible && !m.filling):
 		return m.requested
 	case m.announced == cluster.Joining:
 		return cluster.Joining

@@ -139,7 +139,7 @@ func (m *Machine) due(s *state) time.Duration {
 	case s.pending != 0:
 		return due
 	case h != nil && h.serving && h.lockBehind && h.index != 0:
-	case h != nil && s.wanted && (h.serving || h.lapsed || !h.confirmed && m.now >= h.noWaitUntil):
+	case h != nil && s.wanted && (h.serving || h.lapsed || (!h.confirmed && m.now >= h.noWaitUntil)):
 		return due
 	case h != nil && h.serving:
 		return due

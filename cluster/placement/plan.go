@@ -125,7 +125,7 @@ func (p *plan) measure() {
 // room reports whether an active member may get another shard.
 func (p *plan) room(member int32) bool {
 	load := p.load[member]
-	return load < p.low || load == p.low && p.above < p.extra
+	return load < p.low || (load == p.low && p.above < p.extra)
 }
 
 func (p *plan) withRoom() []int32 {
@@ -144,7 +144,7 @@ func (p *plan) mustShed(member int32) bool {
 		return false
 	}
 	load := p.load[member]
-	return load > p.low+1 || load == p.low+1 && p.above > p.extra
+	return load > p.low+1 || (load == p.low+1 && p.above > p.extra)
 }
 
 // shed takes the excess shards from overloaded members. It starts with the shards that gain the

@@ -125,7 +125,7 @@ func Decode(b []byte, shards uint32) (*Record, error) {
 func read(m *clusterv1.PlacementRecord) (*Record, error) {
 	nodes := m.GetNodes()
 	for i, name := range nodes {
-		if name == "" || i > 0 && name <= nodes[i-1] {
+		if name == "" || (i > 0 && name <= nodes[i-1]) {
 			return nil, fmt.Errorf("%w: node %q is out of order", ErrDamaged, name)
 		}
 	}

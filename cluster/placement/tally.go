@@ -126,7 +126,7 @@ func (t *tally) search(only int) *search {
 	visited := make([]bool, len(t.spare))
 	for {
 		server := t.nearest(s, visited)
-		if server == anyServer || s.found() && s.members[s.end].cost <= s.servers[server].cost {
+		if server == anyServer || (s.found() && s.members[s.end].cost <= s.servers[server].cost) {
 			return s
 		}
 		visited[server] = true

@@ -159,7 +159,7 @@ func (f *file) poll() (*Policy, error) {
 	}
 	settled := string(text) == f.last
 	f.last = string(text)
-	if !settled || f.last == f.taken && !f.missing {
+	if !settled || (f.last == f.taken && !f.missing) {
 		return nil, nil
 	}
 	f.taken, f.missing = f.last, false

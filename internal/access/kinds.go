@@ -25,7 +25,7 @@ func (c *Control) Visible(who *Caller, apis []kind.API) (visible []kind.API) {
 			continue
 		}
 		writes := len(id.user.writes.within(api.Name)) > 0
-		api.Methods = slices.DeleteFunc(slices.Clone(api.Methods), func(m kind.Signature) bool { return m.Internal || m.Write && !writes })
+		api.Methods = slices.DeleteFunc(slices.Clone(api.Methods), func(m kind.Signature) bool { return m.Internal || (m.Write && !writes) })
 		visible = append(visible, api)
 	}
 	return visible

@@ -96,7 +96,7 @@ func compile(all patterns) patterns {
 	})
 	out := all[:0]
 	for _, p := range all {
-		if n := len(out); n > 0 && (out[n-1] == p || out[n-1].prefix && strings.HasPrefix(p.text, out[n-1].text)) {
+		if n := len(out); n > 0 && (out[n-1] == p || (out[n-1].prefix && strings.HasPrefix(p.text, out[n-1].text))) {
 			continue
 		}
 		out = append(out, p)
@@ -127,8 +127,8 @@ func (p patterns) within(kind string) patterns {
 func (p patterns) cover(kind, key string, all bool) bool {
 	if len(p) <= 4 { // for so few patterns, a binary search would be slower
 		for i := range p {
-			if one := &p[i]; one.prefix && beginsLine(one.text, kind, key) ||
-				!one.prefix && !all && len(one.text) == len(kind)+1+len(key) && beginsLine(one.text, kind, key) {
+			if one := &p[i]; (one.prefix && beginsLine(one.text, kind, key)) ||
+				(!one.prefix && !all && len(one.text) == len(kind)+1+len(key) && beginsLine(one.text, kind, key)) {
 				return true
 			}
 		}

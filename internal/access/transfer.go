@@ -118,7 +118,7 @@ func (c *Control) Restricts(request proto.Message) bool {
 		return false
 	}
 	return slices.Contains(c.restricted.kinds, q.GetKind()) ||
-		c.restricted.messages && slices.ContainsFunc(q.GetKeys(), func(r *quernv1.KeyRecord) bool { return len(r.GetMessages()) > 0 })
+		(c.restricted.messages && slices.ContainsFunc(q.GetKeys(), func(r *quernv1.KeyRecord) bool { return len(r.GetMessages()) > 0 }))
 }
 
 // namesUsers reports whether an imported key has a stored result that belongs to a user.

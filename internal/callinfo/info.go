@@ -60,7 +60,7 @@ func (i *Info) IsAnonymous() bool { return i != nil && i.Key != "" && i.Kind == 
 // handler has observed the caller. Programs that know nothing of callers can therefore repeat an
 // idempotency key under another user, as they could in earlier releases.
 func (i *Info) Owner() string {
-	if i == nil || !i.Personal && !i.Observed() {
+	if i == nil || (!i.Personal && !i.Observed()) {
 		return ""
 	}
 	return i.User
@@ -71,7 +71,7 @@ func (i *Info) Owner() string {
 // user that is not [Anonymous]: it is the node's own program, a client that can export any result
 // anyway, or the client of an earlier release, which forwards no users.
 func (i *Info) MayRepeat(user string) bool {
-	return i == nil || user == "" || i.User == user || i.Kind != "" || i.User == "" && i.Key == ""
+	return i == nil || user == "" || i.User == user || i.Kind != "" || (i.User == "" && i.Key == "")
 }
 
 // Grain returns the fields Kind and Key if a grain makes the call, and empty strings otherwise.
@@ -201,7 +201,7 @@ func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
 
 // Claims returns the part of i that a client may choose, or nil if that part is empty.
 func (i *Info) Claims() *Info {
-	if i == nil || i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged {
+	if i == nil || (i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged) {
 		return i
 	}
 	return i.without("")
@@ -210,7 +210,7 @@ func (i *Info) Claims() *Info {
 // Inherited returns the part of i that travels on with the messages and tasks of a turn, or nil if
 // that part is empty.
 func (i *Info) Inherited() *Info {
-	if i == nil || i.Kind == "" && i.Key == "" {
+	if i == nil || (i.Kind == "" && i.Key == "") {
 		return i
 	}
 	return i.without(i.User)
@@ -255,7 +255,7 @@ func (i *Info) Observable() *Info {
 // Tracked is like Observable for a call from another node. Such a call may come from a slow handler
 // that has replaced the user, so it matters whether Observe was called even if Owner does not change.
 func (i *Info) Tracked() *Info {
-	if i == nil || i.User == "" && i.Meta == "" || i.observed != nil {
+	if i == nil || (i.User == "" && i.Meta == "") || i.observed != nil {
 		return i
 	}
 	both := &struct {

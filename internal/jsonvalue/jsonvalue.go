@@ -76,7 +76,7 @@ func mapNumbers(text []byte, replace func(string) string) []byte {
 			n = 2
 		case c == '"':
 			quoted = !quoted
-		case !quoted && (c == '-' || '0' <= c && c <= '9'):
+		case !quoted && (c == '-' || ('0' <= c && c <= '9')):
 			rest := bytes.TrimLeft(text, "0123456789+-.eE")
 			out = append(out, replace(string(text[:len(text)-len(rest)]))...)
 			text = rest

@@ -26,12 +26,12 @@ func CanonicalState(record []byte) []byte {
 
 // SameState reports whether two records of a user-defined grain hold the same state.
 func SameState(a, b []byte) bool {
-	return bytes.Equal(a, b) || len(a) > 0 && bytes.Equal(CanonicalState(a), CanonicalState(b))
+	return bytes.Equal(a, b) || (len(a) > 0 && bytes.Equal(CanonicalState(a), CanonicalState(b)))
 }
 
 // SameEntry is like SameState for the records of two entries.
 func SameEntry(a, b []byte) bool {
-	return bytes.Equal(a, b) || len(a) > 0 && bytes.Equal(canonicalEntry(a), canonicalEntry(b))
+	return bytes.Equal(a, b) || (len(a) > 0 && bytes.Equal(canonicalEntry(a), canonicalEntry(b)))
 }
 
 func canonicalEntry(record []byte) []byte {

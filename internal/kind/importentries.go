@@ -70,7 +70,7 @@ func convertEntry(k Keeper, of Collection, e *quernv1.KeyEntry) (ImportedEntry, 
 	if err := k.CheckEntryKey(of.Name, key); err != nil {
 		return ImportedEntry{}, err
 	}
-	if e.GetAtMs() < 0 || e.GetAtMs() > MaxDue || e.GetAtMs() != 0 && of.KeyType != "" {
+	if e.GetAtMs() < 0 || e.GetAtMs() > MaxDue || (e.GetAtMs() != 0 && of.KeyType != "") {
 		return ImportedEntry{}, fmt.Errorf("the time %d is invalid for an entry of %s", e.GetAtMs(), of.describe())
 	}
 	imported := Entry{Version: e.GetVersion(), Type: e.GetType(), Time: e.GetAtMs(), Value: e.GetValue()}
@@ -123,7 +123,7 @@ func (t *Tally) Declare(c *quernv1.KeyCollection) (*Tallied, error) {
 		return nil, fmt.Errorf("%.100q has both a key type and a last sequence number", of.Name)
 	case c.GetLast() > math.MaxInt64:
 		return nil, fmt.Errorf("the last sequence number of %.100q is too high: %d, limit %d", of.Name, c.GetLast(), int64(math.MaxInt64))
-	case c.GetNeeded() > c.GetLast()+1 || c.GetTrimmed() > c.GetLast() || of.KeyType != "" && c.GetNeeded() != 0:
+	case c.GetNeeded() > c.GetLast()+1 || c.GetTrimmed() > c.GetLast() || (of.KeyType != "" && c.GetNeeded() != 0):
 		return nil, fmt.Errorf("the members needed (%d) and trimmed (%d) of %.100q do not fit a feed whose last sequence number is %d", c.GetNeeded(), c.GetTrimmed(), of.Name, c.GetLast())
 	case at < 0 && len(t.Collections) == maxTallied:
 		return nil, fmt.Errorf("too many collections: limit %d", maxTallied)

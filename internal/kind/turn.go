@@ -116,7 +116,7 @@ func (t *Turn) Detached() Turn {
 // FromGrain reports whether a grain has sent the turn's message or made its call.
 func (t *Turn) FromGrain() bool {
 	t.Info.Observe()
-	return t.Message && t.From.Kind != "" || t.Info.FromGrain()
+	return (t.Message && t.From.Kind != "") || t.Info.FromGrain()
 }
 
 // KindName returns the current name of the kind that has the given stored name.

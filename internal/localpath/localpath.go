@@ -31,7 +31,7 @@ func Check(path string) error {
 // already stored under that literal name is still found.
 func Resolve(path string) (string, error) {
 	first, _, more := strings.Cut(path, "/")
-	tilde := first == "~" || more && strings.HasPrefix(first, "~")
+	tilde := first == "~" || (more && strings.HasPrefix(first, "~"))
 	wrong := Check(path)
 	if !tilde && wrong == nil {
 		return path, nil

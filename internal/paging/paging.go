@@ -62,7 +62,7 @@ func fetch[P any](ctx context.Context, read func(context.Context, string) (P, st
 			return &result[P]{page, next, nil}
 		}
 		e, ok := errors.AsType[*failure.Error](err)
-		if !ok || !e.Retryable() && e.Outcome() != failure.Unknown || time.Since(began) > retryTimeout {
+		if !ok || (!e.Retryable() && e.Outcome() != failure.Unknown) || time.Since(began) > retryTimeout {
 			return &result[P]{page, "", err}
 		}
 		again := time.NewTimer(max(pause, e.RetryAfter))

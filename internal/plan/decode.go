@@ -107,7 +107,7 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		return len(token) > 2 && ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
 	case kindMarshaler:
 		token := d.token()
-		d.uncertain = d.uncertain || n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{"))
+		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
 		return n.marshaler.holder == nil && decodesItself(n.typ) && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
 	default:
 		if d.depth++; d.depth > usualDepth {
@@ -260,7 +260,7 @@ func (d *decoder) string(to *string) bool {
 
 func parseInteger(token []byte, n *node, p unsafe.Pointer) bool {
 	digits, negative := bytes.CutPrefix(token, []byte("-"))
-	if len(digits) == 0 || len(digits) > 1 && digits[0] == '0' || negative && n.kind == kindUint {
+	if len(digits) == 0 || (len(digits) > 1 && digits[0] == '0') || (negative && n.kind == kindUint) {
 		return false
 	}
 	var v uint64

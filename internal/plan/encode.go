@@ -255,7 +255,7 @@ func appendFloat(b []byte, f float64, width int) ([]byte, error) {
 	if width == 32 {
 		low, high = float64(float32(low)), float64(float32(high))
 	}
-	if size := math.Abs(f); size == 0 || low <= size && size < high {
+	if size := math.Abs(f); size == 0 || (low <= size && size < high) {
 		return strconv.AppendFloat(b, f, 'f', -1, width), nil
 	}
 	b = strconv.AppendFloat(b, f, 'e', -1, width)

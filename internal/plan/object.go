@@ -180,7 +180,7 @@ func (c *compiler) compileMember(f reflect.StructField, t tag) field {
 	}
 	if slices.Contains(t.options, "omitzero") {
 		empty, zero := out.omit, zeroTest(f.Type)
-		out.omit = func(p unsafe.Pointer) bool { return empty != nil && empty(p) || zero(p) }
+		out.omit = func(p unsafe.Pointer) bool { return (empty != nil && empty(p)) || zero(p) }
 		k := out.node.kind
 		out.guarded = k == kindStruct || k == kindArray || k == kindMarshaler || hasIsZero(f.Type)
 	}

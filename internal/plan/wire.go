@@ -114,7 +114,7 @@ func (e *encoder) wireField(b []byte, w *wireField, n *node, p unsafe.Pointer) (
 		if !n.base64 {
 			return e.repeated(b, w, n.elem, h)
 		}
-		present = h.len > 0 || w.optional && h.data != nil
+		present = h.len > 0 || (w.optional && h.data != nil)
 	case kindPointer:
 		present = target(p) != nil
 	case kindString:

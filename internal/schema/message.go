@@ -17,7 +17,7 @@ func (set *Set) Message(m protoreflect.MessageDescriptor, d Direction) *Schema {
 				p.Oneof = string(oneof.Name())
 				p.Schema.With("This field belongs to the oneof %s, of which at most one field is set.", p.Oneof)
 			}
-			if f.Cardinality() == protoreflect.Required || d == Reply && !f.HasPresence() {
+			if f.Cardinality() == protoreflect.Required || (d == Reply && !f.HasPresence()) {
 				s.Required = append(s.Required, p.Name)
 			}
 			s.Properties = append(s.Properties, p)
