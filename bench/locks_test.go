@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern"
@@ -45,7 +46,7 @@ func (s *spoiler) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// This method reports whether n is the hundredth release, and ends the load if so.
+// last reports whether n is the hundredth release, and ends the load if so.
 func (s *spoiler) last(n int64) bool {
 	if n == 100 {
 		s.enough()
@@ -65,7 +66,7 @@ func lockRun(t *testing.T, workload string, grace time.Duration, spoil func(*spo
 	defer cancel()
 	s := &spoiler{Node: node, enough: cancel}
 	spoil(s)
-	r, err := Run(ctx, Config{Target: s, Workload: workload, Prefix: "k", Concurrency: 8, Duration: time.Hour, Grace: grace})
+	r, err := Run(ctx, Config{Target: s, Workload: workload, Prefix: "k", Concurrency: 8, Duration: time.Hour, Grace: grace, pace: timerOnly})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,9 +132,11 @@ func TestLockCheckFindsWhatATargetDoes(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			// The lock stays held, so its waiters use up the whole grace period.
-			if r := lockRun(t, "lock-contended", 5*time.Second, tt.spoil); !tt.check(r) {
-				t.Errorf("%+v", r)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				if r := lockRun(t, "lock-contended", 5*time.Second, tt.spoil); !tt.check(r) {
+					t.Errorf("%+v", r)
+				}
+			})
 		})
 	}
 }

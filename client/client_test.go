@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -69,12 +70,17 @@ func listen(t *testing.T) net.Listener {
 	return lis
 }
 
-// deadAddr returns an address on which nothing is listening.
+// deadAddr returns an address that refuses connections. It is the dialing end of a connection, so no
+// other test can get its port.
 func deadAddr(t *testing.T) string {
 	t.Helper()
-	lis := listen(t)
-	_ = lis.Close()
-	return lis.Addr().String()
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}
+	conn, err := d.DialContext(t.Context(), "tcp", listen(t).Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn.LocalAddr().String()
 }
 
 // inTime runs the given function with a deadline. If the function reports that it did not get far
@@ -92,11 +98,28 @@ func inTime(t *testing.T, call func(context.Context) (enough bool, err error)) e
 	}
 }
 
+// unplug returns a dial function, and a function after which it no longer connects to addr. The
+// port of a node that has stopped may go to another test's node.
+func unplug(addr string) (connect func(context.Context, string) (net.Conn, error), now func()) {
+	var gone atomic.Bool
+	return func(ctx context.Context, to string) (net.Conn, error) {
+		if to == addr && gone.Load() {
+			return nil, net.ErrClosed
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", to)
+	}, func() { gone.Store(true) }
+}
+
 func dial(t *testing.T, target string) *client.Client {
+	t.Helper()
+	return dialThrough(t, target, nil)
+}
+
+func dialThrough(t *testing.T, target string, connect func(context.Context, string) (net.Conn, error)) *client.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	c, err := client.DialWith(ctx, target, client.Options{Unary: true})
+	c, err := client.DialWith(ctx, target, client.Options{Unary: true, Dial: connect})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,11 +186,23 @@ func TestFailover(t *testing.T) {
 	t.Parallel()
 	first, end := serve(t, value(1))
 	second, _ := serve(t, value(2))
-	c := dial(t, deadAddr(t)+","+first+","+second)
+	connect, cut := unplug(first)
+	stopped := make(chan struct{})
+	c := dialThrough(t, deadAddr(t)+","+first+","+second, func(ctx context.Context, to string) (net.Conn, error) {
+		if to == second { // gRPC also tries the next address if the first node is slow to respond
+			select {
+			case <-stopped:
+			case <-ctx.Done():
+			}
+		}
+		return connect(ctx, to)
+	})
 	if v, err := c.Counter("k").Add(t.Context(), 1); v != 1 || err != nil {
 		t.Fatalf("got %d %v", v, err)
 	}
+	cut()
 	end()
+	close(stopped)
 	for {
 		v, err := c.Counter("k").Add(t.Context(), 1)
 		if err == nil {
@@ -185,7 +220,9 @@ func TestFailover(t *testing.T) {
 func TestUnreachableIsNotDone(t *testing.T) {
 	t.Parallel()
 	addr, end := serve(t, value(1))
-	c := dial(t, addr)
+	connect, cut := unplug(addr)
+	c := dialThrough(t, addr, connect)
+	cut()
 	end()
 	for { // the client may not have noticed yet that the node has stopped
 		_, err := c.Counter("k").Add(t.Context(), 1)
@@ -297,14 +334,7 @@ func TestRequestsThatCannotBeSent(t *testing.T) {
 
 func TestFailFast(t *testing.T) {
 	t.Parallel()
-	free, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := free.Addr().String()
-	if err := free.Close(); err != nil {
-		t.Fatal(err)
-	}
+	addr := deadAddr(t)
 	// The context is never done, so only FailFast can make Dial return.
 	if _, err := client.DialWith(context.WithoutCancel(t.Context()), addr, client.Options{FailFast: true}); !errors.Is(err, client.ErrUnreachable) {
 		t.Errorf("got %v", err)

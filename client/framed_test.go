@@ -148,7 +148,7 @@ func TestTransports(t *testing.T) {
 		{"frames if the node accepts them", frames, client.Options{}, 8},
 		{"gRPC if the node supports nothing else", old, client.Options{}, 7},
 		{"gRPC on request", old, client.Options{GRPC: true}, 7},
-		{"the first address that answers", deadAddr(t) + "," + frames + "," + old, client.Options{}, 8},
+		{"the first address that answers", deadAddr(t) + "," + frames + "," + deadAddr(t), client.Options{}, 8},
 		{"several connections", frames, client.Options{Connections: 3}, 8},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestAuthorityAway uses a store that can report epochs. It checks that callers notice nothing
@@ -16,7 +18,7 @@ func TestAuthorityAway(t *testing.T) {
 		"stalled": func(w *testCluster, d time.Duration) { w.consul.Stall(); w.run(d); w.consul.Resume() },
 		"emptied": func(w *testCluster, d time.Duration) { w.consul.Stop(); w.run(d); w.consul.Empty(); w.consul.Start() },
 	} {
-		for _, d := range []time.Duration{3 * time.Second, 20 * time.Second, 10 * time.Minute} {
+		for _, d := range []time.Duration{3 * time.Second, 20 * time.Second, tier.Size(2*time.Minute, 10*time.Minute)} {
 			t.Run(fmt.Sprint(name, " for ", d), func(t *testing.T) {
 				t.Parallel()
 				bubble(t, 1, 64, true, func(w *testCluster) {

@@ -228,7 +228,7 @@ func (w *testCluster) routesAreRight(n *node) {
 // the shards' owners.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range seeds.Each(t, tier.Size(4, 24)) {
+	for seed := range seeds.Each(t, tier.Size(12, 24)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			play(t, seed)
