@@ -22,7 +22,7 @@ func severalAgents(names []string) error {
 // returns nil if the request fails.
 func (a *Authority) agentsOf(ctx context.Context, id string) []string {
 	entries, meta, err := a.api.Health().Service(a.service(), "", false, query(ctx))
-	if err != nil || checkLeader(meta) != nil {
+	if checkRead(meta, err) != nil {
 		return nil
 	}
 	var names []string

@@ -232,10 +232,7 @@ func (a *Authority) watch(ctx context.Context, w cluster.Watch, read func(*api.Q
 	if err == nil && q.WaitIndex > 0 && (!meta.KnownLeader || (meta.LastIndex <= q.WaitIndex && time.Since(began) < q.WaitTime)) {
 		meta, err = read(query(ctx))
 	}
-	if err == nil {
-		err = checkLeader(meta)
-	}
-	if err != nil {
+	if err := checkRead(meta, err); err != nil {
 		return 0, false, err
 	}
 	index = max(meta.LastIndex, 1) // an index of zero would turn the next watch into a busy loop

@@ -43,11 +43,14 @@ var (
 	errNotLeader = errors.New("the response did not come from Consul's leader; a proxy may have sent it")
 )
 
-// checkLeader checks that the response to a consistent read is complete and came from the leader.
+// checkRead returns the error of a consistent read, if it failed or if its response cannot be trusted.
+// The response must be complete, and must come from the leader.
 // A proxy's 404 has no Consul headers, and an agent that responds from its local view reports no
 // known leader.
-func checkLeader(meta *api.QueryMeta) error {
+func checkRead(meta *api.QueryMeta, err error) error {
 	switch {
+	case err != nil:
+		return err
 	case meta.ResultsFilteredByACLs:
 		return errHidden
 	case !meta.KnownLeader:

@@ -32,14 +32,14 @@ const (
 	metaProtocol    = "protocol"
 	metaState       = "state"
 	metaFeatures    = "features"
-	metaKinds       = "kinds" // followed by the number of the part, starting at 0
+	metaKinds       = "kinds" // followed by the number of the chunk, starting at 0
 )
 
 // Consul accepts 64 metadata values of at most 512 bytes each. If the list of a member's kinds is
 // too long for these limits, the remaining kinds are omitted.
 const (
-	maxMetaBytes = 512
-	maxKindParts = 32
+	maxMetaBytes  = 512
+	maxKindChunks = 32
 )
 
 func (a *Authority) service() string { return "quern-" + a.cluster }
@@ -86,10 +86,10 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 	if m.Features != "" {
 		registration.Meta[metaFeatures] = string(m.Features)
 	}
-	for i, kinds := 0, m.Kinds; kinds != "" && i < maxKindParts; i++ {
-		part := kinds[:min(len(kinds), maxMetaBytes)]
-		registration.Meta[metaKinds+strconv.Itoa(i)] = part
-		kinds = kinds[len(part):]
+	for i, kinds := 0, m.Kinds; kinds != "" && i < maxKindChunks; i++ {
+		chunk := kinds[:min(len(kinds), maxMetaBytes)]
+		registration.Meta[metaKinds+strconv.Itoa(i)] = chunk
+		kinds = kinds[len(chunk):]
 	}
 	return registration, nil
 }
@@ -130,7 +130,7 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		return cluster.Member{}, false
 	}
 	var kinds strings.Builder
-	for i := range maxKindParts {
+	for i := range maxKindChunks {
 		kinds.WriteString(meta[metaKinds+strconv.Itoa(i)])
 	}
 	return cluster.Member{

@@ -66,9 +66,7 @@ func (a *Authority) resume(ctx context.Context, m cluster.Member) (stands bool, 
 	q := query(ctx)
 	q.Filter = fmt.Sprintf("Service.ID == %q", id)
 	entries, meta, err := a.api.Health().Service(a.service(), "", false, q)
-	if err == nil {
-		err = checkLeader(meta)
-	}
+	err = checkRead(meta, err)
 	if err != nil && !denied(err) {
 		return false, classify(what, needsService, err)
 	}

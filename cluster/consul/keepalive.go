@@ -63,9 +63,7 @@ func (a *Authority) renew(ctx context.Context, s cluster.Session) error {
 		return classify(what, needsSessions, err)
 	}
 	entry, meta, err := a.api.Session().Info(string(s), query(ctx))
-	if err == nil {
-		err = checkLeader(meta)
-	}
+	err = checkRead(meta, err)
 	switch {
 	case err != nil:
 		return classify(what, needsSessions, err)

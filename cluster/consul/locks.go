@@ -2,6 +2,7 @@ package consul
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -35,7 +36,7 @@ func (a *Authority) txn(ctx context.Context, q *api.QueryOptions, ops api.TxnOps
 	}
 	if !ok {
 		if len(response.Errors) == 0 {
-			return nil, nil, requestError("transaction rejected without a reason")
+			return nil, nil, errors.New("transaction rejected without a reason")
 		}
 		return nil, response.Errors, nil
 	}
@@ -50,7 +51,7 @@ func (a *Authority) txn(ctx context.Context, q *api.QueryOptions, ops api.TxnOps
 		// the key. A missing key therefore does not mean a rejection: the writes have been
 		// applied.
 		if found[op.KV.Key] == nil {
-			return nil, nil, requestError("transaction response is missing the key " + op.KV.Key)
+			return nil, nil, errors.New("transaction response is missing the key " + op.KV.Key)
 		}
 	}
 	return found, nil, nil
@@ -181,7 +182,7 @@ func setRefused(units []lockOps, refusals api.TxnErrors) error {
 	for _, r := range refusals {
 		v, known := verdictOf(r.What)
 		if !known || r.OpIndex < 0 || r.OpIndex/each >= len(units) {
-			return requestError(r.What)
+			return errors.New(r.What)
 		}
 		verdicts[r.OpIndex/each] = max(verdicts[r.OpIndex/each], v)
 	}

@@ -20,10 +20,7 @@ const nearAgent = "_agent"
 // Members implements cluster.Membership.
 func (a *Authority) Members(ctx context.Context, w cluster.Watch) (cluster.Members, error) {
 	const what = "read the members"
-	var (
-		members cluster.Members
-		entries []*api.ServiceEntry
-	)
+	var entries []*api.ServiceEntry
 	a.mu.Lock()
 	id, session := a.id, a.session
 	a.mu.Unlock()
@@ -39,9 +36,7 @@ func (a *Authority) Members(ctx context.Context, w cluster.Watch) (cluster.Membe
 	if session != "" && !slices.ContainsFunc(entries, isSelf) && a.exists(ctx, session) {
 		return cluster.Members{}, classify(what, needsService, errHidden)
 	}
-	members.Index, members.IndexReset = index, fell
-	members.List = membersOf(entries)
-	return members, nil
+	return cluster.Members{List: membersOf(entries), Index: index, IndexReset: fell}, nil
 }
 
 // exists reports whether a session exists. A session ends with its member. So if the session
@@ -51,7 +46,7 @@ func (a *Authority) exists(ctx context.Context, s cluster.Session) bool {
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
 	entry, meta, err := a.api.Session().Info(string(s), query(ctx))
-	return err == nil && checkLeader(meta) == nil && entry != nil
+	return checkRead(meta, err) == nil && entry != nil
 }
 
 // Sessions implements cluster.Membership. Each session is named after its member's service
@@ -61,10 +56,7 @@ func (a *Authority) Sessions(ctx context.Context) (map[cluster.Incarnation]bool,
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
 	entries, meta, err := a.api.Session().List(query(ctx))
-	if err == nil {
-		err = checkLeader(meta)
-	}
-	if err != nil {
+	if err := checkRead(meta, err); err != nil {
 		return nil, classify(what, needsSessions, err)
 	}
 	alive := make(map[cluster.Incarnation]bool, len(entries))

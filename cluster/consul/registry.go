@@ -66,19 +66,13 @@ func (a *Authority) fit(found *api.KVPair, want cluster.Record) (cluster.Record,
 // returns an error, whereas a query that lists keys would just return nothing.
 func (a *Authority) readRecord(ctx context.Context) (*api.KVPair, error) {
 	pair, meta, err := a.api.KV().Get(a.keys.record(), query(ctx))
-	if err == nil {
-		err = checkLeader(meta)
-	}
-	return pair, err
+	return pair, checkRead(meta, err)
 }
 
 // Table implements cluster.Registry.
 func (a *Authority) Table(ctx context.Context, w cluster.Watch) (cluster.Table, error) {
 	const what = "read the table"
-	var (
-		table cluster.Table
-		pairs api.KVPairs
-	)
+	var pairs api.KVPairs
 	index, fell, err := a.watch(ctx, w, func(q *api.QueryOptions) (meta *api.QueryMeta, err error) {
 		pairs, meta, err = a.api.KV().List(string(a.keys), q)
 		return meta, err
@@ -86,7 +80,7 @@ func (a *Authority) Table(ctx context.Context, w cluster.Watch) (cluster.Table, 
 	if err != nil {
 		return cluster.Table{}, classify(what, needsKeys, err)
 	}
-	table.Index, table.IndexReset = index, fell
+	table := cluster.Table{Index: index, IndexReset: fell}
 	if err := a.fill(&table, pairs); err != nil {
 		return cluster.Table{}, err
 	}
@@ -134,7 +128,7 @@ func (a *Authority) Excerpt(ctx context.Context, shards []uint32) (cluster.Table
 	case !ok:
 		return cluster.Table{}, refusal(what, response.Errors)
 	}
-	if err := checkLeader(meta); err != nil {
+	if err := checkRead(meta, nil); err != nil {
 		return cluster.Table{}, classify(what, needsKeys, err)
 	}
 	var (
@@ -202,40 +196,22 @@ func (a *Authority) Lead(ctx context.Context, s cluster.Session) (bool, error) {
 	if s == "" {
 		return false, noSession(what)
 	}
-	ctx, cancel := a.bounded(ctx)
-	defer cancel()
-	_, refusals, err := a.txn(ctx, nil, api.TxnOps{
-		a.op(api.KVTxnOp{Verb: api.KVLock, Key: a.keys.leader(), Session: string(s)}),
-	})
-	if err == nil && len(refusals) > 0 {
-		if err = refusal(what, refusals); errors.Is(err, cluster.ErrIndexMoved) {
-			return false, nil // another session holds the lock, or has just lost it
-		}
-		return false, err
+	_, err := a.commit(ctx, what, a.op(api.KVTxnOp{Verb: api.KVLock, Key: a.keys.leader(), Session: string(s)}))
+	if errors.Is(err, cluster.ErrIndexMoved) {
+		return false, nil // another session holds the lock, or has just lost it
 	}
-	return err == nil, classify(what, needsKeys, err)
+	return err == nil, err
 }
 
 // PutRecord implements cluster.Registry.
 func (a *Authority) PutRecord(ctx context.Context, s cluster.Session, r cluster.Record) error {
 	const what = "write the cluster's record"
-	if s == "" {
-		return noSession(what)
-	}
 	value, err := encodeRecord(r)
 	if err != nil {
 		return fmt.Errorf("cluster/consul: %s: %w", what, err)
 	}
-	ctx, cancel := a.bounded(ctx)
-	defer cancel()
-	_, refusals, err := a.txn(ctx, nil, api.TxnOps{
-		a.op(api.KVTxnOp{Verb: api.KVCheckSession, Key: a.keys.leader(), Session: string(s)}),
-		a.op(api.KVTxnOp{Verb: api.KVCAS, Key: a.keys.record(), Index: r.Index, Value: value}),
-	})
-	if err == nil && len(refusals) > 0 {
-		return refusal(what, refusals)
-	}
-	return classify(what, needsKeys, err)
+	_, err = a.putAsLeader(ctx, what, s, a.keys.record(), r.Index, value)
+	return err
 }
 
 // PutOrder implements cluster.Registry.
@@ -250,35 +226,40 @@ func (a *Authority) set(ctx context.Context, what, key string, value []byte, err
 	if err != nil {
 		return fmt.Errorf("cluster/consul: %s: %w", what, err)
 	}
-	ctx, cancel := a.bounded(ctx)
-	defer cancel()
-	_, refusals, err := a.txn(ctx, nil, api.TxnOps{a.op(api.KVTxnOp{Verb: api.KVSet, Key: key, Value: value})})
-	if err == nil && len(refusals) > 0 {
-		return refusal(what, refusals)
-	}
-	return classify(what, needsKeys, err)
+	_, err = a.commit(ctx, what, a.op(api.KVTxnOp{Verb: api.KVSet, Key: key, Value: value}))
+	return err
 }
 
 // PutPlacement implements cluster.Registry. Consul accepts values of up to 512 KiB, and a larger
 // value fails with cluster.ErrDenied.
 func (a *Authority) PutPlacement(ctx context.Context, s cluster.Session, index uint64, value []byte) (uint64, error) {
-	const what = "write the placement"
+	return a.putAsLeader(ctx, "write the placement", s, a.keys.placement(), index, value)
+}
+
+// putAsLeader writes a key if s holds the leader's lock and the key still has the given index. It
+// returns the key's new index.
+func (a *Authority) putAsLeader(ctx context.Context, what string, s cluster.Session, key string, index uint64, value []byte) (uint64, error) {
 	if s == "" {
 		return 0, noSession(what)
 	}
+	written, err := a.commit(ctx, what,
+		a.op(api.KVTxnOp{Verb: api.KVCheckSession, Key: a.keys.leader(), Session: string(s)}),
+		a.op(api.KVTxnOp{Verb: api.KVCAS, Key: key, Index: index, Value: value}))
+	if err != nil {
+		return 0, err
+	}
+	return written[key].ModifyIndex, nil
+}
+
+// commit runs one transaction, and returns its results by key. A refusal is an error.
+func (a *Authority) commit(ctx context.Context, what string, ops ...*api.TxnOp) (map[string]*api.KVPair, error) {
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
-	results, refusals, err := a.txn(ctx, nil, api.TxnOps{
-		a.op(api.KVTxnOp{Verb: api.KVCheckSession, Key: a.keys.leader(), Session: string(s)}),
-		a.op(api.KVTxnOp{Verb: api.KVCAS, Key: a.keys.placement(), Index: index, Value: value}),
-	})
-	if err != nil {
-		return 0, classify(what, needsKeys, err)
-	}
+	results, refusals, err := a.txn(ctx, nil, ops)
 	if len(refusals) > 0 {
-		return 0, refusal(what, refusals)
+		return nil, refusal(what, refusals)
 	}
-	return results[a.keys.placement()].ModifyIndex, nil
+	return results, classify(what, needsKeys, err)
 }
 
 // refusal returns the error for a rejected transaction.
@@ -289,15 +270,10 @@ func refusal(what string, refusals api.TxnErrors) error {
 	}
 	all := strings.Join(words, "; ")
 	if slices.ContainsFunc(words, func(w string) bool { _, known := verdictOf(w); return !known }) {
-		return classify(what, needsKeys, requestError(all))
+		return classify(what, needsKeys, errors.New(all))
 	}
 	return fmt.Errorf("cluster/consul: %s: %w: %s", what, cluster.ErrIndexMoved, all)
 }
-
-// requestError is Consul's reason for rejecting a whole transaction.
-type requestError string
-
-func (e requestError) Error() string { return string(e) }
 
 func noSession(what string) error {
 	return fmt.Errorf("cluster/consul: %s: %w: no session", what, cluster.ErrSessionLost)

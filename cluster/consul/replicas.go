@@ -48,10 +48,7 @@ func (a *Authority) Stand(ctx context.Context, s cluster.Session, c cluster.Cand
 		return "", classify(what, needsSessions, err)
 	}
 	s = cluster.Session(id)
-	_, refusals, err := a.txn(ctx, nil, api.TxnOps{a.op(api.KVTxnOp{Verb: api.KVLock, Key: a.keys.candidate(s), Session: id, Value: value})})
-	if err = classify(what, needsKeys, err); err == nil && len(refusals) > 0 {
-		err = refusal(what, refusals)
-	}
+	_, err = a.commit(ctx, what, a.op(api.KVTxnOp{Verb: api.KVLock, Key: a.keys.candidate(s), Session: id, Value: value}))
 	if err != nil {
 		return "", errors.Join(err, a.Withdraw(ctx, s))
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -202,9 +203,9 @@ func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 		ctl.stats.renewalsFailed.Inc()
 		return
 	}
-	for from := 0; from < len(p.Locks); from += renewBatch {
-		part := p
-		part.Locks = p.Locks[from:min(len(p.Locks), from+renewBatch)]
+	for locks := range slices.Chunk(p.Locks, renewBatch) {
+		batch := p
+		batch.Locks = locks
 		if c.pending.inFlight[renewing] >= callLimits[renewing] {
 			// So many renewals are hanging that starting another would not help. The next renewal
 			// is due soon anyway.
@@ -212,13 +213,13 @@ func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 			continue
 		}
 		c.call(ctx, renewing, c.lockTimeout(), func(ctx context.Context) func(*core) {
-			shards := make([]uint32, len(part.Locks))
-			for i, h := range part.Locks {
+			shards := make([]uint32, len(locks))
+			for i, h := range locks {
 				shards[i] = h.Shard
 			}
 			results, err := ctl.cfg.Authority.CheckHeld(ctx, cluster.Session(p.Session), shards)
 			ctl.noteCall("prove", err)
-			return func(c *core) { c.renewalDone(part, results) }
+			return func(c *core) { c.renewalDone(batch, results) }
 		})
 	}
 }

@@ -23,10 +23,7 @@ func (m *eventQueue) post(event func(*core)) {
 	m.mu.Lock()
 	m.events = append(m.events, event)
 	m.mu.Unlock()
-	select {
-	case m.ready <- struct{}{}:
-	default:
-	}
+	signal(m.ready)
 }
 
 // offer posts an event unless the queue is full.

@@ -104,13 +104,7 @@ type moving struct {
 }
 
 func (m *moves) due() time.Duration {
-	due := never
-	for _, at := range []time.Duration{m.retryAt, m.againAt} {
-		if at != 0 {
-			due = min(due, at)
-		}
-	}
-	return due
+	return earliest(m.retryAt, m.againAt)
 }
 
 // again arranges for m.pending to be set no later than the given time.

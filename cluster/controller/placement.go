@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -115,26 +116,29 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 }
 
 func (p *placementState) adopt(c *core, r *placement.Record) {
-	p.known, p.present, p.reapply, c.moves.pending = r, true, true, true
+	p.known, p.present = r, true
+	p.reapply, c.moves.pending = true, true
 	p.missing.scheduleProbe(c.now())
 	c.measureCluster()
 }
 
 // due returns the time at which work is next due if no event arrives.
 func (p *placementState) due() time.Duration {
-	due := never
-	for _, at := range []time.Duration{p.campaignAt, p.establishAt, p.missing.probeAt} {
-		if at != 0 {
-			due = min(due, at)
-		}
-	}
+	due := earliest(p.campaignAt, p.establishAt, p.missing.probeAt)
 	// While a call is in flight, the call's result triggers the next round.
-	for _, at := range []time.Duration{p.writeAt, p.holdUntil, p.serversAt} {
-		if at != 0 && !p.writing && p.leader {
-			due = min(due, at)
-		}
+	if p.leader && !p.writing {
+		due = earliest(due, p.writeAt, p.holdUntil, p.serversAt)
 	}
 	return due
+}
+
+// earliest returns the earliest time that is not zero, or never if there is none.
+func earliest(times ...time.Duration) time.Duration {
+	first := never
+	for _, at := range times {
+		first = min(first, cmp.Or(at, never))
+	}
+	return first
 }
 
 // applyPlacement tells the lease machine which shards are assigned to this node.
@@ -174,7 +178,8 @@ func (c *core) lead(ctx context.Context) {
 		p.missing.scheduleProbe(now) // the leader probes more often than the other nodes
 	}
 	if !p.leader {
-		p.writeAt, p.holdUntil, p.sessionless, p.recompute = 0, 0, nil, true
+		p.writeAt, p.holdUntil = 0, 0
+		p.sessionless, p.recompute = nil, true
 	}
 	switch {
 	case !able:
@@ -456,6 +461,8 @@ func (c *core) placementDone(ctx context.Context, next *placement.Record, wrote 
 	}
 	c.ctl.stats.placements.Inc()
 	c.ctl.cfg.Logger.InfoContext(ctx, "wrote a new placement", slog.Any("version", next.Version()))
-	p.index, p.writtenIndex, p.writtenAt, p.recompute = wrote, wrote, c.now(), true
+	p.index = wrote
+	p.writtenIndex, p.writtenAt = wrote, c.now()
+	p.recompute = true
 	p.adopt(c, next)
 }

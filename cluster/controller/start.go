@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 
 	"github.com/quern-io/quern/cluster"
 )
@@ -57,7 +56,7 @@ func (ctl *Controller) begin(end context.CancelFunc) error {
 }
 
 func (ctl *Controller) start(ctx, life context.Context) error {
-	record, err := ctl.establish(ctx)
+	record, err := establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.jitter, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
 	if err != nil {
 		return err
 	}
@@ -95,11 +94,6 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 	return nil
 }
 
-// establish waits until there is a cluster record.
-func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
-	return establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.jitter, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
-}
-
 // joinAlone waits until no other live process has this node's name or address, and then joins the
 // cluster with the given initial state. If two processes with the same name or address join at the
 // same moment, they see each other afterwards. Both processes then leave, and retry after
@@ -127,12 +121,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		if attempt == maxJoinRetries || ctx.Err() != nil {
 			return "", errors.Join(others.takenError(other), err, ctx.Err())
 		}
-		timer := time.NewTimer(ctl.jitter.between(0, ctl.cfg.CheckTTL/2))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-		}
-		timer.Stop()
+		sleep(ctx, ctl.jitter.between(0, ctl.cfg.CheckTTL/2), nil)
 	}
 }
 

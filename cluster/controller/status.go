@@ -134,7 +134,9 @@ func (c *core) setState() {
 		return
 	}
 	c.ctl.cfg.Logger.Info("node state changed", slog.String("node", c.ctl.cfg.Member.Name), slog.String("state", string(state)))
-	c.dirty, c.placement.reapply, c.placement.recompute, c.moves.pending = true, true, true, true
+	c.dirty = true
+	c.placement.reapply, c.placement.recompute = true, true
+	c.moves.pending = true
 }
 
 // announce publishes this node's state if that state differs from the one last announced.
@@ -184,43 +186,31 @@ func (ctl *Controller) skewedAtStart(ctx context.Context) (skewed bool) {
 		return false
 	}
 	skew, err := ctl.measureSkew(ctx)
-	if err != nil {
-		return false
-	}
-	ctl.events.post(func(c *core) { c.applySkew(skew) })
-	return skew.Abs() > MaxSkew
+	return err == nil && skew.Abs() > MaxSkew
 }
 
 // watchSkew measures the clock skew periodically until ctx is done.
 func (ctl *Controller) watchSkew(ctx context.Context) {
-	timer := time.NewTimer(skewRetry)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
-		}
-		next := skewEvery
+	for next := skewRetry; sleep(ctx, next, nil); {
+		next = skewEvery
 		skew, err := ctl.measureSkew(ctx)
-		if err == nil {
-			ctl.events.post(func(c *core) { c.applySkew(skew) })
-		}
 		if err != nil || skew.Abs() > MaxSkew {
 			next = skewRetry
 		}
-		timer.Reset(next)
 	}
 }
 
+// measureSkew measures the clock's skew, and reports it to the loop.
 func (ctl *Controller) measureSkew(ctx context.Context) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, skewTimeout)
 	defer cancel()
 	skew, err := ctl.cfg.Skew(ctx)
 	if err != nil {
 		ctl.cfg.Logger.DebugContext(ctx, "measuring this node's clock skew failed", slog.Any("err", err))
+		return 0, err
 	}
-	return skew, err
+	ctl.events.post(func(c *core) { c.applySkew(skew) })
+	return skew, nil
 }
 
 func (c *core) applySkew(skew time.Duration) {
@@ -230,7 +220,8 @@ func (c *core) applySkew(skew time.Duration) {
 	if skewed == m.skewed {
 		return
 	}
-	m.skewed, m.announceAt, c.dirty, c.placement.reapply = skewed, 0, true, true
+	m.skewed, m.announceAt = skewed, 0
+	c.dirty, c.placement.reapply = true, true
 	if skewed {
 		c.ctl.cfg.Logger.Error("clock skew is too large; this node is not accepting shards", slog.String("node", c.ctl.cfg.Member.Name), slog.Duration("skew", skew))
 	} else {

@@ -17,9 +17,7 @@ const storeCheckEvery = 100 * time.Millisecond
 // node may accept shards. Filled measures the clock skew first.
 func (ctl *Controller) Filled(ctx context.Context) {
 	if ctl.cfg.Skew != nil {
-		if skew, err := ctl.measureSkew(ctx); err == nil {
-			ctl.events.post(func(c *core) { c.applySkew(skew) })
-		}
+		_, _ = ctl.measureSkew(ctx) // after a failure, watchSkew measures again
 	}
 	ctl.filling.Store(false)
 	ctl.events.post(func(c *core) {

@@ -26,7 +26,8 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 		case outcome != Done:
 			m.drop(s, NotHeld)
 		default:
-			h.index, h.epoch, h.known, h.needsEpoch = index, r.Value.Epoch, r.known, !h.rewriteValid
+			h.index, h.epoch, h.known = index, r.Value.Epoch, r.known
+			h.needsEpoch = !h.rewriteValid
 			h.noteKnown(s.highest)
 			s.highest = max(s.highest, h.epoch)
 		}

@@ -29,7 +29,9 @@ func (m *Machine) checkLease(s *state) {
 func (m *Machine) endLease(s *state, why Reason) {
 	m.stop(s, why)
 	h := s.held
-	h.lapsed, h.needsEpoch, h.rewriteValid, h.raised, h.keepMemory, h.lockBehind = true, true, false, false, false, false
+	h.lapsed, h.needsEpoch = true, true
+	h.rewriteValid, h.raised = false, false
+	h.keepMemory, h.lockBehind = false, false
 	h.noWaitUntil, h.handoff = 0, ""
 }
 
@@ -124,7 +126,8 @@ func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decisio
 func (m *Machine) renewed(s *state, until time.Duration) bool {
 	h := s.held
 	if h.lapsed && until > m.now {
-		h.lapsed, h.until, h.waitUntil, h.confirmed = false, until, m.now+m.cfg.Delay, true
+		h.lapsed, h.confirmed = false, true
+		h.until, h.waitUntil = until, m.now+m.cfg.Delay
 		return false
 	}
 	if h.lapsed || until <= h.until {
