@@ -62,7 +62,8 @@ func (g *generator) tryCall(ctx context.Context) (err error) {
 	request := m.request.render(nil, d)
 	for _, m.via = range []*handles.Method{handles.GrainRead, handles.GrainWrite} {
 		op, q := m.operation()
-		op.Key, q.Key, q.Request, q.Strict = key, key, request, true
+		op.Key, q.Key = key, key
+		q.Request, q.Strict = request, true
 		err = attempt(ctx, func(ctx context.Context) error { return g.cfg.Target.Invoke(ctx, &op) })
 		if err == nil || errors.Is(err, failure.Refused) {
 			return nil

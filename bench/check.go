@@ -169,19 +169,25 @@ func (g *generator) verify(ctx context.Context) (t tally, unread int, err error)
 }
 
 // read returns the value of key k, and retries temporary failures until timeout.
-func (g *generator) read(ctx context.Context, k int, timeout time.Duration) (value int64, err error) {
-	err = retry(ctx, timeout, func(ctx context.Context) error {
-		if g.cfg.workload.grains {
-			sum, err := grainGet.Call(ctx, g.cfg.Target, g.keys.name(k), nil)
-			value = sum.GetValue()
-			return lacksKind(err)
-		}
-		var err error
-		value, err = handles.NewCounter(g.cfg.Target, g.keys.name(k)).Get(ctx)
+func (g *generator) read(ctx context.Context, k int, timeout time.Duration) (int64, error) {
+	key := g.keys.name(k)
+	if !g.cfg.workload.grains {
+		return readKey(ctx, key, timeout, handles.NewCounter(g.cfg.Target, key).Get)
+	}
+	return readKey(ctx, key, timeout, func(ctx context.Context) (int64, error) {
+		sum, err := grainGet.Call(ctx, g.cfg.Target, key, nil)
+		return sum.GetValue(), lacksKind(err)
+	})
+}
+
+// readKey retries get until the timeout, and names the key in its error.
+func readKey[V any](ctx context.Context, key string, timeout time.Duration, get func(context.Context) (V, error)) (value V, err error) {
+	err = retry(ctx, timeout, func(ctx context.Context) (err error) {
+		value, err = get(ctx)
 		return err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("bench: reading %s: %w", g.keys.name(k), err)
+		return value, fmt.Errorf("bench: reading %s: %w", key, err)
 	}
 	return value, nil
 }

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	crypto "crypto/rand"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ const (
 	// DefaultGrace is how long operations that are in flight at the end of the load may take
 	// before their outcome counts as unknown.
 	DefaultGrace = 10 * time.Second
-	// DefaultCheckTimeout limits each pass over the keys.
+	// DefaultCheckTimeout limits each sweep over the keys.
 	DefaultCheckTimeout = 10 * time.Minute
 
 	// MaxPipeline is the maximum of Config.Pipeline.
@@ -73,8 +74,8 @@ type Config struct {
 	Concurrency int
 	// Pipeline is the number of operations in a round. A worker sends all operations of a round
 	// together and then waits for the replies. Pipeline is at most 10,000, and the default is
-	// [DefaultPipeline]. A value above 1 requires a target that is a [handles.Batcher]. The
-	// exception is the counter-columns workload, in which Pipeline is the number of distinct keys
+	// 1. A value above 1 requires a target that is a [handles.Batcher]. The exception is the
+	// counter-columns workload, whose default is 1,000, and in which Pipeline is the number of distinct keys
 	// per call. In an open loop, all operations of a round are scheduled for the same time.
 	Pipeline int
 	// Keys is the number of keys, at most 10,000,000. The default depends on the workload. The
@@ -133,22 +134,20 @@ func (c *Config) complete() error {
 	if len(c.Clients) == 0 {
 		c.Clients = []handles.Invoker{c.Target}
 	}
-	setDefault(&c.Duration, DefaultDuration)
-	setDefault(&c.Concurrency, DefaultConcurrency)
-	setDefault(&c.Keys, w.keys)
-	setDefault(&c.Connections, len(c.Clients))
-	setDefault(&c.Pipeline, max(1, w.pipeline))
-	setDefault(&c.Dist, Uniform)
+	c.Duration = cmp.Or(c.Duration, DefaultDuration)
+	c.Concurrency = cmp.Or(c.Concurrency, DefaultConcurrency)
+	c.Keys = cmp.Or(c.Keys, w.keys)
+	c.Connections = cmp.Or(c.Connections, len(c.Clients))
+	c.Pipeline = cmp.Or(c.Pipeline, max(1, w.pipeline))
+	c.Dist = cmp.Or(c.Dist, Uniform)
 	if w.entries != noEntries {
-		setDefault(&c.Payload, DefaultPayload)
+		c.Payload = cmp.Or(c.Payload, DefaultPayload)
 	}
-	setDefault(&c.Grace, DefaultGrace)
-	setDefault(&c.CheckTimeout, DefaultCheckTimeout)
-	setDefault(&c.Run, strings.ToLower(crypto.Text()[:8]))
-	setDefault(&c.Prefix, "bench:"+c.Run+":")
-	if c.Seed == 0 {
-		c.Seed = rand.Uint64()
-	}
+	c.Grace = cmp.Or(c.Grace, DefaultGrace)
+	c.CheckTimeout = cmp.Or(c.CheckTimeout, DefaultCheckTimeout)
+	c.Run = cmp.Or(c.Run, strings.ToLower(crypto.Text()[:8]))
+	c.Prefix = cmp.Or(c.Prefix, "bench:"+c.Run+":")
+	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	if c.pace == nil {
 		c.pace = pause
 	}
@@ -223,11 +222,4 @@ func (c *Config) validate() error {
 		return fmt.Errorf("%w: prefix too long: %d bytes, limit %d", ErrConfig, len(c.Prefix), maxPrefix)
 	}
 	return nil
-}
-
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }

@@ -168,16 +168,9 @@ func (g *generator) fillEntry(ctx context.Context, k int) error {
 	return nil
 }
 
-func (g *generator) readEntry(ctx context.Context, k int, timeout time.Duration) (v handles.MapValue, err error) {
-	err = retry(ctx, timeout, func(ctx context.Context) error {
-		var err error
-		v, err = handles.NewMapEntry(g.cfg.Target, g.keys.name(k)).Get(ctx)
-		return err
-	})
-	if err != nil {
-		return v, fmt.Errorf("bench: reading %s: %w", g.keys.name(k), err)
-	}
-	return v, nil
+func (g *generator) readEntry(ctx context.Context, k int, timeout time.Duration) (handles.MapValue, error) {
+	key := g.keys.name(k)
+	return readKey(ctx, key, timeout, handles.NewMapEntry(g.cfg.Target, key).Get)
 }
 
 // verifyEntries reads every entry back and compares it with the ledger.

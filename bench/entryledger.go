@@ -23,7 +23,7 @@ type entryAccount struct {
 	puts int64 // the number of acknowledged puts
 	// sum is the checksum of the value before the load.
 	sum uint32
-	// This field is true if the key did not exist before the run.
+	// made is true if the key did not exist before the run.
 	made bool
 }
 

@@ -50,7 +50,8 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 			f = f.other
 			w.flights[n], w.ops[n] = f, &f.op
 		}
-		f.key, f.floor, f.version, f.op.Key = k, math.MinInt64, 0, w.keys.name(k)
+		f.key, f.op.Key = k, w.keys.name(k)
+		f.floor, f.version = math.MinInt64, 0
 		*f.name = f.op.Key
 		if f.value != nil {
 			f.stamp = w.entries.next()
@@ -105,8 +106,7 @@ func (w *worker) uncertain(f *flight) {
 // add returns a constructor for flights that add 1 to a counter.
 func add(check func(*worker, *flight)) func(*worker) *flight {
 	return func(*worker) *flight {
-		one := int64(1)
-		q := &quernv1.CounterServiceAddRequest{Delta: &one}
+		q := &quernv1.CounterServiceAddRequest{Delta: new(int64(1))}
 		op := handles.Operation{Method: handles.CounterAdd, Request: q, Reply: new(quernv1.CounterServiceAddResponse)}
 		return &flight{op: op, name: &q.Key, check: check}
 	}
@@ -121,7 +121,7 @@ func get(check func(*worker, *flight)) func(*worker) *flight {
 	}
 }
 
-// This function returns a flight that is a read in some rounds and an add in others.
+// mixed returns a flight that is a read in some rounds and an add in others.
 func mixed(w *worker) *flight {
 	read, write := get(checkGet)(w), add(checkAdd)(w)
 	read.other, write.other = write, read

@@ -32,7 +32,7 @@ type lockAccount struct {
 	holder atomic.Int64  // the number of the worker that holds the lock, starting at 1; 0 if free
 	top    atomic.Uint64 // the highest token granted
 	cycles atomic.Int64  // acknowledged releases
-	// This field counts the cycles with an unknown outcome.
+	// unknown counts the cycles with an unknown outcome.
 	unknown atomic.Int64
 }
 
@@ -60,9 +60,9 @@ func (w *worker) enter(k int, token uint64) {
 func (g *generator) cycle(ctx context.Context, w *worker) (done int64, ok bool) {
 	w.failures = w.failures[:0]
 	k, _ := g.pick(w) // never runs out of keys, because lock workloads reuse their keys
-	w.owner++
+	w.owners++        // each cycle has another owner
 	lock := handles.NewLock(w.target, w.keys.name(k))
-	o := handles.LockOptions{TTL: lockTTL, Wait: lockWait, Owner: w.ownerName()}
+	o := handles.LockOptions{TTL: lockTTL, Wait: lockWait, Owner: w.ownerPrefix + strconv.FormatInt(w.owners, 10)}
 	grant, err := w.acquire(ctx, lock, o)
 	if err != nil {
 		w.failures = append(w.failures, err)
@@ -101,11 +101,6 @@ func (*worker) acquire(ctx context.Context, lock handles.Lock, o handles.LockOpt
 	}
 }
 
-// ownerName returns the name of the owner, which is different in each cycle.
-func (w *worker) ownerName() string {
-	return w.ownerPrefix + strconv.FormatInt(w.owner, 10)
-}
-
 // cleanUp releases any lock that a failed cycle may have left behind, so that other workers need
 // not wait for that lock's lease to expire.
 func (*worker) cleanUp(ctx context.Context, lock handles.Lock, owner string, err error) {
@@ -122,16 +117,9 @@ func (*worker) cleanUp(ctx context.Context, lock handles.Lock, owner string, err
 }
 
 // readLock returns the holders and waiters of a lock.
-func (g *generator) readLock(ctx context.Context, k int, timeout time.Duration) (info handles.LockInfo, err error) {
-	err = retry(ctx, timeout, func(ctx context.Context) error {
-		var err error
-		info, err = handles.NewLock(g.cfg.Target, g.keys.name(k)).Get(ctx)
-		return err
-	})
-	if err != nil {
-		return info, fmt.Errorf("bench: reading %s: %w", g.keys.name(k), err)
-	}
-	return info, nil
+func (g *generator) readLock(ctx context.Context, k int, timeout time.Duration) (handles.LockInfo, error) {
+	key := g.keys.name(k)
+	return readKey(ctx, key, timeout, handles.NewLock(g.cfg.Target, key).Get)
 }
 
 // prepareLocks checks that no other client is using the locks.

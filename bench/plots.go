@@ -57,7 +57,8 @@ func (c *curve) addLatency(x float64, ns int64) { c.add(x, math.Log10(float64(ma
 // newChart fits the axes to the curves. For an axis whose step is 0, newChart chooses a round
 // number as the step.
 func newChart(title string, x, y axis, curves ...curve) chart {
-	x.from, x.to, y.from, y.to = 70, 690, 240, 20
+	x.from, x.to = 70, 690
+	y.from, y.to = 240, 20
 	for _, c := range curves {
 		for _, p := range c.points {
 			x.high, y.high, y.low = max(x.high, p[0]), max(y.high, p[1]), min(y.low, math.Floor(p[1]))

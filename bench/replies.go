@@ -1,5 +1,7 @@
 package bench
 
+import "encoding/binary"
+
 // maxReplyBytes limits the memory for stored replies in a run. The limit is enough for about 100
 // million replies.
 const maxReplyBytes = 128 << 20
@@ -17,24 +19,17 @@ type replies struct {
 const replyChunk = 64 << 10
 
 func (r *replies) add(v int64) {
-	if r.used+10 > r.limit {
+	if r.used+binary.MaxVarintLen64 > r.limit {
 		r.cut = true
 		return
 	}
 	n := len(r.chunks) - 1
-	if n < 0 || len(r.chunks[n])+10 > cap(r.chunks[n]) {
+	if n < 0 || len(r.chunks[n])+binary.MaxVarintLen64 > cap(r.chunks[n]) {
 		r.chunks = append(r.chunks, make([]byte, 0, min(replyChunk, r.limit)))
 		n++
 	}
-	c := r.chunks[n]
-	for d := uint64(v - r.last); ; d >>= 7 {
-		r.used++
-		if d < 0x80 {
-			c = append(c, byte(d))
-			break
-		}
-		c = append(c, byte(d)|0x80)
-	}
+	c := binary.AppendUvarint(r.chunks[n], uint64(v-r.last))
+	r.used += len(c) - len(r.chunks[n])
 	r.chunks[n], r.last = c, v
 }
 
@@ -42,15 +37,11 @@ func (r *replies) add(v int64) {
 func (r *replies) each(first int64, f func(int64)) {
 	v := first
 	for _, c := range r.chunks {
-		var d uint64
-		var shift uint
-		for _, b := range c {
-			d |= uint64(b&0x7f) << shift
-			if shift += 7; b < 0x80 {
-				v += int64(d)
-				f(v)
-				d, shift = 0, 0
-			}
+		for len(c) > 0 {
+			d, n := binary.Uvarint(c)
+			c = c[n:]
+			v += int64(d)
+			f(v)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	_ "embed"
 	"encoding/csv"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"html/template"
 	"io"
@@ -55,24 +56,15 @@ func (r *Result) WriteDir(dir string, about About) error {
 		SeriesFile: r.writeSeries,
 		ReportFile: func(w io.Writer) error { return r.writeReport(w, about) },
 	} {
-		if err := writeFile(filepath.Join(dir, name), write); err != nil {
+		f, err := os.Create(filepath.Join(dir, name))
+		if err == nil {
+			err = errors.Join(write(f), f.Close())
+		}
+		if err != nil {
 			return fmt.Errorf("bench: report: %w", err)
 		}
 	}
 	return nil
-}
-
-func writeFile(path string, write func(io.Writer) error) (err error) {
-	f, err := os.Create(path)
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if closed := f.Close(); err == nil {
-			err = closed
-		}
-	}()
-	return write(f)
 }
 
 func (r *Result) writeSeries(w io.Writer) error {

@@ -123,7 +123,10 @@ func (g *generator) result(started time.Time) *Result {
 	}
 	longest := int64(0)
 	for _, p := range r.Series {
-		r.Ops, r.Errors, r.Unknown, longest = r.Ops+p.Ops, r.Errors+p.Errors, r.Unknown+p.Unknown, max(longest, p.Max)
+		r.Ops += p.Ops
+		r.Errors += p.Errors
+		r.Unknown += p.Unknown
+		longest = max(longest, p.Max)
 	}
 	for _, one := range g.recorders {
 		for reason, n := range one.reasons {

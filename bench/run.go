@@ -40,7 +40,9 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	}
 
 	t, unread, err := g.verify(ctx)
-	r.Acked, r.Applied, r.Lost, r.Doubled, r.Unread = t.acked, t.applied, t.lost, t.doubled, unread
+	r.Acked, r.Applied = t.acked, t.applied
+	r.Lost, r.Doubled = t.lost, t.doubled
+	r.Unread = unread
 	r.Violations, r.Examples = g.broken.count, append(r.Examples, g.broken.examples...)
 	if err != nil {
 		r.Notes = append(r.Notes, fmt.Sprintf("%d keys could not be read back, so no keys were removed: %v", unread, err))

@@ -14,7 +14,7 @@ type schedule struct {
 	next     atomic.Int64
 	pace     func(time.Duration, <-chan struct{})
 	stop     <-chan struct{}
-	// This field is a lock held by the one worker that waits for the next due time. The lock is a
+	// waiting is a lock held by the one worker that waits for the next due time. The lock is a
 	// channel, because blocking on a mutex would stop the clock in a synctest bubble.
 	waiting chan struct{}
 }

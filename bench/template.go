@@ -33,17 +33,17 @@ const (
 
 // A requestTemplate is a JSON request with placeholders. It is immutable and shared by all workers.
 type requestTemplate struct {
-	parts []part
-	size  int // the approximate size of a request, in bytes
+	segments []segment
+	size     int // the approximate size of a request, in bytes
 }
 
-// A part is a placeholder, or the text between two placeholders.
-type part struct {
-	write func(to []byte, d *draw) []byte // nil if the part is always samples[0]
+// A segment is a placeholder, or the text between two placeholders.
+type segment struct {
+	write func(to []byte, d *draw) []byte // nil if the segment is always samples[0]
 	// samples are the values with which the template is validated. They include every form that the
-	// part can take, such as the lowest and the highest number.
+	// segment can take, such as the lowest and the highest number.
 	samples []string
-	isText  bool // the part is valid only inside a JSON string
+	isText  bool // the segment is valid only inside a JSON string
 }
 
 // draw holds the inputs of the placeholders. Each worker has its own.
@@ -58,8 +58,8 @@ type draw struct {
 
 // render appends a request to a buffer. It allocates only if the buffer is too small.
 func (t *requestTemplate) render(to []byte, d *draw) []byte {
-	for i := range t.parts {
-		if p := &t.parts[i]; p.write != nil {
+	for i := range t.segments {
+		if p := &t.segments[i]; p.write != nil {
 			to = p.write(to, d)
 		} else {
 			to = append(to, p.samples[0]...)
@@ -78,7 +78,7 @@ func parseTemplate(text, prefix string) (*requestTemplate, error) {
 	t, quoted := new(requestTemplate), false
 	for text != "" {
 		literal, rest, found := strings.Cut(text, "{{")
-		t.parts, quoted = append(t.parts, part{samples: []string{literal}}), endsInString(literal, quoted)
+		t.segments, quoted = append(t.segments, segment{samples: []string{literal}}), endsInString(literal, quoted)
 		if !found {
 			break
 		}
@@ -93,7 +93,7 @@ func parseTemplate(text, prefix string) (*requestTemplate, error) {
 		if err != nil {
 			return nil, fmt.Errorf("placeholder %.60q: %w", "{{"+inside+"}}", err)
 		}
-		t.parts, text = append(t.parts, p), rest
+		t.segments, text = append(t.segments, p), rest
 	}
 	return t, t.validate()
 }
@@ -114,10 +114,10 @@ func endsInString(piece string, quoted bool) bool {
 
 // validate builds requests until each sample has been used, and records the size of the largest one.
 func (t *requestTemplate) validate() error {
-	for n, more := 0, len(t.parts) > 0; more; n++ {
+	for n, more := 0, len(t.segments) > 0; more; n++ {
 		var request []byte
 		more = false
-		for _, p := range t.parts {
+		for _, p := range t.segments {
 			request = append(request, p.samples[n%len(p.samples)]...)
 			more = more || n+1 < len(p.samples)
 		}
@@ -132,33 +132,33 @@ func (t *requestTemplate) validate() error {
 }
 
 // parsePlaceholder parses the words between {{ and }}.
-func parsePlaceholder(words []string, prefix string) (part, error) {
+func parsePlaceholder(words []string, prefix string) (segment, error) {
 	if len(words) == 0 {
 		words = []string{""}
 	}
 	name, args := words[0], words[1:]
-	var p part
+	var p segment
 	switch name {
 	case "int":
-		return intPart(args)
+		return intSegment(args)
 	case "float":
-		return floatPart(args)
+		return floatSegment(args)
 	case "pick":
-		return pickPart(args)
+		return pickSegment(args)
 	case "text":
-		return textPart(args)
+		return textSegment(args)
 	case "seq":
-		p = part{samples: []string{"1"}, write: func(to []byte, d *draw) []byte { return strconv.AppendInt(to, d.seq, 10) }}
+		p = segment{samples: []string{"1"}, write: func(to []byte, d *draw) []byte { return strconv.AppendInt(to, d.seq, 10) }}
 	case "uuid":
-		p = part{samples: []string{"00000000-0000-4000-8000-000000000000"}, write: appendUUID, isText: true}
+		p = segment{samples: []string{"00000000-0000-4000-8000-000000000000"}, write: appendUUID, isText: true}
 	case "now":
-		p = part{samples: []string{"2000-01-01T00:00:00.123456789Z"}, isText: true, write: func(to []byte, _ *draw) []byte {
+		p = segment{samples: []string{"2000-01-01T00:00:00.123456789Z"}, isText: true, write: func(to []byte, _ *draw) []byte {
 			return time.Now().UTC().AppendFormat(to, time.RFC3339Nano)
 		}}
 	case "key":
-		p = keyPart(prefix, func(d *draw) int { return d.key })
+		p = keySegment(prefix, func(d *draw) int { return d.key })
 	case "anykey":
-		p = keyPart(prefix, func(d *draw) int { return d.picker.pick(d.random) })
+		p = keySegment(prefix, func(d *draw) int { return d.picker.pick(d.random) })
 	default:
 		return p, errors.New("the name must be int, float, seq, pick, text, uuid, now, key or anykey")
 	}
@@ -168,18 +168,18 @@ func parsePlaceholder(words []string, prefix string) (part, error) {
 	return p, nil
 }
 
-func intPart(args []string) (part, error) {
+func intSegment(args []string) (segment, error) {
 	wrong := errors.New("it needs two 64-bit integers, the lower one first, as in {{int 1 100}}")
 	if len(args) != 2 {
-		return part{}, wrong
+		return segment{}, wrong
 	}
 	low, err1 := strconv.ParseInt(args[0], 10, 64)
 	high, err2 := strconv.ParseInt(args[1], 10, 64)
 	if err1 != nil || err2 != nil || low > high {
-		return part{}, wrong
+		return segment{}, wrong
 	}
 	count := uint64(high-low) + 1 // wraps around to 0 for the whole range of int64
-	return part{samples: []string{strconv.FormatInt(low, 10), strconv.FormatInt(high, 10)}, write: func(to []byte, d *draw) []byte {
+	return segment{samples: []string{strconv.FormatInt(low, 10), strconv.FormatInt(high, 10)}, write: func(to []byte, d *draw) []byte {
 		offset := d.random.Uint64()
 		if count != 0 {
 			offset, _ = bits.Mul64(offset, count)
@@ -188,39 +188,39 @@ func intPart(args []string) (part, error) {
 	}}, nil
 }
 
-func floatPart(args []string) (part, error) {
+func floatSegment(args []string) (segment, error) {
 	wrong := fmt.Errorf("it needs two numbers between %g and %g, the lower one first, as in {{float 0 1}}", -maxFloat, maxFloat)
 	if len(args) != 2 {
-		return part{}, wrong
+		return segment{}, wrong
 	}
 	low, err1 := strconv.ParseFloat(args[0], 64)
 	high, err2 := strconv.ParseFloat(args[1], 64)
 	if ordered := -maxFloat <= low && low <= high && high <= maxFloat; err1 != nil || err2 != nil || !ordered {
-		return part{}, wrong
+		return segment{}, wrong
 	}
-	return part{samples: []string{"-1.2345678901234567e-100"}, write: func(to []byte, d *draw) []byte {
+	return segment{samples: []string{"-1.2345678901234567e-100"}, write: func(to []byte, d *draw) []byte {
 		share := math.Ldexp(float64(d.random.Uint64()>>11), -53)
 		return strconv.AppendFloat(to, min(low+share*(high-low), high), 'g', -1, 64)
 	}}, nil
 }
 
-func pickPart(words []string) (part, error) {
+func pickSegment(words []string) (segment, error) {
 	if len(words) == 0 {
-		return part{}, errors.New("it needs words to choose from, as in {{pick red green}}")
+		return segment{}, errors.New("it needs words to choose from, as in {{pick red green}}")
 	}
-	return part{samples: words, write: func(to []byte, d *draw) []byte {
+	return segment{samples: words, write: func(to []byte, d *draw) []byte {
 		i, _ := bits.Mul64(d.random.Uint64(), uint64(len(words)))
 		return append(to, words[i]...)
 	}}, nil
 }
 
-func textPart(args []string) (part, error) {
+func textSegment(args []string) (segment, error) {
 	n, err := strconv.Atoi(strings.Join(args, " "))
 	if err != nil || n < 1 || n > maxRequest {
-		return part{}, fmt.Errorf("it needs a length between 1 and %d, as in {{text 16}}", maxRequest)
+		return segment{}, fmt.Errorf("it needs a length between 1 and %d, as in {{text 16}}", maxRequest)
 	}
 	const alphabet = "abcdefghijklmnopqrstuvwxyz234567" // five bits per character
-	return part{samples: []string{strings.Repeat("a", n)}, isText: true, write: func(to []byte, d *draw) []byte {
+	return segment{samples: []string{strings.Repeat("a", n)}, isText: true, write: func(to []byte, d *draw) []byte {
 		for left := n; left > 0; left -= 12 {
 			random := d.random.Uint64()
 			for range min(left, 12) {
@@ -231,11 +231,11 @@ func textPart(args []string) (part, error) {
 	}}, nil
 }
 
-// keyPart returns a part that writes the key with the number that the given function chooses.
-func keyPart(prefix string, number func(*draw) int) part {
+// keySegment returns a segment that writes the key with the number that the given function chooses.
+func keySegment(prefix string, number func(*draw) int) segment {
 	quoted, _ := json.Marshal(prefix) // cannot fail for a string
 	escaped := quoted[1 : len(quoted)-1]
-	return part{samples: []string{string(escaped) + "0"}, isText: true, write: func(to []byte, d *draw) []byte {
+	return segment{samples: []string{string(escaped) + "0"}, isText: true, write: func(to []byte, d *draw) []byte {
 		return strconv.AppendInt(append(to, escaped...), int64(number(d)), 10)
 	}}
 }

@@ -27,8 +27,8 @@ type worker struct {
 	entries   *entries
 	locks     *lockLedger
 	calls     *calls
-	// This field counts the lock owner names that the worker has used.
-	owner       int64
+	// owners counts the lock owner names that the worker has used.
+	owners      int64
 	ownerPrefix string
 	// failures holds the errors of the last round.
 	failures []error

@@ -15,17 +15,17 @@ type workload struct {
 	pipeline int
 	// oneKey means that the workload has only one key, and checks that no value is returned twice.
 	oneKey bool
-	// This flag makes the workload use a new key for each operation.
+	// fresh makes the workload use a new key for each operation.
 	fresh bool
 	// prefill gives a value to every empty key before the load starts.
 	prefill bool
-	// This flag makes the keys of a round distinct.
+	// columns makes the keys of a round distinct.
 	columns bool
 	// entries is the operation on map entries, or noEntries for other kinds.
 	entries entryWork
-	// This flag makes each operation acquire and release a lock.
+	// locks makes each operation acquire and release a lock.
 	locks bool
-	// This flag makes the workload use a user-defined kind instead of counters.
+	// grains makes the workload use a user-defined kind instead of counters.
 	grains bool
 	// flight creates an operation for a worker's rounds. The field is nil for lock workloads.
 	flight func(w *worker) *flight
@@ -63,13 +63,4 @@ func Describe(name string) string {
 		return w.help
 	}
 	return ""
-}
-
-// DefaultPipeline returns the number of operations in a round of a workload if Config.Pipeline is
-// 0.
-func DefaultPipeline(name string) int {
-	if w, ok := workloads[name]; ok {
-		return max(1, w.pipeline)
-	}
-	return 1
 }

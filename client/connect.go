@@ -184,7 +184,13 @@ func (e *engine) waitRetry(ctx context.Context, pause time.Duration) bool {
 func (e *engine) expireWaiting() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.giveUp(time.Now(), e.dialErr)
+	now := time.Now()
+	e.failWaiting(func(c *call) error {
+		if now.Before(c.of.retryUntil) {
+			return nil
+		}
+		return unreached(c, e.dialErr)
+	})
 }
 
 var streamDesc = grpc.StreamDesc{StreamName: "Stream", ServerStreams: true, ClientStreams: true}

@@ -134,7 +134,8 @@ func (e *engine) close() {
 
 // endCalls fails every outstanding call. The caller must hold mu.
 func (e *engine) endCalls() {
-	e.giveUpAll(errClosed) // first, so that no call is resumed when the other calls settle their numbers
+	// The waiting calls fail first, so that none is resumed when the other calls settle their numbers.
+	e.failWaiting(func(c *call) error { return c.verdict(errClosed) })
 	for t, c := range e.timers {
 		t.Stop()
 		if c != nil && c.state == commandDelayed {

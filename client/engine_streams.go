@@ -50,21 +50,6 @@ func (e *engine) onConnect(st *stream) {
 	e.drainQueue()
 }
 
-// giveUp fails the waiting calls whose retry deadline has passed.
-func (e *engine) giveUp(now time.Time, why error) {
-	e.failWaiting(func(c *call) error {
-		if now.Before(c.of.retryUntil) {
-			return nil
-		}
-		return unreached(c, why)
-	})
-}
-
-// giveUpAll fails all waiting calls.
-func (e *engine) giveUpAll(why *failure.Error) {
-	e.failWaiting(func(c *call) error { return c.verdict(why) })
-}
-
 // failWaiting passes each waiting call to the callback, and fails the call if the callback returns
 // an error.
 func (e *engine) failWaiting(why func(*call) error) {

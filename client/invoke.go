@@ -51,8 +51,7 @@ func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		defer span.EndBatch(ops)
 	}
 	if c.engine == nil || !c.sendable(ctx, ops) {
-		each := func(ctx context.Context, op *handles.Operation) error { return c.Invoke(ctx, op) }
-		handles.InvokeAll(ctx, invoker(each), ops)
+		handles.InvokeAll(ctx, singly{c}, ops)
 		return
 	}
 	if len(ops) > 0 {
@@ -60,11 +59,8 @@ func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	}
 }
 
-// invoker adapts a function to handles.Invoker.
-type invoker func(context.Context, *handles.Operation) error
-
-// Invoke implements handles.Invoker.
-func (f invoker) Invoke(ctx context.Context, op *handles.Operation) error { return f(ctx, op) }
+// singly hides an invoker's InvokeAll method, so that each operation is invoked by itself.
+type singly struct{ handles.Invoker }
 
 // sendable reports whether all operations can be sent over a stream.
 func (*Client) sendable(ctx context.Context, ops []*handles.Operation) bool {

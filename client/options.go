@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -91,14 +92,8 @@ func (o Options) withDefaults() Options {
 	if o.Dial == nil {
 		o.Dial = dialTCP
 	}
-	if o.Connections <= 0 {
-		o.Connections = 1
-	}
-	if o.KeepAlive == 0 {
-		o.KeepAlive = defaultKeepAlive
-	}
-	if o.Patience == 0 {
-		o.Patience = defaultPatience
-	}
+	o.Connections = max(o.Connections, 1)
+	o.KeepAlive = cmp.Or(o.KeepAlive, defaultKeepAlive)
+	o.Patience = cmp.Or(o.Patience, defaultPatience)
 	return o
 }

@@ -248,7 +248,8 @@ func (p *roundPool) put(r *round) {
 	}
 	clear(r.commands)
 	clear(r.calls)
-	r.calls, r.requests, r.replies, r.info = r.calls[:0], r.requests[:0], r.replies[:0], r.info[:0]
+	r.calls, r.info = r.calls[:0], r.info[:0]
+	r.requests, r.replies = r.requests[:0], r.replies[:0]
 	r.deadline, r.retryUntil = time.Time{}, time.Time{}
 	r.unsampled = false
 	p.free.Put(r)

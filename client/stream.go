@@ -68,7 +68,7 @@ type stream struct {
 	completed []*round
 }
 
-// outgoing holds the parts of the next frame.
+// outgoing holds the sections of the next frame.
 type outgoing struct {
 	head, operations, last []byte
 }
@@ -230,8 +230,8 @@ func (st *stream) seal() {
 	st.finishFrame()
 }
 
-// finishFrame moves the encoded parts to st.ready. The parts form one frame, or several frames if
-// their total size exceeds the node's frame limit. No single part exceeds that limit.
+// finishFrame moves the encoded sections to st.ready. The sections form one frame, or several frames if
+// their total size exceeds the node's frame limit. No single section exceeds that limit.
 func (st *stream) finishFrame() {
 	if st.out.len() == 0 {
 		return
@@ -244,14 +244,14 @@ func (st *stream) finishFrame() {
 	}
 	b := st.getBuffer()
 	b = slices.Grow(b, min(st.out.len(), limit))
-	for _, part := range []*[]byte{&st.out.head, &st.out.operations, &st.out.last} {
-		if len(b) > 0 && len(b)+len(*part) > limit {
+	for _, section := range []*[]byte{&st.out.head, &st.out.operations, &st.out.last} {
+		if len(b) > 0 && len(b)+len(*section) > limit {
 			st.ready = append(st.ready, b)
 			b = st.getBuffer()
 		}
-		b = append(b, *part...)
-		if *part = (*part)[:0]; cap(*part) > keptBuffer {
-			*part = nil
+		b = append(b, *section...)
+		if *section = (*section)[:0]; cap(*section) > keptBuffer {
+			*section = nil
 		}
 	}
 	if len(b) > 0 {
@@ -259,14 +259,14 @@ func (st *stream) finishFrame() {
 	}
 }
 
-// headPart is an upper bound on the size of one item in a frame's head, the part that precedes the
+// maxHeadItem is an upper bound on the size of one item in a frame's head, the section that precedes the
 // operations.
-const headPart = 128
+const maxHeadItem = 128
 
 // headRoom makes room for another item in the frame's head. If that item could make the head
 // exceed the node's frame limit, the head so far becomes a separate frame.
 func (st *stream) headRoom() {
-	if len(st.out.head)+headPart <= int(st.hello.GetMaxFrameBytes()) || len(st.out.head) == 0 {
+	if len(st.out.head)+maxHeadItem <= int(st.hello.GetMaxFrameBytes()) || len(st.out.head) == 0 {
 		return
 	}
 	st.ready = append(st.ready, append(st.getBuffer(), st.out.head...))

@@ -80,11 +80,6 @@ func checkToken(token string) error {
 	return nil
 }
 
-// errPlaintextToken returns the error for a connection that would expose the token.
-func errPlaintextToken(to net.Addr) *failure.Error {
-	return failure.New(failure.Unauthenticated, "refusing to send the token to %s in plain text; use TLS, or allow it with Options.PlaintextToken (--plaintext-token)", to)
-}
-
 // checkPlaintext closes conn and returns an error if the token could be intercepted on that
 // connection.
 func (o Options) checkPlaintext(conn net.Conn) error {
@@ -93,7 +88,7 @@ func (o Options) checkPlaintext(conn net.Conn) error {
 	}
 	if to, ok := conn.RemoteAddr().(*net.TCPAddr); ok && !to.IP.IsLoopback() {
 		_ = conn.Close()
-		return errPlaintextToken(to)
+		return failure.New(failure.Unauthenticated, "refusing to send the token to %s in plain text; use TLS, or allow it with Options.PlaintextToken (--plaintext-token)", to)
 	}
 	return nil
 }

@@ -82,13 +82,9 @@ var errNoCalls = failure.New(failure.Unreachable, "this client supports only str
 
 // Status lists the nodes of the cluster, as seen by the node that the client is connected to.
 func (c *Client) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
-	if c.conn == nil {
-		return nil, errNoCalls
-	}
-	var node peer.Peer
-	out, err := c.cluster.Status(ctx, &quernv1.ClusterServiceStatusRequest{}, grpc.Peer(&node))
-	if err != nil {
-		return nil, c.failure(ctx, err, node.Addr != nil, false)
+	out := new(quernv1.ClusterServiceStatusResponse)
+	if err := c.ask(ctx, quernv1.ClusterService_Status_FullMethodName, &quernv1.ClusterServiceStatusRequest{}, out); err != nil {
+		return nil, err
 	}
 	return out, nil
 }
@@ -98,13 +94,9 @@ func (c *Client) Where(ctx context.Context, key string) (*quernv1.ClusterService
 	if !utf8.ValidString(key) {
 		return nil, failure.New(failure.InvalidKey, "the key is not valid UTF-8")
 	}
-	if c.conn == nil {
-		return nil, errNoCalls
-	}
-	var node peer.Peer
-	out, err := c.cluster.Where(ctx, &quernv1.ClusterServiceWhereRequest{Key: key}, grpc.Peer(&node))
-	if err != nil {
-		return nil, c.failure(ctx, err, node.Addr != nil, false)
+	out := new(quernv1.ClusterServiceWhereResponse)
+	if err := c.ask(ctx, quernv1.ClusterService_Where_FullMethodName, &quernv1.ClusterServiceWhereRequest{Key: key}, out); err != nil {
+		return nil, err
 	}
 	return out, nil
 }

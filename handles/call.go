@@ -1,7 +1,6 @@
 package handles
 
 import (
-	"context"
 	"sync"
 	"time"
 
@@ -59,7 +58,8 @@ func (p *pool[Q, R, PQ, PR]) get(key, once string) *call[Q, R] {
 		c.op.Request = PQ(&c.request)
 		c.op.Reply = PR(&c.reply)
 	}
-	c.op.Key, c.op.IdempotencyKey, c.op.Origin, c.op.Err = key, once, Origin{}, nil
+	c.op.Key, c.op.IdempotencyKey = key, once
+	c.op.Origin, c.op.Err = Origin{}, nil
 	// The messages' Reset methods would also make two atomic writes, which only reflection needs.
 	c.request, c.reply = *new(Q), *new(R)
 	return c
@@ -68,7 +68,3 @@ func (p *pool[Q, R, PQ, PR]) get(key, once string) *call[Q, R] {
 // put recycles a call that succeeded. A failed call must not be recycled, because the shard may
 // still be using the call's request and reply.
 func (p *pool[Q, R, PQ, PR]) put(c *call[Q, R]) { p.calls.Put(c) }
-
-func (c *call[Q, R]) invoke(ctx context.Context, to Invoker) error {
-	return to.Invoke(ctx, &c.op)
-}

@@ -81,8 +81,9 @@ func (c Counter) IdempotencyKey(id string) Counter { return c.Once(id) }
 func (c Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	k := counterAdds.get(c.key, c.once)
 	k.delta = delta
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.Delta = c.key, c.once, c.guard.message(), &k.delta
-	if err := k.invoke(ctx, c.to); err != nil {
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Delta = &k.delta
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	value := k.reply.GetValue()
@@ -113,7 +114,8 @@ type Added struct {
 func (c Counter) AddBounded(ctx context.Context, delta int64, o AddOptions) (Added, error) {
 	k := counterAdds.get(c.key, c.once)
 	k.delta = delta
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.Delta = c.key, c.once, c.guard.message(), &k.delta
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Delta = &k.delta
 	if o.Min != nil {
 		k.low, k.request.Min = *o.Min, &k.low
 	}
@@ -121,7 +123,7 @@ func (c Counter) AddBounded(ctx context.Context, delta int64, o AddOptions) (Add
 		k.high, k.request.Max = *o.Max, &k.high
 	}
 	k.request.Saturate = o.Saturate
-	if err := k.invoke(ctx, c.to); err != nil {
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return Added{}, err
 	}
 	added := Added{Value: k.reply.GetValue(), Applied: k.reply.GetApplied()}
@@ -140,7 +142,7 @@ func (c Counter) Get(ctx context.Context) (int64, error) {
 func (c Counter) GetTTL(ctx context.Context) (int64, time.Duration, error) {
 	k := counterGets.get(c.key, "")
 	k.request.Key = c.key
-	if err := k.invoke(ctx, c.to); err != nil {
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, 0, err
 	}
 	value, ttl := k.reply.GetValue(), k.reply.GetTtl().AsDuration()
@@ -151,8 +153,9 @@ func (c Counter) GetTTL(ctx context.Context) (int64, time.Duration, error) {
 // Set replaces the value and clears any expiry. It returns the new value minus the old value.
 func (c Counter) Set(ctx context.Context, value int64) (int64, error) {
 	k := counterSets.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.Value = c.key, c.once, c.guard.message(), value
-	if err := k.invoke(ctx, c.to); err != nil {
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Value = value
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	applied := k.reply.GetApplied()
@@ -163,8 +166,9 @@ func (c Counter) Set(ctx context.Context, value int64) (int64, error) {
 // GetAndSet replaces the value, clears any expiry and returns the old value.
 func (c Counter) GetAndSet(ctx context.Context, value int64) (int64, error) {
 	k := counterExchanges.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.Value = c.key, c.once, c.guard.message(), value
-	if err := k.invoke(ctx, c.to); err != nil {
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Value = value
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	previous := k.reply.GetPrevious()
@@ -178,7 +182,7 @@ func (c Counter) CompareAndSet(ctx context.Context, expected, value int64) (int6
 	k := counterSwaps.get(c.key, c.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
 	k.request.Expected, k.request.Value = expected, value
-	if err := k.invoke(ctx, c.to); err != nil {
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, false, err
 	}
 	now, swapped := k.reply.GetValue(), k.reply.GetSwapped()
@@ -190,7 +194,7 @@ func (c Counter) CompareAndSet(ctx context.Context, expected, value int64) (int6
 func (c Counter) Reset(ctx context.Context) (int64, error) {
 	k := counterResets.get(c.key, c.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
-	if err := k.invoke(ctx, c.to); err != nil {
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	previous := k.reply.GetPrevious()
@@ -204,7 +208,7 @@ func (c Counter) Expire(ctx context.Context, ttl time.Duration) (bool, error) {
 	k := counterExpiries.get(c.key, c.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
 	k.request.Ttl = durationpb.New(ttl)
-	if err := k.invoke(ctx, c.to); err != nil {
+	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return false, err
 	}
 	found := k.reply.GetFound()

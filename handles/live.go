@@ -164,10 +164,12 @@ func (p *poller) poll(ctx context.Context) (*quernv1.GrainServicePollResponse, e
 			in  quernv1.GrainServicePollRequest
 			out quernv1.GrainServicePollResponse
 		})
-		in, q := &c.in, p.next
-		in.Key, in.Kind, in.Method, in.Request, in.Encoding, in.Strict = q.Key, q.Kind, q.Method, q.Request, q.Encoding, q.Strict
-		in.Version, in.Digest, in.WaitMs, in.CursorTimeMs = q.Version, q.Digest, q.WaitMs, q.CursorTimeMs
-		c.op.Method, c.op.Key, c.op.Request, c.op.Reply = GrainPoll, in.Key, in, &c.out
+		q := p.next
+		c.in = quernv1.GrainServicePollRequest{
+			Key: q.Key, Kind: q.Kind, Method: q.Method, Request: q.Request, Encoding: q.Encoding, Strict: q.Strict,
+			Version: q.Version, Digest: q.Digest, WaitMs: q.WaitMs, CursorTimeMs: q.CursorTimeMs,
+		}
+		c.op = Operation{Method: GrainPoll, Key: q.Key, Request: &c.in, Reply: &c.out}
 		err := p.to.Invoke(ctx, &c.op)
 		switch {
 		case err == nil:

@@ -123,7 +123,7 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 	if wait > 0 {
 		k.request.Wait = put(&d.wait, wait)
 	}
-	if err := k.invoke(ctx, l.to); err != nil {
+	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return LockGrant{}, err
 	}
 	g := LockGrant{
@@ -138,11 +138,11 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 // if the token no longer holds the lock.
 func (l Lock) Renew(ctx context.Context, token uint64, ttl time.Duration) error {
 	k := lockRenewals.get(l.key, l.once)
-	k.request.IdempotencyKey = l.once
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = l.key, l.once, l.guard.message()
 	d := k.durations()
-	k.request.Key, k.request.Guard, k.request.Token, k.request.Ttl = l.key, l.guard.message(), token, put(&d.ttl, ttl)
+	k.request.Token, k.request.Ttl = token, put(&d.ttl, ttl)
 	k.reply.Ttl = put(&d.granted, 0)
-	if err := k.invoke(ctx, l.to); err != nil {
+	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return err
 	}
 	lockRenewals.put(k)
@@ -159,9 +159,9 @@ func (l Lock) ReleaseOwner(ctx context.Context, owner string) error { return l.r
 
 func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 	k := lockReleases.get(l.key, l.once)
-	k.request.IdempotencyKey = l.once
-	k.request.Key, k.request.Guard, k.request.Token, k.request.Owner = l.key, l.guard.message(), token, owner
-	if err := k.invoke(ctx, l.to); err != nil {
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = l.key, l.once, l.guard.message()
+	k.request.Token, k.request.Owner = token, owner
+	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return err
 	}
 	lockReleases.put(k)
@@ -177,7 +177,7 @@ func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 	k := lockForces.get(l.key, l.once)
 	k.request.IdempotencyKey = l.once
 	k.request.Key, k.request.Guard, k.request.Reason = l.key, l.guard.message(), reason
-	if err := k.invoke(ctx, l.to); err != nil {
+	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	n := int(k.reply.GetReleased())
@@ -212,7 +212,7 @@ type LockHolder struct {
 func (l Lock) Get(ctx context.Context) (LockInfo, error) {
 	k := lockGets.get(l.key, "")
 	k.request.Key = l.key
-	if err := k.invoke(ctx, l.to); err != nil {
+	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return LockInfo{}, err
 	}
 	info := LockInfo{Permits: k.reply.GetPermits(), Holds: int(k.reply.GetHolds()), Waiters: int(k.reply.GetWaiters())}

@@ -107,9 +107,10 @@ func (o PutOptions) put(q *quernv1.MapServicePutRequest) {
 // does not hold, and with LIMIT if the value is larger than 64 KiB.
 func (m MapEntry) Put(ctx context.Context, value []byte, o PutOptions) (version uint64, err error) {
 	k := mapPuts.get(m.key, m.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.Value = m.key, m.once, m.guard.message(), value
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
+	k.request.Value = value
 	o.put(&k.request)
-	if err := k.invoke(ctx, m.to); err != nil {
+	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
 	version, k.request.Value = k.reply.GetVersion(), nil // clear the value, so that the pooled call does not retain the value's bytes
@@ -134,7 +135,7 @@ func (v MapValue) Found() bool { return v.Version != 0 }
 func (m MapEntry) Get(ctx context.Context) (MapValue, error) {
 	k := mapGets.get(m.key, "")
 	k.request.Key = m.key
-	if err := k.invoke(ctx, m.to); err != nil {
+	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return MapValue{}, err
 	}
 	// On an embedded node the reply shares its bytes with the entry, so copy the bytes.
@@ -156,8 +157,9 @@ func (m MapEntry) DeleteVersion(ctx context.Context, version uint64) error {
 
 func (m MapEntry) delete(ctx context.Context, version *uint64) (bool, error) {
 	k := mapDeletes.get(m.key, m.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard, k.request.IfVersion = m.key, m.once, m.guard.message(), version
-	if err := k.invoke(ctx, m.to); err != nil {
+	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
+	k.request.IfVersion = version
+	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return false, err
 	}
 	found := k.reply.GetFound()
@@ -173,7 +175,7 @@ func (m MapEntry) CompareAndSwap(ctx context.Context, expected uint64, value []b
 	k := mapSwaps.get(m.key, m.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
 	k.request.ExpectedVersion, k.request.Value = expected, value
-	if err := k.invoke(ctx, m.to); err != nil {
+	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return 0, false, err
 	}
 	version, swapped = k.reply.GetVersion(), k.reply.GetSwapped()

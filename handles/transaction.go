@@ -137,12 +137,10 @@ func (t *Txn) CounterAdd(key string, delta int64) CounterAnswer {
 func (t *Txn) CounterAddBounded(key string, delta int64, o AddOptions) CounterAnswer {
 	q := &quernv1.CounterServiceAddRequest{Key: key, Delta: &delta, Saturate: o.Saturate}
 	if o.Min != nil {
-		low := *o.Min
-		q.Min = &low
+		q.Min = new(*o.Min)
 	}
 	if o.Max != nil {
-		high := *o.Max
-		q.Max = &high
+		q.Max = new(*o.Max)
 	}
 	return CounterAnswer{t.put(&quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_CounterAdd{CounterAdd: q}})}
 }

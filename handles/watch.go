@@ -197,14 +197,7 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
 	}
-	timer := time.NewTimer(pause/2 + rand.N(pause))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return sleep(ctx, pause/2+rand.N(pause))
 }
 
 // WatchEnded is for implementations of [Watcher]. It returns the error for a watch whose context

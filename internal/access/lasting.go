@@ -1,6 +1,9 @@
 package access
 
 import (
+	"maps"
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
@@ -53,7 +56,7 @@ func (l *Lasting) Stop() {
 
 // kept returns a Need for the rights that Follow extracted from the request.
 func (l *Lasting) kept() *Need {
-	return &Need{parts: func(_ proto.Message, i int) (right, bool) {
+	return &Need{items: func(_ proto.Message, i int) (right, bool) {
 		if i >= len(l.rights) {
 			return right{}, false
 		}
@@ -64,10 +67,7 @@ func (l *Lasting) kept() *Need {
 // decideAgain ends the long-lived requests whose callers have lost the required rights.
 func (c *Control) decideAgain() {
 	c.mu.Lock()
-	all := make([]*Lasting, 0, len(c.lasting))
-	for l := range c.lasting {
-		all = append(all, l)
-	}
+	all := slices.Collect(maps.Keys(c.lasting))
 	c.mu.Unlock()
 	s := c.state.Load()
 	for _, l := range all {

@@ -18,9 +18,9 @@ type Need struct {
 	built int
 	// imports is true for the methods of an import; see Control.Restrict.
 	imports bool
-	// parts, if set, returns the right that each part of a request requires. If the function is
-	// nil, a request has two parts: its key and its guard.
-	parts func(request proto.Message, i int) (r right, more bool)
+	// items, if set, returns the right that each item of a request requires. If the function is
+	// nil, a request has two items: its key and its guard.
+	items func(request proto.Message, i int) (r right, more bool)
 }
 
 // Most methods use one of these Need values.
@@ -50,7 +50,7 @@ var (
 // not by this table.
 var needs = map[string]*Need{
 	quernv1.CounterService_Add_FullMethodName:           writeCounter,
-	quernv1.CounterService_AddMany_FullMethodName:       {verb: write, kind: handles.KindCounter, parts: addManyPart},
+	quernv1.CounterService_AddMany_FullMethodName:       {verb: write, kind: handles.KindCounter, items: addManyItem},
 	quernv1.CounterService_Get_FullMethodName:           readCounter,
 	quernv1.CounterService_Set_FullMethodName:           writeCounter,
 	quernv1.CounterService_GetAndSet_FullMethodName:     writeCounter,
@@ -73,7 +73,7 @@ var needs = map[string]*Need{
 	quernv1.LockService_Watch_FullMethodName:        readLock,
 	quernv1.LockService_Hold_FullMethodName:         writeLock,
 
-	quernv1.TransactionService_Commit_FullMethodName: {verb: known, parts: transactionPart},
+	quernv1.TransactionService_Commit_FullMethodName: {verb: known, items: transactionItem},
 
 	quernv1.GrainService_Write_FullMethodName:     {verb: write},
 	quernv1.GrainService_WriteSlow_FullMethodName: {verb: write},
@@ -83,23 +83,23 @@ var needs = map[string]*Need{
 	quernv1.GrainService_Poll_FullMethodName:      {verb: read},
 	quernv1.GrainService_Stream_FullMethodName:    {verb: anything}, // each operation on the stream is checked separately
 
-	quernv1.KeyService_List_FullMethodName: {verb: read, parts: listPart},
-	quernv1.KeyService_Get_FullMethodName:  {verb: read, parts: getPart},
+	quernv1.KeyService_List_FullMethodName: {verb: read, items: listItem},
+	quernv1.KeyService_Get_FullMethodName:  {verb: read, items: getItem},
 
 	quernv1.KindService_List_FullMethodName: Known, // the response is filtered; see Control.Visible
 
-	quernv1.MessageService_List_FullMethodName:  {verb: read, parts: scanPart},
-	quernv1.MessageService_Retry_FullMethodName: {verb: write, parts: messagePart},
-	quernv1.MessageService_Drop_FullMethodName:  {verb: write, parts: messagePart},
+	quernv1.MessageService_List_FullMethodName:  {verb: read, items: scanItem},
+	quernv1.MessageService_Retry_FullMethodName: {verb: write, items: messageItem},
+	quernv1.MessageService_Drop_FullMethodName:  {verb: write, items: messageItem},
 
 	quernv1.ClusterService_Status_FullMethodName:       {verb: operate},
 	quernv1.ClusterService_Where_FullMethodName:        Known,
 	quernv1.ClusterService_Routes_FullMethodName:       Known,
 	quernv1.ClusterService_SetNodeState_FullMethodName: {verb: operate},
 
-	quernv1.TransferService_Export_FullMethodName:  {verb: read, parts: scanPart},
-	quernv1.TransferService_Compare_FullMethodName: {verb: write, parts: importPart, imports: true},
-	quernv1.TransferService_Import_FullMethodName:  {verb: write, parts: importPart, imports: true},
+	quernv1.TransferService_Export_FullMethodName:  {verb: read, items: scanItem},
+	quernv1.TransferService_Compare_FullMethodName: {verb: write, items: importItem, imports: true},
+	quernv1.TransferService_Import_FullMethodName:  {verb: write, items: importItem, imports: true},
 
 	quernv1.MaintenanceService_PauseGrains_FullMethodName:  {verb: operate},
 	quernv1.MaintenanceService_ResumeGrains_FullMethodName: {verb: operate},
@@ -108,7 +108,7 @@ var needs = map[string]*Need{
 	quernv1.MaintenanceService_Activity_FullMethodName:     {verb: operate},
 
 	quernv1.StoreService_Status_FullMethodName: {verb: operate},
-	quernv1.StoreService_Change_FullMethodName: {verb: operate, parts: storePart},
+	quernv1.StoreService_Change_FullMethodName: {verb: operate, items: storeItem},
 
 	quernv1.PeerService_Offer_FullMethodName:       {verb: anything},
 	quernv1.PeerService_Highest_FullMethodName:     {verb: anything},
@@ -122,25 +122,25 @@ var needs = map[string]*Need{
 // NeedOf returns the Need of a method of the protocol, or nil if none is declared.
 func NeedOf(procedure string) *Need { return needs[procedure] }
 
-// This method returns the right that the i-th part of a request requires, and whether that part
-// exists. A part may require no right.
+// at returns the right that the i-th item of a request requires, and whether that item
+// exists. An item may require no right.
 func (n *Need) at(request proto.Message, i int) (r right, more bool) {
-	if n.parts != nil {
-		return n.parts(request, i)
+	if n.items != nil {
+		return n.items(request, i)
 	}
 	switch {
 	case i == 0 && n.verb != read && n.verb != write:
 		return right{verb: n.verb}, true
 	case i == 0:
-		return keyPart(n, request), true
+		return keyItem(n, request), true
 	case i == 1:
-		return guardPart(request), true
+		return guardItem(request), true
 	default:
 		return right{}, false
 	}
 }
 
-func keyPart(n *Need, request proto.Message) right {
+func keyItem(n *Need, request proto.Message) right {
 	r := right{verb: n.verb, kind: n.kind}
 	if q, ok := request.(interface{ GetKey() string }); ok {
 		r.key = q.GetKey()
@@ -154,9 +154,9 @@ func keyPart(n *Need, request proto.Message) right {
 	return r
 }
 
-// guardPart returns the right that a request's guard requires, which is the right to acquire the
+// guardItem returns the right that a request's guard requires, which is the right to acquire the
 // guard's lock. A user without that right cannot be the lock's holder.
-func guardPart(request proto.Message) right {
+func guardItem(request proto.Message) right {
 	if q, ok := request.(interface{ GetGuard() *quernv1.Guard }); ok {
 		if g := q.GetGuard(); g != nil {
 			return right{verb: write, kind: handles.KindLock, key: g.GetLock()}
@@ -165,9 +165,9 @@ func guardPart(request proto.Message) right {
 	return right{verb: anything}
 }
 
-// storePart returns the rights for changing the store's servers. Whoever controls a server can read and
+// storeItem returns the rights for changing the store's servers. Whoever controls a server can read and
 // change its data, so adding a server also requires the right to write every key.
-func storePart(request proto.Message, i int) (right, bool) {
+func storeItem(request proto.Message, i int) (right, bool) {
 	if i == 0 {
 		return right{verb: operate}, true
 	}
@@ -175,15 +175,15 @@ func storePart(request proto.Message, i int) (right, bool) {
 	return right{verb: write, kind: anyKind, all: true}, i == 1 && q.GetAction() == "add"
 }
 
-// addManyPart returns the rights for adding to many counters.
-func addManyPart(request proto.Message, i int) (right, bool) {
-	return manyPart(request, i, handles.KindCounter)
+// addManyItem returns the rights for adding to many counters.
+func addManyItem(request proto.Message, i int) (right, bool) {
+	return manyItem(request, i, handles.KindCounter)
 }
 
-// manyPart returns the right for the guard, followed by the right for each key.
-func manyPart(request proto.Message, i int, kind string) (right, bool) {
+// manyItem returns the right for the guard, followed by the right for each key.
+func manyItem(request proto.Message, i int, kind string) (right, bool) {
 	if i == 0 {
-		return guardPart(request), true
+		return guardItem(request), true
 	}
 	q, ok := request.(interface{ GetKeys() []string })
 	if !ok {
@@ -195,8 +195,8 @@ func manyPart(request proto.Message, i int, kind string) (right, bool) {
 	return right{}, false
 }
 
-// listPart returns the right to read all keys with the request's prefix.
-func listPart(request proto.Message, i int) (right, bool) {
+// listItem returns the right to read all keys with the request's prefix.
+func listItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.KeyServiceListRequest)
 	if !ok {
 		return right{}, i == 0
@@ -204,8 +204,8 @@ func listPart(request proto.Message, i int) (right, bool) {
 	return right{verb: read, kind: q.GetKind(), key: q.GetPrefix(), all: true}, i == 0
 }
 
-// getPart returns the right to read each of the request's keys.
-func getPart(request proto.Message, i int) (right, bool) {
+// getItem returns the right to read each of the request's keys.
+func getItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.KeyServiceGetRequest)
 	if !ok {
 		return right{}, i == 0
@@ -216,8 +216,8 @@ func getPart(request proto.Message, i int) (right, bool) {
 	return right{verb: read, kind: q.GetKind(), key: q.GetKeys()[i]}, true
 }
 
-// messagePart returns the right to write each grain at which one of the request's messages waits.
-func messagePart(request proto.Message, i int) (right, bool) {
+// messageItem returns the right to write each grain at which one of the request's messages waits.
+func messageItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface{ GetMessages() []*quernv1.MessageRef })
 	if !ok {
 		return right{}, i == 0
@@ -230,14 +230,14 @@ func messagePart(request proto.Message, i int) (right, bool) {
 
 // PutMany is the Need for putting many map entries in one request. Older clients send such a
 // request as columns of keys and values.
-var PutMany = &Need{verb: write, kind: handles.KindMap, parts: func(request proto.Message, i int) (right, bool) {
-	return manyPart(request, i, handles.KindMap)
+var PutMany = &Need{verb: write, kind: handles.KindMap, items: func(request proto.Message, i int) (right, bool) {
+	return manyItem(request, i, handles.KindMap)
 }}
 
-// transactionPart returns the i-th right that a transaction requires. The first requirement is
+// transactionItem returns the i-th right that a transaction requires. The first requirement is
 // that the user has any right at all. Next come the rights for the guard, for each condition, and
 // then for each operation and that operation's own guard.
-func transactionPart(request proto.Message, i int) (right, bool) {
+func transactionItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.TransactionServiceCommitRequest)
 	if !ok {
 		return right{}, i == 0
@@ -246,11 +246,11 @@ func transactionPart(request proto.Message, i int) (right, bool) {
 	case 0:
 		return right{verb: known}, true
 	case 1:
-		return guardPart(q), true
+		return guardItem(q), true
 	}
 	i -= 2
 	if i < len(q.GetConditions()) {
-		return conditionPart(q.GetConditions()[i]), true
+		return conditionItem(q.GetConditions()[i]), true
 	}
 	i -= len(q.GetConditions())
 	if i/2 >= len(q.GetOperations()) {
@@ -258,12 +258,12 @@ func transactionPart(request proto.Message, i int) (right, bool) {
 	}
 	n, of := operationOf(q.GetOperations()[i/2])
 	if i%2 == 0 {
-		return keyPart(n, of), true
+		return keyItem(n, of), true
 	}
-	return guardPart(of), true
+	return guardItem(of), true
 }
 
-func conditionPart(c *quernv1.TransactionCondition) right {
+func conditionItem(c *quernv1.TransactionCondition) right {
 	switch c := c.GetCondition().(type) {
 	case *quernv1.TransactionCondition_Counter:
 		return right{verb: read, kind: handles.KindCounter, key: c.Counter.GetKey()}

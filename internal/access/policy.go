@@ -108,7 +108,7 @@ func (u *user) hasKey(n *Need, key string) bool {
 
 // index builds the policy's maps from its users.
 func (p *Policy) index() {
-	p.secrets, p.certificates, p.anonymous = make(map[uint64][]secret), make(map[string]*user), new(user)
+	p.secrets, p.certificates, p.anonymous = make(map[uint64][]secret), make(map[string]*user), &user{name: anonymous}
 	for _, u := range p.users {
 		for _, d := range u.secrets {
 			p.secrets[d.head()] = append(p.secrets[d.head()], secret{d, u})
@@ -122,9 +122,6 @@ func (p *Policy) index() {
 		}
 		u.enforcedInfo = new(u.info.Copy())
 		u.enforcedInfo.Unprivileged = !u.operate
-	}
-	if p.anonymous.name == "" {
-		p.anonymous.name = anonymous
 	}
 }
 

@@ -23,7 +23,7 @@ const (
 
 var verbs = map[string]verb{"read": read, "write": write, "operate": operate, "metrics": measure}
 
-// right is the permission that one part of a request requires. Only rights with the verb read or
+// right is the permission that one item of a request requires. Only rights with the verb read or
 // write have a kind and a key.
 type right struct {
 	verb      verb
@@ -104,7 +104,7 @@ func compile(all patterns) patterns {
 	return slices.Clip(out)
 }
 
-// This method returns the patterns that apply to one kind, with the kind's name removed.
+// within returns the patterns that apply to one kind, with the kind's name removed.
 // p.within(kind).cover("", key, all) is equivalent to p.cover(kind, key, all).
 func (p patterns) within(kind string) patterns {
 	var out patterns

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -17,9 +18,9 @@ import (
 // kinds.
 const anyKind = "*"
 
-// scanPart returns the right to read all keys with the request's prefix, of one kind or of all
+// scanItem returns the right to read all keys with the request's prefix, of one kind or of all
 // kinds.
-func scanPart(request proto.Message, i int) (right, bool) {
+func scanItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
 		GetPrefix() string
@@ -27,11 +28,7 @@ func scanPart(request proto.Message, i int) (right, bool) {
 	if !ok {
 		return right{}, i == 0
 	}
-	r := right{verb: read, kind: q.GetKind(), key: q.GetPrefix(), all: true}
-	if r.kind == "" {
-		r.kind = anyKind
-	}
-	return r, i == 0
+	return right{verb: read, kind: cmp.Or(q.GetKind(), anyKind), key: q.GetPrefix(), all: true}, i == 0
 }
 
 // importRequest is the request of Import or Compare.
@@ -40,26 +37,26 @@ type importRequest interface {
 	GetKeys() []*quernv1.KeyRecord
 }
 
-// importPart returns five rights for each imported key. The first four are write rights: one for the
+// importItem returns five rights for each imported key. The first four are write rights: one for the
 // key itself, one for the recipients of the key's messages and feeds, one for the senders of those
 // messages, to whom a refusal returns, and one for the locks whose fencing tokens guard the key. The
 // fifth is the right to operate, if the key has data that names a user or acts as a grain. A plain
 // message is no such data, because the runtime makes it anonymous.
-func importPart(request proto.Message, i int) (right, bool) {
+func importItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(importRequest)
 	if !ok {
 		return right{}, i == 0
 	}
-	const parts = 5
-	if i/parts >= len(q.GetKeys()) {
+	const items = 5
+	if i/items >= len(q.GetKeys()) {
 		r := right{verb: known}
 		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // an import that carries no keys only raises the epoch of one key's shard
 			r = right{verb: write, kind: q.GetKind(), key: raise.GetKey()}
 		}
 		return r, i == 0
 	}
-	record, all := q.GetKeys()[i/parts], right{verb: anything}
-	switch i % parts {
+	record, all := q.GetKeys()[i/items], right{verb: anything}
+	switch i % items {
 	case 0:
 		all = all.withWrite(q.GetKind(), record.GetKey())
 	case 1:

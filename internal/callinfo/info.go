@@ -142,7 +142,8 @@ func (i *Info) SetUser(name string) {
 // SetClient copies the fields that describe a client from another Info, which must not be nil. i must
 // not have been shared.
 func (i *Info) SetClient(from *Info) {
-	i.User, i.Key, i.Personal, i.Unprivileged = from.User, from.Key, from.Personal, from.Unprivileged
+	i.User, i.Key = from.User, from.Key
+	i.Personal, i.Unprivileged = from.Personal, from.Unprivileged
 }
 
 // SetMeta is like SetUser for an entry of the metadata.

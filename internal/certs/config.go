@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -74,9 +75,7 @@ func (s *Source) verify(cs tls.ConnectionState) error {
 // cause.
 func Handshake(ctx context.Context, conn net.Conn, config *tls.Config, host string, protocols ...string) (*tls.Conn, error) {
 	config = config.Clone()
-	if config.ServerName == "" {
-		config.ServerName = host
-	}
+	config.ServerName = cmp.Or(config.ServerName, host)
 	if verify := config.VerifyConnection; verify != nil {
 		config.VerifyConnection = func(cs tls.ConnectionState) error {
 			cs.ServerName = config.ServerName

@@ -52,8 +52,8 @@ type Source struct {
 	end   func() // stops the goroutine that Open started
 
 	mu       sync.Mutex // guards the fields below
-	pair     part[*tls.Certificate]
-	ca       part[[]*x509.Certificate]
+	pair     parsedFiles[*tls.Certificate]
+	ca       parsedFiles[[]*x509.Certificate]
 	rejected error // why the files' current contents are not in use, although each file is valid
 }
 
@@ -96,11 +96,11 @@ func load(f Files, node string) (*Source, error) {
 		return nil, fmt.Errorf("the key %s has no certificate", f.Key)
 	}
 	s := &Source{node: node, began: time.Now()}
-	s.pair = part[*tls.Certificate]{parse: parsePair}
+	s.pair = parsedFiles[*tls.Certificate]{parse: parsePair}
 	if f.Cert != "" {
 		s.pair.paths = []string{f.Cert, f.Key}
 	}
-	s.ca = part[[]*x509.Certificate]{parse: parseAuthorities}
+	s.ca = parsedFiles[[]*x509.Certificate]{parse: parseAuthorities}
 	if f.CA != "" && f.CA != System {
 		s.ca.paths = []string{f.CA}
 	}
@@ -164,8 +164,8 @@ func (m *material) checkNodeName(name string) error {
 	return nil
 }
 
-// part is a value that is parsed from one or more files.
-type part[T any] struct {
+// parsedFiles is a value that is parsed from one or more files.
+type parsedFiles[T any] struct {
 	paths []string // if there are no paths, the field value stays zero
 	parse func(paths []string, texts [][]byte) (T, error)
 	texts [][]byte // the contents at the last read
@@ -174,7 +174,7 @@ type part[T any] struct {
 }
 
 // poll reads the files, and reports whether the value has changed.
-func (p *part[T]) poll() bool {
+func (p *parsedFiles[T]) poll() bool {
 	if len(p.paths) == 0 {
 		return false
 	}

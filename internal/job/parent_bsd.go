@@ -4,8 +4,8 @@ package job
 
 import "syscall"
 
-// guarded returns its argument unchanged, because this system has no parent-death signal.
-func guarded(a *syscall.SysProcAttr) *syscall.SysProcAttr { return a }
+// dieWithParent returns its argument unchanged, because this system has no parent-death signal.
+func dieWithParent(a *syscall.SysProcAttr) *syscall.SysProcAttr { return a }
 
 // adopt leaves orphans to init.
 func adopt() {}

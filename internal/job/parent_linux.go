@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guarded makes the kernel kill the program when the thread that started the program exits.
-func guarded(a *syscall.SysProcAttr) *syscall.SysProcAttr {
+// dieWithParent makes the kernel kill the program when the thread that started the program exits.
+func dieWithParent(a *syscall.SysProcAttr) *syscall.SysProcAttr {
 	a.Pdeathsig = syscall.SIGKILL
 	return a
 }

@@ -28,7 +28,7 @@ func (e *Error) Error() string {
 	return e.What + " in " + strings.Join(path, ".")
 }
 
-// This function adds the name of a field to the path of an error. Only the innermost names are
+// within adds the name of a field to the path of an error. Only the innermost names are
 // kept.
 func within(name string, err error) error {
 	const longestPath = 8

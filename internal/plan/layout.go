@@ -76,7 +76,7 @@ func markPointers(t reflect.Type, offset uintptr, words []bool) {
 // value returns the addressable value at p.
 func (l *layout) value(p unsafe.Pointer) reflect.Value { return reflect.NewAt(l.typ, p).Elem() }
 
-// This method returns the address of an element of an array that starts at p.
+// at returns the address of an element of an array that starts at p.
 func (l *layout) at(p unsafe.Pointer, i int) unsafe.Pointer { return unsafe.Add(p, uintptr(i)*l.size) }
 
 // move copies one value.

@@ -265,7 +265,8 @@ func (c *compiler) compileFields(n *node) {
 
 // add appends a field to a struct.
 func (n *node) add(of reflect.StructField, f field) {
-	f.typ, f.name, f.offset, f.ref = of.Type, of.Name, of.Offset, n.refs
+	f.typ, f.name, f.offset = of.Type, of.Name, of.Offset
+	f.ref = n.refs
 	if f.node == nil {
 		n.plain, n.fresh = false, true
 	} else {

@@ -62,7 +62,8 @@ func (s *Snapshot) allocate(n *node, count int) unsafe.Pointer {
 func (p *Plan) Snapshot(root unsafe.Pointer) Snapshot { return Snapshot{plan: p, root: root} }
 
 func (s *Snapshot) reset() {
-	s.blocks, s.encodings, s.sorted, s.rebuild = s.blocks[:0], s.encodings[:0], s.sorted[:0], false
+	s.blocks, s.encodings, s.sorted = s.blocks[:0], s.encodings[:0], s.sorted[:0]
+	s.rebuild = false
 	for i := range s.slabs {
 		s.slabs[i].used = 0
 	}
