@@ -112,7 +112,9 @@ func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	}
 	standard, unwritable := standardJSON(h.value)
 	if whole != nil {
-		if unwritable == nil && survives(h.value, standard) == nil && !losesPointer(h.value, standard, whole) {
+		// A channel is rejected for its type, even if omitzero hides it from encoding/json.
+		channel := strings.Contains(whole.Error(), "a chan int,")
+		if !channel && unwritable == nil && survives(h.value, standard) == nil && !losesPointer(h.value, standard, whole) {
 			return "", fmt.Errorf("%s is rejected for no reason: %w", standard, whole)
 		}
 		return "rejected", h.undo()
