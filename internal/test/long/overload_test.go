@@ -114,7 +114,8 @@ func newLoad(tb testing.TB) *load {
 	}
 	l := &load{node: serveNode(tb, binary, tb.TempDir()), keys: 10_000}
 	for range connections {
-		c, err := client.DialWith(tb.Context(), l.node.GRPC, client.Options{Unary: true})
+		// With so many callers, this process may not read the answer to a ping in time.
+		c, err := client.DialWith(tb.Context(), l.node.GRPC, client.Options{Unary: true, KeepAlive: time.Hour})
 		if err != nil {
 			tb.Fatal(err)
 		}
