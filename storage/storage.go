@@ -161,7 +161,8 @@ type Batch struct {
 	// Epoch is the epoch under which the shard runs. The batch is fenced if the shard's row has a
 	// different epoch.
 	Epoch uint64
-	// Time is the shard's clock at the start of the commit, in Unix milliseconds.
+	// Time is the shard's clock at the start of the commit, in Unix milliseconds. It must not be earlier
+	// than the time of the shard's previous commit.
 	Time int64
 	// Records are written in order; if a key appears twice, the later record wins.
 	Records []Record

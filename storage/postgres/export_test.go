@@ -155,3 +155,15 @@ func Conns(s *Spread, name string) (n int32, lean bool) {
 	pool := s.view.Load().named(name).store.Load().pool.current.Load()
 	return pool.Stat().TotalConns(), pool.Config().MinConns == 0
 }
+
+// LastTime returns a shard's time at the last raise or commit that s has made.
+func LastTime(s storage.Store, shard uint32) int64 {
+	switch s := s.(type) {
+	case *Store:
+		return s.claims[shard].progress().time
+	case *Spread:
+		return s.claims[shard].progress().time
+	default:
+		return 0
+	}
+}

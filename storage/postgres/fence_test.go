@@ -3,6 +3,7 @@
 package postgres_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -44,6 +45,8 @@ func raise(t *testing.T, s storage.Store, r storage.Raise) {
 
 func wantCommit(t *testing.T, s storage.Store, b storage.Batch, status storage.Status, err error) {
 	t.Helper()
+	// A shard's clock never goes back. If it did, a concurrent check would report a lost commit.
+	b.Time = cmp.Or(b.Time, postgres.LastTime(s, b.Shard))
 	if v := s.Commit(t.Context(), []storage.Batch{b})[0]; v.Status != status || !errors.Is(v.Err, err) {
 		t.Errorf("commit of shard %d, epoch %d: %+v, want %d with %v", b.Shard, b.Epoch, v, status, err)
 	}
