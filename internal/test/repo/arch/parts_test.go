@@ -8,7 +8,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
-	"os/exec"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -123,11 +123,8 @@ func loadActors(t *testing.T) *actorsPackage {
 		p.files = append(p.files, file)
 	}
 	if build.Default.GOROOT == "" { // the test was built with -trimpath
-		tool, err := exec.LookPath("go") // go test puts GOROOT/bin first in the path
-		if err != nil {
-			t.Fatal(err)
-		}
-		build.Default.GOROOT = filepath.Dir(filepath.Dir(tool))
+		// go test puts GOROOT/bin first in the path.
+		build.Default.GOROOT = filepath.Dir(filepath.SplitList(os.Getenv("PATH"))[0])
 	}
 	// Most imports are left out, which causes type errors that do not matter here.
 	config := types.Config{Importer: fewImports{importer.ForCompiler(p.fset, "source", nil)}, Error: func(error) {}}
