@@ -50,9 +50,15 @@ func (m *Machine) observe(s *state, lock Lock, restart bool) {
 // authority's state was replaced just before the acquisition. If the state was replaced, the wait
 // for the previous owner's lease to end starts over.
 func (m *Machine) confirm(s *state, lock Lock) {
-	if h := s.held; !h.confirmed && lock.Session == m.session && lock.Index == h.index {
+	switch h := s.held; {
+	case h.confirmed || lock.Session != m.session:
+	case lock.Index == h.index:
 		h.confirmed = true
 		h.waitUntil = max(h.waitUntil, s.countFrom+m.cfg.Delay)
+	case !h.serving && s.pending == 0:
+		// The authority was restored to a state in which this session held the lock before. Renewals
+		// succeed, but no read will show the acquisition, so the lock must be acquired again.
+		m.drop(s, NotHeld)
 	}
 }
 

@@ -41,9 +41,7 @@ func TestOneOwner(t *testing.T) {
 	t.Parallel()
 	count := make(map[string]int)
 	runs := 0
-	// The seeds are fixed, because a few, such as 700000177, leave a shard unserved: a restore undoes
-	// an acquisition before it is read, and brings back an earlier one by the same session.
-	for seed := range seeds.Fixed(t, tier.Size(24, 240)) {
+	for seed := range seeds.Each(t, tier.Size(24, 240)) {
 		runs++
 		w := play(seed, lease.NoOmitted, seed%2 == 1)
 		if w.wrong != "" {
