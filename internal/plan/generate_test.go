@@ -22,11 +22,10 @@ import (
 )
 
 // eachSeed tests a property with a fraction (1/divisor) of the seeds, and stops at the first
-// failure. The seeds are fixed, because encoding/json itself does not write every value in the same
-// way after a round trip, as with seed 900001003.
+// failure.
 func eachSeed(t *testing.T, divisor int, property func(r *rand.Rand) error) {
 	t.Helper()
-	for seed := range seeds.Fixed(t, max(1, 500/divisor)) {
+	for seed := range seeds.Each(t, max(1, 500/divisor)) {
 		if err := property(rand.New(rand.NewPCG(seed, 0))); err != nil {
 			t.Fatalf("%.3000v", err)
 		}

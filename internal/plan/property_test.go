@@ -61,6 +61,11 @@ func survives(v reflect.Value, encoded []byte) error {
 		return fmt.Errorf("%s was %s\nand is read as %s", encoded, was, is)
 	}
 	again, err := plan.Of(v.Type().Elem()).AppendJSON(nil, back.UnsafePointer())
+	if strings.Contains(v.Type().String(), "omitzero") && err == nil && len(again) < len(encoded) {
+		// A struct that holds only an empty map is read back as a zero struct, which omitzero leaves
+		// out with all of its members. The shorter encoding must then survive too.
+		return survives(v, again)
+	}
 	if err != nil || !reflect.DeepEqual(withoutEmpty(encoded), withoutEmpty(again)) {
 		return fmt.Errorf("%s is written as %s after a restart: %w", encoded, again, err)
 	}

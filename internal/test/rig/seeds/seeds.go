@@ -34,20 +34,6 @@ func One(tb testing.TB) uint64 {
 func Each(tb testing.TB, n int) iter.Seq[uint64] {
 	tb.Helper()
 	first, last := choose(tb, n)
-	return between(tb, first, last)
-}
-
-// Fixed is like [Each], but its seeds are not fresh even with the build tag long.
-func Fixed(tb testing.TB, n int) iter.Seq[uint64] {
-	tb.Helper()
-	if os.Getenv(Variable) != "" {
-		return Each(tb, n)
-	}
-	return between(tb, 1, uint64(n))
-}
-
-func between(tb testing.TB, first, last uint64) iter.Seq[uint64] {
-	tb.Helper()
 	return func(yield func(uint64) bool) {
 		seed := first
 		defer func() {
