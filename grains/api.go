@@ -10,11 +10,10 @@ func (m *machine) API() kind.API {
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
 		})
 	}
-for _, c := range m.collections {
-if c.public {
-api.Feeds = append(api.Feeds, kind.PublicFeed{Name: c.Name, Value: c.values.coder.goType})
+	for _, c := range m.collections {
+		if c.public {
+			api.Feeds = append(api.Feeds, kind.PublicFeed{Name: c.Name, Value: c.values.coder.goType})
+		}
+	}
+	return api
 }
-}
-return api
-}
-

@@ -80,6 +80,13 @@ func NewHandlers(limit int) *Handlers {
 	return &Handlers{admit.NewWatches(limit, limit, full)}
 }
 
+// NewHandler is like [Handlers.New] for a single handler, whose watches are limited by cfg.
+func NewHandler(cfg Config) http.Handler {
+	limits := cfg.withDefaults()
+	h := Handlers{admit.NewWatches(limits.MaxWatches, limits.MaxWatchesPerConn, nil)}
+	return h.New(cfg)
+}
+
 // Stop ends all watches with STOPPING, and rejects new ones. It does not wait for their clients.
 func (h *Handlers) Stop() { h.watches.Close() }
 

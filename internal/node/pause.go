@@ -49,6 +49,9 @@ func (n *Node) setPause(ctx context.Context, resume bool) error {
 
 // setPauseOnce calls each node once, and returns the shards that were paused or resumed.
 func (n *Node) setPauseOnce(ctx context.Context, resume bool) (shards []uint32, err error) {
+	if n.member == nil {
+		return n.setPauseHere(ctx, resume)
+	}
 	type answer struct {
 		shards []uint32
 		err    error

@@ -18,6 +18,7 @@ import (
 )
 
 // Compare validates the file, and returns the outcomes that its keys would have without Overwrite.
+// A conflict is not an error: the caller decides whether to go on if [Counts.Kept] is not zero.
 // An error that concerns one line is a [*keyfile.LineError].
 func (i *Importer) Compare(ctx context.Context) (Counts, error) {
 	if err := i.compareKeys(ctx); err != nil {
