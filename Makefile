@@ -20,7 +20,7 @@ LINTER := GOGC=400 GOLANGCI_LINT_CACHE=$(ROOT)/.tools/lint-cache $(ROOT)/.tools/
 WITH_PLUGINS := PATH="$(PLUGINS):$$PATH"
 BUF := cd proto && $(WITH_PLUGINS) buf
 
-# PKG and RUN select packages and tests: make test PKG=./grains/... RUN=TestCounter
+# PKG and RUN select packages and tests: make test PKG=./grains/... RUN=PATTERN
 PKG ?= ./...
 RUN ?=
 # Extra flags for go test, such as -v.
