@@ -40,6 +40,19 @@ func serveAndCollect() {
 	serve.Main()
 }
 
+// serveCollector starts a process that calls serveAndCollect.
+func serveCollector(tb testing.TB, store string) *served {
+	tb.Helper()
+	data := tb.TempDir()
+	cmd := exec.CommandContext(tb.Context(), os.Args[0], "--data", data, "--store", store, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	cmd.Env = append(os.Environ(), collectorEnv+"=1")
+	p, err := nodeproc.Run(cmd, data)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return connect(tb, p)
+}
+
 // TestAMillionWaiters requests one lock a million times over many streams, in each of two rounds.
 // The lock accepts waiters up to its limit, and the remaining requests are rejected as not done.
 // Other callers must still be served. The node's memory must stay bounded, and must be freed when
@@ -52,36 +65,20 @@ func TestAMillionWaiters(t *testing.T) {
 		rounds  = 2
 		bound   = 2048 // the heap limit in MiB, which allows for much uncollected garbage
 	)
-	data := t.TempDir()
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "--data", data, "--store", "memory", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	cmd.Env = append(os.Environ(), collectorEnv+"=1")
-	process, err := nodeproc.Run(cmd, data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(process.Kill)
-	node, err := process.Ready(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	polite, err := client.Dial(t.Context(), node.GRPC)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = polite.Close() })
+	node := serveCollector(t, "memory")
 	before := allocated(t, node.HTTP)
 	for round := range rounds {
-		lock := polite.Lock("crowd:" + strconv.Itoa(round))
+		lock := node.Lock("crowd:" + strconv.Itoa(round))
 		if _, err := lock.Grant(t.Context(), handles.LockOptions{Owner: "holder", TTL: time.Hour}); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		stop := alongside(t, polite)
+		stop := alongside(t, node.Client)
 		c := &crowd{key: lock.Key()}
 		c.come(t, ctx, node.GRPC, streams, each)
 		waiters := c.settled(t, lock)
 		served := stop()
-		grown, peak := allocated(t, node.HTTP)-before, rss(t, process.PID())
+		grown, peak := allocated(t, node.HTTP)-before, rss(t, node.Process.PID())
 		t.Logf("round %d: %d asked, %d wait, %d were refused; others did %d operations; heap grew by %d MiB, RSS %d MiB",
 			round, c.asked.Load(), waiters, c.refused.Load(), served, grown>>20, peak)
 		if waiters == 0 || waiters > most || c.refused.Load() < streams*each-most {
@@ -97,7 +94,7 @@ func TestAMillionWaiters(t *testing.T) {
 		cancel()
 		c.readers.Wait()
 		emptied(t, lock)
-		fallsBack(t, process, node.HTTP, before+grown/4+(16<<20))
+		fallsBack(t, node, before+grown/4+(16<<20))
 	}
 }
 
@@ -145,7 +142,7 @@ func alongside(t *testing.T, c *client.Client) (stop func() int) {
 }
 
 // fallsBack waits until the node's heap has shrunk to the given size.
-func fallsBack(t *testing.T, node *nodeproc.Process, addr string, bound int) {
+func fallsBack(t *testing.T, node *served, bound int) {
 	t.Helper()
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -153,7 +150,7 @@ func fallsBack(t *testing.T, node *nodeproc.Process, addr string, bound int) {
 		if err := node.Signal(syscall.SIGUSR1); err != nil {
 			t.Fatal(err)
 		}
-		n := allocated(t, addr)
+		n := allocated(t, node.HTTP)
 		if n <= bound {
 			return
 		}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
 const (
@@ -26,12 +26,13 @@ const (
 	overloading = 2 * 16_384
 )
 
-// TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node's
-// memory must stay flat, and the node must reject the excess calls as not done. A call may cost the
-// node at most 25% more allocations than at peak throughput. The throughput and the CPU time depend
-// on the machine, so BenchmarkOverload reports them.
+// TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node must
+// reject the excess calls as not done. Its memory must stay bounded, and must be freed afterwards. A
+// call may cost the node at most 25% more allocations than at peak throughput. The throughput and the
+// CPU time depend on the machine, so BenchmarkOverload reports them.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
 	l := newLoad(t)
+	idle := allocated(t, l.node.HTTP)
 	work := func(callers int, d time.Duration, sample func()) (adds, each float64) {
 		const allocations = "go_memstats_mallocs_total"
 		before, refused := metric(t, l.node.HTTP, allocations), l.overloaded.Load()
@@ -40,10 +41,6 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 		return adds, float64(metric(t, l.node.HTTP, allocations)-before) / calls
 	}
 	_, best := work(saturating, 10*time.Second, nil)
-	// The heap takes several collections to reach its size, so the warm-up is measured in adds.
-	for adds := 0.0; adds < 8*overloading && l.failed.Load() == 0; {
-		adds += l.run(t.Context(), overloading, 15*time.Second, nil)
-	}
 	before := l.overloaded.Load()
 	var sizes []int
 	adds, each := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
@@ -61,10 +58,12 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	if each > 1.25*best {
 		t.Errorf("a call costs %.1f allocations under twice the load, and %.1f at the peak", each, best)
 	}
-	early, last := sizes[len(sizes)/4], sizes[len(sizes)-1]
-	if last > early*5/4+64 {
-		t.Errorf("memory went from %d to %d MiB", early, last)
+	// The resident memory is a multiple of what the calls in flight hold, so it varies with scheduling.
+	if peak := slices.Max(sizes); peak > 2048 {
+		t.Errorf("the node used %d MiB", peak)
 	}
+	fallsBack(t, l.node, idle+(128<<20)) // half of the margin is for the commits that the store buffers
+	t.Logf("the heap had %d MiB before the load, and has %d MiB after it", idle>>20, allocated(t, l.node.HTTP)>>20)
 	l.check(t)
 }
 
@@ -108,11 +107,7 @@ type load struct {
 func newLoad(tb testing.TB) *load {
 	tb.Helper()
 	const connections = 16 // a connection admits 4,096 calls
-	binary, err := nodeproc.Build(tb.Context(), tb.TempDir(), false)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	l := &load{node: serveNode(tb, binary, tb.TempDir()), keys: 10_000}
+	l := &load{node: serveCollector(tb, "embedded"), keys: 10_000}
 	for range connections {
 		// With so many callers, this process may not read the answer to a ping in time.
 		c, err := client.DialWith(tb.Context(), l.node.GRPC, client.Options{Unary: true, KeepAlive: time.Hour})

@@ -115,6 +115,12 @@ func serveNode(tb testing.TB, binary, data string, args ...string) *served {
 	if err != nil {
 		tb.Fatal(err)
 	}
+	return connect(tb, p)
+}
+
+// connect waits until a node is ready, and dials it. The node is killed when the test ends.
+func connect(tb testing.TB, p *nodeproc.Process) *served {
+	tb.Helper()
 	tb.Cleanup(p.Kill)
 	n, err := p.Ready(tb.Context())
 	if err != nil {
