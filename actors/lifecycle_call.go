@@ -7,7 +7,7 @@ import "google.golang.org/protobuf/proto"
 // proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
 // shard is known to have been its owner. The result is a reply, or a slow handler that may now start.
 func (c *call) proceed(result error) {
-	if handler, slow := result.(*slowCall); slow && c.slow != nil {
+	if handler, slow := result.(*slowCall); slow {
 		handler.start()
 		return
 	}

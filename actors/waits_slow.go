@@ -197,6 +197,11 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 // start starts the handler after it has passed the gate.
 func (r *slowCall) start() {
 	s, c := r.shard, r.call
+	if c.slow == nil { // dropSlow ran while the call waited for the proof of ownership
+		c.err, c.grain = nil, nil
+		s.box.ready.push(c)
+		return
+	}
 	if s.ownership.is(frozen) {
 		c.err, c.grain = nil, nil
 		s.waits.restartSlow(c)
