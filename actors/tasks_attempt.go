@@ -182,11 +182,11 @@ func (ts *tasks) launch(a *attempt) {
 	s.counts.attempts.Add(1)
 	s.locals.begin(&a.run.Locals, a.grain)
 	s.meter.traceAttempt(a)
-	s.rt.taskSlots.Start(a.work)
+	s.rt.taskSlots.Start(a)
 }
 
-// work runs the task's function, and passes the result to the shard.
-func (a *attempt) work() {
+// Work runs the task's function, and passes the result to the shard.
+func (a *attempt) Work() {
 	var (
 		reply    []byte
 		err      error

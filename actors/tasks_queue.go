@@ -86,7 +86,7 @@ func (ts *tasks) advance() {
 		return
 	}
 	for !q.waiting && ts.skipToWaiting() {
-		if q.waiting = !s.rt.taskSlots.Take(s.activation.grantSlot); !q.waiting {
+		if q.waiting = !s.rt.taskSlots.Take(s.activation); !q.waiting {
 			ts.startNext()
 		}
 	}
@@ -95,9 +95,9 @@ func (ts *tasks) advance() {
 	}
 }
 
-// grantSlot delivers the slot that the activation has asked for. activation.post would lose the slot
+// GrantSlot delivers the slot that the activation has asked for. activation.post would lose the slot
 // if the activation had ended.
-func (a *activation) grantSlot() {
+func (a *activation) GrantSlot() {
 	s, ts := a.owner, &a.tasks
 	s.box.post(func() {
 		s.rt.taskSlots.Arrived()

@@ -7,6 +7,12 @@ import (
 	"sync"
 )
 
+// Attempt is one run of a task's function.
+type Attempt interface{ Work() }
+
+// Waiter is a shard that waits for a slot.
+type Waiter interface{ GrantSlot() }
+
 // Pool holds the slots of a node. An attempt holds a slot from its claim until its function returns or
 // is abandoned. Shards that are waiting receive one slot at a time, in turn, so a shard with many
 // waiting tasks cannot starve the other shards. The methods may be called concurrently.
@@ -18,7 +24,7 @@ type Pool struct {
 
 	mu      sync.Mutex
 	used    int
-	waiting []func() // oldest first; at most one for each activation of a shard
+	waiting []Waiter // oldest first; at most one for each activation of a shard
 	handed  int      // slots that are on their way to a shard
 	// functions counts the task functions that have not returned, including abandoned ones. If the
 	// channel idle is not nil, it is closed when that count reaches 0.
@@ -26,13 +32,13 @@ type Pool struct {
 	idle      chan struct{}
 	// ready holds the attempts that wait for a goroutine. spare is set if a goroutine has been started
 	// but has not taken an attempt yet. That is always the case while ready is not empty.
-	ready []func()
+	ready []Attempt
 	spare bool
 }
 
-// Take takes a slot, and reports whether one was free. If none was free and the argument is not
-// nil, it is called later with a slot, on another goroutine. Its shard must then call Arrived.
-func (p *Pool) Take(waiter func()) bool {
+// Take takes a slot, and reports whether one was free. If none was free and waiter is not nil,
+// the waiter is granted a slot later, on another goroutine. It must then call Arrived.
+func (p *Pool) Take(waiter Waiter) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.used < p.Limit {
@@ -58,7 +64,7 @@ func (p *Pool) Release() {
 	p.waiting = p.waiting[1:]
 	p.handed++
 	// The caller may be in a turn, and must not run the turns of another shard.
-	p.Go(to)
+	p.Go(to.GrantSlot)
 }
 
 // Arrived records that a waiting shard has received its slot.
@@ -78,7 +84,7 @@ func (p *Pool) Handing() bool {
 // Start runs an attempt on a goroutine that runs nothing else until the attempt has returned. A commit
 // may start a thousand attempts. Short attempts then share a few goroutines, one after another, because
 // a new goroutine for each would spend a fifth of the time on growing its stack.
-func (p *Pool) Start(a func()) {
+func (p *Pool) Start(a Attempt) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.functions++
@@ -97,13 +103,13 @@ func (p *Pool) keepSpare() {
 // run runs attempts until none is ready.
 func (p *Pool) run() {
 	for a := p.nextReady(true); a != nil; a = p.nextReady(false) {
-		a()
+		a.Work()
 	}
 }
 
 // nextReady takes an attempt, or returns nil if none is ready. The argument is true if the caller is the
 // spare goroutine.
-func (p *Pool) nextReady(spare bool) (a func()) {
+func (p *Pool) nextReady(spare bool) (a Attempt) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.spare = p.spare && !spare; len(p.ready) > 0 {
