@@ -24,6 +24,8 @@ const (
 	servingConns = maxReaders + 2
 	// leanPause is the time between the connections that Store.makeLean opens.
 	leanPause = 500 * time.Millisecond
+	// expectTimeout limits the time that Store.expectShard adds to a move.
+	expectTimeout = 3 * time.Second
 )
 
 // A pool holds the connections for calls to one server. The pool of a store's only server keeps
@@ -71,17 +73,21 @@ func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup) {
 	s.pool.next.Store(next)
 	running.Go(func() {
 		if s.hasShards() {
-			s.warm(ctx, next, min(servingConns, s.pool.lean.MaxConns), leanPause)
+			room := s.pool.lean.MaxConns - s.pool.current.Load().Stat().TotalConns() // both pools share the limit
+			s.warm(ctx, next, min(servingConns, room), leanPause)
 		}
 		s.pool.current.Swap(next).Close()
 	})
 }
 
-// expectShard opens the connections that this process's first shard on the server will need.
+// expectShard opens the connections that this process's first shard on the server will need. It leaves
+// one connection to other calls, and gives up soon, because the move also works without it.
 func (s *Store) expectShard(ctx context.Context) error {
 	current := s.pool.current.Load()
-	if n := min(servingConns, s.pool.lean.MaxConns); current.Stat().TotalConns() < n && !s.hasShards() {
-		s.warm(ctx, current, n, 0)
+	if n := min(servingConns, s.pool.lean.MaxConns-1); current.Stat().TotalConns() < n && !s.hasShards() {
+		soon, cancel := context.WithTimeout(ctx, expectTimeout)
+		defer cancel()
+		s.warm(soon, current, n, 0)
 	}
 	return ctx.Err()
 }
