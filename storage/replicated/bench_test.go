@@ -1,3 +1,5 @@
+//go:build system
+
 package replicated
 
 import (
@@ -24,6 +26,21 @@ const (
 	// benchCommits is the number of commits that one store gets before the next store's turn.
 	benchCommits = 10
 )
+
+// memberProcess is the environment variable that makes the test binary run a replica for a
+// benchmark, instead of its tests.
+const memberProcess = "QUERN_TEST_MEMBER"
+
+func init() { //nolint:gochecknoinits // TestMain belongs to the first tier, which starts no process
+	if os.Getenv(memberProcess) == "" {
+		return
+	}
+	if err := runMember(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
 
 // BenchmarkBeside commits the same records in turn to one of three replicas on this machine, to an
 // embedded store and to PostgreSQL. The benchmark reports the median commit latency of each store,

@@ -1,10 +1,14 @@
 package replicated
 
 import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
-	"os/exec"
+	"os"
 	"testing"
 	"time"
 
@@ -58,9 +62,14 @@ func recordDir(t *testing.T, archive string) {
 	}
 	commit(storage.Record{Key: []byte("log"), Value: []byte("3")}, storage.Record{Key: []byte("deleted"), Delete: true})
 	// The store is still open, as after kill -9.
-	tar := exec.CommandContext(t.Context(), "tar", "--owner=0", "--group=0", "--numeric-owner", "--exclude=LOCK", "-czf", archive, "-C", dir, ".")
-	if out, err := tar.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	var packed bytes.Buffer
+	zipped := gzip.NewWriter(&packed)
+	files := tar.NewWriter(zipped)
+	if err := errors.Join(files.AddFS(os.DirFS(dir)), files.Close(), zipped.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(archive, packed.Bytes(), 0o600); err != nil {
+		t.Fatal(err)
 	}
 }
 

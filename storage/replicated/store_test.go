@@ -3,7 +3,6 @@ package replicated
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -19,18 +18,7 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// memberProcess is the environment variable that makes the test binary run a replica for a
-// benchmark.
-const memberProcess = "QUERN_TEST_MEMBER"
-
-func TestMain(m *testing.M) {
-	if os.Getenv(memberProcess) == "" {
-		goleak.VerifyTestMain(m)
-	} else if err := runMember(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func logger() *slog.Logger {
 	if os.Getenv("QUERN_TEST_LOG") == "" {
