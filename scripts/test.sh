@@ -2,6 +2,7 @@
 # scripts/test.sh GO-TEST-ARGUMENTS… runs go test and then lists the real services that the tests
 # used or lacked. If QUERN_REQUIRE_SERVICES=1, a test that lacks a service fails instead of skipping.
 set -uo pipefail
+cd "$(dirname "$0")/.."
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-test.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -22,9 +23,10 @@ if [[ " $* " == *" -race "* ]]; then
 	# and the nodes that a test starts still use all CPUs.
 	set -- -cpu=1 "$@"
 fi
-if [[ " $* " == *" -tags=system"*" ./... "* ]]; then
-	# Several packages run the binary, so build it once for all of them.
-	export QUERN_TEST_BINARY=$work/quern
+if [[ " $* " =~ \ -tags=(system|long) ]]; then
+	# Several packages run the binary, so build it once for all of them. It is linked again only if
+	# it has changed.
+	export QUERN_TEST_BINARY=$PWD/bin/test$race/quern
 	go build $race -buildvcs=false -o "$QUERN_TEST_BINARY" ./cmd/quern || exit 1
 fi
 go test "$@"
