@@ -86,7 +86,7 @@ test-long: services redis chromium shells typescript ## Run the long targets tha
 
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
+	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
 
 .PHONY: services
 services: consul postgres grpcio grpcurl prometheus seaweedfs

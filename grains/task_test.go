@@ -411,11 +411,11 @@ func TestWaitingResults(t *testing.T) {
 				e.run("k", "start")
 				e.wantNoAttempt()
 			}
-			e.done = func(t *grains.Turn) error {
+			e.onResult(func(t *grains.Turn) error {
 				errand.Start(t, "in", grains.After(time.Hour))
 				errand.Start(t, "in", grains.After(time.Hour))
 				return nil
-			}
+			})
 			if pass(6 * time.Second); len(e.results) != row.tasks {
 				t.Errorf("the grain has received %d of %d results", len(e.results), row.tasks)
 			}

@@ -45,7 +45,7 @@ run() {
 	race/first) scripts/test.sh "${flags[@]}" -race ./... ;;
 	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
 	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
-	*) scripts/test.sh "${flags[@]}" -tags=long "./$name" ;;
+	*) scripts/test.sh "${flags[@]}" -tags=long,invariants "./$name" ;;
 	esac
 }
 

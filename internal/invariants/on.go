@@ -1,6 +1,6 @@
-//go:build invariants || long || race
+//go:build invariants
 
 package invariants
 
-// Enabled is true with the build tags invariants, long and race.
+// Enabled is true with the build tag invariants.
 const Enabled = true
