@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -61,6 +62,10 @@ func TestAllDirectoriesKilled(t *testing.T) {
 // directory.
 func TestDirectoriesFilled(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testDirectoriesFilled)
+}
+
+func testDirectoriesFilled(t *testing.T) {
 	n := newNetwork()
 	voters := []uint64{1, 2, 3}
 	hardware, stores := map[uint64]*dirHardware{}, map[uint64]*Store{}
@@ -140,6 +145,10 @@ func TestDirectoriesFilled(t *testing.T) {
 // TestCreate creates a store through the exported API, and opens it twice.
 func TestCreate(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testCreate)
+}
+
+func testCreate(t *testing.T) {
 	f := Founding{Cluster: [16]byte{1}, Shards: 4, Founders: []uint64{11, 12, 13}}
 	for _, wrong := range []struct {
 		member uint64
