@@ -335,7 +335,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	}
 	// The workers outlive the caller's context; Stop ends the workers.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	r.life.ctx, r.life.cancel = ctx, cancel
+	r.life.ctx, r.life.cancel = ctx, cancel //nolint:fatcontext // Start runs only once
 	for i := range r.lanes.committers {
 		r.life.background.Go(func() { r.lanes.committers[i].commitAll(ctx) })
 	}

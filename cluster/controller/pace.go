@@ -66,8 +66,6 @@ type jitter struct {
 }
 
 // newJitter returns a source that repeats its pauses for the same seed, unless the seed is 0.
-//
-//nolint:gosec // jitter is not a secret
 func newJitter(seed uint64) *jitter {
 	return &jitter{random: rand.New(rand.NewPCG(cmp.Or(seed, rand.Uint64()), 0))}
 }

@@ -170,7 +170,6 @@ func testCreate(t *testing.T) {
 	}
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		n := newNetwork()
-		n.tcp = true
 		m := members{network: n}
 		for _, id := range f.Founders {
 			s, err := Open(Options{Dir: dirs[id], Dial: n.dialer(id), Logger: logger(), Tick: 20 * time.Millisecond, Patience: time.Minute})

@@ -104,7 +104,7 @@ func (s *Service) StopSchedule() {
 	}
 }
 
-// Stop, which must follow StopSchedule, cancels the running backup and waits for it to exit. It waits
+// Stop must follow StopSchedule. It cancels the running backup and waits for it to exit. It waits
 // for the schedule only until ctx is done, because a schedule that is stuck in reading its target no
 // longer uses the store.
 func (s *Service) Stop(ctx context.Context) {

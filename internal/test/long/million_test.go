@@ -75,7 +75,7 @@ func TestAMillionWaiters(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		stop := alongside(t, node.Client)
 		c := &crowd{key: lock.Key()}
-		c.come(t, ctx, node.GRPC, streams, each)
+		c.come(ctx, t, node.GRPC, streams, each)
 		waiters := c.settled(t, lock)
 		served := stop()
 		grown, peak := allocated(t, node.HTTP)-before, rss(t, node.Process.PID())
@@ -99,7 +99,7 @@ func TestAMillionWaiters(t *testing.T) {
 }
 
 // come opens streams concurrently, and sends the given number of acquires on each.
-func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, each int) {
+func (c *crowd) come(ctx context.Context, t *testing.T, addr string, streams, each int) {
 	t.Helper()
 	var senders sync.WaitGroup
 	for i := range streams {
