@@ -24,8 +24,6 @@ const (
 	servingConns = maxReaders + 2
 	// leanPause is the time between the connections that Store.makeLean opens.
 	leanPause = 500 * time.Millisecond
-	// expectTimeout limits the time that Store.expectShard adds to a move.
-	expectTimeout = 3 * time.Second
 )
 
 // A pool holds the connections for calls to one server. The pool of a store's only server keeps
@@ -85,7 +83,7 @@ func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup) {
 func (s *Store) expectShard(ctx context.Context) error {
 	current := s.pool.current.Load()
 	if n := min(servingConns, s.pool.lean.MaxConns-1); current.Stat().TotalConns() < n && !s.hasShards() {
-		soon, cancel := context.WithTimeout(ctx, expectTimeout)
+		soon, cancel := context.WithTimeout(ctx, s.options.Timeout/4)
 		defer cancel()
 		s.warm(soon, current, n, 0)
 	}

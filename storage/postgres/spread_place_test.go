@@ -56,6 +56,7 @@ func testReadyConnections(t *testing.T, f farm) {
 		return nil
 	})
 	o.Timeout = patience
+	o.URL = f.servers[0].URL("schema=" + f.schema) // the default pool has room for old and new connections
 	s = openSpread(t, o)
 	own(t, s, 1)
 	must(t, s.Add(t.Context(), "pg2", f.url(1), allow))
