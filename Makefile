@@ -81,7 +81,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race $(ENGINE) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: services redis chromium shells typescript ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
+test-long: services redis etcd chromium shells typescript ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
 	@scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim

@@ -7,6 +7,7 @@
 #   long/DIR:TEST    one test of a package whose tests take minutes each
 #   race/first       the first tier with the race detector
 #   race/DIR         a package's system tier with the race detector, also in the nodes that it starts
+#   race/DIR:TEST    one long test of a cluster in the same way, without its time limits
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,6 +17,11 @@ if [[ ${1:-} == -n ]]; then
 	shift
 fi
 pattern=${1:-.}
+
+if [[ -n ${QUERN_SEED:-} || $(go env GOFLAGS) =~ -(run|skip|short) ]]; then
+	echo "QUERN_SEED or GOFLAGS selects only some tests, so a result would not count; use go test -tags=long" >&2
+	exit 2
+fi
 
 # These packages have one target for each test.
 divided=" internal/test/cluster internal/test/long "
@@ -35,18 +41,29 @@ targets() {
 		fi
 	done
 	echo race/first
+	printf 'race/internal/test/cluster:%s\n' TestShared TestReplicated TestMemory # the faults on each store
 	# The checks of the repository run no concurrent code of their own.
 	packages '^//go:build .*\bsystem\b' | grep -v '^internal/test/repo/' | sed 's,^,race/,'
 }
 
+# run TARGET runs one target. The caller sends the output to $result.log.
 run() {
 	local name=${1#*/} flags=(-vet=off -count=1 -timeout=10m -v)
 	case $1 in
 	race/first) scripts/test.sh "${flags[@]}" -race ./... ;;
+	race/*:*) scripts/test.sh "${flags[@]}" -race -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
 	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	*) scripts/test.sh "${flags[@]}" -tags=long,invariants "./$name" ;;
-	esac
+	esac || return
+	if [[ $1 == *:* ]] && ! grep -q "^--- PASS: ${name#*:} " "$result.log"; then
+		echo "the test did not run"
+		return 1
+	fi
+	if [[ $(sources) != "$tree" ]]; then
+		echo "the sources have changed during the run"
+		return 1
+	fi
 }
 
 # sources prints the hash of the working tree. It equals the commit's tree if nothing is modified.
@@ -59,7 +76,8 @@ sources() {
 }
 
 mkdir -p .tools/long
-results=.tools/long/$(sources | cut -c1-12)
+tree=$(sources)
+results=.tools/long/${tree:0:12}
 mkdir -p "$results"
 all=$(targets)
 if ! selected=$(grep -E -- "$pattern" <<<"$all"); then

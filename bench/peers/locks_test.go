@@ -150,7 +150,7 @@ func redisLocks(t *testing.T, callers int) Locks {
 	t.Helper()
 	redis, err := StartRedis(t.Context(), NoFile)
 	if errors.Is(err, ErrNoRedis) {
-		testservice.Impossible(t, "redis", "not installed; a peer to measure only, `make redis` fetches it")
+		testservice.Lacking(t, "redis", "not installed; a peer to measure only, `make redis` fetches it")
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -169,7 +169,7 @@ func etcdLocks(t *testing.T, callers int) Locks {
 	t.Helper()
 	etcd, err := StartEtcd(t.Context(), 1)
 	if errors.Is(err, ErrNoEtcd) {
-		testservice.Impossible(t, "etcd", "not installed; a peer to measure only, `make etcd` fetches it")
+		testservice.Lacking(t, "etcd", "not installed; a peer to measure only, `make etcd` fetches it")
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -71,7 +71,7 @@ func TestRedis(t *testing.T) {
 	for _, fsync := range []Fsync{NoFile, Always} {
 		redis, err := StartRedis(t.Context(), fsync)
 		if errors.Is(err, ErrNoRedis) {
-			testservice.Impossible(t, "redis", "not installed; a peer to measure only, `make redis` fetches it")
+			testservice.Lacking(t, "redis", "not installed; a peer to measure only, `make redis` fetches it")
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -23,7 +23,7 @@ func TestCompletionInShells(t *testing.T) {
 	root := filepath.Join(nodeproc.Tools(), "shells")
 	self, err := os.Executable()
 	if _, missing := os.Stat(root); missing != nil || err != nil {
-		testservice.Impossible(t, "shells", "not installed; `make shells` fetches them")
+		testservice.Lacking(t, "shells", "not installed; `make shells` fetches them")
 	}
 	for shell, c := range map[string]struct {
 		command       []string

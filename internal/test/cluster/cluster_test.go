@@ -25,6 +25,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
+// timed reports whether the limits on pauses apply. They need an idle machine and nodes at full speed.
+const timed = tier.Long && !tier.Race
+
 // testCluster is a cluster under load, into which a test injects faults. A testCluster is not safe
 // for concurrent use.
 type testCluster struct {
@@ -115,7 +118,11 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 		w.settle()
 	}
 	if s.rate > 0 {
-		w.load = startLoad(t, w.network, s.nodes, s.rate, w.folder, w.chance)
+		rate := s.rate
+		if tier.Long && tier.Race {
+			rate /= 4
+		}
+		w.load = startLoad(t, w.network, s.nodes, rate, w.folder, w.chance)
 	}
 	return w
 }
@@ -212,7 +219,7 @@ func (w *testCluster) ready(node int) {
 	w.t.Helper()
 	began := time.Now()
 	w.check(w.cluster.Ready(soon(w.t), node))
-	if took := time.Since(began); tier.Long && took > 3*takeover {
+	if took := time.Since(began); timed && took > 3*takeover {
 		w.errorf("n%d was ready after %v", node, took)
 	}
 }
@@ -351,7 +358,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 			return int(op.Side) != o.apart && (op.End < o.since || op.Due < o.since-int64(bound))
 		})
 		t.Logf("event=%q pause before the heal=%v bound=%v", e.name, before.Length.Round(time.Millisecond), bound)
-		if tier.Long && before.Length > bound {
+		if timed && before.Length > bound {
 			w.errorf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
 		}
 		bound += o.healing
@@ -365,7 +372,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 	if o.back != 0 {
 		took := time.Duration(clusterproc.FirstAnswer(ops, uint8(o.back), o.since) - o.since)
 		line += fmt.Sprintf(" back=%v within=%v", took.Round(time.Millisecond), o.within)
-		if took < 0 || tier.Long && took > o.within {
+		if took < 0 || timed && took > o.within {
 			w.errorf("n%d did not serve again within %v", o.back, o.within)
 		}
 	}
@@ -374,10 +381,10 @@ func (w *testCluster) run(t *testing.T, e event) {
 	for _, wrong := range v.Wrong {
 		t.Error(wrong)
 	}
-	if tier.Long && pause.Length > bound {
+	if timed && pause.Length > bound {
 		t.Errorf("key %d had no answer for %v, from %v of the window on:\n%s", pause.Key, pause.Length, time.Duration(pause.From-begin(ops)), history(ops, pause))
 	}
-	if tier.Long && e.bound <= planned {
+	if timed && e.bound <= planned {
 		for i := range ops {
 			if op := &ops[i]; !op.Only && op.Outcome != clusterproc.Done {
 				t.Errorf("a call of a client that knows all nodes failed: %+v", *op)
@@ -397,7 +404,7 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 	const bound = 2 * time.Second
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart && o.spared(op.Key) })
-	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); tier.Long && pause.Length > bound {
+	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); timed && pause.Length > bound {
 		t.Errorf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
 	}
 }

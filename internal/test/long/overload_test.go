@@ -28,22 +28,24 @@ const (
 
 // TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node must
 // reject the excess calls as not done. Its memory must stay bounded, and must be freed afterwards. A
-// call may cost the node at most 25% more allocations than at peak throughput. The throughput and the
-// CPU time depend on the machine, so BenchmarkOverload reports them.
+// call may cost the node at most 25% more allocations than at peak throughput. An add may cost 2.5 times
+// the CPU time, because a machine's speed can vary twofold. BenchmarkOverload reports the throughput.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
 	l := newLoad(t)
 	idle := allocated(t, l.node.HTTP)
-	work := func(callers int, d time.Duration, sample func()) (adds, each float64) {
+	work := func(callers int, d time.Duration, sample func()) (adds, each, seconds float64) {
+		began := cpu(t, l.node.Client)
 		const allocations = "go_memstats_mallocs_total"
 		before, refused := metric(t, l.node.HTTP, allocations), l.overloaded.Load()
 		adds = l.run(t.Context(), callers, d, sample)
 		calls := adds + float64(l.overloaded.Load()-refused)
-		return adds, float64(metric(t, l.node.HTTP, allocations)-before) / calls
+		each = float64(metric(t, l.node.HTTP, allocations)-before) / calls
+		return adds, each, (cpu(t, l.node.Client) - began) / adds
 	}
-	_, best := work(saturating, 10*time.Second, nil)
+	_, best, bestSeconds := work(saturating, 10*time.Second, nil)
 	before := l.overloaded.Load()
 	var sizes []int
-	adds, each := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
+	adds, each, seconds := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
 	refused := l.overloaded.Load() - before
 	t.Logf("%.0f adds and %d rejections; %.1f allocations per call, %.1f at the peak; MiB over time %v", adds, refused, each, best, sizes)
 	if refused == 0 {
@@ -57,6 +59,10 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	}
 	if each > 1.25*best {
 		t.Errorf("a call costs %.1f allocations under twice the load, and %.1f at the peak", each, best)
+	}
+	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6)
+	if seconds > 2.5*bestSeconds {
+		t.Error("the throughput has collapsed")
 	}
 	// The resident memory is a multiple of what the calls in flight hold, so it varies with scheduling.
 	if peak := slices.Max(sizes); peak > 2048 {

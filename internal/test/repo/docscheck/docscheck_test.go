@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/build"
 	"io/fs"
 	"os"
 	"path"
@@ -293,16 +294,23 @@ var (
 	chosen = regexp.MustCompile(`-(?:run|bench)[ =]'?([^ ']+)`)
 	// This pattern matches a "go test" command's packages.
 	folders = regexp.MustCompile(` (\.[\w./]*)`)
+	// tagged matches a "go test" command's build tags.
+	tagged = regexp.MustCompile(`-tags[ =]([\w,]+)`)
 	// testFunc matches the declaration of a test, benchmark, example or fuzz target.
 	testFunc = regexp.MustCompile(`(?m)^func ((?:Test|Benchmark|Example|Fuzz)\w*)\(`)
 )
 
 // TestGoTestCommands checks that each pattern of every "go test" command in the documentation
-// matches a test.
+// matches a test under the command's build tags.
 func TestGoTestCommands(t *testing.T) {
 	t.Parallel()
 	for _, doc := range documents(t) {
 		for _, command := range goTest.FindAllStringSubmatch(read(t, doc), -1) {
+			linux := build.Default
+			linux.GOOS = "linux"
+			if tags := tagged.FindStringSubmatch(command[1]); tags != nil {
+				linux.BuildTags = strings.Split(tags[1], ",")
+			}
 			var names []string
 			for _, folder := range folders.FindAllStringSubmatch(" "+command[1], -1) {
 				files, err := filepath.Glob(filepath.Join(root, folder[1], "*_test.go"))
@@ -310,6 +318,9 @@ func TestGoTestCommands(t *testing.T) {
 					t.Fatal(err)
 				}
 				for _, file := range files {
+					if built, _ := linux.MatchFile(filepath.Split(file)); !built {
+						continue
+					}
 					for _, f := range testFunc.FindAllStringSubmatch(read(t, strings.TrimPrefix(file, root)), -1) {
 						names = append(names, f[1])
 					}
