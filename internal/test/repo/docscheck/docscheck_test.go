@@ -3,9 +3,9 @@ package docscheck
 import (
 	"errors"
 	"go/ast"
+	"go/build"
 	"go/parser"
 	"go/token"
-	"go/build"
 	"io/fs"
 	"os"
 	"path"
