@@ -75,10 +75,20 @@ sources() {
 	rm "$GIT_INDEX_FILE"
 }
 
+# inputs TARGET prints a hash of the files that can affect the target. Those are all files except the
+# tests of other packages, unless the target runs or reads those tests.
+inputs() {
+	local name=${1#*/}
+	local own="^${name%:*}/[^/]*\$"
+	case $name in
+	first | . | internal/test/repo/*) own=. ;;
+	esac
+	git ls-tree -r "$tree" | awk -F'\t' -v own="$own" '$2 !~ /_test\.go$/ || $2 ~ own || $2 ~ /testdata\//' |
+		git hash-object --stdin | cut -c1-12
+}
+
 mkdir -p .tools/long
 tree=$(sources)
-results=.tools/long/${tree:0:12}
-mkdir -p "$results"
 all=$(targets)
 if ! selected=$(grep -E -- "$pattern" <<<"$all"); then
 	echo "no long target matches $pattern" >&2
@@ -89,7 +99,7 @@ fi
 export QUERN_REQUIRE_SERVICES=1
 failed=0
 for target in $selected; do
-	result=$results/${target//\//_}
+	result=.tools/long/${target//\//_}.$(inputs "$target")
 	began=$SECONDS
 	if [[ -e $result.passed ]]; then
 		echo "passed earlier in $(<"$result.passed") s: $target"
