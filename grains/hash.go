@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
-	"fmt"
+	"sync"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -19,94 +19,62 @@ import (
 // Hash implements kind.Hasher. A request has the same hash whether it arrives as JSON, as protobuf
 // or as a Go value, and under either name of a renamed kind.
 func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
-	q := encodedCommand(request)
-	var released, exact []byte
+	q := plainCommand(request)
+	buffer, _ := hashBuffers.Get().(*hashBuffer)
+	defer hashBuffers.Put(buffer)
+	prefix := append(append(buffer[:0], m.stored...), '/')
+	prefix = append(append(prefix, q.GetMethod()...), 0)
 	switch h := m.find(q.GetMethod()); {
 	case h != nil:
-		if released, exact, err = h.canonical(q); err != nil {
-			return hash, err
-		}
+		return h.hash(prefix, request)
 	case isBuiltInWrite(q.GetMethod()):
-		released = bytes.TrimSpace(q.GetRequest())
+		text := bytes.TrimSpace(encodedCommand(request).GetRequest())
+		return kind.Hash{Released: digest(append(prefix, text...))}, nil
 	default:
 		return hash, m.unknownMethod(request)
 	}
-	sum := func(form []byte) uint64 {
-		digest := sha256.Sum256(append([]byte(string(m.stored)+"/"+q.GetMethod()+"\x00"), form...))
-		return binary.BigEndian.Uint64(digest[:])
+}
+
+// hashBuffer has room for the hashed text of most requests.
+type hashBuffer [4096]byte
+
+var hashBuffers = sync.Pool{New: func() any { return new(hashBuffer) }}
+
+// hash returns the hash of a prefix and a request. It appends to the prefix.
+func (m *method) hash(prefix []byte, request proto.Message) (hash kind.Hash, err error) {
+	in := m.handedRequest(request)
+	if in == nil {
+		if in, _, err = m.decode(encodedCommand(request), nil); err != nil {
+			return hash, err
+		}
 	}
-	if hash.Released = sum(released); exact != nil {
-		hash.Exact = sum(exact)
+	if hash, err = m.request.hash(prefix, in); err != nil {
+		return kind.Hash{}, failure.Wrap(err, failure.InvalidField, "cannot encode the request of %s: %v", m, err)
 	}
 	return hash, nil
 }
 
-// canonical returns the encodings of a request from which the two fields of a kind.Hash are
-// computed. A protobuf message needs only the first encoding.
-func (m *method) canonical(q *command) (released, exact []byte, err error) {
-	in, _, err := m.decode(q, nil)
-	if err != nil {
-		return nil, nil, err
+// hash is like method.hash, for the value at an address. A protobuf message needs no exact hash.
+func (c *coder) hash(prefix []byte, in unsafe.Pointer) (kind.Hash, error) {
+	if c.message {
+		text, err := c.append(prefix, in, asProto)
+		return kind.Hash{Released: digest(text)}, err
 	}
-	if m.request.message {
-		released, err = m.request.append(nil, in, asProto)
-	} else if exact, err = m.request.plan.AppendCanonical(nil, in); err == nil {
-		if released, err = pruned(m.request.box(in)); err != nil { // older releases could not encode this value, because its marshaler needs a pointer
-			released, err = exact, nil
+	text, isPruned, err := c.plan.AppendCanonical(prefix, in)
+	if err != nil {
+		return kind.Hash{}, err
+	}
+	exact := digest(text)
+	if !isPruned {
+		// After an error, older releases cannot have stored a hash of this value.
+		if text, err := c.plan.AppendPruned(prefix, in); err == nil {
+			return kind.Hash{Released: digest(text), Exact: exact}, nil
 		}
 	}
-	if err != nil {
-		return nil, nil, failure.Wrap(err, failure.InvalidField, "cannot encode the request of %s: %v", m, err)
-	}
-	return released, exact, nil
+	return kind.Hash{Released: exact, Exact: exact}, nil
 }
 
-// pruned returns the JSON encoding of v without the members that are null, empty or zero. pruned
-// treats map entries and struct fields alike.
-func pruned(v any) ([]byte, error) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return nil, fmt.Errorf("grains: encode JSON: %w", err)
-	}
-	decoder := json.NewDecoder(bytes.NewReader(b))
-	decoder.UseNumber()
-	var tree any
-	if err := decoder.Decode(&tree); err != nil {
-		return nil, fmt.Errorf("grains: decode JSON: %w", err)
-	}
-	prune(tree)
-	var out bytes.Buffer
-	encoder := json.NewEncoder(&out)
-	encoder.SetEscapeHTML(false)
-	err = encoder.Encode(tree)
-	return bytes.TrimSpace(out.Bytes()), err
-}
-
-// prune removes the object members that are null, empty or zero, the innermost first.
-func prune(v any) {
-	switch v := v.(type) {
-	case map[string]any:
-		for name, member := range v {
-			prune(member)
-			if isBlankJSON(member) {
-				delete(v, name)
-			}
-		}
-	case []any:
-		for _, element := range v {
-			prune(element)
-		}
-	}
-}
-
-// isBlankJSON reports whether a decoded JSON value is null, false, 0 or empty.
-func isBlankJSON(value any) bool {
-	switch v := value.(type) {
-	case map[string]any:
-		return len(v) == 0
-	case []any:
-		return len(v) == 0
-	default:
-		return v == nil || v == false || v == "" || v == json.Number("0")
-	}
+func digest(text []byte) uint64 {
+	sum := sha256.Sum256(text)
+	return binary.BigEndian.Uint64(sum[:])
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/quern-io/quern/internal/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -115,7 +116,7 @@ func (s *fieldSearch) object(t reflect.Type, object map[string]any) {
 		if at >= 0 {
 			missing = slices.DeleteFunc(missing, folded)
 			s.member(name, fields[at].typ, object[name])
-		} else if !isBlankJSON(object[name]) {
+		} else if !plan.IsBlank(object[name]) {
 			unknown = append(unknown, name)
 		}
 	}

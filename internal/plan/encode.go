@@ -29,8 +29,10 @@ type encoder struct {
 	scratch *Snapshot // see encoder.memory
 	depth   int
 	trail   trail
-	// canonical selects the form of [Plan.AppendCanonical].
-	canonical bool
+	form    form
+	// unpruned is set if the canonical form may differ from the pruned form. irregular is set if
+	// encoding/json may write the value differently, and so has to supply the pruned form.
+	unpruned, irregular bool
 }
 
 // memory returns the scratch memory. The scratch memory is acquired on first use, because most
@@ -57,6 +59,7 @@ func (e *encoder) value(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 		if n.mode&quoted == 0 {
 			return appendString(b, *(*string)(p))
 		}
+		e.irregular = true // encoding/json escapes HTML in the inner string
 		inner, err := appendString(nil, *(*string)(p))
 		if err != nil {
 			return nil, err
@@ -81,7 +84,7 @@ func (e *encoder) value(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 	case kindPointer, kindSlice, kindMap:
 		return e.reference(b, n, p)
 	case kindMarshaler:
-		if e.canonical {
+		if e.form != standardForm {
 			return e.canonicalMarshaler(b, n, p)
 		}
 		return e.appendMarshaler(b, n, p)
@@ -129,7 +132,7 @@ func (e *encoder) object(b []byte, n *node, p unsafe.Pointer) (_ []byte, err err
 	if b, err = e.members(append(b, '{'), n, p); err != nil {
 		return nil, err
 	}
-	if b, e.depth = closeWith(b, '}'), e.depth-1; e.canonical {
+	if b, e.depth = closeWith(b, '}'), e.depth-1; e.form != standardForm && n.sorted == nil {
 		b = sortMembers(b, start)
 	}
 	return b, nil
@@ -137,15 +140,23 @@ func (e *encoder) object(b []byte, n *node, p unsafe.Pointer) (_ []byte, err err
 
 // members appends the members of a struct, each followed by a comma.
 func (e *encoder) members(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
-	for i := range n.fields {
-		f := &n.fields[i]
+	fields, hashed := n.fields, e.form != standardForm
+	if hashed && n.sorted != nil {
+		fields = n.sorted
+	}
+	for i := range fields {
+		f := &fields[i]
 		switch at := unsafe.Add(p, f.offset); {
 		case f.role == lost && !Empty(reflect.NewAt(f.typ, at).Elem()):
 			return nil, lostValue(f.name)
-		case f.role != stored, f.omit != nil && f.omit(at), e.canonical && f.node.value(at).IsZero():
+		case f.role != stored, f.omit != nil && f.omit(at), hashed && e.omitsZero(f, at):
 		case f.label != "":
+			start := len(b)
 			b, err = e.value(append(b, f.label...), f.node, at)
 			b = append(b, ',')
+			if hashed && err == nil {
+				b = e.pruneMember(b, start, start+len(f.label))
+			}
 		case f.node.kind == kindStruct:
 			b, err = e.members(b, f.node, at)
 		case target(at) != nil:
@@ -208,6 +219,7 @@ func (e *encoder) entries(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 	if e.depth++; e.depth > maxDepth {
 		return nil, tooDeep()
 	}
+	e.irregular = e.irregular || n.key.kind == kindPointer // encoding/json does not marshal a nil key
 	all := e.memory().entries(n, p)
 	sorted, err := e.sort(n, all)
 	if err != nil {
@@ -215,13 +227,18 @@ func (e *encoder) entries(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 	}
 	b = append(b, '{')
 	for _, one := range sorted {
+		start := len(b)
 		if b, err = appendString(b, one.name); err != nil {
 			return nil, err
 		}
+		value := len(b) + 1
 		if b, err = e.value(append(b, ':'), n.elem, n.elem.at(all.values, one.index)); err != nil {
 			return nil, err
 		}
 		b = append(b, ',')
+		if e.form != standardForm {
+			b = e.pruneMember(b, start, value)
+		}
 	}
 	e.scratch.sorted = e.scratch.sorted[:len(e.scratch.sorted)-len(sorted)]
 	e.depth--

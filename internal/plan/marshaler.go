@@ -26,6 +26,8 @@ type marshaler struct {
 	holder reflect.Type
 	// embedded is set if the type is a message only because it embeds one.
 	embedded Path
+	// byValue is true if encoding/json calls the same marshaler whether or not a value is addressable.
+	byValue bool
 }
 
 var (
@@ -71,6 +73,7 @@ func (c *compiler) compileMarshaler(n *node) {
 	case t.Name() == "" && n.mode&pointedTo == 0:
 		m.holder = reflect.StructOf([]reflect.StructField{{Name: "V", Type: t}})
 	}
+	m.byValue = t.Implements(jsonMarshaler) || (t.Implements(textMarshaler) && !reflect.PointerTo(t).Implements(jsonMarshaler))
 	if !encodesItself(t) {
 		m.regular = c.newNode(t, n.mode)
 		c.compileKind(m.regular)

@@ -126,6 +126,7 @@ func scanLevel(level []*embedding, seen map[reflect.Type]bool) (claims map[strin
 func (c *compiler) compileObject(n *node) {
 	c.compileInline(n, "", visibleFields(n.typ), []reflect.Type{n.typ})
 	n.listMembers()
+	n.sortFields()
 }
 
 // compileInline fills in the node of an object's outermost struct or of an embedded struct. The

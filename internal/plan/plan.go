@@ -105,6 +105,7 @@ type node struct {
 	length    int // the length of an array
 
 	fields  []field     // a struct's fields, in the order of their declaration
+	sorted  []field     // the fields in the order of their JSON names; nil if one of them is inline
 	members []member    // a struct's JSON members, including those of embedded structs
 	wire    []wireField // the fields of a message or of a oneof's wrapper, in the order of their encoding
 	inline  bool        // an embedded struct whose members belong to the outer struct

@@ -275,7 +275,7 @@ func TestCanonicalForms(t *testing.T) {
 				v.Elem().SetZero()
 				continue
 			}
-			form, err := p.AppendCanonical(nil, v.UnsafePointer())
+			form, _, err := p.AppendCanonical(nil, v.UnsafePointer())
 			if other, ok := seen[string(form)]; err != nil || ok && other != contents(v) {
 				return fmt.Errorf("%s is the form of %s and of %s: %w", form, other, contents(v), err)
 			}
