@@ -2,7 +2,6 @@ package grains
 
 import (
 	"bytes"
-	"context"
 	"sync"
 	"unsafe"
 
@@ -40,23 +39,42 @@ func newCallWithRoom[Q, A any]() *call {
 	return &all.call
 }
 
-// invoke sends a request, and returns the address of the reply. A plain reply is valid until the call
-// is recycled.
-func (c *call) invoke(ctx context.Context, to handles.Invoker, in unsafe.Pointer) (out unsafe.Pointer, err error) {
+// prepare sets the call's request to the value at an address.
+func (c *call) prepare(in unsafe.Pointer) error {
 	m := c.request.of
 	if len(m.problems) > 0 {
-		return nil, failure.New(failure.InvalidField, "%s cannot be called: %s", m, m.problems[0])
+		return failure.New(failure.InvalidField, "%s cannot be called: %s", m, m.problems[0])
 	}
 	if err := c.request.set(in); err != nil {
-		return nil, failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
+		return failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
 	}
-	if err := to.Invoke(ctx, &c.op); err != nil {
+	return nil
+}
+
+// finish returns the result of a call whose operation has ended with err. The call must not be used
+// afterwards.
+func finish[A any](c *call, err error) (out A, _ error) {
+	at, err := c.result(err)
+	if err != nil {
+		return out, err
+	}
+	m := c.request.of
+	out = load[A](m.reply, at)
+	m.calls.put(c)
+	return out, nil
+}
+
+// result returns the address of the reply. A plain reply is valid until the call is recycled.
+func (c *call) result(err error) (unsafe.Pointer, error) {
+	m := c.request.of
+	if err != nil {
 		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused {
 			m.calls.put(c)
 		}
 		return nil, err
 	}
-	if out, err = c.reply.take(); err != nil {
+	out, err := c.reply.take()
+	if err != nil {
 		return nil, failure.Wrap(err, failure.Internal, "%s was executed, but its reply cannot be decoded: %v", m, err)
 	}
 	return out, nil

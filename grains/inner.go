@@ -21,7 +21,7 @@ import (
 
 var (
 	_ context.Context = (*SlowTurn)(nil)
-	_ handles.Invoker = (*SlowTurn)(nil)
+	_ handles.Batcher = (*SlowTurn)(nil)
 )
 
 // ID is the same as [Turn.ID].
@@ -42,7 +42,12 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // A write fails with DEADLOCK if it would have to wait for a handler that is itself waiting for
 // this handler.
 func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
-	return t.invoke(ctx, t.turn.Invoker(), t, op)
+	return t.invoke(ctx, t.turn.Invoker(), t, op, nil)
+}
+
+// InvokeAll implements [handles.Batcher]. The writes get their idempotency keys in the order of ops.
+func (t *SlowTurn) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	t.invokeAll(ctx, t.turn.Invoker(), t, ops)
 }
 
 // asCaller implements signer.
@@ -70,8 +75,24 @@ type innerCalls struct {
 	failed []namedWrite   // writes without a definite result
 }
 
-// invoke implements SlowTurn.Invoke and TaskTurn.Invoke.
-func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer, op *handles.Operation) error {
+// invokeAll implements SlowTurn.InvokeAll and TaskTurn.InvokeAll. If the goroutines named the writes,
+// two writes to one grain could swap their keys in a later run, and one of them be applied twice.
+func (t *innerCalls) invokeAll(ctx context.Context, to handles.Invoker, from signer, ops []*handles.Operation) {
+	names := make([]*namedWrite, len(ops))
+	for i, op := range ops {
+		if op.Method.Write && op.Method.Kind != handles.KindLock && op.IdempotencyKey == "" {
+			names[i] = new(t.nameWrite(from.asCaller().GetId(), op))
+		}
+	}
+	var all sync.WaitGroup
+	for i, op := range ops {
+		all.Go(func() { op.Err = t.invoke(ctx, to, from, op, names[i]) })
+	}
+	all.Wait()
+}
+
+// invoke implements SlowTurn.Invoke and TaskTurn.Invoke. w is nil unless op has already been named.
+func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer, op *handles.Operation, w *namedWrite) error {
 	defer func(given *callinfo.Info) { op.Info = given }(op.Info) // the handler may reuse op
 	if op.Info = t.infoFor(ctx, op); to != nil && !op.Method.Write {
 		err := to.Invoke(ctx, op)
@@ -88,8 +109,9 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		return err
 	case op.IdempotencyKey != "":
 		return t.write(ctx, to, by, op, op.IdempotencyKey)
+	case w == nil:
+		w = new(t.nameWrite(by.GetId(), op))
 	}
-	w := t.nameWrite(by.GetId(), op)
 	err := t.write(ctx, to, by, op, w.idempotencyKey)
 	e, _ := errors.AsType[*failure.Error](err)
 	switch {
@@ -100,7 +122,7 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	case e == nil || !wire.Recorded(e.Reason):
 		t.naming.Lock()
 		defer t.naming.Unlock()
-		t.failed = append(t.failed, w)
+		t.failed = append(t.failed, *w)
 	}
 	return err
 }

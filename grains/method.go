@@ -121,13 +121,10 @@ func (m *method) losses() []string {
 // invoke implements WriteMethod.Call and ReadMethod.Call.
 func invoke[Q, A any](ctx context.Context, m *method, to handles.Invoker, key, once string, guard *handles.Guard, in Q) (out A, err error) {
 	c := m.calls.get(key, once, guard)
-	at, err := c.invoke(ctx, to, place(m.request, in, c.request.in))
-	if err != nil {
+	if err := c.prepare(place(m.request, in, c.request.in)); err != nil {
 		return out, err
 	}
-	out = load[A](m.reply, at)
-	m.calls.put(c)
-	return out, nil
+	return finish[A](c, to.Invoke(ctx, &c.op))
 }
 
 // caller returns the last directory, the file and the line of the call to the function that calls caller.

@@ -149,7 +149,12 @@ func (t *TaskTurn) Log() *slog.Logger {
 // The task's own grain rejects a write with FENCED_TOKEN if the task was canceled, or if this
 // attempt has been abandoned or interrupted. Other grains do not check the attempt.
 func (t *TaskTurn) Invoke(ctx context.Context, op *handles.Operation) error {
-	return t.invoke(ctx, t.attempt.Invoker, t, op)
+	return t.invoke(ctx, t.attempt.Invoker, t, op, nil)
+}
+
+// InvokeAll implements [handles.Batcher]; see [SlowTurn.InvokeAll].
+func (t *TaskTurn) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	t.invokeAll(ctx, t.attempt.Invoker, t, ops)
 }
 
 // asCaller implements signer.

@@ -3,6 +3,7 @@ package handles
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -15,19 +16,27 @@ import (
 //	b := handles.NewBatch(node)
 //	views := b.CounterAdd("page:42", 1)
 //	likes := b.CounterGet("likes:42")
+//	balance := bank.Deposit.Batch(b, "alice", 100) // a method of a user-defined kind
 //	err := b.Do(ctx)
 //	n, err := views.Value()
 //
 // A Batch is not safe for concurrent use. Reusing a batch after Reset avoids allocations.
 type Batch struct {
-	to    Invoker
-	ops   []*Operation
-	sent  int // number of ops already sent
-	adds  slots[batchedAdd]
-	gets  slots[batchedGet]
-	sets  slots[batchedSet]
-	puts  slots[batchedPut]
-	reads slots[batchedMapGet]
+	to      Invoker
+	all     []batched
+	sent    int          // number of operations already sent
+	sending []*Operation // a buffer for Do
+	adds    slots[batchedAdd]
+	gets    slots[batchedGet]
+	sets    slots[batchedSet]
+	puts    slots[batchedPut]
+	reads   slots[batchedMapGet]
+}
+
+// batched is an operation in a batch. The field call is nil for a built-in kind.
+type batched struct {
+	op   *Operation
+	call interface{ Finish() error }
 }
 
 // NewBatch returns an empty batch for a node, a client or another [Invoker].
@@ -96,37 +105,54 @@ func (b *Batch) put(op *Operation) CounterAnswer {
 
 func (b *Batch) add(op *Operation) {
 	op.Err = errNotSent
-	b.ops = append(b.ops, op)
+	b.all = append(b.all, batched{op: op})
+}
+
+// Add is for package grains; programs use the Batch method of a grains.WriteMethod or ReadMethod.
+// Do sends op unless op.Err is already set. It then calls Finish, which takes op back and returns
+// the error to report.
+func (b *Batch) Add(op *Operation, call interface{ Finish() error }) {
+	b.all = append(b.all, batched{op, call})
 }
 
 // Len returns the number of operations added since the last Reset.
-func (b *Batch) Len() int { return len(b.ops) }
+func (b *Batch) Len() int { return len(b.all) }
 
 // Do sends the operations that were added since the last call to Do, and waits for all of them to
 // finish. If any operations fail, Do returns an error that wraps the error of one failed
 // operation, preferably an operation whose outcome is unknown. Each result also reports its own
 // error.
 func (b *Batch) Do(ctx context.Context) error {
-	ops := b.ops[b.sent:]
-	b.sent = len(b.ops)
-	for _, op := range ops {
-		op.Err = nil
+	added := b.all[b.sent:]
+	b.sent = len(b.all)
+	ops := slices.Grow(b.sending, len(added))
+	for _, one := range added {
+		if one.call == nil || one.op.Err == nil {
+			one.op.Err = nil
+			ops = append(ops, one.op)
+		}
 	}
 	InvokeAll(ctx, b.to, ops)
+	clear(ops)
+	b.sending = ops[:0]
 	var worst error
 	failed := 0
-	for _, op := range ops {
-		if op.Err == nil {
+	for _, one := range added {
+		err := one.op.Err
+		if one.call != nil {
+			err = one.call.Finish()
+		}
+		if err == nil {
 			continue
 		}
-		if failed++; worst == nil || failure.OutcomeOf(op.Err) > failure.OutcomeOf(worst) {
-			worst = op.Err
+		if failed++; worst == nil || failure.OutcomeOf(err) > failure.OutcomeOf(worst) {
+			worst = err
 		}
 	}
 	if worst == nil {
 		return nil
 	}
-	return fmt.Errorf("quern: %d of %d operations failed, including: %w", failed, len(ops), worst)
+	return fmt.Errorf("quern: %d of %d operations failed, including: %w", failed, len(added), worst)
 }
 
 // Reset empties the batch so that it can be reused.
@@ -136,8 +162,8 @@ func (b *Batch) Reset() {
 	b.sets.reset(func(s *batchedSet) bool { return reusable(&s.op) })
 	b.puts.reset((*batchedPut).release)
 	b.reads.reset((*batchedMapGet).release)
-	clear(b.ops)
-	b.ops, b.sent = b.ops[:0], 0
+	clear(b.all)
+	b.all, b.sent = b.all[:0], 0
 }
 
 // reusable reports whether an operation's request and reply can be reused. After an error, the

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/quern-io/quern"
@@ -23,6 +24,24 @@ func pay(ctx context.Context, to handles.Invoker, customer, order string, cents 
 		return fmt.Errorf("the payment may have happened; retry with the same order: %w", err)
 	}
 	return err
+}
+
+// payWages makes many deposits in one round trip, and returns the workers who may not have been paid.
+func payWages(ctx context.Context, to handles.Invoker, month string, wages map[string]int64) (failed []string) {
+	batch := handles.NewBatch(to)
+	answers := make(map[string]grains.Answer[int64])
+	for worker, cents := range wages {
+		answers[worker] = Deposit.IdempotencyKey("wage-"+month).Batch(batch, worker, cents)
+	}
+	if batch.Do(ctx) == nil {
+		return nil
+	}
+	for worker, answer := range answers {
+		if _, err := answer.Value(); err != nil {
+			failed = append(failed, worker)
+		}
+	}
+	return failed
 }
 
 func open(t *testing.T, config quern.Config) *quern.Node {
@@ -56,5 +75,18 @@ func TestPay(t *testing.T) {
 	}
 	if left, err := Balance.Call(t.Context(), remote, "alice", struct{}{}); left != 30 || err != nil {
 		t.Errorf("alice has %d, %v", left, err)
+	}
+}
+
+func TestPayWages(t *testing.T) {
+	t.Parallel()
+	node := open(t, quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{accounts}})
+	for range 2 {
+		if failed := payWages(t.Context(), node, "may", map[string]int64{"alice": 100, "bob": -1}); !slices.Equal(failed, []string{"bob"}) {
+			t.Errorf("the deposits of %v failed", failed)
+		}
+	}
+	if cents, err := Balance.Call(t.Context(), node, "alice", struct{}{}); cents != 100 || err != nil {
+		t.Errorf("alice has %d, %v", cents, err)
 	}
 }

@@ -73,7 +73,7 @@ func clerkKind() *grains.Kind {
 
 func (c *clerk) run(t *grains.SlowTurn, e errand) (none, error) {
 	pass(20 * time.Millisecond) // so that handlers overlap
-	if _, err := stamp.Call(t, t, e.To, e.ID); err != nil {
+	if _, err := callOrBatch(t, t, stamp, e.To, e.ID, e.ID%2 == 0); err != nil {
 		return none{}, err
 	}
 	if time.Now().Before(e.FailsUntil) {

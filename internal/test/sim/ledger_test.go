@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // ledger is the workload for the kinds in program_test.go. The workload checks that money is
@@ -48,7 +49,7 @@ func (l *ledger) step(k *worker) {
 	}
 	call := func(method grains.WriteMethod[order, none]) func(context.Context, string) error {
 		return func(ctx context.Context, id string) error {
-			_, err := once(method, id).Call(grains.WithMeta(ctx, "order", strconv.Itoa(o.ID)), k.client, key, o)
+			_, err := callOrBatch(grains.WithMeta(ctx, "order", strconv.Itoa(o.ID)), k.client, once(method, id), key, o, o.ID%2 == 0)
 			return err
 		}
 	}
@@ -184,4 +185,15 @@ func (l *ledger) checkOutcomes(results map[int]result, counts map[int]int) {
 			l.world.violate("operation %d took effect, although its caller got %v", id, r.err)
 		}
 	}
+}
+
+// callOrBatch calls a method, either directly or through a batch.
+func callOrBatch[Q, A any](ctx context.Context, to handles.Invoker, m grains.WriteMethod[Q, A], key string, in Q, batched bool) (A, error) {
+	if !batched {
+		return m.Call(ctx, to, key, in)
+	}
+	b := handles.NewBatch(to)
+	answer := m.Batch(b, key, in)
+	_ = b.Do(ctx) // the answer has the error
+	return answer.Value()
 }
