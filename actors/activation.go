@@ -44,7 +44,7 @@ func (s *shard) replaceActivation() {
 	a := &activation{owner: s}
 	a.residents.init(s)
 	a.waits.init(s)
-	a.gate.init(s)
+	a.gate.init(s, a)
 	a.replies.init(s)
 	a.watches.init(s)
 	a.timers.init(s)

@@ -135,9 +135,18 @@
 //	         until it has raised its epoch.
 //	fenced   Another node owns the shard. This node reports NOT_OWNER from now on.
 //
+// The committer runs an idle shard itself, and posts events to a busy one. These rules hold either way:
+//
+//   - A commit starts between turns, takes all changes of its shard, and carries the shard's epoch.
+//   - Only a verdict releases the replies that wait for a commit in flight. The verdict is handled in
+//     the shard's turn, by the activation that started the commit, or else dropped.
+//   - A shard with changes has announced them, or does so when its commit in flight ends.
+//   - endBatch follows every verdict, but need not follow a plain turn or the start of a commit.
+//   - A buffer is reused only after the store has returned from all commits that are in it.
+//
 // If the store is not durable (the memory store), replies do not wait, and the shard commits every
-// 50 ms. With such a store, a shard that restarts after a bug loses the writes that it has
-// acknowledged since its last commit.
+// 50 ms, or up to a second apart if many grains are changing; see gate.postpone. With such a store, a
+// shard that restarts after a bug loses the writes that it has acknowledged since its last commit.
 //
 // # Idempotency keys
 //

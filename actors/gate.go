@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
 )
 
 // gate is the output gate of a shard. It collects the changes for the next commit, and holds each
@@ -14,6 +15,7 @@ import (
 // next commit starts, and then "committing" until the store returns its verdict.
 type gate struct {
 	part
+	activation *activation // the activation that the gate belongs to
 	// weight estimates the size of the next commit, in bytes.
 	weight int
 	// inFlight is set while the shard waits for the store to finish a commit or to raise the
@@ -28,6 +30,11 @@ type gate struct {
 	// forced makes the next commit happen even if that commit has no records, so that the store
 	// records that the states belong to this epoch.
 	forced bool
+	// urgent is set if the shard has done more than plain turns since the last commit started. A
+	// feature may then be waiting for the next commit, which must not be postponed.
+	urgent bool
+	// intervals counts how often the committer has come for the next commit; see postpone.
+	intervals uint8
 	// Invariant: each dirty resident grain is listed exactly once.
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
@@ -39,7 +46,9 @@ type gate struct {
 
 	// carried is the number of committingCalls that had their turns before the commit started.
 	carried int
-	commit  *pendingCommit
+	// buffer holds the commits that do not go into the committer's buffer.
+	// Invariant: empty unless inFlight is set.
+	buffer pendingCommit
 	// Invariant: like dirtyGrains, for the flag committing. Both lists are empty unless inFlight is set.
 	committingGrains []*grain
 	committingCalls  callList
@@ -47,7 +56,7 @@ type gate struct {
 	// commits counts the commits that have ended, for commitWaiters.
 	commits       uint64
 	commitWaiters []commitWaiter
-	// onAsked is the event with which the committer asks for the next commit.
+	// onAsked is the event with which the committer asks a busy shard for the next commit.
 	onAsked func()
 }
 
@@ -57,6 +66,7 @@ func (gt *gate) audit(a *audit) {
 	willCommit := gt.inFlight || gt.request != notRequested || s.needsFlush
 	a.require("gate.request", willCommit || len(gt.dirtyGrains) == 0 || !s.ownership.is(serving))
 	a.require("gate.dirtyCalls", gt.dirtyCalls.n == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
+	a.require("gate.buffer", gt.inFlight || len(gt.buffer.batch.Records) == 0)
 	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.n == 0)
 }
 
@@ -74,16 +84,8 @@ func (gt *gate) auditGrains(a *audit) {
 	a.require("gate.committingGrains", count(gt.committingGrains, committing) == a.committing)
 }
 
-type commitRequest uint8
-
-const (
-	notRequested commitRequest = iota
-	requested                  // the committer will ask for the next commit
-	asked                      // the committer has asked for the next commit
-)
-
-func (gt *gate) init(s *shard) {
-	gt.shard = s
+func (gt *gate) init(s *shard, a *activation) {
+	gt.shard, gt.activation = s, a
 	gt.onAsked = func() { gt.request = asked }
 }
 
@@ -92,8 +94,9 @@ func (gt *gate) init(s *shard) {
 // no turn starts while the dirty states total commitBytes or more.
 const (
 	commitBytes = 4 << 20
-	keptArena   = 1 << 20  // the largest buffer that is reused for the next commit
-	keptRecords = 16 << 10 // the longest list of records that is reused
+	smallCommit = 256 << 10 // the largest commit that may be postponed, or share a buffer
+	keptArena   = 1 << 20   // the largest buffer that is reused for the next commit
+	keptRecords = 16 << 10  // the longest list of records that is reused
 	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
 	// The number includes the records that reschedule a timer.
 	recordOverhead = record.Overhead
@@ -139,44 +142,24 @@ func (gt *gate) reserve() { gt.inFlight = true }
 // stall holds a call until the next commit has room again.
 func (gt *gate) stall(c *call) { gt.shard.wait(&gt.stalled, c) }
 
-// commitDue reports whether a commit must start now. If no commit is due, commitDue announces any
-// changes to the committer, which asks for the changes later. Until then, turns may add further
-// changes.
-func (gt *gate) commitDue() bool {
-	s := gt.shard
-	wasAsked := gt.request == asked
-	if wasAsked {
-		gt.request = notRequested
-	}
-	switch {
-	case gt.inFlight || s.transitions.raisingLive():
-	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
-		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
-	case wasAsked || gt.full() || s.ownership.turnless():
-		return true
-	case gt.request != requested:
-		gt.request = requested
-		s.rt.lanes.of(s.id).request(s.activation)
-	}
-	return false
-}
-
 // submit hands an encoded commit to the committer. The replies that waited for the next commit now
 // wait for the submitted commit.
-func (gt *gate) submit(f *pendingCommit) {
-	gt.allOrNothing = false
+func (gt *gate) submit(k *committer, records []storage.Record) {
+	s := gt.shard
+	gt.allOrNothing, gt.urgent, gt.intervals = false, false, 0
 	clear(gt.dirtyGrains)
 	gt.dirtyGrains, gt.weight = gt.dirtyGrains[:0], 0
 	gt.committingCalls = gt.dirtyCalls.take()
 	gt.carried = gt.committingCalls.n
-	if len(f.batch.Records) == 0 && !gt.forced { // the replies have nothing left to wait for
+	if len(records) == 0 && !gt.forced { // the replies have nothing left to wait for
 		gt.commitEnded()
 		gt.committed()
 		gt.answerAll(&gt.committingCalls)
 		return
 	}
-	gt.inFlight, gt.forced = true, false
-	gt.shard.rt.lanes.of(gt.shard.id).enqueue(f)
+	gt.forced = false
+	batch := storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: slices.Clip(records)}
+	k.enqueue(shardCommit{gate: gt, batch: batch, calls: gt.carried})
 }
 
 // committed marks the grains of the commit as durable.
@@ -300,15 +283,12 @@ func refusal(err error) error {
 	return e
 }
 
-// markDirty adds a grain to the next commit. Only the first dirty grain has to be announced to the
-// committer.
+// markDirty adds a grain to the next commit.
 func (gt *gate) markDirty(g *grain) {
 	g.clear(mailOnly)
 	if !g.is(dirty) {
 		g.set(dirty)
-		if len(gt.dirtyGrains) == 0 {
-			gt.shard.needsFlush = true
-		}
+		gt.announce()
 		gt.dirtyGrains = append(gt.dirtyGrains, g)
 		gt.weight += recordOverhead + 2*len(g.key) + g.size()
 	}
@@ -386,7 +366,7 @@ func (gt *gate) holdSlice(p *commandSlice, flags grainFlags) bool {
 // no lease.
 func (gt *gate) answerCarried() {
 	s := gt.shard
-	if !s.ownership.needsConfirmation() {
+	if !s.ownership.witnessed() {
 		return
 	}
 	for range gt.carried {
@@ -430,6 +410,7 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 // store.
 func (gt *gate) commitEnded() {
 	gt.inFlight = false
+	gt.buffer.reset()
 	gt.commits++
 	gt.notifyCommitWaiters()
 }

@@ -9,70 +9,88 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// committer commits the changes of all shards together (group commit). Shards only announce that
-// they have changes. The committer asks for the changes when it starts a commit, so the commit
+// committer commits the changes of a lane's shards together (group commit). Shards only announce that
+// they have changes. The committer collects the changes when it starts a commit, so the commit
 // includes everything that has become dirty by then.
+//
+// With many shards, most writes are alone in their shard, so a shard must cost little more than its
+// records. The committer therefore visits idle shards directly, and they all encode into one buffer.
+// It never waits for a busy shard, which gets events instead and encodes into its own buffer.
 type committer struct {
-	store storage.Store
-	// pace is the minimum interval between commits. The interval applies only if replies do not
-	// wait for commits. Zero means committing as fast as the disk allows.
-	pace     time.Duration
-	counts   *commitCounts
-	activity *activity
+	rt *Runtime
 
-	mu       sync.Mutex
-	dirty    []*activation    // activations with changes; each is listed at most once
-	waiting  []*pendingCommit // at most one per activation
-	wake     chan struct{}
-	skipPace chan struct{} // ends the pause between two commits
+	// These fields belong to the committer's goroutine.
+	asked   []*gate
+	group   []shardCommit // the commits that are being written
+	batches []storage.Batch
+	// Invariant: only commits of the current group refer to this buffer.
+	shared pendingCommit
+
+	mu        sync.Mutex
+	announced []*gate       // gates with changes; each is listed at most once
+	waiting   []shardCommit // at most one per gate
+	sleeping  bool          // the committer waits for wake
+	wake      chan struct{}
+	skipPace  chan struct{} // ends the pause between two commits
 }
 
-// request makes the committer ask an activation for its changes when the next commit starts.
-func (k *committer) request(a *activation) {
+// shardCommit is the commit of one shard on its way to the store.
+type shardCommit struct {
+	gate  *gate
+	batch storage.Batch
+	calls int // the number of calls that waited for the commit when it started
+}
+
+// request makes the committer ask a gate for its changes when the next commit starts.
+func (k *committer) request(gt *gate) {
 	k.mu.Lock()
-	k.dirty = append(k.dirty, a)
-	k.wakeFirst()
+	k.announced = append(k.announced, gt)
+	k.unlockAndWake()
 }
 
-// enqueue queues a shard's commit. The committer owns the commit until the verdict has been posted
-// to the shard.
-func (k *committer) enqueue(f *pendingCommit) {
+// enqueue queues a shard's commit. Its records must not change until the shard has the verdict.
+func (k *committer) enqueue(c shardCommit) {
 	k.mu.Lock()
-	k.waiting = append(k.waiting, f)
-	k.wakeFirst()
+	k.waiting = append(k.waiting, c)
+	k.unlockAndWake()
 }
 
-// wakeFirst unlocks mu, and wakes the committer if the entry just added is the only entry in the
-// queue.
-func (k *committer) wakeFirst() {
-	first := len(k.dirty)+len(k.waiting) == 1
+func (k *committer) unlockAndWake() {
+	sleeping := k.sleeping
+	k.sleeping = false
 	k.mu.Unlock()
-	if first {
+	if sleeping {
 		signal(k.wake)
 	}
 }
 
-// askAll requests a commit from each shard that has announced changes. It returns a slice for
-// reuse as the argument of the next call.
-func (k *committer) askAll(spare []*activation) []*activation {
-	k.mu.Lock()
-	asked := k.dirty
-	k.dirty = spare[:0]
-	k.mu.Unlock()
-	for _, a := range asked {
-		a.post(a.gate.onAsked)
+// commitAll commits one group after another until ctx ends.
+func (k *committer) commitAll(ctx context.Context) {
+	alone := false // the last commit served at most one call, and nothing arrived meanwhile
+	for k.await(ctx) {
+		if !alone { // each yield wakes another thread
+			k.gather()
+		}
+		postponed := k.collect()
+		if len(k.group) > 0 {
+			calls := k.deliver(k.write(ctx))
+			alone = calls <= 1 && k.size() == 0
+		}
+		k.shared.reset()
+		paced := !k.rt.gated && (len(k.group) > 0 || postponed)
+		if paced && !pause(ctx, relaxedPace, k.skipPace) {
+			return
+		}
 	}
-	clear(asked) // The slice is reused, and must not keep ended activations alive.
-	return asked
 }
 
-// take removes and returns the queued commits.
-func (k *committer) take(spare []*pendingCommit) []*pendingCommit {
+// await waits until a shard has changes. It returns false if ctx ends first.
+func (k *committer) await(ctx context.Context) bool {
 	k.mu.Lock()
-	defer k.mu.Unlock()
-	taken := k.waiting
-	k.waiting = spare[:0]
-	return taken
+	empty := len(k.announced)+len(k.waiting) == 0
+	k.sleeping = empty
+	k.mu.Unlock()
+	return !empty || receive(ctx, k.wake)
 }
 
 // gatherRounds is the maximum number of times that gather yields.
@@ -93,49 +111,78 @@ func (k *committer) gather() {
 func (k *committer) size() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return len(k.dirty) + len(k.waiting)
+	return len(k.announced) + len(k.waiting)
 }
 
-func (k *committer) commitAll(ctx context.Context) {
-	var (
-		batches []storage.Batch
-		asked   []*activation
-		commits []*pendingCommit
-	)
-	for {
-		for k.size() == 0 {
-			if !receive(ctx, k.wake) {
-				return
+// collect asks the shards that have announced changes for their commits, and makes all queued commits
+// the group. It reports whether a shard has postponed its commit.
+func (k *committer) collect() (postponed bool) {
+	k.mu.Lock()
+	k.asked, k.announced = k.announced, k.asked[:0]
+	k.mu.Unlock()
+	now, busy := time.Since(clockOrigin), false
+	for _, gt := range k.asked {
+		visited := gt.visit(now, func() {
+			if gt.postpone(len(k.asked)) {
+				postponed = true
+				k.request(gt)
+			} else {
+				gt.contribute(&k.shared)
 			}
-		}
-		k.gather()
-		if asked = k.askAll(asked); len(asked) > 0 {
-			k.gather() // give busy shards time to respond
-		}
-		if commits = k.take(commits); len(commits) == 0 {
-			continue
-		}
-		batches = batches[:0]
-		for _, f := range commits {
-			batches = append(batches, f.batch)
-			k.counts.records.Add(uint64(len(f.batch.Records)))
-		}
-		began := time.Now()
-		verdicts := k.store.Commit(ctx, batches)
-		k.counts.observe(time.Since(began), len(commits))
-		k.activity.commit(time.Since(began))
-		for i, f := range commits {
-			f.verdict = verdicts[i]
-			if f.verdict.Status != storage.Done {
-				k.counts.failed.Add(1)
-			}
-			f.activation.post(f.complete)
-		}
-		clear(commits)
-		if k.pace > 0 && !pause(ctx, k.pace, k.skipPace) {
-			return
+		})
+		if !visited {
+			busy = true
+			gt.activation.post(gt.onAsked)
 		}
 	}
+	clear(k.asked) // The slice is reused, and must not keep ended activations alive.
+	if busy {
+		k.gather() // give the busy shards time to respond
+	}
+	k.mu.Lock()
+	k.group, k.waiting = k.waiting, k.group[:0]
+	k.mu.Unlock()
+	return postponed
+}
+
+// write commits the group to the store.
+func (k *committer) write(ctx context.Context) []storage.Verdict {
+	counts, records := &k.rt.lanes.counts, 0
+	k.batches = k.batches[:0]
+	for _, c := range k.group {
+		k.batches = append(k.batches, c.batch)
+		records += len(c.batch.Records)
+	}
+	counts.records.Add(uint64(records))
+	began := time.Now()
+	verdicts := k.rt.store.Commit(ctx, k.batches)
+	took := time.Since(began)
+	counts.observe(took, len(k.group))
+	k.rt.activity.commit(took)
+	clear(k.batches)
+	return verdicts
+}
+
+// deliver gives each shard of the group its verdict. It returns the number of calls that the group
+// has served.
+func (k *committer) deliver(verdicts []storage.Verdict) (calls int) {
+	now := time.Since(clockOrigin)
+	for i, c := range k.group {
+		s, verdict := c.gate.shard, verdicts[i]
+		if verdict.Status != storage.Done {
+			k.rt.lanes.counts.failed.Add(1)
+		}
+		visited := c.gate.visit(now, func() {
+			s.onVerdict(verdict)
+			s.endBatch()
+		})
+		if !visited {
+			c.gate.activation.post(func() { s.onVerdict(verdict) })
+		}
+		calls += c.calls
+	}
+	clear(k.group)
+	return calls
 }
 
 // commitNow ends the pause between two commits.

@@ -7,15 +7,12 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// pendingCommit is the commit of one shard, from startCommit to onVerdict. A shard has at most one
-// commit in flight. The committer owns the pendingCommit from committer.enqueue until the verdict
-// is posted. At all other times, the pendingCommit belongs to the shard's turn.
+// pendingCommit is a buffer into which shards encode their commits. It may already hold the records of
+// other shards, so the parts only append to it.
 type pendingCommit struct {
-	activation *activation
-	batch      storage.Batch
-	arena      []byte // backing storage for the records' keys and values
-	verdict    storage.Verdict
-	complete   func() // the event that delivers the verdict to the shard
+	committer *committer // writes the records
+	batch     storage.Batch
+	arena     []byte // backing storage for the records' keys and values
 }
 
 // add appends a record whose key and value are the last bytes of the arena.
@@ -26,19 +23,24 @@ func (f *pendingCommit) add(keyStart, valueStart int, remove bool) {
 	})
 }
 
-// newCommit returns an empty commit for the current activation.
-func (gt *gate) newCommit() *pendingCommit {
-	s := gt.shard
-	f := gt.commit
-	if f == nil || cap(f.arena) > keptArena || cap(f.batch.Records) > keptRecords {
-		f = &pendingCommit{activation: s.activation}
-		f.complete = func() { s.onVerdict(f.verdict) }
-		gt.commit = f
+// reset empties the buffer. The store must have finished with the records.
+func (f *pendingCommit) reset() {
+	if cap(f.arena) > keptArena || cap(f.batch.Records) > keptRecords {
+		f.batch.Records, f.arena = nil, nil
 	}
 	clear(f.batch.Records) // the records may refer to buffers other than the arena
-	f.batch = storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: f.batch.Records[:0]}
-	f.arena = f.arena[:0]
-	return f
+	f.batch.Records, f.arena = f.batch.Records[:0], f.arena[:0]
+}
+
+// hasRoom reports whether the buffer can take another small commit, and still be reused.
+func (f *pendingCommit) hasRoom() bool {
+	return len(f.arena) < keptArena/2 && len(f.batch.Records) < keptRecords/2
+}
+
+// ownBuffer returns the shard's own buffer, which is empty. No commit may be in flight.
+func (gt *gate) ownBuffer() *pendingCommit {
+	gt.buffer.committer = gt.shard.rt.lanes.of(gt.shard.id)
+	return &gt.buffer
 }
 
 // encode adds the deletions, and all dirty grains except sessions, to the commit.
@@ -85,4 +87,5 @@ func (gt *gate) failEncode(g *grain, err error) {
 	err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the new state; the change was undone")
 	s.sessions.takeBack(g, &gt.dirtyCalls, err)
 	s.rollbackGrain(g, err)
+	s.needsFlush = true
 }

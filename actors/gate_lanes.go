@@ -23,11 +23,8 @@ func (l *lanes) init(r *Runtime) {
 	l.committers = make([]committer, n)
 	for i := range l.committers {
 		k := &l.committers[i]
-		k.store, k.counts, k.activity = r.store, &l.counts, &r.activity
+		k.rt, k.shared.committer = r, k
 		k.wake, k.skipPace = make(chan struct{}, 1), make(chan struct{}, 1)
-		if !r.gated {
-			k.pace = relaxedPace
-		}
 	}
 }
 

@@ -17,20 +17,25 @@ func (s *shard) hasChanges() bool { return s.mail.changed() || s.collections.cha
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
 // called between turns.
 func (s *shard) startCommit() {
-	due := s.gate.commitDue()
-	if due || !s.rt.gated { // without a durable store, messages do not wait for commits
+	switch {
+	case s.gate.commitDue():
+		s.commitTo(s.gate.ownBuffer())
+	case !s.rt.gated: // without a durable store, messages do not wait for commits
 		s.subscriptions.sendReceipts()
 	}
-	if !due {
-		return
-	}
-	f := s.gate.newCommit()
+}
+
+// commitTo starts a commit that is due, and appends its records to f.
+func (s *shard) commitTo(f *pendingCommit) {
+	s.gate.reserve() // so that the receipts announce no further commit
+	s.subscriptions.sendReceipts()
+	first := len(f.batch.Records)
 	if err := s.encode(f); err != nil {
 		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
 		s.gate.commitEnded()
 		return
 	}
-	s.gate.submit(f)
+	s.gate.submit(f.committer, f.batch.Records[first:])
 }
 
 // encode adds all changes since the last commit to f. It fails if a record cannot be encoded and

@@ -119,6 +119,22 @@ func (m *mailbox) leave() {
 	}
 }
 
+// visit runs an event as the runner of an idle shard, or returns false if the shard is busy. Calls
+// that arrive meanwhile are left to a worker.
+func (m *mailbox) visit(event func()) (entered bool) {
+	if entered = m.enter(); !entered {
+		return false
+	}
+	finished := false
+	defer m.unwind(&finished)
+	event()
+	finished = true
+	if !m.empty() || !m.release() {
+		m.schedule()
+	}
+	return true
+}
+
 // post runs or queues an event. Events are exempt from the limit, because each event comes from one
 // of a fixed number of sources, or from a watcher that is ending.
 func (m *mailbox) post(event func()) {
@@ -162,15 +178,7 @@ func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
 func (m *mailbox) drive(quota int, own *call) {
 	m.quota, m.own = quota, own
 	finished := false
-	defer func() {
-		if finished {
-			return
-		}
-		reason := recover()
-		if _, lost := reason.(kind.Lost); !lost { // after a kind.Lost panic, another goroutine runs the shard
-			m.recover(reason)
-		}
-	}()
+	defer m.unwind(&finished)
 	for {
 		if m.systemCount.Load() > 0 {
 			m.runSystem()
@@ -202,6 +210,17 @@ func (m *mailbox) drive(quota int, own *call) {
 		m.invoker.InvokeUserMessage(m)
 	}
 	finished = true
+}
+
+// unwind is deferred by a runner. It recovers the shard unless the runner has finished.
+func (m *mailbox) unwind(finished *bool) {
+	if *finished {
+		return
+	}
+	reason := recover()
+	if _, lost := reason.(kind.Lost); !lost { // after a kind.Lost panic, another goroutine runs the shard
+		m.recover(reason)
+	}
 }
 
 // yield queues a call again for the next round. Unlike a call in m.ready, a call that has yielded

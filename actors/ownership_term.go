@@ -113,12 +113,8 @@ func (o *ownership) leaseExpired() bool {
 	return lapsed != 0 && lapsed == t.until.Load()
 }
 
-// needsConfirmation reports whether the shard is served without a valid lease, so that the
-// store must confirm its replies.
-func (o *ownership) needsConfirmation() bool {
-	rt := o.shard.rt
-	return rt.confirmer.witness != nil && o.term != nil && !rt.leaseValid(o.term)
-}
+// witnessed reports whether the shard is leased, and the store can prove its ownership instead.
+func (o *ownership) witnessed() bool { return o.term != nil && o.shard.rt.confirmer.witness != nil }
 
 const movingRetryAfter = 50 * time.Millisecond
 

@@ -42,11 +42,6 @@ const (
 	defaultTaskLimit     = 4096
 	loaderWorkers        = 64
 	readTimeout          = 10 * time.Second
-	// relaxedPace is the interval between commits to a store that is not durable. Replies do not
-	// wait for such commits, so a shard that restarts after a bug loses the writes that it has
-	// acknowledged since its last commit. Those writes span at most this interval plus the
-	// duration of a commit.
-	relaxedPace = 50 * time.Millisecond
 )
 
 // Config configures a Runtime.

@@ -27,7 +27,7 @@ type shard struct {
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
 	// Invariant: it is the total length of the lists in which those calls wait.
 	waiting int
-	// needsFlush is set if turns have left work for endBatch, such as a commit or a load.
+	// needsFlush is set if turns have left work for endBatch, such as a load. A dirty grain is no such work.
 	needsFlush bool
 	id         uint32
 	woken      []string // names of the waiters that the running turn has woken
@@ -122,7 +122,7 @@ func (s *shard) run() {
 	n := uint64(0)
 	for range batchCalls {
 		if s.gate.mustCommit() {
-			s.needsFlush = true // The flag may still be unset, because a grain that was already dirty does not set the flag when it grows.
+			s.needsFlush = true // The flag may still be unset, because a dirty grain does not set it.
 			break
 		}
 		c := s.box.pop()
