@@ -7,7 +7,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 )
@@ -22,7 +21,6 @@ type commandBatch struct {
 	rt       *Runtime
 	list     []op.Command
 	done     op.Finisher
-	info     *callinfo.Info
 	deadline int64    // see moment; 0 means no deadline
 	places   []uint32 // the submitted places, grouped by shard
 	slices   []commandSlice
@@ -64,7 +62,7 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 		return
 	}
 	b := r.takeBatch()
-	b.list, b.done, b.info = c.List, c.Done, c.Info
+	b.list, b.done = c.List, c.Done
 	b.deadline, b.measured = moment(c.Deadline), -1
 	if b.draw(&r.activity); b.began != 0 {
 		b.measured = rand.IntN(len(places))
@@ -161,7 +159,7 @@ func (b *commandBatch) release(n int32) {
 	if b.began != 0 {
 		b.rt.activity.measuredBatch(&b.sample, len(b.places)-int(b.left.Swap(0)))
 	}
-	b.list, b.done, b.info = nil, nil, nil
+	b.list, b.done = nil, nil
 	b.rt.pools.batches.Put(b)
 }
 

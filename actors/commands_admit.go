@@ -38,7 +38,7 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, place uint32) (g
 	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
 		g.set(touched)
 	}
-	s.turnArg.ReadOnly = !m.method.Write
+	s.turnArg.ReadOnly, s.turnArg.Info = !m.method.Write, cmd.Info
 
 	// The command must be known not to be a retry.
 	switch id = m.request.IdempotencyKey(); {
@@ -47,9 +47,8 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, place uint32) (g
 			id = strings.Clone(id) // it aliases the request
 			s.needsFlush = true
 			s.turnArg.Identity = kind.Identity{Of: id, Grain: true}
-			s.turnArg.Info = b.info
 			if g.kind.detaches {
-				s.turnArg.Info = b.info.Observable()
+				s.turnArg.Info = cmd.Info.Observable()
 			}
 			return g, nil, id
 		}

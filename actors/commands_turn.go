@@ -88,7 +88,7 @@ func (s *shard) free() bool {
 // grains that those commands read or changed. s.current must be a call whose runner is r.
 func (r *commandRunner) turn(s *shard, p *commandSlice) grainFlags {
 	r.slice, r.next, r.flags = p, int(p.from), 0
-	s.turnArg.Ended, s.turnArg.Info = nil, p.batch.info
+	s.turnArg.Ended = nil
 	for b := p.batch; r.next < int(p.to); r.next++ {
 		if place := b.places[r.next]; !r.command(s, b, place) {
 			b.leave(place)
@@ -139,6 +139,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	}
 	cmd.Node, cmd.Epoch = s.rt.cfg.Node, s.ownership.epoch()
 	r.flags |= g.flags
+	if s.rt.traces(cmd.Info) {
+		s.meter.traceCommand(r.slice, cmd, r.flags)
+	}
 	if len(cmd.Reply) > uncountedReply {
 		b.replyBytes.Add(int64(len(cmd.Reply)))
 	}

@@ -10,14 +10,14 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestOneLookPerBatch checks that the operations of a bundle share their readings of the lease
+// TestOneLookPerBatch checks that queued operations share their readings of the lease
 // clock. The clock is read once for every 64 turns, or once for the commit that releases the
 // operations' replies.
 func TestOneLookPerBatch(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {
 		t.Helper()
-		const bundles, size = 50, 128
+		const rounds, size = 50, 128
 		looks := atomic.Int64{}
 		r := newLeased(t, store, func(c *actors.Config) {
 			c.Clock = func() time.Duration { looks.Add(1); return 0 }
@@ -27,17 +27,15 @@ func TestOneLookPerBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 		looks.Store(0)
-		for range bundles {
-			b := r.gather("a", size, time.Time{})
-			r.SubmitBundle(r.shardOf("a"), &b.bundle)
-			for _, done := range b.ends {
+		for range rounds {
+			for _, done := range r.queueAdds("a", size, time.Time{}).ends {
 				if err := <-done; err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
-		if n, most := looks.Load(), int64(bundles*size/64); n == 0 || n > most {
-			t.Errorf("%d looks at the clock for %d operations, at most %d were meant", n, bundles*size, most)
+		if n, most := looks.Load(), int64(rounds*size/64); n == 0 || n > most {
+			t.Errorf("%d looks at the clock for %d operations, at most %d were meant", n, rounds*size, most)
 		}
 	})
 }

@@ -78,7 +78,7 @@ func (m *turnMeter) Starting(handler int) {
 	if m.random += golden; of.Sampler.Selects(m.random) {
 		m.startClock()
 	}
-	if s.rt.traces(m.call.info) {
+	if s.rt.traces(s.turnArg.Info) {
 		m.traceTurn()
 	}
 }

@@ -24,7 +24,7 @@ func (c *call) awaitReply(t timedReply) {
 		return
 	}
 	p := c.slices[0]
-	p.batch.timed.add(timedCommand{t, p.from})
+	p.batch.timed.add(timedCommand{timedReply: t, slice: p.from})
 }
 
 // timeFrom makes the call's reply time count from the given time, unless the call has an earlier
@@ -61,11 +61,12 @@ type timedCommands struct {
 	list []timedCommand
 }
 
-// timedCommand is a timed run, and the position in commandBatch.places at which its slice starts.
+// timedCommand is a timed run, or the span of a command that waits for its commit.
 type timedCommand struct {
 	timedReply
 
-	slice uint32
+	endSpan func() // nil for a timed run
+	slice   uint32 // the position in commandBatch.places at which the command's slice starts
 }
 
 func (ts *timedCommands) begin() { ts.arrived = time.Since(clockOrigin) }
@@ -87,7 +88,9 @@ func (ts *timedCommands) replied(from, to uint32) {
 	defer ts.mu.Unlock()
 	ts.list = slices.DeleteFunc(ts.list, func(t timedCommand) bool {
 		answered := from <= t.slice && t.slice < to
-		if answered {
+		if answered && t.endSpan != nil {
+			t.endSpan()
+		} else if answered {
 			t.series.Replied(took, t.weight)
 		}
 		return answered

@@ -4,11 +4,12 @@ import (
 	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
 // This file starts the spans of handlers, tasks and commits. Only work whose Info carries a trace
-// gets a span. The call of a batch has no Info, so its commands get none.
+// gets a span.
 
 // traces reports whether work with the given Info may get a span.
 func (r *Runtime) traces(info *callinfo.Info) bool {
@@ -27,8 +28,9 @@ func (s *shard) startSpan(of *meter.Series, info *callinfo.Info, attempt uint32)
 // traceTurn starts the span of the current run. The span of a slow handler starts with the handler
 // instead.
 func (m *turnMeter) traceTurn() {
-	if t := &m.shard.turnArg; !m.run.series.Slow {
-		m.run.span, t.Info = m.shard.startSpan(m.run.series, m.call.info, 0)
+	t, of := &m.shard.turnArg, m.run.series
+	if !of.Slow && (of.Source != meter.SourceCall || tracing.Wanted(t.Info)) {
+		m.run.span, t.Info = m.shard.startSpan(of, t.Info, 0)
 	}
 }
 
@@ -74,6 +76,23 @@ func (m *turnMeter) traceCommit(c *call, result error) {
 	if _, slow := result.(*slowCall); !slow && c.purpose == callOperation && !c.commitSpan.Started() {
 		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
 	}
+}
+
+// traceCommand is traceCommit for a command that has run in a slice, which has seen the given flags.
+// timedCommands.replied ends the span.
+func (m *turnMeter) traceCommand(p *commandSlice, cmd *op.Command, flags grainFlags) {
+	rt, result := m.shard.rt, cmd.Err
+	if !rt.gated || flags&(dirty|committing) == 0 || tracing.Unsampled(cmd.Info) {
+		return
+	}
+	span := rt.cfg.Tracer.Commit(cmd.Info)
+	p.batch.timed.add(timedCommand{slice: p.from, endSpan: func() {
+		if cmd.Err == nil || cmd.Err == result {
+			span.End(nil)
+		} else {
+			span.End(cmd.Err)
+		}
+	}})
 }
 
 // endCommitSpan ends the span of the call's commit. The call's own result is no error of the commit.

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -38,11 +39,10 @@ func (st *stream) push(p piece) {
 // draft is the wide batch that is being encoded. Its memory is shared by all streams, because a
 // writer completes its batch before it releases engine.mu.
 type draft struct {
-	batch     *batch // nil while the draft is empty
-	commands  wire.WideBatch
-	bytes     int       // total size of the requests
-	deadline  time.Time // the latest deadline of the commands; zero if any command has none
-	unsampled bool      // the same for the rounds of all commands
+	batch    *batch // nil while the draft is empty
+	commands wire.WideBatch
+	bytes    int       // total size of the requests
+	deadline time.Time // the latest deadline of the commands; zero if any command has none
 }
 
 // encodePending encodes all pending commands. Encoding a piece can make further commands pending,
@@ -51,15 +51,7 @@ func (st *stream) encodePending() {
 	for len(st.pending) > 0 {
 		all := st.pending
 		st.pending, st.sparePending, st.bytes = st.sparePending, nil, 0
-		unsampled := all[:0] // these come last, so that they share a batch
 		for _, p := range all {
-			if p.of.unsampled {
-				unsampled = append(unsampled, p)
-			} else {
-				st.encodePiece(p)
-			}
-		}
-		for _, p := range unsampled {
 			st.encodePiece(p)
 		}
 		clear(all)
@@ -73,14 +65,12 @@ func (st *stream) encodePending() {
 // continues as a call.
 func (st *stream) encodePiece(p piece) {
 	e, r := st.engine, p.of
-	// A blocking call needs its own id, so that it can be canceled.
-	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(r.info) > 0 && !r.unsampled)
-	if !single && e.draft.unsampled != r.unsampled {
-		if e.draft.batch != nil {
-			st.seal()
-		}
-		e.draft.unsampled = r.unsampled
+	info, infos := r.info, st.hello.GetBatchInfos()
+	if !infos && bytes.Equal(info, unsampledInfo) { // such a node has no use for it
+		info = nil
 	}
+	// A blocking call needs its own id, so that it can be canceled.
+	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(info) > 0 && !infos)
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
@@ -102,26 +92,27 @@ func (st *stream) encodePiece(p piece) {
 				e.stats.Retries++
 			}
 		}
-		if single || c.request.len()+wire.CommandBytes > limit {
+		if single || c.request.len()+len(info)+wire.CommandBytes > limit {
 			st.encodeSingle(entry{r, i}, s, !p.inWindow())
 		} else {
-			st.addToBatch(entry{r, i}, s, limit)
+			st.addToBatch(entry{r, i}, s, info, limit)
 		}
 	}
 }
 
 // addToBatch adds a command to the draft. If the draft has no room for the command within the given
 // number of bytes, addToBatch first finishes the frame. s is the session on the command's shard.
-func (st *stream) addToBatch(en entry, s *session, limit int) {
+func (st *stream) addToBatch(en entry, s *session, info []byte, limit int) {
 	d, c := &st.engine.draft, en.command()
-	if n := d.commands.Len(); n == wire.MaxBatch || d.bytes+c.request.len()+(n+1)*wire.CommandBytes > limit {
+	if d.commands.Len() == wire.MaxBatch || d.bytes+d.commands.Size()+c.request.len()+len(info)+wire.CommandBytes > limit {
 		st.seal()
 	}
 	if d.batch == nil {
 		d.batch, d.deadline = st.newBatch(), en.of.deadline
 	}
 	b := d.batch
-	if n := len(b.entries); n > 0 && b.entries[n-1].of != en.of {
+	if n := len(b.entries); n == 0 || b.entries[n-1].of != en.of {
+		d.commands.SetInfo(info)
 		d.deadline = latest(d.deadline, en.of.deadline)
 	}
 	b.entries = append(b.entries, en)
@@ -166,9 +157,6 @@ func (st *stream) finishBatch() {
 	b.remaining = len(b.entries)
 	before := len(st.out.operations)
 	header := wire.Batch{ID: b.id, TimeoutMS: timeout(d.deadline)}
-	if d.unsampled {
-		header.Info = unsampledInfo
-	}
 	out := d.commands.Append(st.out.operations, &header, d.bytes)
 	for rest := b.entries; len(rest) > 0; {
 		first, n := rest[0], 1

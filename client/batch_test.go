@@ -461,9 +461,9 @@ func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
 	})
 }
 
-// TestMetadataTravelsWithSingleOperations checks that a call with metadata is sent by itself, also
-// when it is retried, and that neither its user nor its metadata reaches the node with a later call.
-// A call with invalid metadata is not sent at all.
+// TestMetadataTravelsWithSingleOperations checks that a call with metadata is sent by itself to a
+// node without batch_infos, also when it is retried, and that neither its user nor its metadata
+// reaches the node with a later call. A call with invalid metadata is not sent at all.
 func TestMetadataTravelsWithSingleOperations(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

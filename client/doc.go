@@ -40,12 +40,12 @@
 // # Batching
 //
 // The client combines the operations of concurrent callers into one batch for each node, whatever
-// their keys, kinds and methods, but never delays an operation to wait for other operations. A
+// their keys, kinds, methods and metadata, but never delays an operation to wait for others. A
 // single caller can send many operations together with handles.Batch or handles.AddMany.
 //
-// An operation that may wait, such as acquiring a lock with a wait time, and an operation that
-// carries metadata or a trace, share the connection but not the batch, and therefore cost more. The
-// same holds for all operations that are sent to a node of release 0.2.0 or earlier.
+// An operation that may wait, such as acquiring a lock with a wait time, shares the connection but
+// not the batch, and therefore costs more. The same holds for all operations that are sent to a node
+// of release 0.2.0 or earlier. A node with interceptors forms the batches itself.
 //
 // # Watches
 //

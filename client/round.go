@@ -28,11 +28,9 @@ type round struct {
 	// requests holds the encoded requests in the order of the commands, each enclosed as in a
 	// batch. The field "replies" holds the encoded replies.
 	requests, replies []byte
-	// info is the encoded metadata and trace context of all commands. If it is not empty, the
-	// commands are sent as single operations, unless it equals unsampledInfo.
+	// info is the encoded metadata and trace context of all commands.
 	info      []byte
-	unsampled bool // info equals unsampledInfo
-	remaining int  // commands that have not completed
+	remaining int // commands that have not completed
 	wake      chan struct{}
 	// deadline is the caller's deadline, or zero if the caller has none. retryUntil is the retry
 	// deadline, after which no attempt starts.
@@ -126,11 +124,12 @@ func (r *round) setInfo(ctx context.Context) bool {
 		return true
 	}
 	err := info.Err()
-	if err == nil {
-		r.unsampled = info.Meta == "" && tracing.Unsampled(info)
-		if r.unsampled {
-			info = tracing.AsUnsampled(nil)
-		}
+	switch {
+	case err != nil:
+	case info.Meta == "" && tracing.Unsampled(info):
+		r.info = append(r.info, unsampledInfo...)
+		return true
+	default:
 		r.info = info.Append(r.info)
 		return true
 	}
@@ -251,6 +250,5 @@ func (p *roundPool) put(r *round) {
 	r.calls, r.info = r.calls[:0], r.info[:0]
 	r.requests, r.replies = r.requests[:0], r.replies[:0]
 	r.deadline, r.retryUntil = time.Time{}, time.Time{}
-	r.unsampled = false
 	p.free.Put(r)
 }

@@ -123,8 +123,8 @@ type abandoner interface{ Abandon() }
 func (st *stream) run(ctx context.Context) error {
 	var all sync.WaitGroup
 	ended := make(chan error, 3)
-	for _, work := range []func(context.Context) error{st.read, st.write, st.monitor} {
-		all.Go(func() { ended <- work(ctx) })
+	for _, work := range []func() error{st.read, st.write, st.monitor} {
+		all.Go(func() { ended <- work() })
 	}
 	var err error
 	select {
@@ -180,14 +180,12 @@ func (st *stream) open(shard uint32) {
 }
 
 // write sends frames as soon as there are operations.
-func (st *stream) write(ctx context.Context) error {
+func (st *stream) write() error {
 	for {
 		select {
 		case <-st.wake:
 		case <-st.done:
 			return nil
-		case <-ctx.Done():
-			return ctx.Err()
 		}
 		// Let callers that are ready to run add their operations first.
 		runtime.Gosched()
@@ -293,7 +291,7 @@ func (st *stream) getBuffer() []byte {
 }
 
 // monitor ends a stream whose node stays silent after a ping.
-func (st *stream) monitor(ctx context.Context) error {
+func (st *stream) monitor() error {
 	ticker := time.NewTicker(watchEvery)
 	defer ticker.Stop()
 	for {
@@ -301,8 +299,6 @@ func (st *stream) monitor(ctx context.Context) error {
 		case <-ticker.C:
 		case <-st.done:
 			return nil
-		case <-ctx.Done():
-			return ctx.Err()
 		}
 		st.sendToken()
 		if err := st.checkSilence(time.Now()); err != nil {
@@ -349,7 +345,7 @@ func (st *stream) checkSilence(now time.Time) error {
 }
 
 // read receives and handles frames from the node.
-func (st *stream) read(context.Context) error {
+func (st *stream) read() error {
 	for {
 		b, err := st.frames.Recv()
 		if err != nil {

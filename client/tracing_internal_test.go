@@ -1,6 +1,8 @@
 package client
 
 import (
+	"context"
+	"slices"
 	"testing"
 
 	"go.opentelemetry.io/otel/trace"
@@ -9,30 +11,42 @@ import (
 	"github.com/quern-io/quern/internal/tracing"
 )
 
-// TestUnsampledCallsShareABatch alternates calls without a trace and calls of different unsampled traces.
-func TestUnsampledCallsShareABatch(t *testing.T) {
+// TestCallsWithInfosShareABatch mixes calls of different unsampled traces, with different metadata, and
+// with neither. A node without batch_infos gets the calls with metadata separately.
+func TestCallsWithInfosShareABatch(t *testing.T) {
 	t.Parallel()
-	e := testEngine(1, 1, 100)
-	for i, op := range adds(10) {
-		ctx := t.Context()
-		if i%2 == 0 {
-			span := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1, byte(i)}, SpanID: trace.SpanID{1}})
-			ctx = unsampled(callinfo.With(ctx, tracing.With(trace.ContextWithSpanContext(ctx, span), nil)))
-		}
-		r := e.rounds.get(1)
-		if err := r.add(0, op); err != nil || !r.setInfo(ctx) {
-			t.Fatalf("cannot prepare call %d: %v", i, err)
-		}
-		e.submit(r)
+	quiet := func(id byte) context.Context {
+		span := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{id}, SpanID: trace.SpanID{1}})
+		return unsampled(callinfo.With(t.Context(), tracing.With(trace.ContextWithSpanContext(t.Context(), span), nil)))
 	}
-	batches := sentBatches(t, e.streams[0])
-	if len(batches) != 2 {
-		t.Fatalf("got %d batches, want 2", len(batches))
+	tenant := func(name string) context.Context {
+		var info callinfo.Info
+		info.SetMeta("tenant", name)
+		return callinfo.With(t.Context(), &info)
 	}
-	for i, b := range batches {
-		info, err := callinfo.Decode(b.Info)
-		if err != nil || len(b.Requests) != 5 || tracing.Unsampled(info) != (i == 1) {
-			t.Errorf("batch %d has %d calls and the Info %+v, %v", i, len(b.Requests), info, err)
+	contexts := []context.Context{quiet(1), quiet(2), tenant("a"), tenant("a"), tenant("b"), t.Context()}
+	for _, test := range []struct {
+		infos   bool
+		calls   int
+		first   string
+		changes []uint32
+	}{{true, 6, string(unsampledInfo), []uint32{2, 4, 5}}, {false, 3, "", nil}} {
+		e := testEngine(1, 1, 100)
+		e.streams[0].hello.BatchInfos = test.infos
+		for i, op := range adds(len(contexts)) {
+			r := e.rounds.get(1)
+			if err := r.add(0, op); err != nil || !r.setInfo(contexts[i]) {
+				t.Fatalf("cannot prepare call %d: %v", i, err)
+			}
+			e.submit(r)
+		}
+		b := sentBatches(t, e.streams[0])[0]
+		var changes []uint32
+		for _, info := range b.Infos {
+			changes = append(changes, info.Place)
+		}
+		if len(b.Requests) != test.calls || string(b.Info) != test.first || !slices.Equal(changes, test.changes) {
+			t.Errorf("got %d calls, the info %q and changes at %v, want %+v", len(b.Requests), b.Info, changes, test)
 		}
 	}
 }

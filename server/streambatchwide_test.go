@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -76,6 +77,40 @@ func TestBadCommandsOfAWideBatch(t *testing.T) {
 				}
 			}, "a", "b", "c", "d", "a", "later"))
 			want := map[uint32]outcome{0: {value: 1}, 1: {reason: "UNKNOWN_METHOD"}, 2: {reason: "SESSION_EXPIRED"}, 3: {reason: "INVALID_FIELD"}, 4: {value: 2}, 5: {value: 1}}
+			if got := receiveAll(t, k.receive, len(want))[1]; !maps.Equal(got, want) {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		})
+	})
+}
+
+// TestInfosOfAWideBatch checks that each command gets its own metadata, that a client cannot name a
+// user, and that an invalid info fails only its own commands.
+func TestInfosOfAWideBatch(t *testing.T) {
+	t.Parallel()
+	tenant := func(name string) []byte {
+		info := callinfo.Info{User: "root"}
+		info.SetMeta("tenant", name)
+		return info.Append(nil)
+	}
+	var frame quernv1.GrainServiceStreamRequest
+	if err := proto.Unmarshal(wideBatch(1, nil, "a", "b", "c", "d", "e"), &frame); err != nil {
+		t.Fatal(err)
+	}
+	frame.Batches[0].Info = tenant("red")
+	frame.Batches[0].Infos = []*quernv1.StreamBatchInfo{{Place: 2, Info: []byte{0xff}}, {Place: 3, Info: tenant("tan")}, {Place: 4}}
+	synctest.Test(t, func(t *testing.T) {
+		b := &together{held: make(chan heldBatch, 1)}
+		withStream(t, b, func(k *testStream) {
+			k.send(&frame)
+			c := <-b.held
+			for place, want := range []string{"red", "red", "", "tan", ""} {
+				if info := c.List[place].Info.Copy(); info.Meta.Get("tenant") != want || info.User != "" {
+					t.Errorf("command %d has %+v, want only the tenant %q", place, info, want)
+				}
+			}
+			b.answer(c)
+			want := map[uint32]outcome{0: {value: 1}, 1: {value: 1}, 2: {reason: "INVALID_FIELD"}, 3: {value: 1}, 4: {value: 1}}
 			if got := receiveAll(t, k.receive, len(want))[1]; !maps.Equal(got, want) {
 				t.Errorf("got %v, want %v", got, want)
 			}

@@ -8,7 +8,6 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -98,20 +97,17 @@ type invoking func(context.Context, *handles.Operation) error
 // moving shard are queued for a retry, and the other keys are applied once.
 func TestSomeKeysOfABulkAddMove(t *testing.T) {
 	t.Parallel()
-	submitted := func(submit func(*node, *op.Submission)) func(*node) invoking {
-		return func(n *node) invoking {
-			return func(_ context.Context, o *handles.Operation) error {
-				done := make(ending, 1)
-				submit(n, &op.Submission{Op: *o, Done: done})
-				return <-done
-			}
+	submitted := func(n *node) invoking {
+		return func(_ context.Context, o *handles.Operation) error {
+			done := make(ending, 1)
+			n.Submit(o, time.Time{}, done)
+			return <-done
 		}
 	}
 	for name, way := range map[string]func(*node) invoking{
 		"unary":     func(n *node) invoking { return n.dial(t, client.Options{Unary: true}).Invoke },
 		"itself":    func(n *node) invoking { return n.Invoke },
-		"submitted": submitted(func(n *node, s *op.Submission) { n.Submit(&s.Op, s.Deadline, s.Done) }),
-		"in a list": submitted(func(n *node, s *op.Submission) { n.SubmitList(s) }),
+		"submitted": submitted,
 	} {
 		for _, once := range []string{"", "id"} {
 			t.Run(name+once, func(t *testing.T) {

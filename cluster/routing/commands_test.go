@@ -7,7 +7,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 )
 
 // TestRefusalOfWhatWasPerhapsDone covers an operation whose first attempt is lost and whose retry
@@ -24,7 +23,7 @@ func TestRefusalOfWhatWasPerhapsDone(t *testing.T) {
 		o := addOf(keyOf(0, 1))
 		o.Placed, o.Passage = true, &handles.Passage{MaybeApplied: maybe}
 		ended := make(ending, 1)
-		a.SubmitList(&op.Submission{Op: *o, Deadline: time.Now().Add(20 * time.Millisecond), Done: ended})
+		a.Submit(o, time.Now().Add(20*time.Millisecond), ended)
 		if err := <-ended; !errors.Is(err, want) {
 			t.Errorf("maybe applied %v: %v", maybe, err)
 		}

@@ -25,15 +25,6 @@ func (e echo) Submit(op *handles.Operation, _ time.Time, done op.Completer) {
 	done.Completed(1, nil)
 }
 
-func (e echo) SubmitList(first *op.Submission) {
-	for s := first; s != nil; {
-		next := s.Next
-		s.Next = nil
-		e.Submit(&s.Op, s.Deadline, s.Done)
-		s = next
-	}
-}
-
 func (e echo) SubmitCommands(c *op.Commands, places []uint32) {
 	for _, place := range places {
 		c.List[place].Node, c.List[place].Epoch = e.node.name, 1
@@ -57,13 +48,11 @@ func TestLocalCallsCostNothing(t *testing.T) {
 	n.own(1, 1)
 	o := addOf(keyOf(1, 0))
 	o.Placed, o.Origin.Shard = true, 1
-	sub := &op.Submission{Op: *o, Done: nothing{}}
 	commands, places := &op.Commands{List: []op.Command{{Shard: 1}}, Done: nothing{}}, []uint32{0}
 	for name, call := range map[string]func(){
-		"Submit":     func() { r.Submit(o, time.Time{}, nothing{}) },
-		"SubmitList": func() { r.SubmitList(sub) },
-		"commands":   func() { r.SubmitCommands(commands, places) },
-		"Invoke":     func() { _ = r.Invoke(t.Context(), o) },
+		"Submit":   func() { r.Submit(o, time.Time{}, nothing{}) },
+		"commands": func() { r.SubmitCommands(commands, places) },
+		"Invoke":   func() { _ = r.Invoke(t.Context(), o) },
 	} {
 		want := 0.0
 		if name == "Invoke" { // the fake's Invoke allocates

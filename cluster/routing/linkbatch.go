@@ -5,7 +5,9 @@ import (
 	"math"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -54,19 +56,26 @@ type finishedPlaces struct {
 
 // forward sends the commands at the given places to the link's node as one batch, and later reports
 // each of those places to c.Done. It does nothing and returns false if the node does not accept
-// wide batches, if the link has ended, or if the commands do not fit into the node's window or into
+// such a batch, if the link has ended, or if the commands do not fit into the node's window or into
 // a frame. forward does not retain places.
 func (l *link) forward(c *op.Commands, places []uint32) bool {
-	requestBytes := 0
+	info := c.List[places[0]].Info
+	requestBytes, infoBytes := 0, maxInfoBytes(info)
+	needsInfos := tracing.Wanted(info)
 	for _, place := range places {
 		cmd := &c.List[place]
+		if cmd.Info != info {
+			info, needsInfos = cmd.Info, true
+			infoBytes += maxInfoBytes(info)
+		}
 		if !(&wire.Command{Number: cmd.Number, Settled: cmd.Settled}).Encodable() {
 			return false
 		}
 		requestBytes += wire.BatchRequestBytes(len(cmd.Request))
 	}
-	size, limit := batchOverhead+c.Info.Size()+len(places)*commandOverhead+requestBytes, int(l.hello.GetMaxFrameBytes())
-	if !l.hello.GetWideBatches() || size > limit {
+	size, limit := batchOverhead+infoBytes+len(places)*commandOverhead+requestBytes, int(l.hello.GetMaxFrameBytes())
+	accepted := l.hello.GetBatchInfos() || (l.hello.GetWideBatches() && !needsInfos)
+	if !accepted || size > limit {
 		return false
 	}
 	l.mu.Lock()
@@ -81,10 +90,6 @@ func (l *link) forward(c *op.Commands, places []uint32) bool {
 	b := l.batches.take()
 	*b = forwardedBatch{id: b.id, commands: c, places: append(b.places[:0], places...), remaining: len(places), frame: l.framesSealed}
 	header := wire.Batch{ID: b.id, TimeoutMS: l.timeout(c.Deadline), Hops: c.Hops + 1}
-	if c.Info != nil {
-		l.info = c.Info.Append(l.info[:0])
-		header.Info = l.info
-	}
 	l.operations = l.batches.draft.Append(l.operations, &header, requestBytes)
 	for _, place := range places {
 		l.operations = wire.AppendBatchRequest(l.operations, c.List[place].Request)
@@ -98,13 +103,22 @@ func (l *link) forward(c *op.Commands, places []uint32) bool {
 	return true
 }
 
+// maxInfoBytes returns an upper bound on what an Info adds to a batch.
+func maxInfoBytes(info *callinfo.Info) int { return commandOverhead + 2*info.Size() }
+
 // draftBatch encodes the given commands into l.batches.draft, and announces their methods and
 // sessions. l.mu must be held.
 func (l *link) draftBatch(c *op.Commands, places []uint32) {
 	draft, resets := &l.batches.draft, l.refResets
 	draft.Reset()
+	var info *callinfo.Info
 	for _, place := range places {
 		cmd := &c.List[place]
+		if cmd.Info != info {
+			info = cmd.Info
+			l.info = info.Append(l.info[:0])
+			draft.SetInfo(l.info)
+		}
 		out := wire.Command{Hash: cmd.Hash, Method: uint16(l.methodNumber(cmd.Method))}
 		if cmd.Session != nil {
 			out.Session = uint16(l.sessionNumber(cmd.Shard, cmd.Session.ID))

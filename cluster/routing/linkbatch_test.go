@@ -1,6 +1,7 @@
 package routing_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,7 +90,14 @@ func (s *scriptedOwner) answer(reply *quernv1.StreamBatchReply) {
 // takes one slot of the owner's window.
 func linked(t *testing.T, window uint32, wide bool) (*node, *scriptedOwner) {
 	t.Helper()
-	hello := &quernv1.StreamHello{Node: "b", Shards: shards, Window: window, MaxFrameBytes: 1 << 20, ClusterId: inCluster[:], Batches: true, WideBatches: wide}
+	return linkedBy(t, &quernv1.StreamHello{Window: window, Batches: true, WideBatches: wide})
+}
+
+// linkedBy is like linked for an owner whose window and abilities are in hello.
+func linkedBy(t *testing.T, hello *quernv1.StreamHello) (*node, *scriptedOwner) {
+	t.Helper()
+	hello.Node, hello.Shards = "b", shards
+	hello.MaxFrameBytes, hello.ClusterId = 1<<20, inCluster[:]
 	s := &scriptedOwner{silentStream: greeting(hello), t: t, sessions: make(map[uint32]string)}
 	var first sync.Once
 	n := alone(t, func(context.Context, string) (f wire.Stream, err error) {
@@ -115,10 +123,12 @@ type forwarding struct {
 
 func forward(n *node, list ...op.Command) *forwarding {
 	f := &forwarding{results: make([]string, len(list))}
-	f.List, f.Done, f.Info = list, f, &callinfo.Info{User: "ann"}
+	f.List, f.Done = list, f
+	ann := &callinfo.Info{User: "ann"}
 	var places []uint32
 	for place := range slices.Backward(list) { // so that a place differs from the index in the forwarded batch
 		places = append(places, uint32(place))
+		list[place].Info = cmp.Or(list[place].Info, ann)
 	}
 	n.SubmitCommands(&f.Commands, places)
 	clear(places)
@@ -279,6 +289,29 @@ func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
 			if _, got := s.received(); !slices.Equal(got, want) {
 				t.Fatalf("after %d sessions, the commands of a batch name the wrong sessions", next)
 			}
+		}
+	})
+}
+
+// TestForwardedCommandsKeepTheirCallers checks that the commands of several users share a batch, unless
+// the owner would run them all as the first user.
+func TestForwardedCommandsKeepTheirCallers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		list := mixedCommands()
+		list[1].Info = &callinfo.Info{User: "bob"}
+		old, _ := linked(t, 10, true)
+		forward(old, slices.Clone(list)...).has(t, "left", "left", "left", "left")
+		n, s := linkedBy(t, &quernv1.StreamHello{Window: 10, BatchInfos: true})
+		forward(n, list...)
+		b, _ := s.received()
+		var got []string
+		for _, change := range append([]wire.BatchInfo{{Info: b.Info}}, b.Infos...) {
+			info, _ := callinfo.Decode(change.Info)
+			got = append(got, fmt.Sprint(change.Place, " ", info.UserName()))
+		}
+		if want := []string{"0 ann", "2 bob", "3 ann"}; !slices.Equal(got, want) {
+			t.Errorf("the owner received the callers %q, want %q", got, want)
 		}
 	})
 }

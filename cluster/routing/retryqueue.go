@@ -7,7 +7,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 )
 
 const (
@@ -272,44 +271,5 @@ func (r *Router) flush() {
 		if l := p.link.Load(); l != nil {
 			l.signal()
 		}
-	}
-}
-
-// forwardList forwards a list of operations for one shard, locking the link only once.
-func (r *Router) forwardList(first *op.Submission, shard uint32) {
-	to := r.table.at(shard)
-	var l *link
-	if to.peer != nil {
-		l = to.peer.link.Load()
-	}
-	var (
-		back    jobList
-		reasons []*failure.Error
-	)
-	if l != nil {
-		l.mu.Lock()
-	}
-	for s := first; s != nil; {
-		next := s.Next
-		s.Next = nil
-		j := r.newJob(&s.Op, shard, s.Deadline, s.Done)
-		refused := errBroken
-		if l != nil && j.hops < MaxHops {
-			refused = l.enqueue(j)
-		}
-		if refused != nil {
-			back.push(j)
-			reasons = append(reasons, refused)
-		}
-		s = next
-	}
-	if l != nil {
-		l.unlock()
-		l.signal()
-	} else if to.peer != nil {
-		to.peer.connect()
-	}
-	for i := 0; back.first != nil; i++ {
-		r.handleNotQueued(back.pop(), reasons[i])
 	}
 }

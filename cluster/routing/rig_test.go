@@ -373,10 +373,9 @@ func (n *node) Highest(_ context.Context, in *quernv1.PeerServiceHighestRequest)
 }
 
 var (
-	_ server.Backend   = (*node)(nil)
-	_ server.Peer      = (*node)(nil)
-	_ op.ListSubmitter = (*node)(nil)
-	_ wire.Stream      = nil
+	_ server.Backend = (*node)(nil)
+	_ server.Peer    = (*node)(nil)
+	_ wire.Stream    = nil
 )
 
 // The following methods implement the local runtime.
@@ -409,15 +408,6 @@ func (f completer) Completed(epoch uint64, err error) { f(epoch, err) }
 
 func (l *local) Submit(op *handles.Operation, deadline time.Time, done op.Completer) {
 	l.SubmitWait(op, deadline, done)
-}
-
-func (l *local) SubmitList(first *op.Submission) {
-	for s := first; s != nil; {
-		next := s.Next
-		s.Next = nil
-		l.Submit(&s.Op, s.Deadline, s.Done)
-		s = next
-	}
 }
 
 // SubmitCommands implements op.CommandSubmitter. It applies each add once per sequence number or

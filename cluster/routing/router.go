@@ -26,7 +26,7 @@ import (
 // contracts as those of server.Backend.
 type Local interface {
 	handles.Invoker
-	op.ListSubmitter
+	op.Submitter
 	op.CommandSubmitter
 	SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
 	EndWaits()
@@ -353,32 +353,6 @@ func (r *Router) shardOf(op *handles.Operation) uint32 {
 		}
 	}
 	return keyspace.Shard(op.Key, r.shards)
-}
-
-// SubmitList implements op.ListSubmitter.
-func (r *Router) SubmitList(first *op.Submission) {
-	shard := first.Op.Origin.Shard
-	here := r.Serving(shard)
-	for s := first; s != nil; s = s.Next {
-		if (s.Op.Method.Many && s.Op.Session.ID == "") || maybeApplied(&s.Op) {
-			r.submitEach(first)
-			return
-		}
-	}
-	if here {
-		r.local.SubmitList(first)
-		return
-	}
-	r.forwardList(first, shard)
-}
-
-func (r *Router) submitEach(first *op.Submission) {
-	for s := first; s != nil; {
-		next := s.Next
-		s.Next = nil
-		r.Submit(&s.Op, s.Deadline, s.Done)
-		s = next
-	}
 }
 
 // SubmitWait is like Submit for a method that may wait. The returned function, which may be nil,

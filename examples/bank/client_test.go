@@ -3,12 +3,14 @@
 package main
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,7 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestPython runs client.py with stubs that Python's gRPC tools generate from bank.proto.
+// TestPython runs client.py and stream.py with stubs that Python's gRPC tools generate.
 func TestPython(t *testing.T) {
 	t.Parallel()
 	const service = "grpcio"
@@ -41,7 +43,19 @@ func TestPython(t *testing.T) {
 		return strings.TrimSpace(string(out))
 	}
 	testservice.Used(t, service, run("-c", "import grpc; print(grpc.__version__)"))
-	if said := run("-m", "grpc_tools.protoc", "-I.", "--python_out="+stubs, "--grpc_python_out="+stubs, "bank.proto"); said != "" {
+	generate := []string{"-m", "grpc_tools.protoc", "-I.", "-I" + stubs, "--python_out=" + stubs, "--grpc_python_out=" + stubs, "bank.proto"}
+	if err := os.MkdirAll(filepath.Join(stubs, "quern/v1"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"quern/v1/grain.proto", "quern/v1/counter.proto", "quern/v1/guard.proto"} {
+		text, err := os.ReadFile(filepath.Join("../../proto", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = bytes.ReplaceAll(text, []byte("  optional "), nil) // Debian's tools predate that keyword
+		generate = append(generate, testcert.Replace(t, filepath.Join(stubs, name), text))
+	}
+	if said := run(generate...); said != "" {
 		t.Fatal(said)
 	}
 
@@ -54,6 +68,12 @@ func TestPython(t *testing.T) {
 	} {
 		if got := run("client.py", node.GRPCAddr(), "alice", call.cents, call.order); got != call.want {
 			t.Errorf("%s: got %q, want %q", call.order, got, call.want)
+		}
+	}
+	for range 2 { // the second run is a retry
+		got := slices.Sorted(strings.SplitSeq(run("stream.py", node.GRPCAddr(), "bonus-1", "alice", "bob"), "\n"))
+		if want := []string{"alice 170", "bob 100"}; !slices.Equal(got, want) {
+			t.Errorf("stream.py printed %q, want %q", got, want)
 		}
 	}
 	// Repeat the test with TLS and access control.

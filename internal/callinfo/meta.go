@@ -1,7 +1,6 @@
 package callinfo
 
 import (
-	"encoding/binary"
 	"iter"
 	"strings"
 	"unicode/utf8"
@@ -81,11 +80,9 @@ func (m Meta) with(name, value string, maxBytes, maxEntries int) (Meta, *failure
 	case entries > maxEntries:
 		return "", errManyEntries(maxEntries)
 	}
-	b := append(make([]byte, 0, size+entries*2*lengthBytes), m[:from]...)
-	for _, text := range [...]string{name, value} {
-		b = append(binary.BigEndian.AppendUint16(b, uint16(len(text))), text...)
-	}
-	return Meta(append(b, m[to:]...)), nil
+	nameLength := [lengthBytes]byte{byte(len(name) >> 8), byte(len(name))}
+	valueLength := [lengthBytes]byte{byte(len(value) >> 8), byte(len(value))}
+	return m[:from] + Meta(nameLength[:]) + Meta(name) + Meta(valueLength[:]) + Meta(value) + m[to:], nil
 }
 
 func errManyEntries(limit int) *failure.Error {

@@ -22,9 +22,10 @@ func (n *Node) interceptor(chain []grains.Interceptor) server.Interceptor {
 	if len(chain) == 0 {
 		return nil
 	}
-	return func(ctx context.Context, to server.Target, next func(context.Context) error) error {
+	return func(ctx context.Context, to server.Target, next func(context.Context) error) (err error) {
 		i := &interception{chain: chain, call: n.describe(to), log: n.cfg.Logger, work: next}
-		return i.verdict(i.from(context.WithValue(ctx, interceptionKey{}, i), 0))
+		defer func() { err = i.verdict(err) }() // also if an interceptor ends its goroutine, so that next cannot run later
+		return i.from(context.WithValue(ctx, interceptionKey{}, i), 0)
 	}
 }
 

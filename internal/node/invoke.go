@@ -164,51 +164,6 @@ func (n *Node) SubmitWait(op *handles.Operation, deadline time.Time, done op.Com
 	return n.runtime.Submit(shard, &of, deadline, done).Cancel
 }
 
-// SubmitList implements op.ListSubmitter. It fills in each Origin as Submit does.
-func (n *Node) SubmitList(first *op.Submission) {
-	var list actors.Bundle
-	shard := first.Op.Origin.Shard
-	var at *op.Submission // the operation being added, which the runtime does not own yet
-	next := first
-	defer func() {
-		if at != nil || next != nil {
-			cutOff(&list, at, next)
-		}
-	}()
-	for next != nil {
-		s := next
-		at, next, s.Next = s, s.Next, nil
-		if s.Op.Method.Many && s.Op.Session.ID == "" {
-			n.runtime.SubmitBundle(shard, &list) // submit earlier operations first, to preserve the order
-			at = nil
-			n.Submit(&s.Op, s.Deadline, s.Done)
-			continue
-		}
-		s.Op.Origin = handles.Origin{Node: n.cfg.Node, Shard: shard}
-		of := operation(&s.Op)
-		n.runtime.Add(&list, &of, s.Deadline, s.Done)
-		at = nil
-	}
-	n.runtime.SubmitBundle(shard, &list)
-}
-
-// errCutOff is the error for operations that were never started, because the submitting goroutine
-// panicked or a handler called runtime.Goexit on it.
-var errCutOff = failure.New(failure.Internal, "internal error; the operation was aborted before it started")
-
-// cutOff fails those operations in a list that have not been submitted.
-func cutOff(list *actors.Bundle, at, next *op.Submission) {
-	list.Fail(errCutOff)
-	if at != nil {
-		at.Done.Completed(0, errCutOff)
-	}
-	for s := next; s != nil; {
-		next, s.Next = s.Next, nil
-		s.Done.Completed(0, errCutOff)
-		s = next
-	}
-}
-
 // SubmitCommands implements op.CommandSubmitter.
 func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.SubmitCommands(c, places) }
 

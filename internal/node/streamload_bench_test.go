@@ -152,30 +152,25 @@ func newLoadStream(n *loaded, place, batch, ahead int) *loadStream {
 func (s *loadStream) prepare(frames int) {
 	s.frames = s.frames[:0]
 	request := &quernv1.CounterServiceAddRequest{Delta: proto.Int64(1)}
-	requests, counts := make([][]byte, s.node.Shards()), make([]uint64, s.node.Shards())
+	var wide wire.WideBatch
 	for range frames {
-		for range s.batch {
+		var frame, requests []byte
+		for i := range s.batch {
 			s.at = (s.at + 7919) % 1_000_003
 			request.Key = s.node.names[s.at%len(s.node.names)]
-			shard := keyspace.Shard(request.Key, s.node.Shards())
-			b, at := wire.BeginBatchRequest(requests[shard])
-			b, _ = proto.MarshalOptions{}.MarshalAppend(b, request)
-			requests[shard] = wire.End(b, at)
-			counts[shard]++
-		}
-		b := make([]byte, 0, 64*s.batch)
-		for shard, n := range counts {
-			if n == 0 {
-				continue
+			encoded, _ := proto.Marshal(request)
+			requests = wire.AppendBatchRequest(requests, encoded)
+			c := wire.Command{Hash: uint16(keyspace.Shard(request.Key, keyspace.MaxShards)), Method: 1}
+			shard := c.Shard(s.node.Shards())
+			s.node.numbers[shard]++
+			c.Number, c.Settled = s.node.numbers[shard], s.node.settled[shard]
+			if wide.Add(&c); wide.Len() == wire.MaxBatch || i == s.batch-1 {
+				frame = append(wide.Append(frame, &wire.Batch{ID: uint64(i) + 1}, len(requests)), requests...)
+				requests = requests[:0]
+				wide.Reset()
 			}
-			out, start := wire.AppendBatch(b, &wire.Batch{
-				ID: uint64(shard) + 1, Shard: uint32(shard), Number: s.node.numbers[shard] + 1, Settled: s.node.settled[shard], Methods: []uint32{1},
-			})
-			b = wire.End(append(out, requests[shard]...), start)
-			s.node.numbers[shard] += n
-			requests[shard], counts[shard] = requests[shard][:0], 0
 		}
-		s.frames = append(s.frames, b)
+		s.frames = append(s.frames, frame)
 	}
 }
 

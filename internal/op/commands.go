@@ -13,13 +13,11 @@ import (
 // has been given some places must touch no other command.
 type Commands struct {
 	List []Command
-	// Deadline is the time by which the commands must have had their turns. Zero means no
-	// deadline.
+	// Deadline is the time by which the commands must have had their turns. Commands that miss
+	// it are left to the caller. Zero means no deadline.
 	Deadline time.Time
 	// Hops is the number of nodes that have forwarded the batch.
 	Hops uint32
-	// Info holds the caller and the metadata of all commands. It may be nil.
-	Info *callinfo.Info
 	// Done receives the places of the commands that have finished.
 	Done Finisher
 }
@@ -30,6 +28,8 @@ type Command struct {
 	Method *handles.Method
 	// Request is the encoded request message. It remains valid until the command has finished.
 	Request []byte
+	// Info holds the caller, the metadata and the trace context. It may be nil.
+	Info *callinfo.Info
 	// Session is the session in which the write has its Number. If Session is nil, Number is 0.
 	Session *Session
 	// Number, Settled and SettledOther are those of handles.Session.

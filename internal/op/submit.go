@@ -27,22 +27,3 @@ type Submitter interface {
 	// done.Completed is called.
 	Submit(o *handles.Operation, deadline time.Time, done Completer)
 }
-
-// Submission is an operation in a linked list. Its fields correspond to the arguments of
-// [Submitter.Submit].
-type Submission struct {
-	Op       handles.Operation
-	Deadline time.Time
-	Done     Completer
-	// Next is the next operation, or nil at the end of the list.
-	Next *Submission
-}
-
-// ListSubmitter is a Submitter that also accepts a list of operations in one call.
-type ListSubmitter interface {
-	Submitter
-	// SubmitList submits operations in order. All the operations must belong to the same shard,
-	// and have their Placed field set. The caller must not read an operation's Next field once the
-	// operation has started.
-	SubmitList(first *Submission)
-}

@@ -2,7 +2,7 @@
 // programs do not import it. It depends only on the OpenTelemetry API, not on the SDK.
 //
 // Between spans, a trace travels as W3C text in a [callinfo.Info]. A call from Go whose trace is not
-// sampled carries only that decision ([AsUnsampled]), so that it can stay in a batch.
+// sampled carries only that decision ([AsUnsampled]), which costs no allocation.
 //
 // Asking a sampler costs about as much as a whole embedded call. A trace therefore starts only at a
 // request that is expensive anyway ([Tracer.Serve]) and at a traced reminder ([Tracer.Handle]). All
@@ -118,12 +118,14 @@ func (t *Tracer) nameOf(m *handles.Method, request any) string {
 // It returns the Info with which the operation continues. A poll gets no span, because a watcher sends
 // polls for as long as it runs.
 func (t *Tracer) Call(ctx context.Context, info *callinfo.Info, op *handles.Operation) (Span, *callinfo.Info) {
-	parent := parentOf(ctx, info)
-	switch span := trace.SpanContextFromContext(parent); {
+	if Carried(info) {
+		ctx = parentOf(ctx, info)
+	}
+	switch span := trace.SpanContextFromContext(ctx); {
 	case op.Method == handles.GrainPoll || !span.IsValid():
 		return Span{}, Without(info)
 	case span.IsSampled():
-		return t.start(parent, info, t.nameOf(op.Method, op.Request), asClient)
+		return t.start(ctx, info, t.nameOf(op.Method, op.Request), asClient)
 	default:
 		return Span{}, AsUnsampled(info)
 	}

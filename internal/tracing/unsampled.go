@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"math/rand/v2"
-	"strings"
 
 	"go.opentelemetry.io/otel/trace"
 
@@ -12,7 +11,7 @@ import (
 )
 
 // anyUnsampled is a trace context that stands for any trace that is not sampled. Calls of different
-// traces can share it, and so can share a batch. A sampler that decides by a ratio of the trace IDs
+// traces can share it, so a batch holds it only once. A sampler that decides by a ratio of the trace IDs
 // picks this ID last.
 const anyUnsampled = "00-ffffffffffffffffffffffffffffffff-ffffffffffffffff-00"
 
@@ -21,8 +20,19 @@ var onlyUnsampled = &callinfo.Info{TraceParent: anyUnsampled}
 // Unsampled reports whether info carries a trace that is not sampled. It reads only the flags.
 func Unsampled(info *callinfo.Info) bool {
 	const last = len(anyUnsampled) - 1
-	return info != nil && len(info.TraceParent) > last && strings.IndexByte("02468ace", info.TraceParent[last]) >= 0
+	if info == nil || len(info.TraceParent) <= last {
+		return false
+	}
+	switch info.TraceParent[last] {
+	case '0', '2', '4', '6', '8', 'a', 'c', 'e':
+		return true
+	default:
+		return false
+	}
 }
+
+// Wanted reports whether info carries a trace that may be sampled.
+func Wanted(info *callinfo.Info) bool { return Carried(info) && !Unsampled(info) }
 
 // AsUnsampled returns a version of info whose trace is not sampled. It does not allocate if info is nil.
 func AsUnsampled(info *callinfo.Info) *callinfo.Info {

@@ -1,10 +1,6 @@
 package wire
 
-import (
-	"errors"
-
-	"google.golang.org/protobuf/encoding/protowire"
-)
+import "errors"
 
 // The fields of StreamBatch.
 const (
@@ -21,6 +17,13 @@ const (
 	batchCommands = 11
 	batchOthers   = 12
 	batchInfo     = 13
+	batchInfos    = 14
+)
+
+// The fields of StreamBatchInfo.
+const (
+	infoPlace = 1
+	infoValue = 2
 )
 
 // MaxBatch is the maximum number of requests in a batch.
@@ -41,10 +44,18 @@ type Batch struct {
 	// Session and Hops have the same meaning as in Operation.
 	Session, Hops uint32
 	// Commands has one entry per request if the batch is wide, and is empty otherwise. Of the
-	// other fields, a wide batch uses only ID, TimeoutMS, Hops, Info and Requests.
+	// other fields, a wide batch uses only ID, TimeoutMS, Hops, Info, Infos and Requests.
 	Commands []Command
-	// Info is the encoded CallInfo of all commands of a wide batch, or empty. It aliases the frame.
-	Info []byte
+	// Info is the encoded CallInfo of the first command, or empty. Infos lists the later commands at
+	// which it changes, in ascending order. Both alias the frame.
+	Info  []byte
+	Infos []BatchInfo
+}
+
+// BatchInfo is a decoded StreamBatchInfo.
+type BatchInfo struct {
+	Place uint32
+	Info  []byte
 }
 
 // BeginBatchRequest starts a request within a batch. Call [End] to finish the request.
@@ -59,30 +70,9 @@ func End(b []byte, start int) []byte { return end(b, start) }
 // first avoids shifting those bytes.
 func EndAhead(b []byte, start, more int) []byte { return endAhead(b, start, more) }
 
-// AppendBatch appends the header of a batch for one shard. The caller then appends each request between
-// BeginBatchRequest and End, and finishes the batch with another End.
-func AppendBatch(b []byte, in *Batch) (_ []byte, start int) {
-	b, start = begin(b, requestBatches)
-	b = appendUint(b, batchID, in.ID)
-	b = appendUint(b, batchShard, uint64(in.Shard))
-	b = appendUint(b, batchNumber, in.Number)
-	b = appendUint(b, batchSettled, in.Settled)
-	b = appendUint(b, batchOther, in.SettledOther)
-	b = appendUint(b, batchTimeout, uint64(in.TimeoutMS))
-	if in.Hops > 0 {
-		b = appendUint(b, batchSession, uint64(in.Session))
-		b = appendUint(b, batchHops, uint64(in.Hops))
-	}
-	b, methods := begin(b, batchMethods)
-	for _, ref := range in.Methods {
-		b = protowire.AppendVarint(b, uint64(ref))
-	}
-	return end(b, methods), start
-}
-
 // ReadBatch decodes b into a batch, reusing the batch's slices. The result aliases b.
 func ReadBatch(b []byte, into *Batch) error {
-	*into = Batch{Methods: into.Methods[:0], Requests: into.Requests[:0], Commands: into.Commands[:0]}
+	*into = Batch{Methods: into.Methods[:0], Requests: into.Requests[:0], Commands: into.Commands[:0], Infos: into.Infos[:0]}
 	var (
 		commands []byte
 		others   []uint64
@@ -93,7 +83,7 @@ func ReadBatch(b []byte, into *Batch) error {
 		}
 		return nil
 	}
-	c := cursor{rest: into.readCommon(b)}
+	c := cursor{rest: b}
 	for c.next() {
 		switch c.tag {
 		case batchRequests<<3 | message:
@@ -131,6 +121,10 @@ func ReadBatch(b []byte, into *Batch) error {
 			commands = c.value
 		case batchInfo<<3 | message:
 			into.Info = c.value
+		case batchInfos<<3 | message:
+			if err := into.readInfo(c.value); err != nil {
+				return err
+			}
 		case batchOthers<<3 | varint:
 			if err := other(c.number); err != nil {
 				return err
@@ -150,7 +144,7 @@ func ReadBatch(b []byte, into *Batch) error {
 // complete checks a batch whose fields have been read, and decodes the commands of a wide batch.
 func (in *Batch) complete(commands []byte, others []uint64) error {
 	switch n := len(in.Methods); {
-	case in.ID == 0 || len(in.Requests) == 0:
+	case in.ID == 0 || len(in.Requests) <= int(in.lastInfo()):
 		return malformed("batch", errBatch)
 	case len(commands) > 0:
 		return in.readCommands(commands, others)
@@ -160,19 +154,29 @@ func (in *Batch) complete(commands []byte, others []uint64) error {
 	return nil
 }
 
-// readCommon is the fast path of ReadBatch. readCommon decodes b for as long as the fields are in
-// the order that AppendBatch writes for a single method, and returns the remaining bytes. If a
-// field occurs again in the remaining bytes, the later value wins.
-func (in *Batch) readCommon(b []byte) []byte {
-	var shard, timeout uint64
-	for field, to := range [...]*uint64{&in.ID, &shard, &in.Number, &in.Settled, &in.SettledOther, &timeout} {
-		if v, n := shortUint(b, byte(field+1)); n > 0 {
-			*to, b = v, b[n:]
+// readInfo decodes an entry of in.Infos.
+func (in *Batch) readInfo(b []byte) error {
+	var next BatchInfo
+	c := cursor{rest: b}
+	for c.next() {
+		switch c.tag {
+		case infoPlace<<3 | varint:
+			next.Place = uint32(c.number)
+		case infoValue<<3 | message:
+			next.Info = c.value
 		}
 	}
-	in.Shard, in.TimeoutMS = uint32(shard), uint32(timeout)
-	if len(b) > 3 && b[0] == batchMethods<<3|byte(message) && b[1] == 1 && b[2] < 1<<7 {
-		in.Methods, b = append(in.Methods, uint32(b[2])), b[3:]
+	if next.Place <= in.lastInfo() || next.Place >= MaxBatch {
+		return malformed("batch", errBatch)
 	}
-	return b
+	in.Infos = append(in.Infos, next)
+	return c.err
+}
+
+// lastInfo returns the place from which the last info applies.
+func (in *Batch) lastInfo() uint32 {
+	if len(in.Infos) == 0 {
+		return 0
+	}
+	return in.Infos[len(in.Infos)-1].Place
 }

@@ -12,20 +12,6 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// written encodes a batch as clients do.
-func written(m *quernv1.StreamBatch) []byte {
-	b, start := wire.AppendBatch([]byte{}, &wire.Batch{
-		ID: m.GetId(), Shard: m.GetShard(), Number: m.GetNumber(), Settled: m.GetSettled(), SettledOther: m.GetSettledOther(),
-		TimeoutMS: m.GetTimeoutMs(), Methods: m.GetMethods(),
-	})
-	for _, request := range m.GetRequests() {
-		var at int
-		b, at = wire.BeginBatchRequest(b)
-		b = wire.End(append(b, request...), at)
-	}
-	return wire.End(b, start)
-}
-
 func TestBatchIsProtobuf(t *testing.T) {
 	t.Parallel()
 	var again wire.Batch // reused across all cases
@@ -35,7 +21,7 @@ func TestBatchIsProtobuf(t *testing.T) {
 				Id: 1 << 40, Shard: 255, Number: 1 << 20, Settled: 1000, SettledOther: 7, TimeoutMs: 5000, Methods: methods, Requests: all,
 			}
 			var r requests
-			if err := wire.ReadRequest(written(want), &r); err != nil || len(r.m.GetBatches()) != 1 || !proto.Equal(r.m.GetBatches()[0], want) {
+			if err := wire.ReadRequest(marshal(t, &quernv1.GrainServiceStreamRequest{Batches: []*quernv1.StreamBatch{want}}), &r); err != nil || len(r.m.GetBatches()) != 1 || !proto.Equal(r.m.GetBatches()[0], want) {
 				t.Fatalf("%d requests: written %v, %v", len(all), r.m.GetBatches(), err)
 			}
 			encoded, err := proto.Marshal(want)

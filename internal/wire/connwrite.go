@@ -75,8 +75,8 @@ func (w *writer) progress() time.Time { return w.began.Add(time.Duration(w.moved
 
 // chunk writes b, extending the deadline if necessary. w.mu must be held.
 func (w *writer) chunk(b []byte) error {
-	if now := time.Now(); w.timeout > 0 && w.due.Sub(now) < w.timeout {
-		w.due = now.Add(w.timeout + w.timeout/2)
+	if w.timeout > 0 && time.Until(w.due) < w.timeout {
+		w.due = time.Now().Add(w.timeout + w.timeout/2)
 		if err := w.conn.SetWriteDeadline(w.due); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -88,13 +89,38 @@ func (in *Batch) readCommands(b []byte, others []uint64) error {
 
 // A WideBatch collects the commands of a wide batch that is being written. The zero value is an
 // empty batch.
-type WideBatch struct{ commands, others []byte }
+type WideBatch struct {
+	commands, others []byte
+	infos            []byte // the encoded fields info and infos
+	info             []byte // the latest info, which is the end of infos
+}
 
 // Reset empties the batch, and keeps its memory for reuse.
-func (w *WideBatch) Reset() { w.commands, w.others = w.commands[:0], w.others[:0] }
+func (w *WideBatch) Reset() {
+	*w = WideBatch{commands: w.commands[:0], others: w.others[:0], infos: w.infos[:0]}
+}
 
 // Len returns the number of commands.
 func (w *WideBatch) Len() int { return len(w.commands) / CommandBytes }
+
+// Size returns the encoded size of the commands and their infos.
+func (w *WideBatch) Size() int { return len(w.commands) + len(w.infos) }
+
+// SetInfo sets the encoded CallInfo of the commands that are added from now on, of which there must be
+// at least one. Only nodes with StreamHello.batch_infos understand a change within a batch.
+func (w *WideBatch) SetInfo(info []byte) {
+	switch {
+	case bytes.Equal(info, w.info):
+		return
+	case w.Len() == 0:
+		w.infos = appendBytes(w.infos, batchInfo, info)
+	default:
+		b, start := begin(w.infos, batchInfos)
+		b = appendUint(b, infoPlace, uint64(w.Len()))
+		w.infos = end(appendBytes(b, infoValue, info), start)
+	}
+	w.info = w.infos[len(w.infos)-len(info):]
+}
 
 // Add adds a command, which must be encodable.
 func (w *WideBatch) Add(c *Command) {
@@ -109,7 +135,7 @@ func (w *WideBatch) Add(c *Command) {
 }
 
 // Append appends the batch to a frame, except for its requests. Of the header, it uses the fields
-// ID, TimeoutMS, Hops and Info. The caller must then append one request per command, each enclosed
+// ID, TimeoutMS and Hops. The caller must then append one request per command, each enclosed
 // by [BeginBatchRequest] and [End]. The argument requestBytes is the exact total size of those
 // requests, including their enclosures.
 func (w *WideBatch) Append(b []byte, header *Batch, requestBytes int) []byte {
@@ -117,9 +143,9 @@ func (w *WideBatch) Append(b []byte, header *Batch, requestBytes int) []byte {
 	b = appendUint(b, batchID, header.ID)
 	b = appendUint(b, batchTimeout, uint64(header.TimeoutMS))
 	b = appendUint(b, batchHops, uint64(header.Hops))
-	b = appendBytes(b, batchInfo, header.Info)
 	b = appendBytes(b, batchOthers, w.others)
-	b = endAhead(b, start, 1+protowire.SizeBytes(len(w.commands))+requestBytes)
+	b = endAhead(b, start, len(w.infos)+1+protowire.SizeBytes(len(w.commands))+requestBytes)
+	b = append(b, w.infos...)
 	return appendBytes(b, batchCommands, w.commands)
 }
 

@@ -3,6 +3,7 @@ package wire_test
 import (
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -40,10 +41,11 @@ func TestWideBatchIsProtobuf(t *testing.T) {
 		size := 0
 		w.Reset()
 		for i := range n {
+			w.SetInfo([]byte("who"))
 			w.Add(&commands[i])
 			size += wire.BatchRequestBytes(len(requests[i]))
 		}
-		b := w.Append(nil, &wire.Batch{ID: 300, TimeoutMS: 5000, Hops: 1, Info: []byte("who")}, size)
+		b := w.Append(nil, &wire.Batch{ID: 300, TimeoutMS: 5000, Hops: 1}, size)
 		for _, request := range requests[:n] {
 			b = wire.AppendBatchRequest(b, request)
 		}
@@ -58,9 +60,41 @@ func TestWideBatchIsProtobuf(t *testing.T) {
 		if err := wire.ReadBatch(marshal(t, m), &got); err != nil {
 			t.Fatal(err)
 		}
-		if got.ID != 300 || got.TimeoutMS != 5000 || got.Hops != 1 || string(got.Info) != "who" ||
+		if got.ID != 300 || got.TimeoutMS != 5000 || got.Hops != 1 || string(got.Info) != "who" || len(got.Infos) > 0 ||
 			!slices.Equal(got.Commands, commands[:n]) || !slices.EqualFunc(got.Requests, requests[:n], slices.Equal) {
 			t.Errorf("%d commands: read batch %d with the commands %+v", n, got.ID, got.Commands)
+		}
+	}
+}
+
+// TestInfosOfABatch checks that a batch holds an info wherever it changes, and that a batch whose
+// places are out of order or out of range is rejected.
+func TestInfosOfABatch(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 300)
+	var (
+		w        wire.WideBatch
+		requests []byte
+		frame    quernv1.GrainServiceStreamRequest
+		got      wire.Batch
+	)
+	for _, info := range []string{"", long, long, "b", "", ""} {
+		w.SetInfo([]byte(info))
+		w.Add(&wire.Command{})
+		requests = wire.AppendBatchRequest(requests, nil)
+	}
+	if err := proto.Unmarshal(append(w.Append(nil, &wire.Batch{ID: 1}, len(requests)), requests...), &frame); err != nil {
+		t.Fatal(err)
+	}
+	m := frame.GetBatches()[0]
+	want := []wire.BatchInfo{{Place: 1, Info: []byte(long)}, {Place: 3, Info: []byte("b")}, {Place: 4}}
+	if err := wire.ReadBatch(marshal(t, m), &got); err != nil || len(got.Info) > 0 || !reflect.DeepEqual(got.Infos, want) {
+		t.Errorf("got the infos %q and %v, error %v", got.Info, got.Infos, err)
+	}
+	for _, place := range []uint32{0, 2, 3, 6, math.MaxUint32} {
+		m.Infos[2].Place = place
+		if wire.ReadBatch(marshal(t, m), &got) == nil {
+			t.Errorf("the places 1, 3 and %d were accepted", place)
 		}
 	}
 }

@@ -169,20 +169,6 @@ func (*faultBackend) operation(op *handles.Operation) *actors.Operation {
 	}
 }
 
-// SubmitList submits a list of operations as one bundle, as the node does.
-func (b *faultBackend) SubmitList(first *op.Submission) {
-	var list actors.Bundle
-	shard := first.Op.Origin.Shard
-	for s := first; s != nil; {
-		op, next := &s.Op, s.Next
-		s.Next = nil
-		op.Origin = handles.Origin{Node: b.Name(), Shard: shard}
-		b.runtime.Add(&list, b.operation(op), s.Deadline, &recording{b.answers, op, op.Session, s.Done})
-		s = next
-	}
-	b.runtime.SubmitBundle(shard, &list)
-}
-
 func (b *faultBackend) OpenSession(shard uint32, done func(string, uint64, error)) {
 	b.runtime.OpenSession(shard, done)
 }

@@ -258,8 +258,9 @@ func (v visitor) frame(n *quern.Node, form, method, key, lang string) *quernv1.G
 		f.Batches = []*quernv1.StreamBatch{{Id: 1, Shard: keyspace.Shard(key, n.Shards()), Methods: []uint32{1}, Requests: [][]byte{request}, Info: forgedInfo(lang)}}
 	default:
 		var wide wire.WideBatch
+		wide.SetInfo(forgedInfo(lang))
 		wide.Add(&wire.Command{Hash: uint16(keyspace.Shard(key, keyspace.MaxShards)), Method: 1})
-		b := wide.Append(nil, &wire.Batch{ID: 1, Info: forgedInfo(lang)}, wire.BatchRequestBytes(len(request)))
+		b := wide.Append(nil, &wire.Batch{ID: 1}, wire.BatchRequestBytes(len(request)))
 		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(wire.AppendBatchRequest(b, request), f)
 	}
 	return f

@@ -130,6 +130,17 @@ func (m *machine) start() {
 	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
 }
 
+// hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
+func hesitate(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+	switch xxhash.Sum64String(call.Key) % 8 {
+	case 0:
+		time.Sleep(time.Millisecond)
+	case 1:
+		defer time.Sleep(time.Millisecond)
+	}
+	return next(ctx)
+}
+
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	defer close(p.opened)
 	w := p.world
@@ -140,6 +151,9 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	}
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
+	}
+	if w.intercepts && p.seed%3 != 0 {
+		cfg.Interceptors = []grains.Interceptor{hesitate}
 	}
 	if w.scheduled {
 		cfg.BackupDir, cfg.BackupEvery, cfg.BackupKeep = backupDir, backupEvery, 1

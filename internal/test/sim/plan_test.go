@@ -59,6 +59,7 @@ type settings struct {
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
 	scheduled  bool // the nodes write scheduled backups, each to its own disk
+	intercepts bool // most processes have an interceptor
 	mail       actors.MailLimits
 	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
 	replica    replicated.Limits
@@ -134,6 +135,7 @@ func drawPlan(seed uint64) plan {
 	if p.ampleMemory {
 		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
 	}
+	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {

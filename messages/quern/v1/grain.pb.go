@@ -1475,8 +1475,11 @@ type StreamBatch struct {
 	// For a wide batch, pairs of an operation's index and its `settled_other`, as in
 	// StreamOperation. The value is 0 for the operations that are not listed.
 	SettledOthers []uint64 `protobuf:"varint,12,rep,packed,name=settled_others,json=settledOthers,proto3" json:"settled_others,omitempty"`
-	// As in StreamOperation. It applies to all operations of a wide batch.
-	Info          []byte `protobuf:"bytes,13,opt,name=info,proto3" json:"info,omitempty"`
+	// As in StreamOperation. It applies to the operations before the first entry of `infos`.
+	Info []byte `protobuf:"bytes,13,opt,name=info,proto3" json:"info,omitempty"`
+	// The places at which the info changes, in ascending order. Allowed only if the node's hello has
+	// `batch_infos` set.
+	Infos         []*StreamBatchInfo `protobuf:"bytes,14,rep,name=infos,proto3" json:"infos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1602,6 +1605,68 @@ func (x *StreamBatch) GetInfo() []byte {
 	return nil
 }
 
+func (x *StreamBatch) GetInfos() []*StreamBatchInfo {
+	if x != nil {
+		return x.Infos
+	}
+	return nil
+}
+
+// StreamBatchInfo replaces the `info` of a batch for an operation and for those that follow it.
+type StreamBatchInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The index of the operation in the batch, which is at least 1.
+	Place uint32 `protobuf:"varint,1,opt,name=place,proto3" json:"place,omitempty"`
+	// As in StreamOperation.
+	Info          []byte `protobuf:"bytes,2,opt,name=info,proto3" json:"info,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamBatchInfo) Reset() {
+	*x = StreamBatchInfo{}
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamBatchInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamBatchInfo) ProtoMessage() {}
+
+func (x *StreamBatchInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamBatchInfo.ProtoReflect.Descriptor instead.
+func (*StreamBatchInfo) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *StreamBatchInfo) GetPlace() uint32 {
+	if x != nil {
+		return x.Place
+	}
+	return 0
+}
+
+func (x *StreamBatchInfo) GetInfo() []byte {
+	if x != nil {
+		return x.Info
+	}
+	return nil
+}
+
 // StreamColumn is a bulk operation that is split by shard into parts. Each part is an operation
 // in its own right: it has a sequence number in the session on its shard and counts towards
 // `hello.window`. The node replies to all parts at once. If the lengths of the lists are
@@ -1639,7 +1704,7 @@ type StreamColumn struct {
 
 func (x *StreamColumn) Reset() {
 	*x = StreamColumn{}
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1716,7 @@ func (x *StreamColumn) String() string {
 func (*StreamColumn) ProtoMessage() {}
 
 func (x *StreamColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1729,7 @@ func (x *StreamColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumn.ProtoReflect.Descriptor instead.
 func (*StreamColumn) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamColumn) GetId() uint64 {
@@ -1758,7 +1823,7 @@ type StreamPuts struct {
 
 func (x *StreamPuts) Reset() {
 	*x = StreamPuts{}
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1770,7 +1835,7 @@ func (x *StreamPuts) String() string {
 func (*StreamPuts) ProtoMessage() {}
 
 func (x *StreamPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1783,7 +1848,7 @@ func (x *StreamPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPuts.ProtoReflect.Descriptor instead.
 func (*StreamPuts) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StreamPuts) GetVersions() []uint64 {
@@ -1827,7 +1892,7 @@ type GrainServiceStreamResponse struct {
 
 func (x *GrainServiceStreamResponse) Reset() {
 	*x = GrainServiceStreamResponse{}
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1904,7 @@ func (x *GrainServiceStreamResponse) String() string {
 func (*GrainServiceStreamResponse) ProtoMessage() {}
 
 func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1917,7 @@ func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamResponse.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GrainServiceStreamResponse) GetHello() *StreamHello {
@@ -1928,14 +1993,17 @@ type StreamHello struct {
 	WideBatches bool `protobuf:"varint,10,opt,name=wide_batches,json=wideBatches,proto3" json:"wide_batches,omitempty"`
 	// Tells the node's store from the other copies of that store, such as restored backups. It may be
 	// empty. Only other nodes compare it.
-	StoreCopy     string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
+	StoreCopy string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
+	// Whether batches may have `infos`, and their operations are traced. Such a node accepts wide
+	// batches from other nodes even if it does not offer batches to clients.
+	BatchInfos    bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StreamHello) Reset() {
 	*x = StreamHello{}
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2015,7 @@ func (x *StreamHello) String() string {
 func (*StreamHello) ProtoMessage() {}
 
 func (x *StreamHello) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2028,7 @@ func (x *StreamHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamHello.ProtoReflect.Descriptor instead.
 func (*StreamHello) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamHello) GetNode() string {
@@ -2040,6 +2108,13 @@ func (x *StreamHello) GetStoreCopy() string {
 	return ""
 }
 
+func (x *StreamHello) GetBatchInfos() bool {
+	if x != nil {
+		return x.BatchInfos
+	}
+	return false
+}
+
 // StreamOrigin identifies the node that serves a shard.
 type StreamOrigin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2053,7 +2128,7 @@ type StreamOrigin struct {
 
 func (x *StreamOrigin) Reset() {
 	*x = StreamOrigin{}
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2065,7 +2140,7 @@ func (x *StreamOrigin) String() string {
 func (*StreamOrigin) ProtoMessage() {}
 
 func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2078,7 +2153,7 @@ func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOrigin.ProtoReflect.Descriptor instead.
 func (*StreamOrigin) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamOrigin) GetShard() uint32 {
@@ -2120,7 +2195,7 @@ type StreamReply struct {
 
 func (x *StreamReply) Reset() {
 	*x = StreamReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2207,7 @@ func (x *StreamReply) String() string {
 func (*StreamReply) ProtoMessage() {}
 
 func (x *StreamReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2220,7 @@ func (x *StreamReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamReply.ProtoReflect.Descriptor instead.
 func (*StreamReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamReply) GetId() uint64 {
@@ -2209,7 +2284,7 @@ type StreamBatchReply struct {
 
 func (x *StreamBatchReply) Reset() {
 	*x = StreamBatchReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2221,7 +2296,7 @@ func (x *StreamBatchReply) String() string {
 func (*StreamBatchReply) ProtoMessage() {}
 
 func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2234,7 +2309,7 @@ func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchReply.ProtoReflect.Descriptor instead.
 func (*StreamBatchReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamBatchReply) GetId() uint64 {
@@ -2286,7 +2361,7 @@ type StreamColumnReply struct {
 
 func (x *StreamColumnReply) Reset() {
 	*x = StreamColumnReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2373,7 @@ func (x *StreamColumnReply) String() string {
 func (*StreamColumnReply) ProtoMessage() {}
 
 func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2386,7 @@ func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumnReply.ProtoReflect.Descriptor instead.
 func (*StreamColumnReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamColumnReply) GetId() uint64 {
@@ -2347,7 +2422,7 @@ type StreamPartError struct {
 
 func (x *StreamPartError) Reset() {
 	*x = StreamPartError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2434,7 @@ func (x *StreamPartError) String() string {
 func (*StreamPartError) ProtoMessage() {}
 
 func (x *StreamPartError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2447,7 @@ func (x *StreamPartError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPartError.ProtoReflect.Descriptor instead.
 func (*StreamPartError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StreamPartError) GetPart() uint32 {
@@ -2413,7 +2488,7 @@ type StreamError struct {
 
 func (x *StreamError) Reset() {
 	*x = StreamError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2500,7 @@ func (x *StreamError) String() string {
 func (*StreamError) ProtoMessage() {}
 
 func (x *StreamError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2513,7 @@ func (x *StreamError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamError.ProtoReflect.Descriptor instead.
 func (*StreamError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StreamError) GetReason() string {
@@ -2511,7 +2586,7 @@ type StreamOwner struct {
 
 func (x *StreamOwner) Reset() {
 	*x = StreamOwner{}
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2598,7 @@ func (x *StreamOwner) String() string {
 func (*StreamOwner) ProtoMessage() {}
 
 func (x *StreamOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2611,7 @@ func (x *StreamOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOwner.ProtoReflect.Descriptor instead.
 func (*StreamOwner) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StreamOwner) GetShard() uint32 {
@@ -2688,7 +2763,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\funprivileged\x18\b \x01(\bR\funprivileged\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x03\n" +
 	"\vStreamBatch\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
@@ -2704,7 +2779,11 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	" \x01(\rR\x04hops\x12\x1a\n" +
 	"\bcommands\x18\v \x01(\fR\bcommands\x12%\n" +
 	"\x0esettled_others\x18\f \x03(\x04R\rsettledOthers\x12\x12\n" +
-	"\x04info\x18\r \x01(\fR\x04info\"\xa2\x02\n" +
+	"\x04info\x18\r \x01(\fR\x04info\x12/\n" +
+	"\x05infos\x18\x0e \x03(\v2\x19.quern.v1.StreamBatchInfoR\x05infos\";\n" +
+	"\x0fStreamBatchInfo\x12\x14\n" +
+	"\x05place\x18\x01 \x01(\rR\x05place\x12\x12\n" +
+	"\x04info\x18\x02 \x01(\fR\x04info\"\xa2\x02\n" +
 	"\fStreamColumn\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x16\n" +
@@ -2731,7 +2810,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
-	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xc5\x02\n" +
+	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xe6\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2747,7 +2826,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\fwide_batches\x18\n" +
 	" \x01(\bR\vwideBatches\x12\x1d\n" +
 	"\n" +
-	"store_copy\x18\v \x01(\tR\tstoreCopy\"N\n" +
+	"store_copy\x18\v \x01(\tR\tstoreCopy\x12\x1f\n" +
+	"\vbatch_infos\x18\f \x01(\bR\n" +
+	"batchInfos\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2814,7 +2895,7 @@ func file_quern_v1_grain_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_grain_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_quern_v1_grain_proto_goTypes = []any{
 	(Encoding)(0),                      // 0: quern.v1.Encoding
 	(*GrainCommand)(nil),               // 1: quern.v1.GrainCommand
@@ -2833,74 +2914,76 @@ var file_quern_v1_grain_proto_goTypes = []any{
 	(*StreamOperation)(nil),            // 14: quern.v1.StreamOperation
 	(*CallInfo)(nil),                   // 15: quern.v1.CallInfo
 	(*StreamBatch)(nil),                // 16: quern.v1.StreamBatch
-	(*StreamColumn)(nil),               // 17: quern.v1.StreamColumn
-	(*StreamPuts)(nil),                 // 18: quern.v1.StreamPuts
-	(*GrainServiceStreamResponse)(nil), // 19: quern.v1.GrainServiceStreamResponse
-	(*StreamHello)(nil),                // 20: quern.v1.StreamHello
-	(*StreamOrigin)(nil),               // 21: quern.v1.StreamOrigin
-	(*StreamReply)(nil),                // 22: quern.v1.StreamReply
-	(*StreamBatchReply)(nil),           // 23: quern.v1.StreamBatchReply
-	(*StreamColumnReply)(nil),          // 24: quern.v1.StreamColumnReply
-	(*StreamPartError)(nil),            // 25: quern.v1.StreamPartError
-	(*StreamError)(nil),                // 26: quern.v1.StreamError
-	(*StreamOwner)(nil),                // 27: quern.v1.StreamOwner
-	nil,                                // 28: quern.v1.CallInfo.MetaEntry
-	nil,                                // 29: quern.v1.StreamError.DetailsEntry
-	(*Guard)(nil),                      // 30: quern.v1.Guard
-	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
-	(*AddManyFailure)(nil),             // 32: quern.v1.AddManyFailure
+	(*StreamBatchInfo)(nil),            // 17: quern.v1.StreamBatchInfo
+	(*StreamColumn)(nil),               // 18: quern.v1.StreamColumn
+	(*StreamPuts)(nil),                 // 19: quern.v1.StreamPuts
+	(*GrainServiceStreamResponse)(nil), // 20: quern.v1.GrainServiceStreamResponse
+	(*StreamHello)(nil),                // 21: quern.v1.StreamHello
+	(*StreamOrigin)(nil),               // 22: quern.v1.StreamOrigin
+	(*StreamReply)(nil),                // 23: quern.v1.StreamReply
+	(*StreamBatchReply)(nil),           // 24: quern.v1.StreamBatchReply
+	(*StreamColumnReply)(nil),          // 25: quern.v1.StreamColumnReply
+	(*StreamPartError)(nil),            // 26: quern.v1.StreamPartError
+	(*StreamError)(nil),                // 27: quern.v1.StreamError
+	(*StreamOwner)(nil),                // 28: quern.v1.StreamOwner
+	nil,                                // 29: quern.v1.CallInfo.MetaEntry
+	nil,                                // 30: quern.v1.StreamError.DetailsEntry
+	(*Guard)(nil),                      // 31: quern.v1.Guard
+	(*timestamppb.Timestamp)(nil),      // 32: google.protobuf.Timestamp
+	(*AddManyFailure)(nil),             // 33: quern.v1.AddManyFailure
 }
 var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 0: quern.v1.GrainCommand.encoding:type_name -> quern.v1.Encoding
-	30, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
+	31, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
 	2,  // 2: quern.v1.GrainCommand.callers:type_name -> quern.v1.GrainCaller
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
 	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
 	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
-	31, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
+	32, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
 	8,  // 7: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
-	31, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
-	31, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	32, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
+	32, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
 	0,  // 10: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
 	12, // 11: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
 	13, // 12: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
 	14, // 13: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	17, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
+	18, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
 	16, // 15: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	26, // 16: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	28, // 17: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
-	32, // 18: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	20, // 19: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	21, // 20: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	13, // 21: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	22, // 22: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	24, // 23: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	23, // 24: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	26, // 25: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	25, // 26: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	25, // 27: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	26, // 28: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	27, // 29: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	29, // 30: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 31: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 32: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 33: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 34: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
-	6,  // 35: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
-	9,  // 36: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
-	11, // 37: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 38: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 39: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 40: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	5,  // 41: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
-	7,  // 42: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
-	10, // 43: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
-	19, // 44: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	38, // [38:45] is the sub-list for method output_type
-	31, // [31:38] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	27, // 16: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	29, // 17: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
+	17, // 18: quern.v1.StreamBatch.infos:type_name -> quern.v1.StreamBatchInfo
+	33, // 19: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
+	21, // 20: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	22, // 21: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	13, // 22: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	23, // 23: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	25, // 24: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
+	24, // 25: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	27, // 26: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	26, // 27: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	26, // 28: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
+	27, // 29: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	28, // 30: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	30, // 31: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 32: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 33: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 34: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 35: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 36: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 37: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 38: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 39: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 40: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 41: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 42: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 43: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 44: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	20, // 45: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	39, // [39:46] is the sub-list for method output_type
+	32, // [32:39] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }
@@ -2916,7 +2999,7 @@ func file_quern_v1_grain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_grain_proto_rawDesc), len(file_quern_v1_grain_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -121,7 +121,7 @@ func (s *stream) follow(o *operation) (refused *failure.Error) {
 		return nil
 	}
 	r := new(revocable)
-	if r.lasting, refused = s.service.control.Access.Follow(s.who, o.spec.need, o.sub.Op.Request, r.revoke); refused == nil {
+	if r.lasting, refused = s.service.control.Access.Follow(s.who, o.spec.need, o.op.Request, r.revoke); refused == nil {
 		o.revocable = r
 	}
 	return refused

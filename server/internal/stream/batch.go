@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -19,29 +20,32 @@ type batch struct {
 
 	stream   *stream
 	id       uint64
-	wide     bool      // the client accepts partial replies
-	admitted bool      // the limiter counts the batch, as one call
-	bytes    int       // the size that is charged to the stream
-	encoded  []byte    // a copy of the batch, because the requests may outlive their frame
-	specs    []*Method // by place; nil for an unknown method
+	wide     bool                    // the client accepts partial replies
+	admitted bool                    // the limiter counts the batch, as one call
+	bytes    int                     // the size that is charged to the stream
+	encoded  []byte                  // a copy of the batch, because the requests may outlive their frame
+	specs    []*Method               // by place; nil for an unknown method
+	spans    map[uint32]tracing.Span // by place, for the commands that are traced
 	// The remaining fields above mu belong to the goroutine that holds the batch.
 	// large counts the unanswered commands whose replies may be large, and requestBytes is the size of the
 	// unanswered requests. They are valid once the reader has released a batch that is in progress.
 	large, requestBytes int
-	answered            int // the commands in finished before this index have been answered
-	timer               *time.Timer
-	armed               bool     // the timer has been set, and has not taken hold of the batch since
+	answered            int      // the commands in finished before this index have been answered
 	places              []uint32 // scratch space
 
 	mu       sync.Mutex // guards the fields below
 	finished []uint32   // the places of the commands that have finished, in that order
-	// held is true while a goroutine works on the batch: the reader, the timer, or the goroutine
-	// that has finished the last command.
-	held bool
+	// released is false while the batch is in its pool, and while a goroutine holds it: the reader,
+	// the timer, or the goroutine that has finished the last command.
+	released bool
+	// The timer is never stopped, because setting it for each use of the batch would often wake a
+	// thread. So it may fire during a later use, whose first partial reply then comes early.
+	timer *time.Timer
+	armed bool
 }
 
 const (
-	// batchPatience is how long the finished commands of a batch wait for the others.
+	// batchPatience is the longest time that the finished commands of a batch wait for the others.
 	batchPatience = 25 * time.Millisecond
 	// flushAfter is the number of commands that the reader starts before it checks whether to send
 	// replies.
@@ -75,9 +79,6 @@ func (s *stream) Batch(encoded []byte) error {
 	n := len(in.Requests)
 	if refused := s.beginSome(n, len(encoded)); refused != nil {
 		return refused
-	}
-	if len(s.shards) > 0 {
-		s.submit() // submit earlier operations first
 	}
 	s.startBatch(b, in)
 	if s.batched += n; s.batched >= flushAfter {
@@ -137,7 +138,7 @@ func (s *stream) startBatch(b *batch, in *wire.Batch) {
 	var refused *failure.Error
 	if in.Hops > 0 && !s.fromNode {
 		refused = s.service.control.NotNode()
-	} else if b.Info, refused = s.infoOf(in.Info); refused == nil {
+	} else {
 		refused = s.admit(false)
 	}
 	defer b.releaseFromReader() // also if the backend panics
@@ -148,7 +149,7 @@ func (s *stream) startBatch(b *batch, in *wire.Batch) {
 		}
 		b.Finished(places)
 	case len(places) == 0:
-	case s.service.commands == nil:
+	case s.service.commands == nil || s.service.intercepts(in.Hops):
 		b.Leave(places)
 	default:
 		s.service.commands.SubmitCommands(&b.Commands, places)
@@ -161,20 +162,31 @@ func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 	n, shards := len(in.Requests), s.service.backend.Shards()
 	b.stream, b.id, b.bytes = s, in.ID, len(b.encoded)
 	b.answered, b.finished = 0, b.finished[:0]
-	b.held = true
 	b.Hops, b.Deadline = in.Hops, s.deadline(in.TimeoutMS)
 	b.resize(n)
-	numbered := true
+	numbered, traces := true, s.service.control.Tracer != nil
+	info, invalid := s.infoOf(in.Info)
+	changes := in.Infos
 	for i := range b.List {
+		if len(changes) > 0 && int(changes[0].Place) == i {
+			info, invalid = s.infoOf(changes[0].Info)
+			changes = changes[1:]
+		}
 		from, cmd := &in.Commands[i], &b.List[i]
 		spec := s.methodOf(uint32(from.Method))
 		b.specs[i] = spec
-		*cmd = op.Command{Request: in.Requests[i], Shard: from.Shard(shards), Hash: from.Hash, Reply: cmd.Reply[:0]}
+		*cmd = op.Command{Request: in.Requests[i], Info: info, Shard: from.Shard(shards), Hash: from.Hash, Reply: cmd.Reply[:0]}
 		_ = s.shardState(cmd.Shard) // allocates the shard's state
 		if spec == nil {
 			cmd.Err, numbered = errNoMethod(uint32(from.Method)), b.wide
 		} else if cmd.Method = spec.method; s.who != nil {
 			s.checkCommand(spec, cmd)
+		}
+		if cmd.Err == nil && invalid != nil {
+			cmd.Err, cmd.Left = invalid, false
+		}
+		if traces && cmd.Err == nil && tracing.Wanted(info) {
+			b.startSpan(uint32(i))
 		}
 		if cmd.Err == nil && from.Number != 0 && spec.method.Write {
 			switch session := s.session(cmd.Shard, uint32(from.Session)); {
@@ -222,9 +234,9 @@ func (b *batch) resize(n int) {
 func (b *batch) Finished(places []uint32) {
 	b.mu.Lock()
 	b.finished = append(b.finished, places...)
-	last := len(b.finished) == len(b.List) && !b.held
+	last := len(b.finished) == len(b.List) && b.released
 	if last {
-		b.held = true
+		b.released = false
 	}
 	b.mu.Unlock()
 	if last {
@@ -255,7 +267,9 @@ func (b *batch) release() {
 		b.complete()
 		return
 	}
-	if b.held, b.armed = false, b.wide && len(b.List) > 1; b.armed {
+	b.released = true
+	if !b.armed && b.wide && len(b.List) > 1 {
+		b.armed = true
 		if b.timer == nil {
 			b.timer = time.AfterFunc(batchPatience, b.answerSome)
 		} else {
@@ -268,11 +282,12 @@ func (b *batch) release() {
 // answerSome runs on the timer's goroutine, and answers the commands that have finished so far.
 func (b *batch) answerSome() {
 	b.mu.Lock()
-	if b.held { // the batch is complete
+	b.armed = false
+	if !b.released || !b.wide {
 		b.mu.Unlock()
 		return
 	}
-	b.held, b.armed = true, false
+	b.released = false
 	places := b.finished[b.answered:]
 	b.mu.Unlock()
 	defer b.release()
@@ -282,15 +297,15 @@ func (b *batch) answerSome() {
 // complete answers the remaining commands of a batch whose commands have all finished, and recycles
 // the batch.
 func (b *batch) complete() {
-	reusable := !b.armed || b.timer.Stop() // if the timer has fired, its goroutine may still look at the batch
 	b.answer(b.finished[b.answered:], true)
 	size := cap(b.encoded)
 	for i := range b.List {
 		size += cap(b.List[i].Reply)
 	}
-	if reusable && size <= keptBatch {
+	if size <= keptBatch {
 		pool := &b.stream.service.batches
-		b.stream, b.armed = nil, false
+		b.stream = nil
+		clear(b.spans)
 		pool.Put(b)
 	}
 }

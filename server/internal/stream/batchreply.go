@@ -20,6 +20,9 @@ func (b *batch) answer(places []uint32, last bool) {
 	if len(places) == 0 {
 		return
 	}
+	if len(b.spans) > 0 {
+		b.endSpans(places)
+	}
 	s := b.stream
 	b.answered += len(places)
 	deferred, deferredBytes, replyBytes := b.places[:0], 0, 0

@@ -65,12 +65,10 @@ func (s *stream) resumeDeferred() {
 			o.Completed(0, ErrCutOff)
 		}
 	}()
-	for len(ops) > 0 && !ended { // consecutive operations of one shard are submitted together
-		first, last := &ops[0].sub, &ops[0].sub
-		for ops = ops[1:]; len(ops) > 0 && ops[0].sub.Op.Origin.Shard == first.Op.Origin.Shard; ops = ops[1:] {
-			last.Next, last = &ops[0].sub, &ops[0].sub
-		}
-		s.submitList(first)
+	for len(ops) > 0 && !ended {
+		o := ops[0]
+		ops = ops[1:]
+		s.submit(&o.submission)
 	}
 }
 
@@ -78,6 +76,7 @@ func (s *stream) resumeDeferred() {
 func (b *batch) operation(place uint32) *operation {
 	o, _ := b.specs[place].calls.Get().(*operation)
 	o.use = use{stream: b.stream, id: b.id, index: place, bytes: len(b.List[place].Request), batched: true}
+	o.span = b.spans[place]
 	return o
 }
 
@@ -90,16 +89,15 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 		return refused
 	case shard != cmd.Shard:
 		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch names shard %d", shard, cmd.Shard)
-	case o.sub.Op.MayWait():
+	case o.op.MayWait():
 		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
 	}
 	o.passage.Request = nil // the operation may outlive the batch
-	to := &o.sub.Op
+	to := &o.op
 	to.Origin, to.Placed = handles.Origin{Shard: shard}, true
-	to.Info, o.sub.Deadline = b.Info, b.Deadline
+	to.Info, o.deadline = cmd.Info, b.Deadline
 	if cmd.Session != nil {
-		to.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther}
-		to.Memo = &cmd.Session.Memo
+		o.setSession(cmd.Session, handles.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
 	}
 	return nil
 }

@@ -64,7 +64,6 @@ func (s *stream) writeWhileAwake() {
 // releaseBuffers frees the memory that a busy stream keeps for its next frame, and stops the
 // writer. The reader calls releaseBuffers when the client is idle.
 func (s *stream) releaseBuffers() {
-	s.gathered, s.shards = perShard[gathered]{}, nil
 	s.incoming = nil
 	s.mu.Lock()
 	defer s.mu.Unlock()

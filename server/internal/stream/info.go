@@ -2,9 +2,14 @@ package stream
 
 import (
 	"bytes"
+	"context"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
@@ -18,7 +23,7 @@ type streamInfo struct {
 	lastDecoded *callinfo.Info
 }
 
-// infoOf returns the caller and the metadata of an operation or a batch. The argument is the encoded
+// infoOf returns the caller and the metadata of an operation or a command. The argument is the encoded
 // CallInfo that the client has sent, which may be empty.
 func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
 	if len(encoded) == 0 {
@@ -33,8 +38,8 @@ func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
 		if refused != nil {
 			return nil, refused
 		}
-		if s.lastEncoded, s.lastDecoded = nil, decoded; len(encoded) <= 2*callinfo.MaxMetaBytes { // only unknown fields can make it larger
-			s.lastEncoded = bytes.Clone(encoded)
+		if s.lastEncoded, s.lastDecoded = s.lastEncoded[:0], decoded; len(encoded) <= 2*callinfo.MaxMetaBytes { // only unknown fields can make it larger
+			s.lastEncoded = append(s.lastEncoded, encoded...)
 		}
 	}
 	if s.forwards() {
@@ -60,4 +65,27 @@ func (s *stream) user() *callinfo.Info {
 // its operations.
 func (s *stream) forwards() bool {
 	return s.fromPeer || (s.who == nil && s.betweenNodes())
+}
+
+// startSpan starts the span of a command whose trace is sampled.
+func (b *batch) startSpan(place uint32) {
+	cmd, request := &b.List[place], b.specs[place].newRequest()
+	_ = proto.Unmarshal(cmd.Request, request) // the request only names the span
+	if b.spans == nil {
+		b.spans = make(map[uint32]tracing.Span)
+	}
+	b.spans[place], cmd.Info = b.stream.service.control.Tracer.Serve(context.Background(), cmd.Info, cmd.Method, request)
+}
+
+// endSpans ends the spans of finished commands, unless they continue on this node as single operations.
+func (b *batch) endSpans(places []uint32) {
+	for _, place := range places {
+		cmd := &b.List[place]
+		origin := handles.Origin{Node: cmd.Node, Shard: cmd.Shard}
+		if cmd.Err != nil {
+			b.spans[place].Answered(origin, cmd.Err)
+		} else if !cmd.Left || b.Hops > 0 {
+			b.spans[place].Answered(origin, nil)
+		}
+	}
 }

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,34 +8,41 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
-// interceptingBackend is the backend of the streams if the server has an interceptor. An interceptor
-// may block, so each operation of a client gets its own goroutine. The type hides the backend's
-// methods for lists and batches, so streams submit every operation separately.
-type interceptingBackend struct {
-	Backend
-
-	intercept admit.Interceptor
-	peers     Peer // nil for a standalone node
+// interceptors holds the goroutines on which the operations of streams pass through the interceptor.
+// An interceptor may block, so each operation needs its own. The goroutines are reused, because a
+// new one would have to grow its stack.
+type interceptors struct {
 	// life is the parent of the contexts of all interceptors, and end cancels it.
 	life context.Context // operations on a stream have no context of their own
 	end  context.CancelFunc
 	// running counts the goroutines of the interceptors.
 	running sync.WaitGroup
+
+	mu   sync.Mutex     // guards the field idle
+	idle []*interceptor // at most idleInterceptors; empty once life has ended
 }
+
+const idleInterceptors = 1024
 
 // CancelInterceptors cancels the contexts of the interceptors. It does not wait for their operations,
 // which may end only when the backend stops.
 func (g *Service) CancelInterceptors() {
-	if g.intercepting != nil {
-		g.intercepting.end()
+	all := &g.interceptors
+	all.end()
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, i := range all.idle {
+		close(i.calls)
 	}
+	all.idle = nil
 }
 
 // interceptorGrace is how long an interceptor may keep running after its operation has ended.
@@ -46,12 +52,9 @@ var errInterceptorHangs = fmt.Errorf("server: an interceptor is still running %v
 
 // AwaitInterceptors implements server.Server.AwaitInterceptors.
 func (g *Service) AwaitInterceptors() error {
-	if g.intercepting == nil {
-		return nil
-	}
 	returned := make(chan struct{})
 	go func() {
-		g.intercepting.running.Wait()
+		g.interceptors.running.Wait()
 		close(returned)
 	}()
 	grace := time.NewTimer(interceptorGrace)
@@ -64,100 +67,156 @@ func (g *Service) AwaitInterceptors() error {
 	}
 }
 
-// forwarded reports whether an operation comes from another node, which has intercepted it. A stream
-// refuses hops from a client that may not act as a node.
-func (b *interceptingBackend) forwarded(o *handles.Operation) bool {
-	return b.peers != nil && o.Passage.Hops > 0
-}
-
-// Submit implements op.Submitter.
-func (b *interceptingBackend) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
-	if b.forwarded(o) {
-		b.Backend.Submit(o, deadline, done)
-		return
+// take returns an idle goroutine, or starts one.
+func (all *interceptors) take() *interceptor {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if n := len(all.idle); n > 0 {
+		i := all.idle[n-1]
+		all.idle = all.idle[:n-1]
+		return i
 	}
-	b.start(&interceptedOp{op: o, deadline: deadline}, done)
-}
-
-// SubmitWait implements Backend.
-func (b *interceptingBackend) SubmitWait(o *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool)) {
-	if b.forwarded(o) {
-		return b.Backend.SubmitWait(o, deadline, done)
-	}
-	end := b.start(&interceptedOp{op: o, deadline: deadline, waits: true}, done)
-	return func(final bool) {
-		if final {
-			end(nil)
-		} else {
-			end(errMayRetry)
+	i := &interceptor{calls: make(chan interceptedCall, 1), ended: make(chan struct{}, 1)}
+	all.running.Go(func() {
+		next := i.next
+		for i.interceptedCall = range i.calls {
+			if i.run(next); i.busy || !all.keep(i) {
+				return
+			}
 		}
-	}
-}
-
-// errMayRetry is the cause with which an operation is canceled if its client may retry it.
-var errMayRetry = errors.New("server: the client has left, but may retry the operation")
-
-// start runs an operation through the interceptor, and returns a function that cancels it.
-func (b *interceptingBackend) start(i *interceptedOp, done op.Completer) context.CancelCauseFunc {
-	ctx, end := context.WithCancelCause(b.life)
-	i.backend, i.ended = b, make(chan struct{})
-	i.op.Passage.Request = nil // the bytes belong to the stream's frame
-	b.running.Go(func() {
-		var err error = errInterceptorExited
-		defer func() {
-			end(nil)
-			done.Completed(i.epoch, err)
-		}()
-		within := callinfo.With(ctx, i.op.Info)
-		if !i.deadline.IsZero() {
-			var cancel context.CancelFunc
-			within, cancel = context.WithDeadline(within, i.deadline)
-			defer cancel()
-		}
-		err = b.intercept(tracing.JoinUnsampled(within, i.op.Info), admit.TargetOf(i.op), i.run)
 	})
+	return i
+}
+
+// keep makes a goroutine idle, or returns false if the goroutine must exit.
+func (all *interceptors) keep(i *interceptor) bool {
+	i.interceptedCall = interceptedCall{}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if len(all.idle) == idleInterceptors || all.life.Err() != nil {
+		return false
+	}
+	all.idle = append(all.idle, i)
+	return true
+}
+
+var (
+	// errMayRetry is the cause with which an operation is canceled if its client may retry it.
+	errMayRetry          = errors.New("server: the client has left, but may retry the operation")
+	errInterceptorExited = failure.New(failure.Internal, "an interceptor ended its goroutine; the operation may have been applied")
+)
+
+// intercept runs an operation through the interceptor, and returns a function that cancels it.
+func (s *stream) intercept(sub *submission) context.CancelCauseFunc {
+	all := &s.service.interceptors
+	ctx, end := context.WithCancelCause(all.life)
+	sub.op.Passage.Request = nil // the bytes belong to the stream's frame
+	all.take().calls <- interceptedCall{submission: sub, stream: s, ctx: ctx, end: end}
 	return end
 }
 
-var errInterceptorExited = failure.New(failure.Internal, "an interceptor ended its goroutine; the operation may have been applied")
+// interceptor is a goroutine that passes one operation at a time through the interceptor.
+type interceptor struct {
+	interceptedCall
 
-// interceptedOp is an operation of a stream that passes through the interceptor.
-type interceptedOp struct {
-	backend  *interceptingBackend
-	op       *handles.Operation
-	deadline time.Time
-	waits    bool // the operation was submitted with SubmitWait
-
-	ended chan struct{} // closed once the fields below are set
-	epoch uint64
-	err   error
+	calls          chan interceptedCall // capacity 1
+	ended          chan struct{}        // capacity 1; signals that the backend has finished with the operation
+	request, reply [256]byte            // the memory of a command's small messages
 }
 
-// run submits the operation and returns its result. It always waits for that result, even if ctx
+// interceptedCall is an operation that passes through the interceptor, and the backend's result.
+type interceptedCall struct {
+	*submission
+
+	stream *stream
+	ctx    context.Context
+	end    context.CancelCauseFunc
+	busy   bool // the backend has the operation; stays set if the backend panics
+	epoch  uint64
+	err    error
+}
+
+// run calls the interceptor, and completes the operation.
+func (i *interceptor) run(next func(context.Context) error) {
+	var err error = errInterceptorExited
+	defer func() {
+		i.end(nil)
+		i.done.Completed(i.epoch, err)
+	}()
+	ctx := i.ctx
+	if info := i.op.Info; info != nil {
+		ctx = tracing.JoinUnsampled(callinfo.With(ctx, info), info)
+	}
+	if !i.deadline.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, i.deadline)
+		defer cancel()
+	}
+	err = i.stream.service.control.Intercept(ctx, admit.TargetOf(&i.op), next)
+}
+
+// next submits the operation and returns its result. It always waits for that result, even if ctx
 // ends, because the stream reuses the operation's memory afterwards.
-func (i *interceptedOp) run(ctx context.Context) error {
+func (i *interceptor) next(ctx context.Context) error {
 	i.op.Info = callinfo.From(ctx)
+	i.busy = true
 	i.deadline, _ = ctx.Deadline()
-	if !i.waits {
-		i.backend.Backend.Submit(i.op, i.deadline, i)
-	} else if cancel := i.backend.Backend.SubmitWait(i.op, i.deadline, i); cancel != nil {
-		defer context.AfterFunc(ctx, func() { cancel(!errors.Is(context.Cause(ctx), errMayRetry)) })()
+	backend := i.stream.service.backend
+	if i.op.MayWait() {
+		if cancel := backend.SubmitWait(&i.op, i.deadline, i); cancel != nil {
+			defer context.AfterFunc(ctx, func() { cancel(!errors.Is(context.Cause(ctx), errMayRetry)) })()
+		}
+	} else if !i.runInBatch() {
+		backend.Submit(&i.op, i.deadline, i)
 	}
 	<-i.ended
+	i.busy = false
 	if errors.Is(i.err, failure.Canceled) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return failure.Wrap(ctx.Err(), failure.DeadlineExceeded, "deadline exceeded before the reply was ready")
 	}
 	return i.err
 }
 
-// Completed implements op.Completer.
-func (i *interceptedOp) Completed(epoch uint64, err error) {
-	if peers := i.backend.peers; err != nil && peers != nil {
-		if err = peers.Again(i.op, i.deadline, i, err); err == nil {
-			return
-		}
+// runInBatch runs the operation as a command, and passes its result to i.Completed. It returns false
+// if the operation has to be submitted by itself. The request is encoded again, so the command is
+// exactly what the interceptor has allowed.
+func (i *interceptor) runInBatch() bool {
+	s, o := i.stream, &i.op
+	if s.service.commands == nil || o.Method.Many {
+		return false
 	}
-	i.op.Passage.Reply = bytes.Clone(i.op.Passage.Reply) // a forwarded reply is valid only until Completed returns
+	request, err := codec.Append(i.request[:0], o.Request)
+	if err != nil {
+		return false
+	}
+	cmd := &op.Command{Method: o.Method, Request: request, Info: o.Info, Shard: o.Origin.Shard, Reply: i.reply[:0]}
+	cmd.Hash = uint16(keyspace.Shard(o.Key, keyspace.MaxShards))
+	if o.Method.Write {
+		cmd.Session, cmd.Number = i.session, o.Session.Number
+		cmd.Settled, cmd.SettledOther = o.Session.Settled, o.Session.SettledOther
+	}
+	ran := s.allowed.run(s.service.commands, cmd, i.deadline, i.ended)
+	switch o.Origin.Node = ran.Node; {
+	case ran.Left:
+		o.Passage.MaybeApplied = ran.MaybeApplied
+	case ran.Err != nil:
+		i.Completed(ran.Epoch, ran.Err)
+	default:
+		o.Passage.Reply = ran.Reply
+		i.Completed(ran.Epoch, nil)
+	}
+	return !ran.Left
+}
+
+// Completed implements op.Completer.
+func (i *interceptor) Completed(epoch uint64, err error) {
+	retried, err := i.stream.again(i.submission, i, err)
+	if retried {
+		return
+	}
+	if p := i.op.Passage; p.Reply != nil { // a forwarded reply is valid only until Completed returns
+		p.Reply = append(i.reply[:0], p.Reply...)
+	}
 	i.epoch, i.err = epoch, err
-	close(i.ended)
+	i.ended <- struct{}{}
 }

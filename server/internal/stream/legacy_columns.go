@@ -3,7 +3,6 @@ package stream
 import (
 	"bytes"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -46,12 +45,12 @@ type column struct {
 
 // columnSlice is one slice of a column. It implements op.Completer.
 type columnSlice struct {
-	of       *column
-	op       handles.Operation
-	passage  handles.Passage
-	deadline time.Time
-	reply    []byte
-	err      *failure.Error
+	submission
+
+	of      *column
+	passage handles.Passage
+	reply   []byte
+	err     *failure.Error
 }
 
 // Column implements wire.RequestVisitor.
@@ -73,7 +72,7 @@ func (s *stream) Column(encoded []byte) error {
 	key := 0
 	for i, count := range in.GetCounts() {
 		p := &c.slices[i]
-		p.of = c
+		p.of, p.done = c, p
 		if p.err = refused; refused == nil {
 			p.err = s.columnOperation(&in, i, key, key+int(count), p)
 		}
@@ -91,7 +90,7 @@ func (s *stream) Column(encoded []byte) error {
 		if begun++; p.err != nil {
 			c.arrive()
 		} else {
-			s.service.backend.Submit(&p.op, p.deadline, p)
+			s.submit(&p.submission)
 		}
 	}
 	return nil
@@ -167,7 +166,7 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, 
 	if session == nil {
 		return errNoSession(shard)
 	}
-	op.Session, op.Memo = handles.Session{ID: session.ID, Number: in.GetNumbers()[slice]}, &session.Memo
+	p.setSession(&session.Session, handles.Session{Number: in.GetNumbers()[slice]})
 	if len(in.GetSettled()) > 0 {
 		op.Session.Settled = in.GetSettled()[slice]
 	}
@@ -180,10 +179,9 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, 
 // Completed implements op.Completer.
 func (p *columnSlice) Completed(epoch uint64, err error) {
 	s := p.of.stream
-	if err != nil && s.service.cfg.Peer != nil {
-		if err = s.service.cfg.Peer.Again(&p.op, p.deadline, p, err); err == nil {
-			return
-		}
+	retried, err := s.again(&p.submission, p, err)
+	if retried {
+		return
 	}
 	if epoch != 0 {
 		p.op.Origin.Epoch = epoch
@@ -228,7 +226,5 @@ func (c *column) arrive() {
 	}
 	s.seal()
 	s.out.replies, _ = wire.AppendColumnReply(s.out.replies, reply) // cannot fail, because all strings are valid UTF-8
-	s.pending -= len(c.slices) - 1
-	s.unsent += len(c.slices) - 1
-	s.answered(c.bytes)
+	s.answeredSome(len(c.slices), c.bytes)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -32,7 +31,8 @@ type Method struct {
 
 // operation is one operation on a stream, together with its request and reply messages.
 type operation struct {
-	sub   op.Submission // linked to the frame's other operations on the same shard
+	submission
+
 	spec  *Method
 	in    admit.Keyed
 	once  interface{ GetIdempotencyKey() string } // nil for reads
@@ -78,10 +78,10 @@ func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *m
 			reply   R
 		})
 		o := &c.operation
-		o.spec, o.reset, o.sub.Done = spec, PR(&c.reply), o
-		o.sub.Op = handles.Operation{Method: m, Request: PQ(&c.request), Reply: PR(&c.reply), Passage: &o.passage}
-		o.in, _ = o.sub.Op.Request.(admit.Keyed)
-		o.once, _ = o.sub.Op.Request.(interface{ GetIdempotencyKey() string })
+		o.spec, o.reset, o.done = spec, PR(&c.reply), o
+		o.op = handles.Operation{Method: m, Request: PQ(&c.request), Reply: PR(&c.reply), Passage: &o.passage}
+		o.in, _ = o.op.Request.(admit.Keyed)
+		o.once, _ = o.op.Request.(interface{ GetIdempotencyKey() string })
 		return o
 	}
 	return spec
@@ -116,38 +116,30 @@ func (s *stream) Operation(in *wire.Operation) error {
 		s.reply(in.ID, len(in.Request), refused)
 		return nil
 	}
-	if s.admitted = admittedNormal; spec.method.Waits {
-		s.admitted = admittedWaits
-	}
 	return s.start(in, spec)
 }
 
-// start submits or gathers an operation that has been admitted.
+// start submits an operation that has been admitted.
 func (s *stream) start(in *wire.Operation, spec *Method) error {
 	o, _ := spec.calls.Get().(*operation)
 	o.stream, o.id, o.bytes = s, in.ID, len(in.Request)
-	shard, refused := o.prepare(in)
-	if refused != nil {
-		s.admitted = admittedNone
-		o.Completed(0, refused)
-		return nil
-	}
-	o.sub.Deadline = s.deadline(in.TimeoutMS)
-	if o.sub.Op.MayWait() {
-		s.submit() // submit earlier operations first
-		s.admitted = admittedNone
-		return s.beginWait(o)
-	}
-	if spec.large {
-		s.large = true
-		if !s.expect(o) { // may submit earlier operations
-			s.admitted = admittedNone
-			o.Completed(0, ErrCutOff)
-			return errEnded
+	o.deadline = s.deadline(in.TimeoutMS)
+	refused := ErrCutOff
+	defer func() { // also if prepare panics
+		if refused != nil {
+			o.Completed(0, refused)
 		}
+	}()
+	switch refused = o.prepare(in); {
+	case refused != nil:
+	case o.op.MayWait():
+		return s.beginWait(o)
+	case spec.large && !s.expect(o):
+		refused = ErrCutOff
+		return errEnded
+	default:
+		s.submit(&o.submission)
 	}
-	s.admitted = admittedNone
-	s.gather(shard, &o.sub)
 	return nil
 }
 
@@ -160,63 +152,61 @@ func (s *stream) deadline(timeoutMS uint32) time.Time {
 	return s.now.Add(time.Duration(timeoutMS) * time.Millisecond)
 }
 
-// prepare decodes, authorizes and validates the operation, and returns the operation's shard.
-func (o *operation) prepare(in *wire.Operation) (shard uint32, refused *failure.Error) {
+// prepare decodes, authorizes and validates the operation.
+func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
-		return 0, o.stream.service.control.NotNode()
+		return o.stream.service.control.NotNode()
 	}
 	if in.Hops > 0 {
-		o.sub.Op.KeptFor = in.KeptFor
+		o.op.KeptFor = in.KeptFor
 	}
-	if shard, refused = o.decode(in.Request); refused != nil {
-		return 0, refused
+	shard, refused := o.decode(in.Request)
+	if refused != nil {
+		return refused
 	}
-	if refused = o.stream.check(o.spec.need, o.sub.Op.Request); refused != nil {
-		return 0, refused
+	if refused = o.stream.check(o.spec.need, o.op.Request); refused != nil {
+		return refused
 	}
-	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
-		return 0, refused
+	if o.op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
+		return refused
 	}
 	// The reply tells the forwarding node whether a handler has read the caller. Any forwarded call may
 	// come from a slow handler, whose calls do not name its grain if it passes the node as the invoker.
 	if in.Hops > 0 && o.spec.method != handles.GrainPoll {
-		o.sub.Op.Info = o.sub.Op.Info.Tracked()
+		o.op.Info = o.op.Info.Tracked()
 	}
-	if tracing.Carried(o.sub.Op.Info) {
+	if tracing.Carried(o.op.Info) {
 		o.startSpan()
 	}
-	o.sub.Op.Origin.Shard, o.sub.Op.Placed = shard, true
+	o.op.Origin.Shard, o.op.Placed = shard, true
 	_ = o.stream.shardState(shard) // allocates the shard's state
 	if in.Number == 0 {
-		return shard, nil
+		return nil
 	}
 	session := o.stream.session(shard, in.Session)
 	if session == nil {
-		return 0, errNoSession(shard)
+		return errNoSession(shard)
 	}
-	o.sub.Op.Session = handles.Session{
-		ID: session.ID, Number: in.Number, Settled: in.Settled, Waits: o.sub.Op.MayWait(), SettledOther: in.SettledOther,
-	}
-	o.sub.Op.Memo = &session.Memo
-	return shard, nil
+	o.setSession(&session.Session, handles.Session{Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther})
+	return nil
 }
 
 // decode decodes the request and returns the operation's shard.
 func (o *operation) decode(request []byte) (shard uint32, refused *failure.Error) {
-	if err := proto.Unmarshal(request, o.sub.Op.Request); err != nil {
+	if err := proto.Unmarshal(request, o.op.Request); err != nil {
 		return 0, errUndecodable(err)
 	}
 	o.passage.Request = request
 	if o.spec.method.Waits {
-		o.sub.Op.Request.ProtoReflect().SetUnknown(nil) // drop unknown fields, because the request may be retained for a long time
+		o.op.Request.ProtoReflect().SetUnknown(nil) // drop unknown fields, because the request may be retained for a long time
 	}
 	if o.in != nil {
-		o.sub.Op.Key = o.in.GetKey()
+		o.op.Key = o.in.GetKey()
 	}
 	if o.once != nil {
-		o.sub.Op.IdempotencyKey = o.once.GetIdempotencyKey()
+		o.op.IdempotencyKey = o.once.GetIdempotencyKey()
 	}
-	return o.stream.shardOf(o.sub.Op.Request, o.sub.Op.Key), nil
+	return o.stream.shardOf(o.op.Request, o.op.Key), nil
 }
 
 // shardOf returns the shard of an operation. The shard also determines the session to which the
@@ -231,12 +221,11 @@ func (s *stream) shardOf(request proto.Message, key string) uint32 {
 
 // Completed implements op.Completer.
 func (o *operation) Completed(epoch uint64, err error) {
-	if err != nil && o.stream.service.cfg.Peer != nil {
-		if err = o.stream.service.cfg.Peer.Again(&o.sub.Op, o.sub.Deadline, o, err); err == nil {
-			return // the backend has taken o for a retry
-		}
+	retried, err := o.stream.again(&o.submission, o, err)
+	if retried {
+		return
 	}
-	o.sub.Op.Origin.Epoch = epoch
+	o.op.Origin.Epoch = epoch
 	o.answer(o.revocable.ended(err))
 }
 
@@ -244,7 +233,7 @@ func (o *operation) Completed(epoch uint64, err error) {
 func (o *operation) answer(err error) {
 	s := o.stream
 	if o.span.Started() {
-		o.span.Answered(o.sub.Op.Origin, err)
+		o.span.Answered(o.op.Origin, err)
 		o.span = tracing.Span{}
 	}
 	var e *failure.Error
@@ -261,7 +250,7 @@ func (o *operation) answer(err error) {
 	} else if e == nil { // the poll has left the limiter in beginWait
 		succeeded.OK.Inc()
 	}
-	s.origin(&o.sub.Op.Origin)
+	s.origin(&o.op.Origin)
 	start := len(s.out.replies)
 	if e == nil && (!poll || !s.deferPoll(o)) {
 		s.seal()
@@ -269,14 +258,14 @@ func (o *operation) answer(err error) {
 		var encodeErr error
 		if raw := o.passage.Reply; raw != nil {
 			s.out.replies = wire.AppendRawReply(s.out.replies, o.id, o.index, raw)
-		} else if s.out.replies, encodeErr = wire.AppendReply(s.out.replies, o.id, o.index, o.sub.Op.Reply); encodeErr != nil {
+		} else if s.out.replies, encodeErr = wire.AppendReply(s.out.replies, o.id, o.index, o.op.Reply); encodeErr != nil {
 			e = failure.Wrap(encodeErr, failure.Internal, "cannot encode reply")
 		}
 	}
 	if e != nil {
 		s.out.replies = wire.AppendFailure(s.out.replies, o.id, o.index, e)
 	}
-	if !poll && o.sub.Op.Info.Observed() {
+	if !poll && o.op.Info.Observed() {
 		s.out.replies = wire.MarkPersonal(s.out.replies, start)
 	}
 	if o.reserved {
@@ -316,9 +305,9 @@ func (s *stream) buffered() int {
 // request overwrites the old contents.
 func (o *operation) recycle() {
 	o.reset.Reset()
-	op := &o.sub.Op
+	op := &o.op
 	op.Key, op.IdempotencyKey, op.KeptFor = "", "", ""
-	op.Session, op.Memo = handles.Session{}, nil
+	o.session, op.Session, op.Memo = nil, handles.Session{}, nil
 	op.Origin, op.Info = handles.Origin{}, nil
 	o.use = use{}
 	o.spec.calls.Put(o)
@@ -350,7 +339,7 @@ func (s *stream) reply(id uint64, bytes int, e *failure.Error) {
 // startSpan starts the span of a stream's operation that carries a trace context. A node without a
 // tracer passes the context on unchanged.
 func (o *operation) startSpan() {
-	switch op, tracer := &o.sub.Op, o.stream.service.control.Tracer; {
+	switch op, tracer := &o.op, o.stream.service.control.Tracer; {
 	case op.Method == handles.GrainPoll:
 		op.Info = tracing.Without(op.Info)
 	case tracer != nil && !tracing.Unsampled(op.Info):

@@ -55,7 +55,7 @@ type deferredReply struct {
 // to call resumePolls.
 func (s *stream) deferPoll(o *operation) bool {
 	p := &s.polls
-	out, ok := o.sub.Op.Reply.(*quernv1.GrainServicePollResponse)
+	out, ok := o.op.Reply.(*quernv1.GrainServicePollResponse)
 	if !ok || s.ended || (len(p.deferred) == 0 && s.buffered() < pollBuffer) {
 		return false
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -100,98 +99,6 @@ func (s *stream) openSession(shard uint32) {
 		return
 	}
 	open(shard, func(id string, _ uint64, err error) { s.sessionDone(shard, id, false, err) })
-}
-
-// gathered is a list of operations, oldest first.
-type gathered struct {
-	first, last *op.Submission
-	n           int
-}
-
-// gather adds an operation to its shard's queue. The queues are submitted when enough operations
-// have accumulated or the frame ends. At most streamBurst operations are queued for one shard, so
-// that other clients of the shard are not kept waiting.
-//
-// Gathering matters for operations that clients do not batch, such as the writes with idempotency
-// keys that clients of earlier releases send.
-func (s *stream) gather(shard uint32, o *op.Submission) {
-	l := s.gathered.at(shard)
-	if l.first == nil {
-		l.first = o
-		s.shards = append(s.shards, shard)
-	} else {
-		l.last.Next = o
-	}
-	l.last = o
-	l.n++
-	s.held++
-	if o.Op.Method.Many {
-		s.held += streamMany - 1
-	}
-	if s.held >= streamGather || l.n >= streamBurst {
-		s.submit()
-	}
-}
-
-// submit submits the gathered operations one shard at a time, so that each shard's data stays in
-// the CPU caches. If replies can be large, submit waits for buffer space between shards.
-func (s *stream) submit() {
-	for _, shard := range s.shards {
-		if s.large {
-			s.awaitReplies()
-		}
-		l := s.gathered.at(shard)
-		first, n := l.first, l.n
-		*l = gathered{}
-		s.submitList(first)
-		s.yield(n)
-	}
-	s.shards, s.held, s.large = s.shards[:0], 0, false
-}
-
-// submitList submits a list of operations on one shard.
-func (s *stream) submitList(first *op.Submission) {
-	if s.service.lists != nil {
-		s.service.lists.SubmitList(first)
-		return
-	}
-	defer func() { failList(first, ErrCutOff) }() // fails the remaining operations if the backend panics
-	for first != nil {
-		o := first
-		first, o.Next = o.Next, nil
-		s.service.backend.Submit(&o.Op, o.Deadline, o.Done)
-	}
-}
-
-// failList fails a list of operations that were not submitted.
-func failList(first *op.Submission, e *failure.Error) {
-	for first != nil {
-		o := first
-		first, o.Next = o.Next, nil
-		o.Done.Completed(0, e)
-	}
-}
-
-// awaitReplies waits until the buffers have room for more replies. It waits only for buffered
-// replies to be sent or for the stream to end, never for an operation.
-func (s *stream) awaitReplies() {
-	s.mu.Lock()
-	for !s.ended && s.buffered() > streamBytes {
-		s.stall()
-	}
-	s.stalled = false
-	s.mu.Unlock()
-}
-
-// drop fails the operations that were gathered but not submitted.
-func (s *stream) drop(e *failure.Error) {
-	for _, shard := range s.shards {
-		l := s.gathered.at(shard)
-		first := l.first
-		*l = gathered{}
-		failList(first, e)
-	}
-	s.shards = nil
 }
 
 // yield lets other goroutines run from time to time. The argument is the number of operations

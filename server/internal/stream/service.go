@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
-// Backend runs the operations of streams. If it also implements op.ListSubmitter or
-// op.CommandSubmitter, it receives lists of operations or batches.
+// Backend runs the operations of streams. If it also implements op.CommandSubmitter, it receives
+// batches.
 type Backend interface {
 	op.Submitter
 	// SubmitWait is like Submit for a method that may wait, for example for a lock. The returned
@@ -65,15 +65,12 @@ type Config struct {
 
 // Service serves the streams of one server. Its methods may be called concurrently.
 type Service struct {
-	cfg     Config
-	control *admit.Control
-	limiter *admit.Limiter
-	// backend is cfg.Backend, behind the interceptor if there is one. Each of the next three fields is
-	// the same backend if it has that type, and nil otherwise.
+	cfg          Config
+	control      *admit.Control
+	limiter      *admit.Limiter
 	backend      Backend
-	intercepting *interceptingBackend
-	lists        op.ListSubmitter
-	commands     op.CommandSubmitter
+	commands     op.CommandSubmitter // the backend, or nil if it takes no batches
+	interceptors interceptors
 
 	stopping chan struct{}  // closed by Drain
 	running  sync.WaitGroup // the reader and writer goroutines
@@ -87,12 +84,7 @@ type Service struct {
 // New returns a service without streams.
 func New(cfg Config) *Service {
 	g := &Service{cfg: cfg, control: cfg.Control, limiter: cfg.Control.Calls, backend: cfg.Backend, stopping: make(chan struct{})}
-	if cfg.Control.Intercept != nil {
-		b := &interceptingBackend{Backend: cfg.Backend, intercept: cfg.Control.Intercept, peers: cfg.Peer}
-		b.life, b.end = context.WithCancel(context.Background())
-		g.backend, g.intercepting = b, b
-	}
-	g.lists, _ = g.backend.(op.ListSubmitter)
+	g.interceptors.life, g.interceptors.end = context.WithCancel(context.Background())
 	g.commands, _ = g.backend.(op.CommandSubmitter)
 	return g
 }

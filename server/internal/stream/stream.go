@@ -26,7 +26,7 @@ const (
 	streamMethods = 1024
 	// streamOpens is the number of sessions per shard that a stream may request in a minute.
 	streamOpens = 4
-	// streamBurst is the number of operations that a stream decodes or starts before it yields the
+	// streamBurst is the number of operations that a stream starts before it yields the
 	// processor. If the node has only one stream, that stream runs for at least streamTurn before
 	// yielding, because each yield costs a wake-up.
 	streamBurst = 64
@@ -38,11 +38,6 @@ const (
 	// caller gets its replies early and can prepare its next batch while the node runs the batches
 	// of other callers.
 	batchCork = 200 * time.Microsecond
-	// streamGather is the number of operations that are decoded before they are submitted. The
-	// number is large enough that several operations share a shard, and small enough that the
-	// operations stay in the CPU caches. A multi-key operation counts as streamMany operations.
-	streamGather = 512
-	streamMany   = 8
 	// sessionIDBytes is the length of a session ID.
 	sessionIDBytes = 16
 	// keptBuffer is the capacity of the largest buffer that a stream keeps for reuse.
@@ -60,8 +55,8 @@ type stream struct {
 	// and one to close a session for each shard.
 	most int
 	// The fields from here to mu belong to the reader.
-	methods     []*Method            // indexed by reference number
-	shardStates perShard[shardState] // pages are allocated under mu
+	methods     []*Method   // indexed by reference number
+	shardStates shardStates // pages are allocated under mu
 	peer        forwardingPeer
 	streamAccess
 	streamInfo
@@ -79,21 +74,12 @@ type stream struct {
 	// opens counts the sessions requested since opensFrom.
 	opens     uint32
 	opensFrom time.Time
-	// gathered holds the operations of the current frame that have not been submitted yet, by
-	// shard. The field shards lists the shards that have such operations.
-	gathered perShard[gathered]
-	shards   []uint32
-	held     int  // number of gathered operations, weighted as described at streamGather
-	large    bool // a gathered operation may have a large reply
-	credit   credit
-	incoming *wire.Batch // the batch that is being decoded; nil while the stream is idle
-	batched  int         // commands of batches since the reader last checked whether to send replies
-	// admitted is set from the moment that the limiter counts a call until an operation becomes
-	// responsible for releasing the call from the limiter. If the reader panics during that time,
-	// cutOff releases the call.
-	admitted admission
+	credit    credit
+	incoming  *wire.Batch // the batch that is being decoded; nil while the stream is idle
+	batched   int         // commands of batches since the reader last checked whether to send replies
 
-	buffer []byte // belongs to the goroutine that is sending
+	buffer  []byte // belongs to the goroutine that is sending
+	allowed allowedCalls
 
 	wake chan struct{} // capacity 1; signals that there is something to send
 	room chan struct{} // capacity 1; signals that the reader may continue
@@ -119,15 +105,6 @@ type stream struct {
 	ended    bool
 }
 
-// An admission records how the limiter has counted a call.
-type admission uint8
-
-const (
-	admittedNone admission = iota
-	admittedNormal
-	admittedWaits // counted as a call that may wait
-)
-
 // shardState holds a stream's state for one shard. The fields are kept together because every
 // operation needs all of the fields.
 type shardState struct {
@@ -145,24 +122,24 @@ func (s *stream) shardState(shard uint32) *shardState {
 	return s.shardStates.at(shard)
 }
 
-// perShard holds a small value for each shard, in pages that are allocated on demand.
-type perShard[T any] struct{ pages [][]T }
+// shardStates holds the state of each shard, in pages that are allocated on demand.
+type shardStates struct{ pages [][]shardState }
 
 const pageShards = 256
 
 // has reports whether the page for a shard has been allocated.
-func (p *perShard[T]) has(shard uint32) bool {
+func (p *shardStates) has(shard uint32) bool {
 	page := int(shard / pageShards)
 	return page < len(p.pages) && p.pages[page] != nil
 }
 
-func (p *perShard[T]) at(shard uint32) *T {
+func (p *shardStates) at(shard uint32) *shardState {
 	page := int(shard / pageShards)
 	for len(p.pages) <= page {
 		p.pages = append(p.pages, nil)
 	}
 	if p.pages[page] == nil {
-		p.pages[page] = make([]T, pageShards)
+		p.pages[page] = make([]shardState, pageShards)
 	}
 	return &p.pages[page][shard%pageShards]
 }
@@ -186,12 +163,15 @@ func (s *stream) hello() error {
 	if s.service.cfg.Peer != nil {
 		cluster, storeCopy = s.service.cfg.Peer.ClusterID(), s.service.cfg.Peer.StoreCopy()
 	}
+	// An intercepted call needs its own deadline and its own reply, so it joins a batch only after its
+	// interceptor has allowed it.
+	batches := s.service.commands != nil && !s.service.intercepts(0)
 	var err error
 	s.out.origins, err = wire.AppendHello(s.out.origins, &quernv1.StreamHello{
 		Node: s.service.backend.Name(), Shards: s.service.backend.Shards(),
 		Window: streamWindow, MaxFrameBytes: uint32(s.service.cfg.MaxFrame),
 		Columns: true, ColumnPuts: s.service.takesPuts(), ClusterId: cluster, StoreCopy: storeCopy, Polls: true,
-		Batches: s.service.commands != nil, WideBatches: s.service.commands != nil,
+		Batches: batches, WideBatches: batches, BatchInfos: s.service.commands != nil,
 	})
 	s.wakeWriter()
 	return err
@@ -224,10 +204,6 @@ func (s *stream) readAll() (err error) {
 // runtime.Goexit.
 func (s *stream) cutOff(reason any) error {
 	e := s.panicked(cmp.Or[any](reason, "the goroutine exited through runtime.Goexit"))
-	if s.admitted != admittedNone {
-		s.service.limiter.Leave(s.admitted == admittedWaits)
-	}
-	s.drop(e)
 	s.cork(false) // the writer flushes the buffers on learning that the reader has ended
 	err := refuse(e)
 	if reason == nil {
@@ -260,7 +236,6 @@ func (s *stream) readFrames() error {
 		s.cork(true)
 		err = wire.ReadRequest(b, s)
 		s.openLate()
-		s.submit()
 		s.cork(false)
 		if err == errOverWindow { //nolint:errorlint // begin returns it unwrapped
 			s.wait(overWindowPause)
@@ -306,12 +281,6 @@ func (s *stream) panicked(value any) *failure.Error {
 func (s *stream) waitForRoom(own int) bool {
 	s.mu.Lock()
 	for !s.ended && s.full(own) {
-		if len(s.shards) > 0 {
-			s.mu.Unlock()
-			s.submit() // gathered operations must run before they can free any room
-			s.mu.Lock()
-			continue
-		}
 		s.stall()
 	}
 	s.stalled = false

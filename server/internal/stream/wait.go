@@ -55,7 +55,7 @@ func (s *stream) beginWait(o *operation) error {
 		return nil
 	}
 	revocable := o.revocable // o may have been recycled by the time SubmitWait returns
-	cancel := s.service.backend.SubmitWait(&o.sub.Op, o.sub.Deadline, o)
+	cancel := s.submitWait(&o.submission)
 	if cancel == nil {
 		return nil
 	}
@@ -104,7 +104,6 @@ func (s *stream) Leave(id uint64) error { return s.cancelWait(id, false) }
 // cancelWait cancels a waiting operation. It ignores the ID of an operation that is not waiting,
 // because that operation has been answered or will be soon.
 func (s *stream) cancelWait(id uint64, final bool) error {
-	s.submit()
 	s.mu.Lock()
 	cancel := s.waits[id]
 	s.mu.Unlock()

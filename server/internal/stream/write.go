@@ -81,8 +81,9 @@ func (s *stream) write() error {
 		case <-s.frames.Context().Done():
 			return s.frames.Context().Err()
 		}
-		// Let runnable goroutines add more replies first.
-		runtime.Gosched()
+		if s.expectsReplies() {
+			runtime.Gosched() // let runnable goroutines add those replies first
+		}
 		if err := s.flush(); err != nil {
 			return err
 		}
@@ -93,6 +94,13 @@ func (s *stream) write() error {
 			return nil
 		}
 	}
+}
+
+// expectsReplies reports whether any operation has not been answered yet.
+func (s *stream) expectsReplies() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pending > 0 || len(s.waits) > 0
 }
 
 // leave marks the stream as draining, so that each flush wakes the writer to check whether the
