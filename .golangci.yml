@@ -128,6 +128,10 @@ linters:
       - path: ^(internal/plan|grains)/
         linters: [gosec]
         text: G103
+      # A batch reads the keys in its requests without copying them.
+      - path: ^actors/commands_resolve\.go
+        linters: [gosec]
+        text: G103
       # The simulation logs its own steps only for the reader of a failure.
       - path: ^internal/test/sim/
         linters: [sloglint]

@@ -153,6 +153,10 @@ fuzz: ## Run each fuzz target for FUZZTIME
 bench: ## Run the Go benchmarks (PKG=… BENCH=… BENCHTIME=… COUNT=…)
 	go test -tags=system,long -run='^$$' -bench='$(BENCH)' -benchmem -benchtime=$(BENCHTIME) -count=$(COUNT) $(PKG)
 
+.PHONY: instructions
+instructions: ## Count the instructions of one write in the runtime (needs valgrind)
+	@scripts/instructions.sh
+
 .PHONY: bench-peers
 bench-peers: build redis etcd consul ## Benchmark Quern against its peers in alternating rounds and write bench/results/
 	@scripts/bench-peers.sh

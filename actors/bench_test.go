@@ -1,13 +1,17 @@
 package actors_test
 
 import (
+	"flag"
 	"math"
 	"slices"
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/bench/peers/statesv1"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
@@ -59,20 +63,33 @@ func BenchmarkAdd(b *testing.B) {
 	}
 }
 
-var tallyAdd = grains.Write[int, int]("Tally", "Add")
+type order struct {
+	Item   string
+	Amount int
+}
 
-// withTallies adds a user's kind that does as little as a counter.
-func withTallies(b *testing.B) func(*actors.Config) {
-	b.Helper()
+var (
+	tallyAdd    = grains.Write[int, int]("Tally", "Add")
+	tallyStruct = grains.Write[order, int]("Tally", "Struct")
+	totalAdd    = grains.Write[*statesv1.Request, *statesv1.Reply]("Total", "Add")
+)
+
+// withTallies adds users' kinds that do as little as a counter.
+func withTallies(tb testing.TB) func(*actors.Config) {
+	tb.Helper()
 	add := func(s *struct{ Sum int }, _ *grains.Turn, n int) (int, error) {
 		s.Sum += n
 		return s.Sum, nil
 	}
-	kinds, err := grains.Engines([]*grains.Kind{grains.New("Tally", grains.OnWrite(tallyAdd, add))})
-	if err != nil {
-		b.Fatal(err)
-	}
-	return func(c *actors.Config) { c.Kinds = append(c.Kinds, kinds...) }
+	return withDeclared(tb, grains.New("Tally",
+		grains.OnWrite(tallyAdd, add),
+		grains.OnWrite(tallyStruct, func(s *struct{ Sum int }, t *grains.Turn, in order) (int, error) { return add(s, t, in.Amount) }),
+	), grains.New("Total",
+		grains.OnWrite(totalAdd, func(s *statesv1.Total, _ *grains.Turn, in *statesv1.Request) (*statesv1.Reply, error) {
+			s.Value += in.GetAmount()
+			return &statesv1.Reply{Value: s.GetValue()}, nil
+		}),
+	))
 }
 
 // BenchmarkKind measures a single write to a user's kind.
@@ -149,54 +166,102 @@ type finishGroup struct{ sync.WaitGroup }
 
 func (g *finishGroup) Finished(places []uint32) { g.Add(-len(places)) }
 
+const batchSize = 128
+
+var measuredWrites = map[string]func(key string) *command{
+	"add":    func(key string) *command { return commandAdd(key, 1) },
+	"put":    func(key string) *command { return commandPut(key, string(make([]byte, 100))) },
+	"kind":   func(key string) *command { return commandOf("Tally", "Add", key, 1) },
+	"struct": func(key string) *command { return commandOf("Tally", "Struct", key, order{"sku-1", 1}) },
+	"proto": func(key string) *command {
+		return commandOf("Total", "Add", key, &statesv1.Request{Item: "sku-1", Amount: 1})
+	},
+}
+
+// batchesOf loads up to 1,024 grains, and returns a function that runs one batch of numbered writes.
+func batchesOf(tb testing.TB, r *rig, keys int, of func(key string) *command) func() {
+	tb.Helper()
+	const commands = 1024
+	to, sessions := &batcher{rig: r}, make(map[uint32]*handles.Session)
+	var all []op.Command
+	for i := range commands {
+		one := of(strconv.Itoa(i % keys))
+		shard := to.shardOf(one.key)
+		if sessions[shard] == nil {
+			sessions[shard] = &handles.Session{ID: to.mustOpen(tb, one.key)}
+		}
+		sessions[shard].Number++
+		if err := to.single(*sessions[shard], one); err != nil {
+			tb.Fatal(err)
+		}
+		all = append(all, to.batch(*sessions[shard], []*command{one}).List...)
+	}
+	tb.Cleanup(func() {
+		if i := slices.IndexFunc(all, func(cmd op.Command) bool { return cmd.Left || cmd.Err != nil }); i >= 0 {
+			tb.Errorf("command %d did not run in its batch: %v", i, all[i].Err)
+		}
+	})
+	numbers := slices.Repeat([]uint64{commands}, 256)
+	done := new(finishGroup)
+	c := &op.Commands{List: all[:batchSize], Done: done}
+	places, next := placesOf(c), 0
+	return func() {
+		c.List, next = all[next:][:batchSize], (next+batchSize)%commands
+		for i := range c.List {
+			cmd := &c.List[i]
+			numbers[cmd.Shard]++
+			cmd.Number, cmd.Settled, cmd.Reply = numbers[cmd.Shard], numbers[cmd.Shard]-1, cmd.Reply[:0]
+		}
+		done.Add(batchSize)
+		to.SubmitCommands(c, places)
+		done.Wait()
+	}
+}
+
 // BenchmarkCommands measures the time that the runtime spends on one write in a batch of 128, whose
 // keys are spread over 256 shards.
 func BenchmarkCommands(b *testing.B) {
-	const size, keys = 128, 1024
-	for name, of := range map[string]func(key string) *command{
-		"add": func(key string) *command { return commandAdd(key, 1) },
-		"put": func(key string) *command { return commandPut(key, string(make([]byte, 100))) },
-		"kind": func(key string) *command {
-			c, _ := commandGrain("Tally", "Add", key, 1)
-			return c
-		},
-	} {
+	for name, of := range measuredWrites {
 		b.Run(name, func(b *testing.B) {
-			to := &batcher{rig: newRig(b, memory.New(256), withMap, withTallies(b))}
-			sessions := make(map[uint32]*handles.Session)
-			var all []op.Command
-			for i := range keys {
-				one := of(strconv.Itoa(i))
-				shard := to.shardOf(one.key)
-				if sessions[shard] == nil {
-					sessions[shard] = &handles.Session{ID: to.mustOpen(b, one.key)}
-				}
-				sessions[shard].Number++
-				if err := to.single(*sessions[shard], one); err != nil { // loads the grain
-					b.Fatal(err)
-				}
-				all = append(all, to.batch(*sessions[shard], []*command{one}).List...)
-			}
-			numbers := slices.Repeat([]uint64{keys}, 256)
-			done := new(finishGroup)
-			c := &op.Commands{List: all[:size], Done: done}
-			places := placesOf(c)
+			run := batchesOf(b, newRig(b, memory.New(256), withMap, withTallies(b)), 1024, of)
 			b.ResetTimer()
 			b.ReportAllocs()
-			for round := range b.N/size + 1 {
-				c.List = all[round*size%keys:][:size]
-				for i := range c.List {
-					cmd := &c.List[i]
-					numbers[cmd.Shard]++
-					cmd.Number, cmd.Settled, cmd.Reply = numbers[cmd.Shard], numbers[cmd.Shard]-1, cmd.Reply[:0]
-				}
-				done.Add(size)
-				to.SubmitCommands(c, places)
-				done.Wait()
-			}
-			if i := slices.IndexFunc(all, func(cmd op.Command) bool { return cmd.Left || cmd.Err != nil }); i >= 0 {
-				b.Fatalf("command %d did not run in its batch: %v", i, all[i].Err)
+			for range b.N/batchSize + 1 {
+				run()
 			}
 		})
 	}
+}
+
+var (
+	countedWrite  = flag.String("write", "", "the write that TestInstructions repeats")
+	countedWrites = flag.Int("writes", 0, "the number of writes in TestInstructions")
+	countedKeys   = flag.Int("write-keys", 1024, "the number of keys in TestInstructions, at most 1024")
+)
+
+// TestInstructions is the load of scripts/instructions.sh. It runs the writes of BenchmarkCommands or
+// BenchmarkKind at a million per second of simulated time, so that the share of commits and sweeps does
+// not depend on the machine. The setup is the same for all writes, so that the script can subtract it.
+func TestInstructions(t *testing.T) {
+	if *countedWrite == "" {
+		t.Skip("run by make instructions")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		r, ctx := newRig(t, memory.New(256), withMap, withTallies(t)), t.Context()
+		runs := map[string]func(){"embedded": func() {
+			for range batchSize {
+				if _, err := tallyAdd.Call(ctx, r, "key", 1); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}}
+		for name, of := range measuredWrites {
+			runs[name] = batchesOf(t, r, *countedKeys, of)
+		}
+		time.Sleep(100 * time.Millisecond) // commits the setup
+		for range *countedWrites / batchSize {
+			runs[*countedWrite]()
+			time.Sleep(batchSize * time.Microsecond)
+		}
+	})
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 )
 
@@ -24,7 +23,7 @@ type commandBatch struct {
 	deadline int64    // see moment; 0 means no deadline
 	places   []uint32 // the submitted places, grouped by shard
 	slices   []commandSlice
-	hashes   []kind.Hash     // by place; empty if no command can have an idempotency key
+	calls    []boundCall     // indexed like places; the pass fills it in before the first turn
 	changes  []commandChange // by place; used only if replies wait for commits
 	// sliceOf holds, by shard, the index in slices plus one. It is all zeros outside of divide.
 	sliceOf []uint16
@@ -67,13 +66,11 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 	if b.draw(&r.activity); b.began != 0 {
 		b.measured = rand.IntN(len(places))
 	}
-	userCode, unnumbered := b.divide(places)
+	userCode := b.divide(places)
 	if userCode {
 		b.timed.begin()
 	}
-	if b.hashes = b.hashes[:0]; unnumbered {
-		b.hashCommands()
-	}
+	b.calls = slices.Grow(b.calls[:0], len(places))[:len(places)]
 	if r.gated {
 		b.changes = slices.Grow(b.changes[:0], len(b.list))[:len(b.list)]
 		clear(b.changes)
@@ -94,23 +91,21 @@ func (r *Runtime) takeBatch() *commandBatch {
 }
 
 // divide groups the places by shard, and keeps their order within each shard. It reports whether
-// any command runs user code, and whether any write has no number, and so may have an idempotency
-// key.
-func (b *commandBatch) divide(places []uint32) (userCode, unnumbered bool) {
-	divided := b.slices[:0]
+// any command runs user code.
+func (b *commandBatch) divide(places []uint32) (userCode bool) {
+	divided, list, sliceOf := b.slices[:0], b.list, b.sliceOf
 	var method *handles.Method
 	for _, place := range places {
-		cmd := &b.list[place]
+		cmd := &list[place]
 		if cmd.Method != method {
 			method = cmd.Method
 			userCode = userCode || runsUserCode(method)
 		}
-		unnumbered = unnumbered || (cmd.Session == nil && method.Write)
-		if b.sliceOf[cmd.Shard] == 0 {
+		if sliceOf[cmd.Shard] == 0 {
 			divided = append(divided, commandSlice{batch: b, shard: b.rt.shards[cmd.Shard]})
-			b.sliceOf[cmd.Shard] = uint16(len(divided))
+			sliceOf[cmd.Shard] = uint16(len(divided))
 		}
-		divided[b.sliceOf[cmd.Shard]-1].to++
+		divided[sliceOf[cmd.Shard]-1].to++
 	}
 	end := uint32(0)
 	for i := range divided {
@@ -119,14 +114,14 @@ func (b *commandBatch) divide(places []uint32) (userCode, unnumbered bool) {
 	}
 	b.slices, b.places = divided, slices.Grow(b.places[:0], len(places))[:len(places)]
 	for _, place := range places {
-		p := &divided[b.sliceOf[b.list[place].Shard]-1]
+		p := &divided[sliceOf[list[place].Shard]-1]
 		b.places[p.to] = place
 		p.to++
 	}
 	for _, place := range places {
-		b.sliceOf[b.list[place].Shard] = 0
+		sliceOf[list[place].Shard] = 0
 	}
-	return userCode, unnumbered
+	return userCode
 }
 
 // runsUserCode reports whether the commands of a method run the handlers of user-defined kinds.
@@ -160,6 +155,7 @@ func (b *commandBatch) release(n int32) {
 		b.rt.activity.measuredBatch(&b.sample, len(b.places)-int(b.left.Swap(0)))
 	}
 	b.list, b.done = nil, nil
+	clear(b.calls)
 	b.rt.pools.batches.Put(b)
 }
 

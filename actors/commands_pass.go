@@ -18,9 +18,15 @@ import (
 type commandPass struct {
 	batch *commandBatch
 	timed bool // the timer is used, so mu must be held for the fields below it
+
+	mu sync.Mutex
+	// due is the time since clockOrigin at which the timer must scatter the slices, or 0 if no timed
+	// pass is running. A pass that ends leaves the timer armed for later passes over the recycled
+	// batch, because setting a timer may wake a thread.
+	due   time.Duration
+	armed bool
 	timer *time.Timer
 
-	mu   sync.Mutex
 	todo []*commandSlice
 	next int // the slices in todo before this index have been taken
 	// ran holds the slices that have had their turns and do not wait for a commit. Those before the
@@ -50,9 +56,6 @@ func (ps *commandPass) begin(b *commandBatch, userCode bool) {
 // run implements job.
 func (ps *commandPass) run() {
 	b := ps.batch
-	if ps.timed {
-		ps.startTimer()
-	}
 	var (
 		entered   *shard
 		ran, busy *commandSlice // the outcome of the latest slice, which take has not recorded yet
@@ -64,14 +67,15 @@ func (ps *commandPass) run() {
 				entered.box.recover(reason)
 			}
 		}
-		holds := int32(1)
-		if ps.timed && ps.timer.Stop() {
-			holds++
-		}
 		ps.scatter(ran)
-		b.release(holds)
+		b.release(1)
 	}()
-	r, now := b.rt.takeRunner(), time.Since(clockOrigin)
+	r := b.rt.takeRunner()
+	b.resolve(r)
+	now := time.Since(clockOrigin)
+	if ps.timed {
+		ps.startTimer(now)
+	}
 	late := b.deadline != 0 && b.deadline <= int64(now)
 	for {
 		p := ps.take(ran, busy)
@@ -120,17 +124,34 @@ func (s *shard) runSlice(r *commandRunner, p *commandSlice, now time.Duration) (
 	return waits
 }
 
-func (ps *commandPass) startTimer() {
-	b := ps.batch
-	b.open.Add(1)
-	if ps.timer != nil {
+func (ps *commandPass) startTimer(now time.Duration) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.timer == nil {
+		ps.timer = time.AfterFunc(scatterAfter, ps.timerFired)
+	} else if !ps.armed {
 		ps.timer.Reset(scatterAfter)
+	}
+	ps.due, ps.armed = now+scatterAfter, true
+}
+
+// timerFired scatters the slices if a pass is running and is due.
+func (ps *commandPass) timerFired() {
+	ps.mu.Lock()
+	switch left := ps.due - time.Since(clockOrigin); {
+	case ps.due == 0:
+		ps.armed = false
+	case left > 0:
+		ps.timer.Reset(left)
+	default:
+		ps.armed = false
+		ps.batch.open.Add(1) // the pass is still counted, because it has not reset ps.due
+		ps.mu.Unlock()
+		ps.scatter(nil)
+		ps.batch.release(1)
 		return
 	}
-	ps.timer = time.AfterFunc(scatterAfter, func() {
-		ps.scatter(nil)
-		b.release(1)
-	})
+	ps.mu.Unlock()
 }
 
 // take records a slice that has run, or a slice whose shard was busy. Both may be nil. It returns the
@@ -164,6 +185,7 @@ func (ps *commandPass) scatter(last *commandSlice) {
 	}
 	todo, ran := ps.todo[ps.next:], ps.ran[ps.reported:]
 	ps.next, ps.reported = len(ps.todo), len(ps.ran)
+	ps.due = 0
 	ps.mu.Unlock()
 	ps.report(ran)
 	for _, p := range todo {

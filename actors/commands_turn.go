@@ -3,28 +3,31 @@ package actors
 import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 )
 
-// This file runs the commands of one slice in a turn of their shard. It decodes, runs and encodes
-// each command without allocating a call or protobuf messages. The commands that admitCommand
+// This file runs the commands of one slice in a turn of their shard. It runs each command from
+// the bytes of its request to the bytes of its reply, without a call. The commands that admitCommand
 // rejects are left to the caller, which submits them as single operations.
 
 // commandRunner is the working memory of a goroutine that runs commands. A runner whose handler
 // does not return is never used again.
 type commandRunner struct {
-	messages methodCache
-	last     *methodMessages // the messages of the latest command
+	procedures []*procedure
 	// call stands for the running slice in shard.current if the slice has no call of its own.
 	call *call
 
 	slice *commandSlice
 	next  int        // the position of the running command in commandBatch.places
-	grain *grain     // the grain of the latest handler
 	flags grainFlags // the flags of all grains that the slice has read or changed
 	turns uint64     // the number of commands that have run and have not been counted yet
+
+	// The latest command that was admitted, with its resolved form, this runner's method and its grain.
+	cmd    *op.Command
+	bound  *boundCall
+	method *boundMethod
+	grain  *grain
 }
 
 const (
@@ -52,7 +55,7 @@ func (r *Runtime) takeRunner() *commandRunner {
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
 	r.slice, r.call.slices[0] = nil, nil
-	r.grain = nil
+	r.cmd, r.bound, r.grain = nil, nil, nil
 	r.turns = 0
 	s.rt.pools.runners.Put(r)
 }
@@ -100,28 +103,20 @@ func (r *commandRunner) turn(s *shard, p *commandSlice) grainFlags {
 // command runs one command and stores its result. It returns false, and changes nothing, if the
 // command must run as a single operation.
 func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
-	cmd, m := &b.list[place], r.last
-	if m == nil || m.method != cmd.Method {
-		m = r.messages.of(s.rt, cmd.Method)
-		r.last = m
-	}
-	g, client, id := r.admitCommand(s, cmd, place)
+	cmd, c := &b.list[place], &b.calls[r.next]
+	g, client, id := r.admitCommand(s, cmd, c)
 	if g == nil {
 		return false
 	}
+	if r.method = c.method; c.method.of.runner != r { // the slice has come through the mailbox
+		r.method = r.procedure(s.rt, cmd.Method).find(c.method.names, c.method.options)
+	}
 	if r.next == b.measured {
-		s.rt.activity.ran(g, b.represents*float64(len(b.places)), m.method.Write)
+		s.rt.activity.ran(g, b.represents*float64(len(b.places)), cmd.Method.Write)
 	}
 	before := g.size()
-	r.grain = g
-	changed, err := s.apply(g, s.current, m.request.Message, m.reply)
-	if err == nil {
-		if cmd.Reply, err = codec.Append(cmd.Reply, m.reply); err != nil {
-			s.undo(g)
-			err = unencodedReply(err)
-		}
-	}
-	m.reset()
+	r.cmd, r.bound, r.grain = cmd, c, g
+	changed, err := s.apply(g, s.current, nil, nil)
 	if err != nil {
 		if needsOperation(err) {
 			return false
@@ -129,7 +124,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		changed = false
 		b.fail(cmd, err)
 	}
-	r.keepResult(s, place, g, client, id)
+	r.keepResult(s, cmd, g, client, id)
 	if len(s.turnArg.Sent) > 0 {
 		s.needsFlush = true
 	}
@@ -152,17 +147,16 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 // keepResult stores the result of a command on g, so that a repeat gets the same result. The result
 // goes into the session in the argument client if that is not nil, and otherwise under the
 // idempotency key id if that is not empty.
-func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id string) {
-	b := r.slice.batch
-	switch cmd := &b.list[place]; {
+func (r *commandRunner) keepResult(s *shard, cmd *op.Command, g, client *grain, id string) {
+	switch {
 	case cmd.Err != nil && isNoAnswer(cmd.Err):
 	case client != nil:
 		s.sessions.keep(client, &client.session().Default, cmd.Number, cmd.Reply, cmd.Err)
 		r.flags |= client.flags
 	case id != "":
-		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: s.turnArg.Info.Owner()}
+		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: r.bound.hash, User: s.turnArg.Info.Owner()}
 		if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
-			b.fail(cmd, err)
+			r.slice.batch.fail(cmd, err)
 		}
 	}
 }
@@ -181,7 +175,7 @@ func needsOperation(err error) bool {
 	case kind.Rerun, *Parked:
 		return true
 	default:
-		return err == errInboxUnread || err == kind.ErrMail //nolint:errorlint // as above
+		return err == errInboxUnread || err == kind.ErrMail || err == kind.ErrDeferred //nolint:errorlint // as above
 	}
 }
 

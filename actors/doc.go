@@ -23,7 +23,7 @@
 //	        all rules for operations. admitCommand knows only the common case, and rejects any
 //	        grain flag or request field that is not on its lists.
 //	apply   shard.apply runs the handler, recovers from its panic, and undoes it if it fails. No other
-//	        function of this package calls State.Apply. Lists and exports do, in internal/scan, but
+//	        function of this package starts a handler. Lists and exports do, in internal/scan, but
 //	        only on private copies of stored states.
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
@@ -202,9 +202,10 @@
 // A batch holds commands for grains of any shards, each with its own result, which is kept under a
 // number or an idempotency key. The runtime divides the batch into one slice per shard (commands.go),
 // and one goroutine takes the slices through their shards (commands_pass.go).
-// All commands of a slice that can run immediately do
-// so in one turn (commands_turn.go). The caller submits each remaining command as a separate
-// operation.
+// That goroutine first resolves each command to a key and a bound method (commands_resolve.go), which
+// runs from the bytes of a request to the bytes of a reply (commands_bind.go). All commands of a slice
+// that can run immediately do so in one turn (commands_turn.go). The caller submits each remaining
+// command as a separate operation.
 //
 // A slice passes the gate when everything that it saw or changed is durable. The slices that need not
 // wait share one reading of the clock for their lease checks. A refusal, a panic or a state that

@@ -128,9 +128,9 @@ func (m *turnMeter) suspend() {
 }
 
 // continues reports whether a turn's error means that the handler has no outcome yet. It then
-// continues as a slow handler, or runs again once its inbox is loaded or the cluster is ready.
+// continues as a slow handler, or runs again once its data is loaded or the cluster is ready.
 func continues(err error) bool {
-	if err == errInboxUnread { //nolint:errorlint // it is returned bare
+	if err == errInboxUnread || err == kind.ErrDeferred { //nolint:errorlint // they are returned bare
 		return true
 	}
 	if e, ok := err.(*failure.Error); ok {

@@ -180,7 +180,8 @@ func (s *shard) dueTurn(g *grain, c *call) {
 
 // apply runs the handler, and undoes the handler's changes if the handler fails. A nil command
 // tells the state that its due time has passed. The turn with the nil command precedes the call's
-// own turn. In a batch, c stands for the whole slice, and admitCommand has described the caller.
+// own turn. In a batch, c stands for the whole slice, its runner holds the command and the reply,
+// and admitCommand has described the caller.
 func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
 	g.begin()
 	returned, last := false, uint64(0)
@@ -200,7 +201,9 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 		}
 	}()
 	s.turnArg.Enter(g.key)
-	if c.runner == nil {
+	if r := c.runner; r != nil {
+		changed, err = r.method.code.Apply(g.state, &s.turnArg, r.bound.body, &r.cmd.Reply)
+	} else {
 		s.turnArg.ReadOnly, s.turnArg.Info = c.readOnly, c.info
 		if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
 			s.introduce(c)
@@ -210,8 +213,8 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 			s.collections.undo()
 			return false, s.waits.slowFailed(g, c)
 		}
+		changed, err = g.state.Apply(&s.turnArg, command, reply)
 	}
-	changed, err = g.state.Apply(&s.turnArg, command, reply)
 	returned = true
 	if err == kind.ErrMail && c.runner == nil { //nolint:errorlint // kinds return it bare
 		return s.aboutGrain(g, c)

@@ -38,6 +38,7 @@ var (
 	tillSell  = grains.Write[sale, int]("Till", "Sell")
 	tillRelay = grains.Write[sale, int]("Till", "Relay")
 	tillSum   = grains.Read[sale, int]("Till", "Sum")
+	echoAdd   = grains.Write[*quernv1.Guard, *quernv1.Guard]("Echo", "Add")
 	tillSales = grains.NewTable[int, int]("Till", "sales")
 )
 
@@ -66,7 +67,12 @@ func withTills(tb testing.TB) func(*actors.Config) {
 			return 0, nil
 		}),
 		grains.OnRefusal(tillSell, func(*till, *grains.Turn, grains.Refused[sale]) error { return nil }),
-	).Keeps(tillSales)})
+	).Keeps(tillSales), grains.New("Echo",
+		grains.OnWrite(echoAdd, func(s *quernv1.Guard, _ *grains.Turn, in *quernv1.Guard) (*quernv1.Guard, error) {
+			s.Token += in.GetToken()
+			return in, nil
+		}),
+	)})
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -96,7 +102,7 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 	if random.IntN(6) == 0 {
 		guard = &quernv1.Guard{Lock: "lock", Token: 1 + random.Uint64N(3)}
 	}
-	switch random.IntN(9) {
+	switch random.IntN(12) {
 	case 0:
 		return commandGet(key)
 	case 1:
@@ -111,6 +117,18 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 	case 5:
 		c, _ := commandGrain("Till", []string{"Sum", "Sell"}[random.IntN(2)], key, sale{Amount: 1})
 		c.method = handles.GrainRead // which must refuse Sell
+		return c
+	case 6: // the reply may be empty, have a length of two bytes, or be too large
+		in := &quernv1.Guard{Lock: strings.Repeat("x", []int{0, 0, 200, grains.MaxReplyBytes}[random.IntN(4)]), Token: random.Uint64N(2)}
+		if random.IntN(3) == 0 {
+			c, _ := commandGrain("Echo", "Add", key, in) // as JSON
+			return c
+		}
+		return commandOf("Echo", "Add", key, in)
+	case 7:
+		in := []any{"no sale", map[string]int{"Amount": 1, "Unknown": 1}, json.RawMessage(`{"Amount":2.0}`)}[random.IntN(3)]
+		c, q := commandGrain("Till", []string{"Sell", "Sell", "Unknown", handles.GrainState}[random.IntN(4)], key, in)
+		q.IdempotencyKey, q.Strict = id, random.IntN(2) == 0
 		return c
 	default:
 		c, q := commandGrain("Till", "Sell", key, randomSale(random, key, "", "", "refuse", "panic"))

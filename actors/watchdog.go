@@ -85,7 +85,7 @@ func (wd *watchdog) running() (method, key string) {
 // runningMethod returns the name of the method whose handler runs for the call.
 func (c *call) runningMethod() string {
 	if r := c.runner; r != nil {
-		return methodName(r.last.method.Procedure, r.last.request.Message)
+		return methodName(r.cmd.Method.Procedure, r.method.messages.request.Message)
 	}
 	return methodName(c.method, c.command)
 }

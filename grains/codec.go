@@ -64,6 +64,8 @@ type coder struct {
 	generated *plan.Flat
 	// empty returns the address of a new zero value, or of a new empty message.
 	empty func() unsafe.Pointer
+	// zero is the address of a zero value that never changes. It is nil unless the type is flat and plain.
+	zero unsafe.Pointer
 	// box returns the value at an address.
 	box func(at unsafe.Pointer) any
 }
@@ -78,6 +80,9 @@ func newCoder[T any]() *coder {
 	c := &coder{empty: func() unsafe.Pointer { return unsafe.Pointer(new(T)) }}
 	c.box = func(at unsafe.Pointer) any { return load[T](c, at) }
 	c.init(reflect.TypeFor[T]())
+	if !c.message && c.plan.Flat() != nil {
+		c.zero = c.empty()
+	}
 	return c
 }
 
@@ -189,13 +194,47 @@ func (c *coder) decodeInto(b []byte, at unsafe.Pointer, as encoding, strict bool
 	case as == asJSON:
 		return decodeMessageJSON(b, c.asMessage(at), strict)
 	case c.generated == nil:
-		return proto.UnmarshalOptions{Merge: true}.Unmarshal(b, c.asMessage(at)) // without Merge, the message would be reset again
+		return c.plan.DecodeMessage(b, at)
 	}
 	m, _ := c.box(at).(ownCodec)
 	if err := m.UnmarshalVT(b); err != nil {
 		return err
 	}
 	return describeInvalid(c.generated.Check(at))
+}
+
+// room is memory that successive handlers use for their requests, or for their replies.
+type room struct {
+	plan *plan.Plan
+	at   unsafe.Pointer
+	// For messages, at is an array with the given length, of which the first elements are still unused.
+	length, unused int
+}
+
+// message returns a flat message that has never been used. It allocates several at a time.
+func (r *room) message(c *coder) unsafe.Pointer {
+	if r.plan != c.plan {
+		*r = room{plan: c.plan}
+	}
+	if r.unused == 0 {
+		r.length = min(2*r.length+1, 31)
+		r.at, r.unused = reflect.MakeSlice(reflect.SliceOf(c.goType.Elem()), r.length, r.length).UnsafePointer(), r.length
+	}
+	r.unused--
+	return c.plan.At(r.at, r.unused)
+}
+
+// of returns the memory for a value, or nil if each value needs new memory. Only flat, plain values
+// share memory: a handler takes and returns copies of them, and their strings are never overwritten.
+// So a handler may keep any part of a decoded request.
+func (r *room) of(c *coder) unsafe.Pointer {
+	if c.zero == nil {
+		return nil
+	}
+	if r.plan != c.plan {
+		r.plan, r.at = c.plan, c.empty()
+	}
+	return r.at
 }
 
 // recode converts an encoded value to another encoding.

@@ -15,6 +15,7 @@ import (
 
 var (
 	_ kind.Hasher     = (*machine)(nil)
+	_ kind.Binder     = (*machine)(nil)
 	_ kind.Aliased    = (*machine)(nil)
 	_ kind.Replayer   = (*machine)(nil)
 	_ kind.Describer  = (*machine)(nil)

@@ -113,54 +113,64 @@ func (h *handler) runHanded(s *state, t *Turn, request unsafe.Pointer, a *callRe
 
 // runEncoded is an encodedRun.
 func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
-	var into *Turn
-	if !h.keeps && t.turn.Decoded == nil {
-		into = t
-	}
-	in, as, err := h.decode(q, into)
-	if err != nil {
-		return err
-	}
-	if t.turn.Decoded != nil {
-		t.turn.Decoded(h.request.box(in))
-	}
-	out, err := h.code(s, t, in, nil)
+	out, as, err := h.handle(s, t, q)
 	if err != nil {
 		return err
 	}
 	return h.writeReply(a, out, as)
 }
 
+// smallRequest is the size of the largest request that shares an allocation with others, which keep it alive.
+const smallRequest = 256
+
+// handle decodes a request and runs the handler. It returns the address of the reply, which is valid
+// until t is used again, and the encoding that the caller chose.
+func (h *handler) handle(s *state, t *Turn, q *command) (out unsafe.Pointer, as encoding, err error) {
+	in := t.request.of(h.request)
+	if in != nil {
+		h.request.plan.Move(in, h.request.zero)
+	} else if !h.keeps && len(q.GetRequest()) <= smallRequest {
+		in = t.request.message(h.request)
+	}
+	if in, as, err = h.decode(q, in); err != nil {
+		return nil, as, err
+	}
+	if t.turn.Decoded != nil {
+		t.turn.Decoded(h.request.box(in))
+	}
+	out, err = h.code(s, t, in, t.reply.of(h.reply))
+	return out, as, err
+}
+
 // writeReply encodes a handler's reply.
 func (m *method) writeReply(a *answer, out unsafe.Pointer, as encoding) (err error) {
-	if a.Reply, err = m.reply.append(a.Reply[:0], out, as); err != nil {
-		return failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
-	}
 	if a.Encoding = 0; as != m.request.own() {
 		a.Encoding = as
 	}
-	if size := len(a.GetReply()); size > m.maxReply() {
-		return m.replyTooLarge(size)
-	}
-	return nil
+	a.Reply, err = m.appendReply(a.Reply[:0], out, as)
+	return err
 }
 
-// decode returns the address of a command's request, and the encoding that the caller chose. If t is
-// not nil, a flat protobuf request is decoded into a message that t reuses from one handler to the
-// next.
-func (m *method) decode(q *command, t *Turn) (in unsafe.Pointer, as encoding, err error) {
-	as, err = m.request.form(q.GetEncoding())
-	switch {
-	case err != nil:
-	case t == nil || m.calls.in == nil || !m.request.message:
-		in, err = m.request.decode(q.GetRequest(), as, q.GetStrict())
-	default:
-		if t.lentType == m.request.plan {
-			proto.Reset(m.request.asMessage(t.lent))
-		} else {
-			t.lent, t.lentType = m.request.empty(), m.request.plan
-		}
-		in, err = t.lent, m.request.decodeInto(q.GetRequest(), t.lent, as, q.GetStrict())
+// appendReply appends the encoding of a handler's reply. It returns nil if it fails.
+func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte, error) {
+	all, err := m.reply.append(b, out, as)
+	if err != nil {
+		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
+	}
+	if size := len(all) - len(b); size > m.maxReply() {
+		return nil, m.replyTooLarge(size)
+	}
+	return all, nil
+}
+
+// decode returns the address of a command's request, and the encoding that the caller chose. It
+// fills in the zero value at the address in, or allocates a value if in is nil.
+func (m *method) decode(q *command, in unsafe.Pointer) (_ unsafe.Pointer, as encoding, err error) {
+	if in == nil {
+		in = m.request.empty()
+	}
+	if as, err = m.request.form(q.GetEncoding()); err == nil {
+		err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict())
 	}
 	if err != nil && as == asJSON {
 		in, err = m.decodeAgain(q, err)

@@ -173,30 +173,14 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return s.applyFanout(t, q, reply)
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
-	case m.internal && !t.FromGrain():
-		return false, m.errInternal()
-	case m.write && t.ReadOnly:
-		return false, failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write (only a read method can be watched)", m)
-	case t.Message && t.Ended == nil:
-		if err := m.checkMembers(q); err != nil {
-			return false, err
-		}
 	}
-	if m != h.pages {
-		t.Starting(m.index)
-	}
-	if err := s.Open(t); err != nil {
+	switch err := s.prepare(t, m, q); {
+	case err != nil:
 		return false, err
-	}
-	switch {
 	case t.Ended != nil:
 		return s.end(t, reply)
 	case m.slow != nil:
 		return false, m.prepareSlow(s, t, request)
-	case m.write:
-		if err := h.remember(s); err != nil {
-			return false, err
-		}
 	}
 	seen := h.face(t)
 	err = seen.attempt(func() error { return m.run(s, seen, request, reply) })
@@ -207,6 +191,28 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return false, err
 	}
 	return s.finish(t, &seen.effects)
+}
+
+// prepare checks that the turn may run a method, and gets the state ready for the handler. The
+// command is needed only for a message.
+func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
+	switch {
+	case m.internal && !t.FromGrain():
+		return m.errInternal()
+	case m.write && t.ReadOnly:
+		return failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write (only a read method can be watched)", m)
+	case t.Message && t.Ended == nil:
+		if err := m.checkMembers(q); err != nil {
+			return err
+		}
+	}
+	if m != s.sharedState.pages {
+		t.Starting(m.index)
+	}
+	if err := s.Open(t); err != nil || !m.write || m.slow != nil || t.Ended != nil {
+		return err
+	}
+	return s.sharedState.remember(s)
 }
 
 // applyBuiltIn runs one of the built-in methods that every kind has.
@@ -281,7 +287,9 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	if changed, err = s.sharedState.check(s, t); err != nil {
 		return false, err
 	}
-	t.Sent = append(t.Sent, e.sent...)
+	if len(e.sent) > 0 {
+		t.Sent = append(t.Sent, e.sent...)
+	}
 	return changed || e.deleted, nil
 }
 

@@ -5,11 +5,9 @@ import (
 	"log/slog"
 	"sync"
 	"time"
-	"unsafe"
 
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
@@ -50,9 +48,7 @@ type Turn struct {
 	View
 	effects
 
-	// lent is a message that handlers reuse, and lentType describes it; see method.decode.
-	lent     unsafe.Pointer
-	lentType *plan.Plan
+	request, reply room
 
 	slices accessSlices // View.access points here
 }

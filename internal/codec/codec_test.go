@@ -56,33 +56,8 @@ func TestIsProto(t *testing.T) {
 	}
 }
 
-// TestPlain checks that a Request recognizes the requests that have one key and no guard.
-func TestPlain(t *testing.T) {
-	t.Parallel()
-	for m, want := range map[proto.Message]bool{
-		&quernv1.CounterServiceAddRequest{Key: "k", Delta: new(int64(1))}: true,
-		&quernv1.MapServicePutRequest{Key: "k", Value: []byte("v")}:       true,
-		&quernv1.LockServiceGetRequest{Key: "k"}:                          true,
-		&quernv1.CounterServiceAddRequest{Key: "k", IdempotencyKey: "i"}:  true,
-		&quernv1.GrainCommand{Key: "k", Guard: &quernv1.Guard{Lock: "l"}}: false,
-		&quernv1.LockServiceReleaseRequest{Key: "k", IdempotencyKey: "i"}: true,
-		&quernv1.CounterServiceAddManyRequest{Keys: []string{"k"}}:        false,
-	} {
-		b, err := proto.Marshal(m)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r := codec.NewRequest(m.ProtoReflect().New().Interface())
-		key, ok := r.Decode(b)
-		plain := ok && !r.Guarded()
-		if plain != want || plain && key != "k" {
-			t.Errorf("%T{%v}: %q, %v", m, m, key, plain)
-		}
-	}
-}
-
-// FuzzRequest checks that Request.Decode and package proto decode a request to the same message,
-// if Decode accepts the request. The test skips inputs that package proto rejects,
+// FuzzRequest checks that Request.Read and package proto decode a request to the same message,
+// if Read accepts the request. The test skips inputs that package proto rejects,
 // because package proto is stricter: it also rejects invalid UTF-8 and numbers of more than 64
 // bits. All inputs share one decoder, to check that nothing remains from the previous request.
 func FuzzRequest(f *testing.F) {
@@ -98,8 +73,7 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, m := range messages() {
 			r := codec.NewRequest(m)
-			key, ok := r.Decode(b)
-			if !ok {
+			if r.Read(b) != nil {
 				continue
 			}
 			want, got := m.ProtoReflect().New().Interface(), m.ProtoReflect().New().Interface()
@@ -111,8 +85,8 @@ func FuzzRequest(f *testing.F) {
 			if err == nil {
 				err = known.Unmarshal(again, got)
 			}
-			if of, ok := want.(interface{ GetKey() string }); err != nil || !proto.Equal(got, want) || !ok || of.GetKey() != key {
-				t.Fatalf("%T from %x: %q, {%v}, %v; want {%v}", m, b, key, got, err, want)
+			if err != nil || !proto.Equal(got, want) {
+				t.Fatalf("%T from %x: {%v}, %v; want {%v}", m, b, got, err, want)
 			}
 		}
 	})
@@ -133,7 +107,7 @@ func BenchmarkCodec(b *testing.B) {
 		b.Run("decode/"+name, func(b *testing.B) {
 			r := codec.NewRequest(m)
 			for b.Loop() {
-				_, _ = r.Decode(buf)
+				_ = r.Read(buf)
 			}
 		})
 	}

@@ -1,13 +1,17 @@
 package kind
 
-import "google.golang.org/protobuf/encoding/protowire"
+import (
+	"encoding/binary"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
 
 // AppendUint appends a varint field to a record, unless v is 0.
 func AppendUint(b []byte, field protowire.Number, v uint64) []byte {
 	if v == 0 {
 		return b
 	}
-	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), v)
+	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(field)<<3), v)
 }
 
 // EachField calls the function visit for each varint or length-delimited field of a record, and

@@ -20,7 +20,10 @@ var errNotUTF8 = errors.New("it has text that is not UTF-8")
 // input leaves the value zero. If the argument strict is true, a JSON member for which the type
 // has no field is an error. The bool result is true only if b is known to have no such member.
 func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
-	if b = bytes.TrimSpace(b); len(b) == 0 {
+	if len(b) == 0 || b[0] != '{' || b[len(b)-1] != '}' {
+		b = bytes.TrimSpace(b)
+	}
+	if len(b) == 0 {
 		return true, nil
 	}
 	if !utf8.Valid(b) {
@@ -61,13 +64,18 @@ type decoder struct {
 // usualDepth is the deepest nesting that the decoder handles.
 const usualDepth = 100
 
-// take skips white space and reports whether the next character is c. If so, take consumes c.
+// take reports whether the next character after any white space is c. If so, take consumes both.
 func (d *decoder) take(c byte) bool {
-	if d.at = skipSpace(d.text, d.at); d.at == len(d.text) || d.text[d.at] != c {
-		return false
+	for text, at := d.text, d.at; uint(at) < uint(len(text)); at++ {
+		if text[at] == c {
+			d.at = at + 1
+			return true
+		}
+		if !isSpace(text[at]) {
+			break
+		}
 	}
-	d.at++
-	return true
+	return false
 }
 
 func (d *decoder) takeText(s string) bool {
@@ -86,18 +94,18 @@ func (d *decoder) token() []byte {
 }
 
 func (d *decoder) value(n *node, p unsafe.Pointer) bool {
-	if d.at = skipSpace(d.text, d.at); n.mode&quoted != 0 {
+	if d.at = skipSpace(d.text, d.at); d.at == len(d.text) || n.mode&quoted != 0 {
 		return false
 	}
-	if n.kind != kindMarshaler && d.takeText("null") {
-		return true
+	if n.kind != kindMarshaler && d.text[d.at] == 'n' {
+		return d.takeText("null")
 	}
 	switch n.kind {
 	case kindBool:
 		*(*bool)(p) = d.takeText("true")
 		return *(*bool)(p) || d.takeText("false")
 	case kindInt, kindUint:
-		return parseInteger(d.token(), n, p)
+		return d.integer(n, p)
 	case kindFloat:
 		return parseFloat(d.token(), n, p)
 	case kindString:
@@ -157,25 +165,44 @@ func (d *decoder) list(opening, closing byte, item func() bool) bool {
 }
 
 func (d *decoder) object(n *node, p unsafe.Pointer) bool {
+	if len(n.members) > 64 || !d.take('{') {
+		return false
+	}
 	var seen uint64
-	next := 0
-	return len(n.members) <= 64 && d.list('{', '}', func() bool {
-		name, ok := d.plainString()
-		if !ok || !d.take(':') {
+	for i := 0; ; i++ {
+		if i == len(n.members) || !d.takeText(n.members[i].label) { // members usually appear in declaration order
+			if seen == 0 && d.take('}') {
+				return true
+			}
+			if i = d.member(n, i); i < 0 {
+				return false
+			}
+		}
+		m, bit := &n.members[i], uint64(1)<<(i&63)
+		at := unsafe.Add(p, n.fields[m.path[0]].offset)
+		if len(m.path) > 1 {
+			at = locate(n, p, m.path)
+		}
+		if seen&bit != 0 || !d.value(m.node, at) {
 			return false
 		}
-		for range n.members { // members usually appear in declaration order
-			if next == len(n.members) {
-				next = 0
-			}
-			m, bit := &n.members[next], uint64(1)<<next
-			if next++; m.name == name && seen&bit == 0 {
-				seen |= bit
-				return d.value(m.node, locate(n, p, m.path))
+		if seen |= bit; !d.take(',') {
+			return d.take('}')
+		}
+	}
+}
+
+// member consumes a name and a colon, and returns the index of the member, or -1. The search begins at
+// the given index.
+func (d *decoder) member(n *node, from int) int {
+	if name, ok := d.plainString(); ok && d.take(':') {
+		for step := range n.members {
+			if i := (from + step) % len(n.members); n.members[i].name == name {
+				return i
 			}
 		}
-		return false
-	})
+	}
+	return -1
 }
 
 // locate returns the address of a member, allocating any nil embedded structs on its path.
@@ -215,7 +242,8 @@ func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
 		if n.key.kind == kindString {
 			ok = d.string((*string)(key.UnsafePointer()))
 		} else if name, plain := d.plainString(); plain && (n.key.kind == kindInt || n.key.kind == kindUint) {
-			ok = parseInteger([]byte(name), n.key, key.UnsafePointer())
+			number := decoder{text: []byte(name)}
+			ok = number.integer(n.key, key.UnsafePointer()) && number.at == len(name)
 		}
 		if value.Elem().SetZero(); !ok || !d.take(':') || !d.value(n.elem, value.UnsafePointer()) {
 			return false
@@ -258,18 +286,19 @@ func (d *decoder) string(to *string) bool {
 	return json.Unmarshal(d.text[start:d.at], to) == nil
 }
 
-func parseInteger(token []byte, n *node, p unsafe.Pointer) bool {
-	digits, negative := bytes.CutPrefix(token, []byte("-"))
-	if len(digits) == 0 || (len(digits) > 1 && digits[0] == '0') || (negative && n.kind == kindUint) {
-		return false
-	}
-	var v uint64
-	for _, c := range digits {
-		digit := uint64(c - '0')
-		if digit > 9 || v > math.MaxUint64/10 || v*10+digit < digit {
+// integer consumes a sign and digits. The caller rejects a fraction or an exponent that follows them.
+func (d *decoder) integer(n *node, p unsafe.Pointer) bool {
+	negative := d.takeText("-")
+	digits, count, v := d.text[d.at:], 0, uint64(0)
+	for ; count < len(digits) && digits[count]-'0' <= 9; count++ {
+		digit := uint64(digits[count] - '0')
+		if v > math.MaxUint64/10 || v*10+digit < digit {
 			return false
 		}
 		v = v*10 + digit
+	}
+	if d.at += count; count == 0 || (count > 1 && digits[0] == '0') || (negative && n.kind == kindUint) {
+		return false
 	}
 	limit := uint64(math.MaxUint64) >> (64 - 8*n.size)
 	if n.kind == kindInt {

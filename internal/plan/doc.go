@@ -51,6 +51,6 @@
 //
 // # Protobuf
 //
-// [Plan.AppendMessage] writes the same bytes as package proto. Messages are decoded by package
-// proto itself.
+// [Plan.AppendMessage] writes the same bytes as package proto. [Plan.DecodeMessage] decodes the
+// integers and strings at the start of a message, and lets package proto merge the other fields.
 package plan

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	mathbits "math/bits"
 	"reflect"
 	"slices"
 	"strconv"
@@ -291,8 +292,8 @@ func ordinary(s string) int {
 		// If all bytes are ASCII, a subtraction sets a high bit if and only if some byte is less
 		// than the value that is subtracted from that byte.
 		w := binary.LittleEndian.Uint64(data[i:])
-		if (w|(w-ones*' ')|((w^ones*'"')-ones)|((w^ones*'\\')-ones))&highs != 0 {
-			break
+		if found := (w | (w - ones*' ') | ((w ^ ones*'"') - ones) | ((w ^ ones*'\\') - ones)) & highs; found != 0 {
+			return i + mathbits.TrailingZeros64(found)/8 // a borrow affects only the later bytes
 		}
 	}
 	for i < len(data) && data[i] >= ' ' && data[i] < utf8.RuneSelf && data[i] != '"' && data[i] != '\\' {

@@ -13,6 +13,7 @@ type Flat struct {
 	strings         []uintptr // offsets of the strings
 	floats, doubles []uintptr // offsets of the floating-point numbers; only for JSON, because protobuf can encode every number
 	overhead        int       // maximum encoded size without the strings
+	alwaysValid     bool      // the lists above are empty
 }
 
 // Flat returns the flat description of the type, or nil if the type is not flat.
@@ -20,6 +21,7 @@ func (p *Plan) Flat() *Flat { return p.flat }
 
 func flatten(root *node) *Flat {
 	if f := (&Flat{root: root}); f.add(root, 0) {
+		f.alwaysValid = len(f.strings)+len(f.floats)+len(f.doubles) == 0
 		return f
 	}
 	return nil
@@ -70,6 +72,13 @@ func (f *Flat) Bound(p unsafe.Pointer) int { return f.overhead + escapedByte*f.S
 
 // Check returns an [*Error] if a value cannot be encoded.
 func (f *Flat) Check(p unsafe.Pointer) error {
+	if f.alwaysValid {
+		return nil
+	}
+	return f.check(p)
+}
+
+func (f *Flat) check(p unsafe.Pointer) error {
 	for _, offset := range f.strings {
 		if !utf8.ValidString(*(*string)(unsafe.Add(p, offset))) {
 			return notUTF8()

@@ -173,3 +173,35 @@ func TestMayRetain(t *testing.T) {
 		}
 	}
 }
+
+// FuzzDecodeMessage compares DecodeMessage with package proto.
+func FuzzDecodeMessage(f *testing.F) {
+	types := []proto.Message{
+		new(proto3.FieldTestMessage), new(proto3opt.OptionalFieldInProto3), new(structpb.Value), new(quernv1.GrainCommand),
+		new(descriptorpb.UninterpretedOption_NamePart), new(wrapperspb.BoolValue), new(wrapperspb.FloatValue),
+	}
+	f.Add([]byte{})
+	for tag := range byte(136) {
+		if typ := protowire.Type(tag & 7); typ == protowire.BytesType {
+			f.Add([]byte{tag, 1, 'a', tag + 8, 1, 'b'})
+			f.Add([]byte{tag, 1, 0xff})
+		} else if typ == protowire.VarintType {
+			f.Add(protowire.AppendVarint([]byte{tag}, 1<<63|1<<8))
+		} else if size := protowire.ConsumeFieldValue(1, typ, make([]byte, 8)); size > 0 {
+			f.Add([]byte{tag, 1, 0, 0x80, 0x7f, 5, 6, 7, 8}[:1+size])
+		}
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		for _, m := range types {
+			ours, theirs, input := m.ProtoReflect().New().Interface(), m.ProtoReflect().New().Interface(), bytes.Clone(b)
+			err := plan.Of(reflect.TypeOf(m).Elem()).DecodeMessage(input, reflect.ValueOf(ours).UnsafePointer())
+			clear(input) // the message must not point into the input
+			wrong := proto.Unmarshal(b, theirs)
+			got, _ := deterministic.Marshal(ours)
+			want, _ := deterministic.Marshal(theirs)
+			if fmt.Sprint(err) != fmt.Sprint(wrong) || (err == nil && !bytes.Equal(got, want)) {
+				t.Fatalf("%T from %x: {%v}, %v; want {%v}, %v", m, b, ours, err, theirs, wrong)
+			}
+		}
+	})
+}

@@ -15,8 +15,9 @@ import (
 
 // member is a member of the JSON object of a struct.
 type member struct {
-	name string
-	node *node
+	name  string
+	label string // see field.label
+	node  *node
 	// path holds the indexes in node.fields that lead to the member through embedded structs.
 	path []int
 }
@@ -242,7 +243,7 @@ func (n *node) listMembers() {
 			switch f, here := &in.fields[i], append(slices.Clip(path), i); {
 			case f.role != stored:
 			case f.label != "":
-				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.node, here})
+				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.label, f.node, here})
 			case f.node.kind == kindPointer:
 				walk(f.node.elem, here)
 			default:

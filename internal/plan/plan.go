@@ -57,6 +57,9 @@ func (p *Plan) Plain() bool { return p.root.plain }
 // Move makes a shallow copy of a value.
 func (p *Plan) Move(to, from unsafe.Pointer) { p.root.move(to, from) }
 
+// At returns the address of an element in an array of values.
+func (p *Plan) At(array unsafe.Pointer, i int) unsafe.Pointer { return p.root.at(array, i) }
+
 // A kind determines how a node treats its values.
 type kind uint8
 

@@ -9,7 +9,7 @@ import (
 // This file splits JSON text without decoding it. The functions do not panic on invalid text, but
 // their results are then meaningless.
 
-func isSpace(c byte) bool { return c == ' ' || c == '\n' || c == '\t' || c == '\r' }
+func isSpace(c byte) bool { return c <= ' ' && (c == ' ' || c == '\n' || c == '\t' || c == '\r') }
 
 func skipSpace(b []byte, i int) int {
 	for i < len(b) && isSpace(b[i]) {

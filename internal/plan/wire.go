@@ -12,6 +12,9 @@ import (
 	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/codec"
 )
 
 // AppendMessage appends the wire format of a protobuf message. AppendMessage writes the same bytes
@@ -22,6 +25,39 @@ func (p *Plan) AppendMessage(b []byte, message unsafe.Pointer) ([]byte, error) {
 	b, err := e.message(b, p.root, message)
 	e.release()
 	return b, err
+}
+
+// DecodeMessage decodes b into an empty protobuf message, and does not retain b.
+func (p *Plan) DecodeMessage(b []byte, message unsafe.Pointer) error {
+	if b = p.root.decodeScalars(b, message); len(b) == 0 && p.root.kind == kindStruct { // an opaque message may have required fields
+		return nil
+	}
+	return proto.UnmarshalOptions{Merge: true}.Unmarshal(b, p.root.message(message))
+}
+
+// decodeScalars decodes fields for as long as they are valid varints or strings in the order of their
+// field numbers. It returns the remaining fields.
+func (n *node) decodeScalars(b []byte, p unsafe.Pointer) []byte {
+	in := codec.FieldsOf(b)
+	for i := 0; i < len(n.wire) && !in.Done(); i++ {
+		w := &n.wire[i]
+		if !in.At(w.number, w.typ) {
+			continue
+		}
+		f := &n.fields[w.index]
+		switch at, k := unsafe.Add(p, f.offset), f.node.kind; {
+		case (k == kindInt || k == kindUint) && w.typ == codec.Varint && !w.zigzag:
+			storeUint(at, f.node.size, in.Varint())
+		case k == kindBool:
+			*(*bool)(at) = in.Varint() != 0
+		case k == kindString:
+			rest := in.Rest()
+			if *(*string)(at) = string(in.Bytes()); !utf8.ValidString(*(*string)(at)) {
+				return rest
+			}
+		}
+	}
+	return in.Rest()
 }
 
 // wireField describes how a field of a message is encoded, as given by the struct tag that
@@ -150,7 +186,7 @@ func (e *encoder) tagged(b []byte, w *wireField, n *node, p unsafe.Pointer) (_ [
 		if b, err = e.message(append(b, 0), n, p); err != nil {
 			return nil, err
 		}
-		return setLength(b, start), nil
+		return codec.SetLength(b, start), nil
 	default:
 		return appendNumber(b, w, n, p), nil
 	}
@@ -171,18 +207,6 @@ func appendNumber(b []byte, w *wireField, n *node, p unsafe.Pointer) []byte {
 	}
 }
 
-// setLength replaces the placeholder byte at the given index with the length of everything after
-// that byte.
-func setLength(b []byte, start int) []byte {
-	size := len(b) - start - 1
-	if size < 0x80 {
-		b[start] = byte(size)
-		return b
-	}
-	var length [binary.MaxVarintLen64]byte
-	return slices.Replace(b, start, start+1, binary.AppendUvarint(length[:0], uint64(size))...)
-}
-
 func (e *encoder) repeated(b []byte, w *wireField, n *node, h *sliceHeader) (_ []byte, err error) {
 	if w.packed && h.len > 0 {
 		b = protowire.AppendTag(b, w.number, protowire.BytesType)
@@ -191,7 +215,7 @@ func (e *encoder) repeated(b []byte, w *wireField, n *node, h *sliceHeader) (_ [
 		for i := range h.len {
 			b = appendNumber(b, w, n, n.at(h.data, i))
 		}
-		return setLength(b, start), nil
+		return codec.SetLength(b, start), nil
 	}
 	for i := range h.len {
 		if b, err = e.tagged(b, w, n, n.at(h.data, i)); err != nil {
@@ -216,7 +240,7 @@ func (e *encoder) wireEntries(b []byte, w *wireField, n *node, p unsafe.Pointer)
 		if b, err = e.tagged(b, w.value, n.elem, n.elem.at(all.values, one.index)); err != nil {
 			return nil, err
 		}
-		b = setLength(b, start)
+		b = codec.SetLength(b, start)
 	}
 	e.scratch.sorted = e.scratch.sorted[:len(e.scratch.sorted)-len(sorted)]
 	return b, nil

@@ -29,23 +29,28 @@ func TestParts(t *testing.T) {
 }
 
 // checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
-// looks for calls of any method named Apply that takes three arguments.
+// looks for calls of any method named Apply that takes at least three arguments. A kind.Bound may pass
+// its call on to the state.
 func checkApply(t *testing.T, p *actorsPackage) {
 	t.Helper()
-	var sites []token.Position
+	var sites []string
 	for _, file := range p.files {
+		within := ""
 		for n := range ast.Preorder(file) {
+			if f, ok := n.(*ast.FuncDecl); ok {
+				within = f.Name.Name
+			}
 			call, ok := n.(*ast.CallExpr)
-			if !ok || len(call.Args) != 3 {
+			if !ok || len(call.Args) < 3 {
 				continue
 			}
 			if method, ok := call.Fun.(*ast.SelectorExpr); ok && method.Sel.Name == "Apply" {
-				sites = append(sites, p.fset.Position(call.Pos()))
+				sites = append(sites, within)
 			}
 		}
 	}
-	if len(sites) != 1 {
-		t.Errorf("State.Apply is called at %v; want one call, in shard.apply", sites)
+	if slices.Sort(sites); !slices.Equal(sites, []string{"Apply", "apply", "apply"}) {
+		t.Errorf("Apply is called in %v; want one call in messageMethod.Apply, and two in shard.apply", sites)
 	}
 }
 

@@ -1,0 +1,62 @@
+package grains
+
+import (
+	"errors"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Bind implements kind.Binder. It binds the ordinary handlers that are called in their own encoding.
+func (m *machine) Bind(request proto.Message) kind.Bound {
+	q := encodedCommand(request)
+	h := m.find(q.GetMethod())
+	if h == nil || h.slow != nil {
+		return nil
+	}
+	if as, err := h.request.form(q.GetEncoding()); err != nil || as != h.request.own() {
+		return nil
+	}
+	return &boundHandler{handler: h, command: command{Strict: q.GetStrict()}}
+}
+
+// boundHandler is an ordinary handler with the memory for its calls. The same Turn serves all shards
+// that a batch visits, and so stays in the processor's cache.
+type boundHandler struct {
+	handler *handler
+	command command
+	turn    Turn
+}
+
+// Apply implements kind.Bound.
+func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply *[]byte) (changed bool, err error) {
+	s, _ := of.(*state)
+	h := b.handler
+	t.Finished = s.sharedState.release
+	if err := s.prepare(t, h, nil); err != nil {
+		return false, err
+	}
+	s.sharedState.enter(&b.turn, t)
+	b.command.Request = request
+	err = b.turn.attempt(func() error {
+		out, as, err := h.handle(s, &b.turn, &b.command)
+		if err != nil {
+			return err
+		}
+		length := len(*reply) + 1 // the index of the length of GrainReply.reply, which is omitted if it is empty
+		encoded, err := h.appendReply(append(*reply, 1<<3|byte(codec.Bytes), 0), out, as)
+		if len(encoded) > length+1 {
+			*reply = codec.SetLength(encoded, length)
+		}
+		return err
+	})
+	if err == nil && h.write {
+		return s.finish(t, &b.turn.effects)
+	}
+	if errors.Is(err, kind.ErrMiss) {
+		err = kind.ErrDeferred
+	}
+	return false, err
+}

@@ -1,0 +1,71 @@
+package codec
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// The wire types that Fields can read.
+const (
+	Varint = protowire.VarintType
+	Bytes  = protowire.BytesType
+)
+
+// Fields reads an encoded message whose fields are in the order that the caller expects. It never
+// gets past a field that is malformed or unexpected, so the caller only has to check Done at the end.
+type Fields struct {
+	b  []byte
+	at int
+}
+
+// FieldsOf returns a reader for the fields in b.
+func FieldsOf(b []byte) Fields { return Fields{b: b} }
+
+// At reports whether the next field has the given number and type. It finds no number above 15.
+func (f *Fields) At(number protowire.Number, typ protowire.Type) bool {
+	return number < 16 && uint(f.at) < uint(len(f.b)) && f.b[f.at] == byte(number)<<3|byte(typ)
+}
+
+// Varint consumes the field that At has found.
+func (f *Fields) Varint() uint64 {
+	v, size := binary.Uvarint(f.b[f.at+1:])
+	if size > 0 {
+		f.at += 1 + size
+	}
+	return v
+}
+
+// Bytes consumes the field that At has found. The result aliases the message, and is nil only if the
+// field is malformed.
+func (f *Fields) Bytes() []byte {
+	b := f.b[f.at:]
+	if len(b) > 1 && b[1] < 0x80 && 2+int(b[1]) <= len(b) {
+		f.at += 2 + int(b[1])
+		return b[2 : 2+int(b[1])]
+	}
+	data, size := protowire.ConsumeBytes(b[1:])
+	if size > 0 {
+		f.at += 1 + size
+	}
+	return data
+}
+
+// Rest returns the fields that have not been consumed.
+func (f *Fields) Rest() []byte { return f.b[f.at:] }
+
+// Done reports whether all fields have been consumed.
+func (f *Fields) Done() bool { return f.at == len(f.b) }
+
+// SetLength replaces the placeholder byte at the given index with the length of everything after
+// that byte.
+func SetLength(b []byte, start int) []byte {
+	size := len(b) - start - 1
+	if size < 0x80 {
+		b[start] = byte(size)
+		return b
+	}
+	var length [binary.MaxVarintLen64]byte
+	return slices.Replace(b, start, start+1, binary.AppendUvarint(length[:0], uint64(size))...)
+}
