@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/many"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -72,7 +73,7 @@ func TestManyAreSingleAdds(t *testing.T) {
 	t.Parallel()
 	r, single := newRig(t, newFaultStore(), withMany), newRig(t, newMemory())
 	in := handles.Session{ID: r.mustOpen(t, "{x}")}
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(seeds.One(t), 2))
 	deltas := []int64{0, 1, -1, 1000, math.MaxInt64, math.MinInt64, math.MaxInt64 / 2}
 	for round := range 100 {
 		a := addsTo("{x}0", "", "{x}\xff", "{x}"+strings.Repeat("x", keyspace.MaxKeyBytes))

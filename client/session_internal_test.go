@@ -3,13 +3,15 @@ package client
 import (
 	"math/rand/v2"
 	"testing"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 // TestSessionAgainstATwin settles numbers in random order and compares the sequence with a simple
 // model based on a map.
 func TestSessionAgainstATwin(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(seeds.One(t), 2))
 	var s sequence
 	open := map[uint64]bool{}
 	for range 200_000 {

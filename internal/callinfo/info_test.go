@@ -11,12 +11,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // TestAgainstMapAndProto compares Meta with a map, and the codec with package proto.
 func TestAgainstMapAndProto(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
+	r := rand.New(rand.NewPCG(seeds.One(t), 2))
 	text := func() string { return strings.Repeat("é", r.IntN(3)*r.IntN(100)) }
 	for range 300 {
 		want := &quernv1.CallInfo{User: "ann", Kind: text(), Key: text(), Meta: map[string]string{}, Traceparent: "p", Tracestate: text()}

@@ -11,13 +11,14 @@ import (
 
 	"github.com/quern-io/quern/internal/jsonvalue"
 	"github.com/quern-io/quern/internal/keyfile"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // exportedLines returns the lines of an export that has every type of record.
 func exportedLines(t *testing.T) (lines []string) {
 	t.Helper()
-	r := rand.New(rand.NewPCG(1, 1))
+	r := rand.New(rand.NewPCG(seeds.One(t), 1))
 	for range 100 {
 		for _, kind := range []string{"counter", "map", "lock", "Account", "transaction"} {
 			lines = append(lines, keyLine(t, kind, record(t, r, kind)))

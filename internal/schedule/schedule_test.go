@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 	_ "time/tzdata"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
 func zoneNamed(t *testing.T, name string) *time.Location {
@@ -103,7 +105,7 @@ func TestDailyScheduleTicksOnceOnEveryDay(t *testing.T) {
 func TestLatestAgreesWithVisitingEveryTick(t *testing.T) {
 	t.Parallel()
 
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(seeds.One(t), 2))
 	within := func(d time.Duration) time.Duration {
 		return time.Duration(random.Int64N(int64(d))).Truncate(time.Millisecond)
 	}

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 )
@@ -51,7 +52,7 @@ func TestDamagedLog(t *testing.T) {
 		}
 	}
 	r.log.fail()
-	rng := rand.New(rand.NewPCG(1, 1))
+	rng := rand.New(rand.NewPCG(seeds.One(t), 1))
 	refused, whole := 0, 0
 	for range 400 {
 		disk := r.disk.CrashClone(vfs.CrashCloneCfg{})
