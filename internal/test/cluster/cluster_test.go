@@ -118,11 +118,10 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 		w.settle()
 	}
 	if s.rate > 0 {
-		rate := s.rate
 		if tier.Long && tier.Race {
-			rate /= 4
+			w.rate /= 4
 		}
-		w.load = startLoad(t, w.network, s.nodes, rate, w.folder, w.chance)
+		w.load = startLoad(t, w.network, s.nodes, w.rate, w.folder, w.chance)
 	}
 	return w
 }
