@@ -5,7 +5,7 @@
 #
 #   long/DIR         a package with the tag long
 #   long/DIR:TEST    one test of a package whose tests take minutes each
-#   race/first       the first tier with the race detector
+#   race/first:N     a third of the first tier with the race detector
 #   race/DIR         a package's system tier with the race detector, also in the nodes that it starts
 #   race/DIR:TEST    one long test of a cluster in the same way, without its time limits
 set -euo pipefail
@@ -40,7 +40,7 @@ targets() {
 			echo "long/$dir"
 		fi
 	done
-	echo race/first
+	printf 'race/first:%d\n' 0 1 2
 	printf 'race/internal/test/cluster:%s\n' TestShared TestReplicated TestMemory # the faults on each store
 	# The checks of the repository run no concurrent code of their own.
 	packages '^//go:build .*\bsystem\b' | grep -v '^internal/test/repo/' | sed 's,^,race/,'
@@ -50,13 +50,13 @@ targets() {
 run() {
 	local name=${1#*/} flags=(-vet=off -count=1 -timeout=10m -v)
 	case $1 in
-	race/first) scripts/test.sh "${flags[@]}" -race ./... ;;
+	race/first:*) go list ./... | awk "NR % 3 == ${name#*:}" | xargs scripts/test.sh "${flags[@]}" -race ;;
 	race/*:*) scripts/test.sh "${flags[@]}" -race -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
 	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	*) scripts/test.sh "${flags[@]}" -tags=long,invariants "./$name" ;;
 	esac || return
-	if [[ $1 == *:* ]] && ! grep -q "^--- PASS: ${name#*:} " "$result.log"; then
+	if [[ $1 == *:Test* ]] && ! grep -q "^--- PASS: ${name#*:} " "$result.log"; then
 		echo "the test did not run"
 		return 1
 	fi
@@ -81,7 +81,7 @@ inputs() {
 	local name=${1#*/}
 	local own="^${name%:*}/[^/]*\$"
 	case $name in
-	first | . | internal/test/repo/*) own=. ;;
+	first:* | . | internal/test/repo/*) own=. ;;
 	esac
 	git ls-tree -r "$tree" | awk -F'\t' -v own="$own" '$2 !~ /_test\.go$/ || $2 ~ own || $2 ~ /testdata\//' |
 		git hash-object --stdin | cut -c1-12
