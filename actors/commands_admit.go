@@ -21,7 +21,7 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g
 	if !cmd.Method.Write {
 		allowed |= busy
 	}
-	g = s.residents.lookup(c.method.kind, c.key)
+	g = s.residents.ofKind(c.method.kind).grains.Find(c.key, c.keyHash)
 	if g == nil || g.is(^allowed) {
 		return nil, nil, ""
 	}
@@ -41,7 +41,6 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g
 	case id != "":
 		if s.dedup.acceptsCommand(g, id) {
 			id = strings.Clone(id) // it aliases the request
-			s.needsFlush = true
 			s.turnArg.Identity = kind.Identity{Of: id, Grain: true}
 			if g.kind.detaches {
 				s.turnArg.Info = cmd.Info.Observable()

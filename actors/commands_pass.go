@@ -17,6 +17,7 @@ import (
 // reports the slices that have run.
 type commandPass struct {
 	batch *commandBatch
+	ahead prefetcher
 	timed bool // the timer is used, so mu must be held for the fields below it
 
 	mu sync.Mutex
@@ -72,6 +73,7 @@ func (ps *commandPass) run() {
 	}()
 	r := b.rt.takeRunner()
 	b.resolve(r)
+	ps.ahead.begin(b)
 	now := time.Since(clockOrigin)
 	if ps.timed {
 		ps.startTimer(now)
@@ -81,6 +83,9 @@ func (ps *commandPass) run() {
 		p := ps.take(ran, busy)
 		if ran, busy = nil, nil; p == nil {
 			break
+		}
+		if ps.ahead.active() {
+			ps.ahead.advance(int(p.to))
 		}
 		switch s := p.shard; {
 		case late:

@@ -3,6 +3,7 @@ package actors
 import (
 	"unsafe"
 
+	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -16,11 +17,12 @@ import (
 
 // boundCall is a resolved command. Its strings and bytes alias the request.
 type boundCall struct {
-	method *boundMethod // nil if the command must run as a single operation
-	key    string       // may be invalid, but then no such grain is resident
-	body   []byte       // the request that the method's kind.Bound takes
-	id     string       // the idempotency key, or ""
-	hash   kind.Hash    // the hash of the request, if there is an idempotency key
+	method  *boundMethod // nil if the command must run as a single operation
+	key     string       // may be invalid, but then no such grain is resident
+	keyHash uint64       // see index.Hash
+	body    []byte       // the request that the method's kind.Bound takes
+	id      string       // the idempotency key, or ""
+	hash    kind.Hash    // the hash of the request, if there is an idempotency key
 }
 
 // resolve fills in b.calls, which must be zero.
@@ -33,7 +35,7 @@ func (b *commandBatch) resolve(r *commandRunner) {
 		}
 		m := c.parse(p, cmd.Request)
 		if m != nil && (c.id == "" || (p.Write && cmd.Session == nil && c.identify(m, cmd.Request))) {
-			c.method = m
+			c.method, c.keyHash = m, index.Hash(c.key)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/filter"
+	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
@@ -39,7 +40,7 @@ type dedupTable struct {
 	part  *dedup
 	grain *grain
 	// entries holds the results that calls are using or that are not durable yet, by idempotency key.
-	entries map[string]*dedupEntry
+	entries index.Table[dedupEntry, *dedupEntry]
 	filter  *filter.Filter // nil until a scan has seen all records
 	scan    *resultScan    // nil if no scan is in progress
 	// total summarizes the grain's records. The summary is incomplete until a scan has seen all
@@ -66,6 +67,9 @@ type dedupEntry struct {
 	known, requested bool
 }
 
+// Key implements index.Item.
+func (e *dedupEntry) Key() string { return e.id }
+
 // table returns a grain's table, and creates it if necessary.
 func (d *dedup) table(g *grain) *dedupTable {
 	x := g.extras()
@@ -78,7 +82,7 @@ func (d *dedup) table(g *grain) *dedupTable {
 // bytes estimates the memory of the table. The estimate omits the entries, whose memory is bounded
 // by the limits on waiting calls, on commits and on pages.
 func (t *dedupTable) bytes() int {
-	const fixed = 400 // the table and the grain's extra
+	const fixed = 500 // the table, its empty index and the grain's extra
 	n := fixed + t.filter.Bytes()
 	if t.scan != nil {
 		n += t.scan.filter.Bytes()
@@ -88,11 +92,8 @@ func (t *dedupTable) bytes() int {
 
 // newEntry adds an entry for a key that has no entry. The caller must take a hold on the new entry.
 func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
-	if t.entries == nil {
-		t.entries = make(map[string]*dedupEntry)
-	}
 	e := &dedupEntry{table: t, id: id, known: known}
-	t.entries[id] = e
+	t.entries.Add(e)
 	return e
 }
 
@@ -106,9 +107,7 @@ func (e *dedupEntry) release() {
 	if p := t.scan; p != nil && p.reading && t.part.holdForPage(p, e) {
 		return
 	}
-	if delete(t.entries, e.id); len(t.entries) == 0 {
-		t.entries = nil // a map never shrinks
-	}
+	t.entries.Delete(e)
 }
 
 // releaseResults drops the call's holds on entries.
@@ -152,7 +151,7 @@ func (d *dedup) retention() int64 { return d.shard.rt.cfg.Dedup.Retention.Millis
 // hasResult reports whether the call's idempotency key has a result. The key must have been looked
 // up.
 func (d *dedup) hasResult(g *grain, c *call) bool {
-	_, found, _ := d.result(g.dedup().entries[c.idempotencyKey])
+	_, found, _ := d.result(g.dedup().entries.Get(c.idempotencyKey))
 	return found
 }
 
@@ -161,7 +160,7 @@ func (d *dedup) hasResult(g *grain, c *call) bool {
 // Otherwise answerRepeat returns false, and the turn must run. The key must have been looked up.
 func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	s, t := d.shard, g.dedup()
-	e := t.entries[c.idempotencyKey]
+	e := t.entries.Get(c.idempotencyKey)
 	r, found, err := d.result(e)
 	switch {
 	case err != nil:
@@ -210,7 +209,7 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 // does not keep failures that are independent of the state, so that a retry runs again. If the reply
 // cannot be encoded, it undoes the turn.
 func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, error) {
-	e := g.dedup().entries[c.idempotencyKey]
+	e := g.dedup().entries.Get(c.idempotencyKey)
 	if isNoAnswer(err) {
 		d.share(e, c)
 		return changed, err
@@ -277,7 +276,11 @@ func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
 		add(e.id, e.record)
 	}
 	d.committing = append(d.committing, t.changed...)
-	t.expired, t.changed = nil, nil
+	clear(t.changed)
+	t.expired, t.changed = nil, t.changed[:0]
+	if cap(t.changed) > 2 { // most commits have one result for a grain
+		t.changed = nil
+	}
 	d.encodeTimers(f, t)
 }
 
@@ -299,7 +302,7 @@ func (d *dedup) rollback() { d.committing = nil }
 // command can do so if the key is known to be new without a read of the store.
 func (d *dedup) acceptsCommand(g *grain, id string) bool {
 	t := g.dedup()
-	return t != nil && t.surelyNew(id) && t.entries[id] == nil && d.makeRoom(t) == nil
+	return t != nil && t.surelyNew(id) && t.entries.Get(id) == nil && d.makeRoom(t) == nil
 }
 
 // keepNew keeps a result with the current time, under a key that has no entry and no record.

@@ -19,7 +19,7 @@ func (d *dedup) bind(g *grain, c *call) (first bool) {
 	if c.idempotencyKey == "" || user == "" {
 		return false
 	}
-	e := g.dedup().entries[c.idempotencyKey]
+	e := g.dedup().entries.Get(c.idempotencyKey)
 	b := d.binding(e)
 	first = b.User == "" || b.SharedHash != 0
 	if first {

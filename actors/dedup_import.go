@@ -44,7 +44,7 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 // imports reports whether a result should be imported. If the grain already has
 // a result for the idempotency key, it keeps that result, because a client has already received it.
 func (d *dedup) imports(t *dedupTable, a *quernv1.KeptAnswer) bool {
-	_, found, _ := d.result(t.entries[a.GetIdempotencyKey()])
+	_, found, _ := d.result(t.entries.Get(a.GetIdempotencyKey()))
 	return !found && d.answers(a.GetRecord().GetAtMs(), a.GetRecord().GetKeptFor())
 }
 
@@ -60,7 +60,7 @@ func (d *dedup) importAnswers(g *grain, answers []*quernv1.KeptAnswer) error {
 			return failure.Wrap(err, failure.InvalidField, "cannot encode the imported result of an idempotency key")
 		}
 		at, _ := record.ResultAge(encoded)
-		d.store(t.entries[a.GetIdempotencyKey()], encoded, at)
+		d.store(t.entries.Get(a.GetIdempotencyKey()), encoded, at)
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ type lookup struct {
 // so the key is looked up only once, however many turns the call takes.
 func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	t := d.table(g)
-	e := t.entries[id]
+	e := t.entries.Get(id)
 	if e == nil {
 		e = t.newEntry(id, t.surelyNew(id))
 	}

@@ -231,7 +231,7 @@ func (d *dedup) abandonScan(t *dedupTable) {
 func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 	p := t.scan
 	for _, r := range page.records {
-		switch e := t.entries[r.id]; {
+		switch e := t.entries.Get(r.id); {
 		case e != nil && e.known: // noted below
 		case e != nil || !r.due: // a lookup in progress may find the record, so keep the record
 			p.note(r.id, r.at, r.bytes)
@@ -241,8 +241,8 @@ func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 			d.expire(t, &r)
 		}
 	}
-	for id, e := range t.entries {
-		if e.known && e.record != nil && id >= page.from && (id < page.next || page.next == "") {
+	for e := range t.entries.All {
+		if id := e.id; e.known && e.record != nil && id >= page.from && (id < page.next || page.next == "") {
 			at, _ := record.ResultAge(e.record)
 			p.note(id, at, len(e.record))
 		}

@@ -70,7 +70,7 @@ func (r *Runtime) ResultsInMemory(shard uint32) int {
 		n := 0
 		for g := range s.residents.all {
 			if t := g.dedup(); t != nil {
-				n += len(t.entries)
+				n += t.entries.Len()
 			}
 		}
 		total <- n

@@ -3,6 +3,7 @@ package actors
 import (
 	"strings"
 
+	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/internal/kind"
@@ -21,7 +22,7 @@ type residents struct {
 	weight int           // Invariant: the sum of the grains' weights.
 	bytes  residentBytes // Invariant: the total is the sum of the grains' charges.
 	// kinds is indexed like Runtime.kinds. Every turn reads this field, so the field comes last in
-	// the struct, next to the gate in memory.
+	// the struct, next to the gate in memory. The slice never changes, so a prefetcher may read it.
 	kinds []kindGrains
 }
 
@@ -33,19 +34,30 @@ func (r *residents) audit(a *audit) (complete bool) {
 	}
 	weight, bytes := 0, int64(0)
 	for i, g := range r.ring {
-		a.require("residents.ring", int(g.ringIndex) == i && g.kind.grains[g.key] == g && !g.is(dropped))
+		a.require("residents.ring", int(g.ringIndex) == i && g.kind.grains.Get(g.key) == g && !g.is(dropped))
 		weight += g.weight()
 		bytes += g.charged.bytes()
 		g.audit(a)
 	}
+	indexed := 0
+	for i := range r.kinds {
+		indexed += r.kinds[i].grains.Len()
+	}
+	a.require("residents.ring", indexed == len(r.ring))
 	a.require("residents.weight", weight == r.weight)
 	a.require("residents.bytes", bytes == r.bytes.total)
 	return true
 }
 
+// grainIndex finds grains by key.
+type grainIndex = index.Table[grain, *grain]
+
+// Key implements index.Item.
+func (g *grain) Key() string { return g.key }
+
 // kindGrains holds a shard's grains of one kind.
 type kindGrains struct {
-	grains   map[string]*grain
+	grains   grainIndex
 	undo     State             // a copy of the state from before the turn
 	sized    bool              // the states are Sizers
 	undoes   bool              // the states are Undoers, and the field undo is their undo log
@@ -68,13 +80,13 @@ func (r *residents) init(s *shard) {
 	r.kinds = make([]kindGrains, len(s.rt.kinds))
 	for i, k := range s.rt.kinds {
 		undo := k.kind.New()
-		of := kindGrains{kind: k.kind, grains: make(map[string]*grain), undo: undo, keeps: k.keeps, tasks: k.tasks}
+		r.kinds[i] = kindGrains{kind: k.kind, undo: undo, keeps: k.keeps, tasks: k.tasks}
+		of := &r.kinds[i]
 		_, of.sized = undo.(Sizer)
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
 		_, of.detaches = undo.(kind.Detacher)
 		of.firstSeries, of.firstSize = s.rt.methods.Locate(i)
-		r.kinds[i] = of
 	}
 }
 
@@ -88,7 +100,7 @@ func (r *residents) reset() {
 		}
 	}
 	for i := range r.kinds {
-		r.kinds[i].grains = nil
+		r.kinds[i].grains.Clear()
 	}
 	r.ring, r.bytes.total = nil, 0
 	r.publishBytes(0)
@@ -102,12 +114,14 @@ func (r *residents) ofKind(kindIndex int) *kindGrains { return &r.kinds[kindInde
 func (r *residents) sessions() *kindGrains { return &r.kinds[len(r.kinds)-1] }
 
 // lookup returns a resident grain, or nil. Unlike residents.find, lookup starts no load.
-func (r *residents) lookup(kindIndex int, key string) *grain { return r.kinds[kindIndex].grains[key] }
+func (r *residents) lookup(kindIndex int, key string) *grain {
+	return r.kinds[kindIndex].grains.Get(key)
+}
 
-// all yields every resident grain, kind by kind.
+// all yields every resident grain, kind by kind. No grain may be dropped meanwhile.
 func (r *residents) all(yield func(*grain) bool) {
 	for i := range r.kinds {
-		for _, g := range r.kinds[i].grains {
+		for g := range r.kinds[i].grains.All {
 			if !yield(g) {
 				return
 			}
@@ -138,7 +152,7 @@ func (r *residents) trim() {
 		s.counts.evicted.Add(uint64(evicted))
 	}
 	publishCount(&s.counts.resident, r.weight)
-	publishCount(&s.counts.sessions, len(r.sessions().grains))
+	publishCount(&s.counts.sessions, r.sessions().grains.Len())
 }
 
 // find returns a resident grain, or creates one and queues its load.
@@ -149,7 +163,7 @@ func (r *residents) find(kindIndex int, key string) *grain {
 // findOrLoad is like find. If inbox is true, a new load always includes the grain's inbox.
 func (r *residents) findOrLoad(kindIndex int, key string, inbox bool) *grain {
 	k := &r.kinds[kindIndex]
-	g := k.grains[key]
+	g := k.grains.Get(key)
 	if g != nil {
 		if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
 			g.set(touched)
@@ -176,7 +190,7 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 	if k.tasks { // a task keeps running if a rollback drops its grain
 		g.set(mayHaveLocals)
 	}
-	k.grains[key] = g
+	k.grains.Add(g)
 	r.add(g)
 	return g
 }
@@ -232,7 +246,7 @@ func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 // drop evicts a grain. The last grain of the ring moves to the evicted grain's index.
 func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
-	delete(g.kind.grains, g.key)
+	g.kind.grains.Delete(g)
 	g.set(dropped)
 	r.shard.grainDropped(g)
 	last := len(r.ring) - 1

@@ -182,9 +182,9 @@ func (ss *sessions) startCount() {
 		return
 	}
 	ss.counting, ss.ended = true, make(map[string]struct{})
-	for id, g := range s.residents.sessions().grains {
+	for g := range s.residents.sessions().grains.All {
 		if !g.is(loading) && !g.session().IsOpen() {
-			ss.ended[id] = struct{}{}
+			ss.ended[g.key] = struct{}{}
 		}
 	}
 	round := ss.round
@@ -254,9 +254,9 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		return true
 	}
 	if in := &c.session; in.Waits {
-		ss.use(g, in.SettledOther, in.Settled)
+		ss.use(g, s.now(), in.SettledOther, in.Settled)
 	} else {
-		ss.use(g, in.Settled, in.SettledOther)
+		ss.use(g, s.now(), in.Settled, in.SettledOther)
 	}
 	n, window := c.session.Number, ses.Window(&c.session)
 	switch kept := window.Find(n); {
@@ -300,22 +300,22 @@ func (ss *sessions) sessionOf(c *call) *grain {
 	return g
 }
 
-// use renews a session and removes the results that its client has settled. The arguments are the
-// settled numbers of the session's two windows.
-func (ss *sessions) use(g *grain, nonBlocking, waits uint64) {
+// use renews a session and removes the results that its client has settled. The last arguments are
+// the settled numbers of the session's two windows.
+func (ss *sessions) use(g *grain, now int64, nonBlocking, waits uint64) {
 	s := ss.shard
 	ses := g.session()
-	ses.Used = s.now()
-	if nonBlocking > ses.Default.Settled() || waits > ses.Waits.Settled() {
-		before := g.weight()
-		ses.Default.Settle(nonBlocking)
-		ses.Waits.Settle(waits)
-		s.residents.charge(g.weight() - before)
+	ses.Used = now
+	if nonBlocking > ses.Default.Settled() {
+		s.residents.charge(ses.Default.Settle(nonBlocking))
 		s.gate.markDirty(g)
 	}
-	steps := (ses.Used + sessionKept + sessionStep - 1) / sessionStep
-	if expires := steps * sessionStep; expires > ses.Expires {
-		ses.Expires = expires
+	if waits > ses.Waits.Settled() {
+		s.residents.charge(ses.Waits.Settle(waits))
+		s.gate.markDirty(g)
+	}
+	if least := ses.Used + sessionKept; least > ses.Expires {
+		ses.Expires = (least + sessionStep - 1) / sessionStep * sessionStep
 		s.gate.markDirty(g)
 	}
 }
@@ -356,15 +356,15 @@ func (c *call) replay(r *session.Result) error {
 // keep stores a result in a window of the session g, which must accept the number. The result is
 // the refusal, or the encoded reply if the refusal is nil.
 func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply []byte, refusal *failure.Error) {
-	s, ses := ss.shard, g.session()
-	weight, bytes := ses.Weight(), ses.Bytes()
+	s := ss.shard
+	weight, bytes := window.Weight(), window.Bytes()
 	if refusal != nil {
 		window.KeepRefusal(number, refusal)
 	} else {
 		window.KeepReply(number, reply)
 	}
-	s.residents.charge(ses.Weight() - weight)
-	s.gate.charge(ses.Bytes() - bytes)
+	s.residents.charge(window.Weight() - weight)
+	s.gate.charge(window.Bytes() - bytes)
 	s.gate.markDirty(g)
 }
 
@@ -424,12 +424,12 @@ func (ss *sessions) findForCommand(cmd *op.Command) *grain {
 	if g == nil || g.kind != s.residents.sessions() || g.is(dropped|loading) {
 		return nil
 	}
-	ses := g.session()
-	if ses.Expires <= s.now() { // also true of a closed session
+	now := s.now()
+	if g.session().Expires <= now { // also true of a closed session
 		return nil
 	}
 	g.set(touched)
-	ss.use(g, cmd.Settled, cmd.SettledOther)
+	ss.use(g, now, cmd.Settled, cmd.SettledOther)
 	return g
 }
 

@@ -286,7 +286,7 @@ func (ws *watches) removeWatcher(w *watcher) {
 		return
 	}
 	delete(t.kind.topics, t.key)
-	if g := t.kind.grains[t.key]; g != nil {
+	if g := t.kind.grains.Get(t.key); g != nil {
 		g.clear(watched)
 	}
 }

@@ -22,11 +22,11 @@ func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
 	q := plainCommand(request)
 	buffer, _ := hashBuffers.Get().(*hashBuffer)
 	defer hashBuffers.Put(buffer)
-	prefix := append(append(buffer[:0], m.stored...), '/')
+	prefix := append(append(buffer.text[:0], m.stored...), '/')
 	prefix = append(append(prefix, q.GetMethod()...), 0)
 	switch h := m.find(q.GetMethod()); {
 	case h != nil:
-		return h.hash(prefix, request)
+		return h.hash(prefix, request, &buffer.request)
 	case isBuiltInWrite(q.GetMethod()):
 		text := bytes.TrimSpace(encodedCommand(request).GetRequest())
 		return kind.Hash{Released: digest(append(prefix, text...))}, nil
@@ -35,16 +35,19 @@ func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
 	}
 }
 
-// hashBuffer has room for the hashed text of most requests.
-type hashBuffer [4096]byte
+// hashBuffer is the working memory of Hash.
+type hashBuffer struct {
+	request room
+	text    [4000]byte // enough for most requests
+}
 
 var hashBuffers = sync.Pool{New: func() any { return new(hashBuffer) }}
 
 // hash returns the hash of a prefix and a request. It appends to the prefix.
-func (m *method) hash(prefix []byte, request proto.Message) (hash kind.Hash, err error) {
+func (m *method) hash(prefix []byte, request proto.Message, into *room) (hash kind.Hash, err error) {
 	in := m.handedRequest(request)
 	if in == nil {
-		if in, _, err = m.decode(encodedCommand(request), nil); err != nil {
+		if in, _, err = m.decode(encodedCommand(request), into.of(m.request)); err != nil {
 			return hash, err
 		}
 	}

@@ -18,9 +18,9 @@ type Filter struct {
 	maxBytes int
 }
 
-// block is one block of a layer. Each key in the block sets one bit in each of the block's
-// words.
-type block [8]uint32
+// block is one block of a layer. Each key in the block sets one bit in each half of each of the
+// block's words.
+type block [4]uint64
 
 const (
 	blockBytes   = 32
@@ -80,11 +80,7 @@ func (f *Filter) MayContain(key string) bool {
 	hash := xxhash.Sum64String(key)
 	mask := maskOf(hash)
 	for _, layer := range f.layers {
-		b, missing := blockOf(layer, hash), uint32(0)
-		for i := range b {
-			missing |= mask[i] &^ b[i]
-		}
-		if missing == 0 {
+		if b := blockOf(layer, hash); mask[0]&^b[0]|mask[1]&^b[1]|mask[2]&^b[2]|mask[3]&^b[3] == 0 {
 			return true
 		}
 	}
@@ -96,10 +92,11 @@ func blockOf(layer []block, hash uint64) *block {
 	return &layer[(hash>>32)*uint64(len(layer))>>32]
 }
 
-// maskOf uses the lower 40 bits of the hash to select one bit in each word.
+// maskOf uses the lower 40 bits of the hash to select one bit in each half of each word.
 func maskOf(hash uint64) (mask block) {
 	for i := range mask {
-		mask[i] = 1 << (hash >> (5 * i) & 31)
+		mask[i] = 1<<(hash&31) | 1<<(32|hash>>5&31)
+		hash >>= 10
 	}
 	return mask
 }

@@ -50,10 +50,7 @@ func (s *Session) Window(in *handles.Session) *Window {
 
 // Weight returns the session's extra weight toward the resident limit. About every 128 bytes count
 // as one more grain.
-func (s *Session) Weight() int { return s.Default.weight() + s.Waits.weight() }
-
-// Bytes returns the total size of the kept results.
-func (s *Session) Bytes() int { return s.Default.bytes + s.Waits.bytes }
+func (s *Session) Weight() int { return s.Default.Weight() + s.Waits.Weight() }
 
 // Size implements kind.Sizer. The encoded record is at most a few bytes larger than the returned
 // size.

@@ -1,8 +1,11 @@
 package session
 
 import (
+	"unsafe"
+
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/prefetch"
 )
 
 // Limits of a [Window].
@@ -21,9 +24,12 @@ type Window struct {
 	// results is a ring buffer that is indexed by number modulo its length. The length is a
 	// power of two and at most WindowSize.
 	results []Result
-	top     uint64 // no number above top has a result
+	top     uint64 // no number above top has a result; at most settled + len(results)
 	bytes   int    // total size of the results
 }
+
+// minResults is the least length of a ring buffer that has been allocated.
+const minResults = 8
 
 // smallReply is the size of the longest encoded reply that is stored inline in a Result.
 const smallReply = 22
@@ -47,6 +53,7 @@ const (
 type largeResult struct {
 	reply   []byte
 	refusal *failure.Error // nil for a reply
+	bytes   int            // the size that counts toward MaxBytes
 }
 
 // Settled returns the number up to which all numbers are settled.
@@ -55,13 +62,16 @@ func (w *Window) Settled() uint64 { return w.settled }
 // Bytes returns the total size of the kept results.
 func (w *Window) Bytes() int { return w.bytes }
 
-// Settle marks the given number and all lower ones as settled, and drops their results.
-func (w *Window) Settle(to uint64) {
-	for n := w.settled + 1; n > w.settled && n <= min(to, w.top); n++ { // the condition n > w.settled ends the loop if n overflows
-		w.Forget(n)
+// Settle marks the given number and all lower ones as settled, and drops their results. It returns
+// the change of the window's weight.
+func (w *Window) Settle(to uint64) (delta int) {
+	before := w.Weight()
+	for n := min(to, w.top); n > w.settled; n-- {
+		w.drop(w.at(n))
 	}
 	w.settled = max(w.settled, to)
 	w.top = max(w.top, w.settled)
+	return w.Weight() - before
 }
 
 // Find returns the result of a number, or nil if there is none. The result is valid until the
@@ -80,54 +90,76 @@ func (w *Window) Find(number uint64) *Result {
 // unsettled number is exempt from MaxBytes, because the client must settle that number to free
 // space.
 func (w *Window) Accepts(number uint64) bool {
-	return number > w.settled && number-w.settled <= WindowSize && w.Find(number) == nil && (w.bytes < MaxBytes || number == w.settled+1)
+	return number > w.settled && number-w.settled <= WindowSize && (number > w.top || w.Find(number) == nil) &&
+		(w.bytes < MaxBytes || number == w.settled+1)
 }
 
 // Forget removes the result of a number, so that the number can be used again.
 func (w *Window) Forget(number uint64) {
 	if r := w.Find(number); r != nil {
-		w.bytes -= r.bytes()
-		*r = Result{}
+		w.drop(r)
 	}
+}
+
+func (w *Window) drop(r *Result) {
+	w.bytes -= int(r.size)
+	if r.large != nil {
+		w.bytes -= r.large.bytes
+	}
+	*r = Result{}
 }
 
 // KeepReply stores a copy of an encoded reply as the result of a number. The number must not have
 // a result yet, and must exceed [Window.Settled] by at least 1 and at most WindowSize.
 func (w *Window) KeepReply(number uint64, reply []byte) {
 	if len(reply) > smallReply {
-		w.keep(number, Result{state: resultLarge, large: &largeResult{reply: append([]byte(nil), reply...)}})
+		w.keepLarge(number, &largeResult{reply: append([]byte(nil), reply...), bytes: len(reply)})
 		return
 	}
-	r := Result{state: resultSmall, size: uint8(len(reply))}
+	r := w.reserve(number, len(reply))
+	r.state, r.size = resultSmall, uint8(len(reply))
 	copy(r.small[:], reply)
-	w.keep(number, r)
 }
 
 // KeepRefusal is like [Window.KeepReply] for a refusal. It drops the parts of e that are not
 // stored, so that a retry gets the same error before and after a restart.
 func (w *Window) KeepRefusal(number uint64, e *failure.Error) {
-	w.keep(number, Result{state: resultLarge, large: &largeResult{refusal: record.KeptRefusal(e)}})
+	e = record.KeptRefusal(e)
+	w.keepLarge(number, &largeResult{refusal: e, bytes: record.RefusalBytes(e)})
 }
 
-func (w *Window) keep(number uint64, r Result) {
-	w.grow(number)
-	*w.at(number) = r
-	w.bytes += r.bytes()
+func (w *Window) keepLarge(number uint64, large *largeResult) {
+	*w.reserve(number, large.bytes) = Result{state: resultLarge, large: large}
+}
+
+// reserve returns the empty slot for a result of the given size.
+func (w *Window) reserve(number uint64, bytes int) *Result {
+	if number-w.settled > uint64(len(w.results)) {
+		w.grow(number)
+	}
+	w.bytes += bytes
 	w.top = max(w.top, number)
+	return w.at(number)
 }
 
 func (w *Window) at(number uint64) *Result {
 	return &w.results[number&uint64(len(w.results)-1)]
 }
 
-// grow enlarges the ring buffer, if necessary, so that the buffer has a slot for the given number.
+// Guess returns an address to prefetch for a number, or nil. It is the number's slot unless the ring
+// buffer has grown. Any goroutine may call Guess.
+func (w *Window) Guess(number uint64) unsafe.Pointer {
+	if ring := (*[minResults]Result)(prefetch.Pointer(unsafe.Pointer(&w.results))); ring != nil {
+		return unsafe.Pointer(&ring[number%minResults])
+	}
+	return nil
+}
+
+// grow enlarges the ring buffer so that the buffer has a slot for the given number.
 func (w *Window) grow(number uint64) {
-	size := max(len(w.results), 8)
+	size := max(len(w.results), minResults)
 	for uint64(size) < number-w.settled {
 		size *= 2
-	}
-	if size == len(w.results) {
-		return
 	}
 	old := *w
 	w.results = make([]Result, size)
@@ -138,7 +170,8 @@ func (w *Window) grow(number uint64) {
 	}
 }
 
-func (w *Window) weight() int { return len(w.results)/4 + w.bytes/128 }
+// Weight returns the window's part of [Session.Weight].
+func (w *Window) Weight() int { return len(w.results)/4 + w.bytes/128 }
 
 func (w *Window) size() int {
 	return w.bytes + 24*int(min(w.top-w.settled, uint64(len(w.results))))
@@ -150,16 +183,4 @@ func (r *Result) Value() (reply []byte, refusal *failure.Error) {
 		return r.large.reply, r.large.refusal
 	}
 	return r.small[:r.size], nil
-}
-
-// bytes returns the size that counts toward MaxBytes.
-func (r *Result) bytes() int {
-	switch {
-	case r.large == nil:
-		return int(r.size)
-	case r.large.refusal != nil:
-		return record.RefusalBytes(r.large.refusal)
-	default:
-		return len(r.large.reply)
-	}
 }
