@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	// skipEnv is a comma-separated list of contenders to leave out: "redis", "kind" and "shards".
+	// skipEnv is a comma-separated list of contenders to leave out: "redis" and "shards".
 	skipEnv = "QUERN_BENCH_PEERS_SKIP"
 	// otherEnv is the absolute path of another quern binary, which joins each row as both the node
 	// and the load generator.
@@ -48,16 +48,17 @@ func TestCompareRedis(t *testing.T) {
 	const add = "counter-add"
 	compareWithRedis(t, []redisRow{
 		{name: "adds-1", load: "adds, 1 caller", workload: add, callers: 1, pipeline: 1},
-		{name: "adds-64", load: "adds, 64 callers", workload: add, callers: 64, pipeline: 1, kind: true},
-		{name: "adds-50x16", load: "adds, 50 connections × 16", workload: add, callers: 50, connections: 50, pipeline: 16, kind: true, shards: true},
-		{name: "adds-50x128", load: "adds, 50 connections × 128", workload: add, callers: 50, connections: 50, pipeline: 128, kind: true, shards: true},
+		{name: "adds-64", load: "adds, 64 callers", workload: add, callers: 64, pipeline: 1},
+		{name: "adds-50x16", load: "adds, 50 connections × 16", workload: add, callers: 50, connections: 50, pipeline: 16, shards: true},
+		{name: "adds-50x128", load: "adds, 50 connections × 128", workload: add, callers: 50, connections: 50, pipeline: 128, shards: true},
+		{name: "adds-100k", load: "adds to 100,000 counters, 50 connections × 128", workload: add, keys: 100_000, callers: 50, connections: 50, pipeline: 128},
 		{name: "reads-50x128", load: "reads, 50 connections × 128", workload: "counter-get", callers: 50, connections: 50, pipeline: 128},
 		{name: "durable-adds-1", load: "durable adds, 1 caller", workload: add, durable: true, callers: 1, pipeline: 1},
-		{name: "durable-adds-64", load: "durable adds, 64 callers", workload: add, durable: true, callers: 64, pipeline: 1, kind: true},
-		{name: "durable-adds-50x128", load: "durable adds, 50 connections × 128", workload: add, durable: true, callers: 50, connections: 50, pipeline: 128, kind: true, shards: true},
-		{name: "clients-50x16", load: "adds, 50 clients × 16", workload: add, callers: 50, clients: 50, pipeline: 16, kind: true},
-		{name: "clients-50x128", load: "adds, 50 clients × 128", workload: add, callers: 50, clients: 50, pipeline: 128, kind: true},
-		{name: "durable-clients-50x128", load: "durable adds, 50 clients × 128", workload: add, durable: true, callers: 50, clients: 50, pipeline: 128, kind: true},
+		{name: "durable-adds-64", load: "durable adds, 64 callers", workload: add, durable: true, callers: 64, pipeline: 1},
+		{name: "durable-adds-50x128", load: "durable adds, 50 connections × 128", workload: add, durable: true, callers: 50, connections: 50, pipeline: 128, shards: true},
+		{name: "clients-50x16", load: "adds, 50 clients × 16", workload: add, callers: 50, clients: 50, pipeline: 16},
+		{name: "clients-50x128", load: "adds, 50 clients × 128", workload: add, callers: 50, clients: 50, pipeline: 128},
+		{name: "durable-clients-50x128", load: "durable adds, 50 clients × 128", workload: add, durable: true, callers: 50, clients: 50, pipeline: 128},
 	})
 }
 
@@ -98,9 +99,7 @@ type redisRow struct {
 	// Each caller sends pipeline operations at once. Quern's callers share one client with one
 	// connection, unless clients or connections is set.
 	callers, pipeline, clients, connections int
-	// The field kind adds a contender that runs the same load on a user-defined protobuf kind, and
-	// the field shards adds a node that has only two shards.
-	kind, shards bool
+	shards                                  bool // adds a node that has only two shards
 }
 
 // compareWithRedis measures each row on servers of its own, and publishes two tables. The second
@@ -109,8 +108,6 @@ func compareWithRedis(t *testing.T, rows []redisRow) {
 	t.Helper()
 	rounds, d := comparison(t)
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
-	must(t, err)
-	self, err := os.Executable() // serves the kind of the grain workload; see TestMain
 	must(t, err)
 	skip := strings.Split(os.Getenv(skipEnv), ",")
 	var figures, variants table
@@ -122,36 +119,27 @@ func compareWithRedis(t *testing.T, rows []redisRow) {
 				all = append(all, m)
 				return len(all) - 1
 			}
-			profiled := map[string]quernLoad{row.name: row.start(t, binary, binary, row.workload, allShards)}
-			join(profiled[row.name].contender("quern"))
-			var redis, kind, few int // the indexes of the optional contenders, or 0
+			load := row.start(t, binary, allShards)
+			join(load.contender("quern"))
+			var redis, few int // the indexes of the optional contenders, or 0
 			if !slices.Contains(skip, "redis") {
 				redis = join(row.redis(t))
 			}
-			if row.kind && !slices.Contains(skip, "kind") {
-				load := row.start(t, self, binary, "grain", allShards)
-				profiled[row.name+"-kind"], kind = load, join(load.contender("quern, protobuf kind"))
-			}
 			if row.shards && !slices.Contains(skip, "shards") {
-				few = join(row.start(t, binary, binary, row.workload, 2).contender("quern, 2 shards"))
+				few = join(row.start(t, binary, 2).contender("quern, 2 shards"))
 			}
 			if other := os.Getenv(otherEnv); other != "" {
-				join(row.start(t, other, other, row.workload, allShards).contender(filepath.Base(other)))
+				join(row.start(t, other, allShards).contender(filepath.Base(other)))
 			}
 			result := compareMeasured(t, rounds, d, all...)
 			if redis > 0 {
 				figures.compareCosts(row.load, result, all[0], all[redis])
 			}
-			if kind > 0 {
-				variants.set(row.load, "", "protobuf kind to counter", result.Ratio(kind, 0).cell())
-			}
 			if few > 0 {
 				variants.set(row.load, "", "256 shards to 2", result.Ratio(0, few).cell())
 			}
 			if dir := os.Getenv(profilesEnv); dir != "" {
-				for name, load := range profiled {
-					load.profile(t, filepath.Join(dir, name))
-				}
+				load.profile(t, filepath.Join(dir, row.name))
 			}
 		})
 	}
@@ -188,23 +176,23 @@ type quernLoad struct {
 	args            []string
 }
 
-// start starts a node from the binary named server. The load comes from the binary named generator.
-func (row redisRow) start(t *testing.T, server, generator, workload string, shards int) quernLoad {
+// start starts a node from a binary, which also generates the load.
+func (row redisRow) start(t *testing.T, binary string, shards int) quernLoad {
 	t.Helper()
 	store := quern.StoreMemory
 	if row.durable {
 		store = quern.StoreEmbedded
 	}
-	addr := addrOf(t, serve(t, server, t.TempDir(), "--store", store, "--shards", strconv.Itoa(shards)))
+	addr := addrOf(t, serve(t, binary, t.TempDir(), "--store", store, "--shards", strconv.Itoa(shards)))
 	// Each run starts new clients. Each client opens a session in every shard, which takes about 100
-	// rounds of 16 operations.
+	// rounds of 16 operations. Many keys also take time to load.
 	warmup := 200 * time.Millisecond
-	if row.clients > 1 {
+	if row.clients > 1 || row.keys > 10_000 {
 		warmup = time.Second
 	}
-	return quernLoad{addr, generator, strings.Fields(fmt.Sprintf(
+	return quernLoad{addr, binary, strings.Fields(fmt.Sprintf(
 		"bench run --json --target %s --workload %s --keys %d --concurrency %d --pipeline %d --clients %d --connections %d --warmup %v",
-		addr, workload, row.keys, row.callers, row.pipeline, cmp.Or(row.clients, 1), cmp.Or(row.connections, 1), warmup))}
+		addr, row.workload, row.keys, row.callers, row.pipeline, cmp.Or(row.clients, 1), cmp.Or(row.connections, 1), warmup))}
 }
 
 // run generates load for d. It fails if any operation failed, or if a write was lost or doubled.

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -27,7 +26,10 @@ const serveArgument = "serve"
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == serveArgument {
 		os.Args = slices.Delete(os.Args, 1, 2)
-		quernserve.Main(slices.Concat(workloadKinds(), bench.Kinds(), []*grains.Kind{shelfKind()})...)
+		quernserve.Main(slices.Concat(workloadKinds(), []*grains.Kind{shelfKind()})...)
+	}
+	if len(os.Args) == 4 && os.Args[1] == embedArgument {
+		embedNode(os.Args[2], os.Args[3] == "true")
 	}
 	os.Exit(m.Run())
 }
