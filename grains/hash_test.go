@@ -21,7 +21,7 @@ import (
 func TestHashedText(t *testing.T) {
 	t.Parallel()
 	type flat struct {
-		To, Note string
+		To, Note string `json:",omitempty"`
 		Cents    int64
 	}
 	type nested struct {
@@ -32,9 +32,11 @@ func TestHashedText(t *testing.T) {
 	wantHash(t, 0, "0", "0")
 	wantHash(t, long, `"`+long+`"`, `"`+long+`"`)
 	wantHash(t, flat{To: "<b>", Cents: 5}, `{"Cents":5,"To":"<b>"}`, `{"Cents":5,"To":"<b>"}`)
+	wantHash(t, flat{}, `{}`, `{}`) // nothing remains of the previous request
 	wantHash(t, nested{Lines: map[string]int{"a": 0}}, `{"At":"0001-01-01T00:00:00Z"}`, `{"Lines":{"a":0}}`)
 	wantHash(t, struct{ N big.Int }{*big.NewInt(5)}, `{}`, `{"N":5}`)
 	wantHash(t, wrapperspb.Int64(5), "\x08\x05", "")
+	wantHash(t, wrapperspb.Int64(0), "", "")
 }
 
 // requestCatcher is an invoker that only keeps the request.
@@ -49,15 +51,14 @@ func (c *requestCatcher) Invoke(_ context.Context, op *handles.Operation) error 
 func wantHash[Q any](t *testing.T, in Q, released, exact string) {
 	t.Helper()
 	sum := func(text string) uint64 {
-		if text == "" {
-			return 0
-		}
 		all := sha256.Sum256([]byte("K/M\x00" + text))
 		return binary.BigEndian.Uint64(all[:])
 	}
 	m := grains.Write[Q, Q]("K", "M")
 	k := grains.New("K", grains.OnWrite(m, func(*struct{ N int }, *grains.Turn, Q) (Q, error) { return in, nil }))
-	if exact == "" {
+	want := kind.Hash{Released: sum(released), Exact: sum(exact)}
+	if exact == "" { // a message
+		want.Exact = 0
 		k = grains.New("K", grains.OnWrite(m, func(*wrapperspb.Int64Value, *grains.Turn, Q) (Q, error) { return in, nil }))
 	}
 	engines, err := grains.Engines([]*grains.Kind{k})
@@ -68,7 +69,7 @@ func wantHash[Q any](t *testing.T, in Q, released, exact string) {
 	_, _ = m.Call(t.Context(), &caught, "key", in)
 	for _, request := range []proto.Message{caught.request, proto.Clone(caught.request)} {
 		got, err := engines[0].(kind.Hasher).Hash(request)
-		if want := (kind.Hash{Released: sum(released), Exact: sum(exact)}); got != want || err != nil {
+		if got != want || err != nil {
 			t.Errorf("%.80s as a %T: got %v, %v; want %v", released, request, got, err, want)
 		}
 	}
