@@ -90,3 +90,23 @@ func TestEmptyCommitReleasesItsGrains(t *testing.T) {
 		t.Errorf("the grain has the flags %b, with a violation of %q", g.flags, field)
 	}
 }
+
+// TestAwaitedCommitIsNotPostponed covers the turns whose timers someone waits for. A timer fires only
+// once it is in the store.
+func TestAwaitedCommitIsNotPostponed(t *testing.T) {
+	t.Parallel()
+	for name, turn := range map[string]func(*shard, *grain){
+		"plain":       func(*shard, *grain) {},
+		"reminder":    func(s *shard, g *grain) { s.mail.keep(g, g.ownInbox(), new(message)) },
+		"watcher":     func(_ *shard, g *grain) { g.set(watched) },
+		"parked call": func(_ *shard, g *grain) { g.set(awaited) },
+	} {
+		s, g := auditedShard(t)
+		turn(s, g)
+		s.gate.markChanged(g, 0)
+		s.startCommit()
+		if got := s.gate.postpone(pacedBytes); got != (name == "plain") {
+			t.Errorf("%s: postponed is %t", name, got)
+		}
+	}
+}

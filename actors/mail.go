@@ -303,6 +303,7 @@ func (ml *mail) markChanged(g *grain, msg *message) {
 // addToCommit makes the next commit write or delete a message.
 func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
+	s.needsFlush = true // so that the commit of the inbox's timer is not postponed
 	if msg.change == 0 {
 		ib.changed = append(ib.changed, msg)
 		msg.change = len(ib.changed)
