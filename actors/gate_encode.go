@@ -10,9 +10,9 @@ import (
 // pendingCommit is a buffer into which shards encode their commits. It may already hold the records of
 // other shards, so the parts only append to it.
 type pendingCommit struct {
-	committer *committer // writes the records
-	batch     storage.Batch
-	arena     []byte // backing storage for the records' keys and values
+	committer *committer    // writes the records
+	batch     storage.Batch // only the records are used
+	arena     []byte        // backing storage for the records' keys and values
 }
 
 // add appends a record whose key and value are the last bytes of the arena.

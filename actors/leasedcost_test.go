@@ -3,6 +3,7 @@ package actors_test
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -17,26 +18,29 @@ func TestOneLookPerBatch(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {
 		t.Helper()
-		const rounds, size = 50, 128
-		looks := atomic.Int64{}
-		r := newLeased(t, store, func(c *actors.Config) {
-			c.Clock = func() time.Duration { looks.Add(1); return 0 }
-		})
-		r.serve(t, "a", 1, forLong)
-		if _, err := r.counter("a").Add(t.Context(), 1); err != nil {
-			t.Fatal(err)
-		}
-		looks.Store(0)
-		for range rounds {
-			for _, done := range r.queueAdds("a", size, time.Time{}).ends {
-				if err := <-done; err != nil {
-					t.Fatal(err)
+		synctest.Test(t, func(t *testing.T) {
+			const rounds, size = 50, 128
+			looks := atomic.Int64{}
+			r := newLeased(t, store, func(c *actors.Config) {
+				c.Clock = func() time.Duration { looks.Add(1); return 0 }
+			})
+			r.serve(t, "a", 1, forLong)
+			if _, err := r.counter("a").Add(t.Context(), 1); err != nil {
+				t.Fatal(err)
+			}
+			looks.Store(0)
+			for range rounds {
+				synctest.Wait() // a runner that has used part of its quota would split a batch
+				for _, done := range r.queueAdds("a", size, time.Time{}).ends {
+					if err := <-done; err != nil {
+						t.Fatal(err)
+					}
 				}
 			}
-		}
-		if n, most := looks.Load(), int64(rounds*size/64); n == 0 || n > most {
-			t.Errorf("%d looks at the clock for %d operations, at most %d were meant", n, rounds*size, most)
-		}
+			if n, most := looks.Load(), int64(rounds*size/64); n == 0 || n > most {
+				t.Errorf("%d looks at the clock for %d operations, at most %d were meant", n, rounds*size, most)
+			}
+		})
 	})
 }
 
