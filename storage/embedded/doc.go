@@ -104,8 +104,8 @@
 //     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger
 //     commits are split into several frames.
-//   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of 8 MiB
-//     each. A checkpoint fills about 2T/(8 MiB) memtables.
+//   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of up to
+//     8 MiB each. A checkpoint fills about 2T of memtables; all but two of them displace cached blocks.
 //   - The store does not limit the number of waiting callers; the runtime has only one
 //     committer.
 package embedded

@@ -63,8 +63,8 @@ type Options struct {
 	// before frames are written there, because overwriting existing blocks makes syncs cheaper.
 	// The default is 1 MiB. A negative value disables the zero-filling.
 	GrowBytes int64
-	// CacheBytes is the size of Pebble's block cache. The default is 64 MiB, but at most 1/32 of
-	// the memory that this process may use.
+	// CacheBytes is the size of Pebble's block cache. The default is 128 MiB, but between 1/32 and
+	// 1/16 of the memory that this process may use.
 	CacheBytes int64
 	// RetryMin and RetryMax bound the delay between recovery attempts. The defaults are 20 ms and
 	// 1 s.
@@ -109,12 +109,11 @@ func (o Options) withDefaults() (Options, error) {
 		o.FS = vfs.Default
 	}
 	o.Metrics = cmp.Or(o.Metrics, metrics.NewSet())
-	tail := states.DefaultTail()
-	o.TailBytes = cmp.Or(o.TailBytes, tail)
+	o.TailBytes = cmp.Or(o.TailBytes, states.DefaultTail())
 	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, defaultMaxBatch)
 	o.MaxFrameBytes = cmp.Or(o.MaxFrameBytes, defaultMaxFrame)
 	o.GrowBytes = cmp.Or(o.GrowBytes, defaultGrowBytes)
-	o.CacheBytes = cmp.Or(o.CacheBytes, 2*tail)
+	o.CacheBytes = cmp.Or(o.CacheBytes, states.DefaultCache())
 	o.RetryMin = cmp.Or(o.RetryMin, defaultRetryPause)
 	o.RetryMax = cmp.Or(o.RetryMax, defaultRetryMax)
 	o.MaxFrameBytes = min(max(o.MaxFrameBytes, o.MaxBatchBytes), journal.MaxPayload)

@@ -61,7 +61,7 @@ func (o dirOptions) withDefaults() dirOptions {
 	if o.tailBytes == 0 {
 		o.tailBytes = states.DefaultTail()
 	}
-	o.cacheBytes = cmp.Or(o.cacheBytes, 2*o.tailBytes)
+	o.cacheBytes = cmp.Or(o.cacheBytes, states.DefaultCache())
 	o.retry = cmp.Or(o.retry, 100*time.Millisecond)
 	o.logs.fileBytes = cmp.Or(o.logs.fileBytes, o.tailBytes)
 	o.logs.growBytes = cmp.Or(o.logs.growBytes, min(max(o.logs.fileBytes, 4<<10), 1<<20))

@@ -9,7 +9,7 @@ type Limits struct {
 	// TailBytes is the amount of applied data after which a checkpoint starts. The default is 32
 	// MiB, or less on a machine with little memory.
 	TailBytes uint32
-	// CacheBytes is the size of the block cache. The default is twice TailBytes.
+	// CacheBytes is the size of the block cache. The default is the same as in the embedded store.
 	CacheBytes uint32
 	// LogFileBytes is the size at which the log starts a new file. The default is TailBytes.
 	LogFileBytes uint32

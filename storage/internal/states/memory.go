@@ -5,6 +5,9 @@ import "github.com/quern-io/quern/internal/machine"
 const (
 	minTail = 1 << 20
 	maxTail = 32 << 20
+	// restingMemTables is the number of memtables between checkpoints: the current one, and one that
+	// Pebble keeps for reuse.
+	restingMemTables = 2
 )
 
 // DefaultTail returns the default size at which a tail is frozen. The size is 32 MiB, but at most
@@ -21,3 +24,20 @@ func tailFor(memory uint64) int64 {
 	}
 	return int64(min(max(memory/share, minTail), maxTail))
 }
+
+// DefaultCache returns the default size of the block cache, which is four default tails, but at
+// least 1/32 of the memory. A lookup costs one disk read as long as the indexes and filters of the
+// tables fit into the cache.
+func DefaultCache() int64 { return cacheFor(machine.FindMemory().Bytes) }
+
+func cacheFor(memory uint64) int64 { return max(4*tailFor(memory), int64(memory/32)) }
+
+// memTableBytes returns the size of one memtable. Memtables only pass a frozen tail on to the disk,
+// so they are kept small in relation to the cache.
+func (o *Options) memTableBytes() int64 {
+	return min(memTableChunks*int64(o.chunkBytes()), max(o.CacheBytes/8, 4*checkpointBatch))
+}
+
+// pebbleBytes returns the memory for the block cache and the memtables together. Pebble subtracts
+// its memtables from the size of its cache [source: db.go, newMemTable].
+func (o *Options) pebbleBytes() int64 { return o.CacheBytes + restingMemTables*o.memTableBytes() }

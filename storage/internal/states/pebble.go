@@ -24,7 +24,7 @@ const (
 	// Pebble does not change the format.
 	pebbleFormat = pebble.FormatValueSeparation
 
-	// memTableChunks is the size of a memtable, measured in tail chunks.
+	// memTableChunks is the largest size of a memtable, measured in tail chunks.
 	memTableChunks = 8
 	// checkpointBatch is the size of the batches that a checkpoint writes.
 	checkpointBatch = 512 << 10
@@ -79,11 +79,11 @@ func (d *DB) Open() error {
 		FS:                 d.fs,
 		DisableWAL:         true,
 		FormatMajorVersion: pebbleFormat,
-		CacheSize:          d.o.CacheBytes,
+		CacheSize:          d.o.pebbleBytes(),
 		MaxOpenFiles:       1000,
 		// Keep the MANIFEST small, because each snapshot copies that file.
 		MaxManifestFileSize: 4 << 20,
-		MemTableSize:        uint64(memTableChunks * d.o.chunkBytes()),
+		MemTableSize:        uint64(d.o.memTableBytes()),
 		// Writes must never stall inside Pebble, because such a wait cannot be canceled. A
 		// checkpoint fills only a few memtables, and the checkpointer does its own waiting
 		// whenever level 0 has too many sublevels.

@@ -2,6 +2,7 @@ package states
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -70,4 +71,40 @@ func TestOpenKeepsTables(t *testing.T) {
 		t.Fatalf("read %q, %v", value, err)
 	}
 	_ = closer.Close()
+}
+
+// TestMemTablesLeaveTheCache lets the memtables grow to their full size, which exceeds the block
+// cache. Blocks must still be cached.
+func TestMemTablesLeaveTheCache(t *testing.T) {
+	t.Parallel()
+	d := New(Options{
+		FS: vfs.NewMem(), Dir: "/states", CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler),
+		Spare: func() error { return nil }, Failed: func(error) {},
+	})
+	if err := d.Open(); err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	defer d.Halt()
+	key := func(i int) []byte { return fmt.Appendf(nil, "s%05d", i) }
+	value := make([]byte, 1<<10)
+	for i := range 10_000 {
+		if err := d.pebble.Set(key(i), value, pebble.NoSync); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := d.pebble.Compact(t.Context(), key(0), key(10_000), false); err != nil {
+		t.Fatal(err)
+	}
+	misses := func() int64 {
+		for i := range 100 {
+			if err := d.get(key(i), i, func(int, []byte) {}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return d.pebble.Metrics().BlockCache.Misses
+	}
+	if first, second := misses(), misses(); second != first {
+		t.Errorf("reading 100 keys again missed the cache %d times", second-first)
+	}
 }
