@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/internal/secret"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
+	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/postgres"
 )
 
@@ -117,7 +118,7 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 		c.ResidentLimit = residentDefault()
 	}
 	if c.MemoryBudget == 0 {
-		c.MemoryBudget = budgetDefault()
+		c.MemoryBudget = budgetDefault(c.Store, machine.FindMemory().Bytes)
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -247,11 +248,16 @@ func validNode(name string) bool {
 	return name != "" && len(name) <= 255
 }
 
-// budgetDefault returns half of the heap's share of the memory. The other half is for the store, for
-// calls in progress and for garbage.
-func budgetDefault() int64 {
+// budgetDefault returns the budget that keeps the resident data and the store together within half of
+// the heap's limit. The other half is for calls in progress and for garbage. With less room for
+// garbage, collecting it costs more than a larger cache saves. memory is 0 if it is unknown.
+func budgetDefault(store string, memory uint64) int64 {
 	const unknown = 256 << 20
-	return cmp.Or(int64(machine.FindMemory().Bytes/machine.HeapShare/2), unknown)
+	live := int64(memory / machine.HeapShare / 2)
+	if store == StoreEmbedded || store == StoreReplicated {
+		live = max(live-embedded.Footprint(memory), live/4)
+	}
+	return cmp.Or(live, unknown)
 }
 
 // residentDefault returns the default limit on resident grains, which is one grain per 2 KiB of

@@ -119,3 +119,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.MaxFrameBytes = min(max(o.MaxFrameBytes, o.MaxBatchBytes), journal.MaxPayload)
 	return o, nil
 }
+
+// Footprint returns the memory that the tails and Pebble keep in use with the default options, in a
+// process that may use the given amount. The replicated store has the same defaults.
+func Footprint(memory uint64) int64 { return states.Footprint(memory) }

@@ -41,3 +41,10 @@ func (o *Options) memTableBytes() int64 {
 // pebbleBytes returns the memory for the block cache and the memtables together. Pebble subtracts
 // its memtables from the size of its cache [source: db.go, newMemTable].
 func (o *Options) pebbleBytes() int64 { return o.CacheBytes + restingMemTables*o.memTableBytes() }
+
+// Footprint returns the most memory that a database with the default sizes keeps in use, in a process
+// that may use the given amount.
+func Footprint(memory uint64) int64 {
+	o := Options{TailBytes: tailFor(memory), CacheBytes: cacheFor(memory)}
+	return 4*o.TailBytes + o.pebbleBytes()
+}
