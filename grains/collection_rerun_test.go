@@ -302,7 +302,7 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 				k := newKeeper(t, actors.Config{EntryCacheBytes: 1, Mail: actors.MailLimits{FirstRetry: 10 * time.Millisecond}})
 				k.stock(2000)
 				k.restart()
-				k.store.OnScan(beforeEntries(row.scan))
+				beforeEntries(k.store, row.scan)
 				note := func(text string, lookups int) int {
 					return k.task(func(s *library, t grains.AnyTurn) (string, error) {
 						for i := range lookups {
@@ -321,7 +321,7 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 					t.Fatal(err)
 				}
 				pass(7 * time.Minute)
-				k.store.OnScan(nil)
+				beforeEntries(k.store, nil)
 				pass(2 * time.Minute)
 				got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
 				if got != row.want || err != nil {

@@ -56,7 +56,7 @@ type keeper struct {
 	last  atomic.Int64
 
 	bare    storage.Store // the store without its faults and counters
-	scans   atomic.Int64  // the number of scans of entries
+	scans   atomic.Int64  // the number of reads and scans of entries
 	written atomic.Int64  // the size of the committed records
 }
 
@@ -77,21 +77,24 @@ func (k *keeper) useEmptyStore() {
 		}
 		return storage.Done, true
 	})
-	counted.OnScan(beforeEntries(func() error { k.scans.Add(1); return nil }))
+	beforeEntries(counted, func() error { k.scans.Add(1); return nil })
 	k.bare, k.store = counted.Inner(), faultstore.Wrap(counted)
 	k.cfg.Store = k.store
 }
 
-// beforeEntries returns a hook that calls f before each scan of entries. If f fails, so does the scan.
-func beforeEntries(f func() error) func(faultstore.Scan) error {
-	return func(scan faultstore.Scan) error {
-		if bytes.HasPrefix(scan.From, []byte("e")) {
+// beforeEntries makes a store call f before each read or scan of entries, which fails if f does. A
+// nil f removes the hooks.
+func beforeEntries(store *faultstore.Store, f func() error) {
+	hook := func(key []byte, do func() error) error {
+		if f != nil && bytes.HasPrefix(key, []byte("e")) {
 			if err := f(); err != nil {
 				return err
 			}
 		}
-		return scan.Do()
+		return do()
 	}
+	store.OnScan(func(scan faultstore.Scan) error { return hook(scan.From, scan.Do) })
+	store.OnRead(func(read faultstore.Read) error { return hook(bytes.Join(read.Keys, nil), read.Do) })
 }
 
 func taskOf[F any](k *keeper, n int) F {

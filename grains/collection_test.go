@@ -44,10 +44,10 @@ func book(name string) func(grains.Reader) string {
 	return func(t grains.Reader) string { return fmt.Sprint(books.Get(t, name)) }
 }
 
-// blockScans makes scans of entries wait until the returned function is called.
+// blockScans makes reads and scans of entries wait until the returned function is called.
 func (k *keeper) blockScans() (release func()) {
 	hold := make(chan struct{})
-	k.store.OnScan(beforeEntries(func() error { <-hold; return nil }))
+	beforeEntries(k.store, func() error { <-hold; return nil })
 	return func() { close(hold) }
 }
 
@@ -191,7 +191,7 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 		_, err := m.IdempotencyKey(id).Call(t.Context(), k, "main", task)
 		return err
 	}
-	k.store.OnScan(beforeEntries(func() error { return errBroken }))
+	beforeEntries(k.store, func() error { return errBroken })
 	_, read := k.look(book("new"))
 	for _, err := range []error{read, k.try(doWrite, put), keyed(doWrite, "a"), keyed(doSlow, "b")} {
 		wantFailure(t, err, failure.StoreUnavailable, "the entries of books could not be read from the store: broken")
@@ -200,7 +200,7 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 		}
 	}
 	k.want("3 3 3", lengths)
-	k.store.OnScan(nil)
+	beforeEntries(k.store, nil)
 	if err := errors.Join(keyed(doWrite, "a"), keyed(doWrite, "a"), keyed(doSlow, "b")); err != nil {
 		t.Error(err)
 	}

@@ -62,7 +62,7 @@ func (g *Grain) apply(v *view) (size int) {
 	if r == nil && head.HasStored() {
 		head.Generation, head.Version = g.shard.Next(), 0
 		r = g.newRun(head.Generation)
-		r.insert(0, &page{hi: kind.KeyEnd, commit: g.shard.commit})
+		r.insert(&page{hi: kind.KeyEnd, commit: g.shard.commit})
 	}
 	if r != nil && v.overlay != nil {
 		v.overlay.AscendFunc(btreemap.Min[[]byte](), btreemap.Max[[]byte](), func(key []byte, o override) bool {
@@ -98,8 +98,7 @@ func (g *Grain) discard(v *view) (size int) {
 		return 0
 	}
 	if gone.IsFeed() && len(g.forks) == 0 {
-		i, _ := r.find(v.seqKey(scratchKey, gone.Last+1), false)
-		r.drop(0, i)
+		r.dropBelow(v.seqKey(scratchKey, gone.Last+1))
 		if gone.Len <= maxDirect {
 			for seq := gone.First(); seq <= gone.Last; seq++ {
 				size += s.add(g, r.prefix, v.seqKey(scratchKey, seq), change{})
@@ -115,7 +114,7 @@ func (g *Grain) discard(v *view) (size int) {
 // retire leaves them for the cache to evict.
 func (g *Grain) retire(r *run) {
 	if len(g.forks) == 0 {
-		r.drop(0, len(r.pages))
+		r.dropBelow(kind.KeyEnd)
 	}
 }
 

@@ -8,6 +8,9 @@
 // proves that the other keys in that range do not exist. The ranges between pages are gaps. One
 // [Cache] evicts the pages of all shards by the clock algorithm.
 //
+// A miss scans the entries around its key. In a large table, most lookups instead read only their
+// own key, into a page whose range is that key. A later scan replaces such pages.
+//
 // Every change goes into a page, which cannot be evicted until the change is durable. The store is
 // therefore always up to date for the keys in a gap.
 //

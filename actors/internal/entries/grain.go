@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // Grain holds the collections of one resident grain. Only its shard's turn may call its methods.
@@ -31,10 +32,6 @@ func (s *Shard) NewGrain(kind, key string, heads []record.Head) *Grain {
 		}
 	}
 	return g
-}
-
-func (g *Grain) newRun(generation uint64) *run {
-	return &run{grain: g, ahead: firstAhead, prefix: record.AppendEntryPrefix(nil, g.kind, g.key, generation)}
 }
 
 // index returns the index of a collection's head, or -1 if the collection has no head.
@@ -71,7 +68,7 @@ func (g *Grain) Close() {
 	g.closed = true
 	for _, r := range g.runs {
 		if r != nil {
-			r.drop(0, len(r.pages))
+			r.dropBelow(kind.KeyEnd)
 		}
 	}
 }

@@ -201,7 +201,7 @@ func (r *run) fill(h *record.Head, from *quernv1.KeyRecord, converted [][]kind.I
 		}
 	}
 	s := r.grain.shard
-	r.insert(0, &page{hi: kind.KeyEnd, commit: s.commit})
+	r.insert(&page{hi: kind.KeyEnd, commit: s.commit})
 	for _, e := range all[uint64(len(all))-h.Len:] { // skip the entries before a gap
 		r.write(e.Key, change{e.Record, true}, true)
 		size += s.add(r.grain, r.prefix, e.Key, change{e.Record, true})

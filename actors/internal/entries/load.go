@@ -3,6 +3,7 @@ package entries
 import (
 	"bytes"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -22,6 +23,13 @@ const (
 )
 
 const (
+	// A scan reads between minAhead and maxAhead entries on each side of its key. The first scan
+	// reads firstAhead entries on each side.
+	minAhead   = 8
+	firstAhead = 32
+	maxAhead   = 256
+	// maxSingles is the number of single keys after which a lookup scans, however large its table is.
+	maxSingles = 128
 	// maxSeekAhead limits the number of entries that are read for one miss during a long
 	// iteration.
 	maxSeekAhead = 512
@@ -29,6 +37,16 @@ const (
 	// than this.
 	aheadBytes = 512
 )
+
+// missHistory decides how much the next miss of a run reads.
+type missHistory struct {
+	// ahead is the number of entries that the next scan reads. Each scan doubles the number
+	// and each eviction halves it. A collection that fits into the cache is thus eventually cached
+	// completely, and a larger collection wastes few reads.
+	ahead   int
+	singles uint64 // the number of keys that were read alone since the last scan
+	latest  *page  // the page for the key of the latest miss, if it is cached
+}
 
 // pageAt returns the page that covers key. If the side is downward, it returns the page that
 // covers the keys just below key instead. The caller must hold the grain's mutex. The result
@@ -38,41 +56,43 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	if v.finger != nil && v.finger.covers(key, below) {
 		return v.finger, false, nil
 	}
-	i, covered := v.run.find(key, below)
-	switch {
-	case covered:
-		v.finger = v.run.pages[i]
+	switch v.finger = v.run.find(key, below); {
+	case v.finger != nil:
 		v.finger.touched = true
 		return v.finger, false, nil
 	case v.tx.fork == nil:
 		return nil, false, kind.ErrMiss
 	}
-	pages, err := v.load(i, key, to)
-	if err != nil {
-		return nil, true, err
-	}
-	v.finger = pages[slices.IndexFunc(pages, func(p *page) bool { return p.covers(key, below) })]
-	return v.finger, true, nil
+	v.finger, err = v.load(key, to)
+	return v.finger, true, err
 }
 
-// load reads the entries near key from the store, and caches them if possible. It reads only
-// within the gap that precedes page i.
-func (v *view) load(i int, key []byte, to side) ([]*page, error) {
-	r, s := v.run, v.tx.shard
-	lo, hi := v.bounds()
-	lo, hi = r.gap(i, lo, hi)
-	l := loader{shard: s, prefix: r.prefix, most: r.ahead}
-	r.ahead = min(2*r.ahead, maxAhead)
-	if to != around {
-		v.ahead = min(max(2*v.ahead, firstAhead), maxSeekAhead)
-		l.most = max(l.most, v.ahead)
+// large reports whether the view is a table whose lookups may read single keys.
+func (v *view) large() bool { return !v.base.IsFeed() && v.base.Len >= pageEntries }
+
+// readsAlone reports whether a lookup that has missed reads only its own key, which costs a fraction
+// of a scan. A lookup scans if the cache has room for the whole table, or if the key is next to the
+// previous miss, which suggests that keys are used in order. It also scans now and then, because only
+// a range can prove that new keys are absent.
+func (v *view) readsAlone(key []byte) bool {
+	h, c := &v.run.misses, v.tx.shard.Cache
+	fits := int64(v.base.Len)*aheadBytes <= c.limit.Load()-c.used.Load()
+	if fits || !v.large() || h.singles >= min(v.base.Len/pageEntries, maxSingles) {
+		return false
 	}
-	forgotten := r.forgotten
+	before, after := v.run.neighbors(key, 0)
+	return h.latest == nil || (h.latest != before && h.latest != after)
+}
+
+// load reads the page that pageAt has missed, and caches it if possible.
+func (v *view) load(key []byte, to side) (*page, error) {
+	r, s := v.run, v.tx.shard
+	durable := s.durable.Load()
+	read := v.plan(key, to)
 
 	v.tx.unlock()
 	s.Cache.misses.Add(1)
-	s.Cache.trim()
-	pages, err := l.read(v.tx.fork.ctx, lo, key, hi, to)
+	pages, err := s.read(v.tx.fork.ctx, read)
 	v.tx.lock()
 
 	if closed := v.tx.usable(); closed != nil {
@@ -81,11 +101,75 @@ func (v *view) load(i int, key []byte, to side) ([]*page, error) {
 	if err != nil {
 		return nil, failure.Wrap(err, failure.StoreUnavailable, "the entries of %s could not be read from the store: %v", v.head.Name, err).After(time.Second)
 	}
-	r.install(pages, forgotten)
-	return pages, nil
+	r.install(pages, durable)
+	p := pages[slices.IndexFunc(pages, func(p *page) bool { return p.covers(key, to == downward) })]
+	if p.charged != 0 {
+		r.misses.latest = p
+	}
+	return p, nil
 }
 
-// loader reads the entries for one miss.
+// A storeRead reads pages from the store. It runs without the grain's mutex.
+type storeRead func(context.Context) ([]*page, error)
+
+// plan returns the read for a miss. The read covers no key whose latest change is not yet durable.
+func (v *view) plan(key []byte, to side) storeRead {
+	r, h := v.run, &v.run.misses
+	if to == around && v.readsAlone(key) {
+		h.singles++
+		return r.readSingles([][]byte{key}, math.MaxInt)
+	}
+	l := loader{shard: v.tx.shard, prefix: r.prefix, most: h.ahead}
+	h.ahead, h.singles = min(2*h.ahead, maxAhead), 0
+	if to != around {
+		v.ahead = min(max(2*v.ahead, firstAhead), maxSeekAhead)
+		l.most = max(l.most, v.ahead)
+	}
+	lo, hi := v.bounds()
+	before, after := r.neighbors(key, l.most)
+	if before != nil && bytes.Compare(before.hi, lo) > 0 {
+		lo = before.hi
+	}
+	if after != nil && bytes.Compare(after.lo, hi) < 0 {
+		hi = after.lo
+	}
+	return func(ctx context.Context) ([]*page, error) { return l.read(ctx, lo, key, hi, to) }
+}
+
+// read makes room in the cache, and runs a read within the limits of Config.
+func (s *Shard) read(ctx context.Context, read storeRead) ([]*page, error) {
+	s.Cache.trim()
+	ctx, cancel := context.WithTimeout(ctx, s.ReadTimeout)
+	defer cancel()
+	select {
+	case s.Reads <- struct{}{}:
+		defer func() { <-s.Reads }()
+		return read(ctx)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// readSingles returns a read of one page for each key. The page is nil if the value is longer than
+// maxValue.
+func (r *run) readSingles(keys [][]byte, maxValue int) storeRead {
+	return func(ctx context.Context) ([]*page, error) {
+		pages, stored := make([]*page, len(keys)), make([][]byte, len(keys))
+		for i, key := range keys {
+			pages[i], stored[i] = newSingle(key), slices.Concat(r.prefix, key)
+		}
+		s := r.grain.shard
+		return pages, s.Store.Read(ctx, s.ID, stored, func(i int, value []byte) {
+			if len(value) > maxValue {
+				pages[i] = nil
+			} else {
+				pages[i].insert(0, keys[i], value)
+			}
+		})
+	}
+}
+
+// loader scans the entries for one miss.
 type loader struct {
 	shard  *Shard
 	prefix []byte
@@ -99,14 +183,6 @@ var loadBuffers = sync.Pool{New: func() any { return new(page) }}
 
 // read returns adjacent pages that cover one or both sides of key, within the range [lo, hi).
 func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages []*page, err error) {
-	ctx, cancel := context.WithTimeout(ctx, l.shard.ReadTimeout)
-	defer cancel()
-	select {
-	case l.shard.Reads <- struct{}{}:
-		defer func() { <-l.shard.Reads }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 	buffers, _ := loadBuffers.Get().(*page)
 	l.all.data, l.all.slots = buffers.data[:0], buffers.slots[:0]
 	defer func() {

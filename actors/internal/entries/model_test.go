@@ -54,7 +54,7 @@ type world struct {
 	snapshots []snapshot
 	inFlight  []storage.Record
 	number    uint64
-	intrude   bool // a snapshot is reading, so the world may change during a scan
+	intrude   bool // a snapshot is reading, so the world may change during a read
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -70,6 +70,12 @@ func newWorld(t *testing.T, seed uint64) *world {
 	})
 	w.grain, w.own = w.shard.NewGrain("Kind", "key", nil), w.shard.NewTx()
 	return w
+}
+
+func (w *world) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
+	w.interfere()
+	defer w.interfere()
+	return w.Store.Read(ctx, shard, keys, found)
 }
 
 func (w *world) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {

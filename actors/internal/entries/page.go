@@ -52,11 +52,23 @@ func (p *page) value(i int) []byte {
 
 // size returns the memory that the page occupies, in bytes.
 func (p *page) size() int {
-	const fixed = int(unsafe.Sizeof(page{}) + unsafe.Sizeof(p))
+	const fixed = int(unsafe.Sizeof(page{}) + 2*(unsafe.Sizeof(p.lo)+unsafe.Sizeof(p))) // the nodes of run.pages may be half empty
 	return fixed + len(p.lo) + cap(p.data) + cap(p.slots)*int(unsafe.Sizeof(slot{}))
 }
 
 func (p *page) full() bool { return len(p.slots) >= pageEntries || p.live >= pageBytes }
+
+// newSingle returns an empty page whose range is one key.
+func newSingle(key []byte) *page {
+	hi := successor(key)
+	return &page{lo: hi[:len(key):len(key)], hi: hi}
+}
+
+// single reports whether the page's range is one key.
+func (p *page) single() bool {
+	rest, ok := bytes.CutPrefix(p.hi, p.lo)
+	return ok && string(rest) == "\x00"
+}
 
 // covers reports whether key is in the page's range. If the argument "below" is true, it checks the
 // position just below key instead.
@@ -82,7 +94,7 @@ func (p *page) search(key []byte) (i int, found bool) {
 func (p *page) insert(i int, key, value []byte) {
 	size := len(key) + len(value)
 	if len(p.data)+size > cap(p.data) {
-		p.compact(size + min((p.live+size)/2, pageBytes))
+		p.compact(size + min(p.live/2, pageBytes))
 	}
 	p.slots = slices.Insert(p.slots, i, slot{uint32(len(p.data)), uint32(len(key)), uint32(len(value))})
 	p.data = append(append(p.data, key...), value...)

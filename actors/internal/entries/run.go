@@ -2,89 +2,127 @@ package entries
 
 import (
 	"bytes"
-	"slices"
-	"sort"
+	"iter"
 
+	"github.com/RaduBerinde/btreemap"
+
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-)
-
-// A miss reads between minAhead and maxAhead entries on each side of its key. The first miss reads
-// firstAhead entries on each side.
-const (
-	minAhead   = 8
-	firstAhead = 32
-	maxAhead   = 256
 )
 
 // A run holds the cached pages of one generation of a collection. The grain's mutex guards it.
 type run struct {
 	grain  *Grain
-	prefix []byte  // the prefix of the entries' keys in the store
-	pages  []*page // in key order; their ranges do not overlap
-	// ahead is the number of entries that the next miss reads. Each miss doubles the number
-	// and each eviction halves it. A collection that fits into the cache is thus soon cached
-	// completely, and a larger collection wastes few reads.
-	ahead int
-	// forgotten counts the changed pages that have left the cache; see install.
+	prefix []byte                            // the prefix of the entries' keys in the store
+	pages  *btreemap.BTreeMap[[]byte, *page] // by page.lo; their ranges do not overlap
+	// forgotten is the highest page.commit among the evicted pages; see install.
 	forgotten uint64
+	misses    missHistory
 }
 
-// find returns the index of the page that covers key. If the argument "below" is true, it looks for
-// the position just below key instead. If the position is in a gap, find returns false and the
-// index of the page after the gap.
-func (r *run) find(key []byte, below bool) (i int, covered bool) {
-	n := len(r.pages)
-	if n > 0 && r.pages[n-1].covers(key, below) { // the common case in a feed or a small table
-		return n - 1, true
-	}
-	i = sort.Search(n, func(i int) bool {
-		order := bytes.Compare(r.pages[i].hi, key)
-		return order > 0 || (below && order == 0)
-	})
-	return i, i < n && r.pages[i].covers(key, below)
-}
+// pageNodes holds the unused nodes of all runs, because a list for each run would be larger than a
+// small collection.
+var pageNodes = btreemap.NewFreeList[[]byte, *page](btreemap.DefaultFreeListSize)
 
-// gap returns the part of the range from lo to hi that lies in the gap before the page i.
-func (r *run) gap(i int, lo, hi []byte) (gapLo, gapHi []byte) {
-	if i > 0 && bytes.Compare(r.pages[i-1].hi, lo) > 0 {
-		lo = r.pages[i-1].hi
-	}
-	if i < len(r.pages) && bytes.Compare(r.pages[i].lo, hi) < 0 {
-		hi = r.pages[i].lo
-	}
-	return lo, hi
-}
-
-// insert adds pages at the index i.
-func (r *run) insert(i int, pages ...*page) {
-	r.pages = slices.Insert(r.pages, i, pages...)
-	for _, p := range pages {
-		p.run = r
-		r.grain.shard.Cache.add(p)
+func (g *Grain) newRun(generation uint64) *run {
+	return &run{
+		grain:  g,
+		prefix: record.AppendEntryPrefix(nil, g.kind, g.key, generation),
+		pages:  btreemap.NewWithFreeList(treeDegree, bytes.Compare, pageNodes),
+		misses: missHistory{ahead: firstAhead},
 	}
 }
 
-// drop removes the pages with the indexes from i up to j.
-func (r *run) drop(i, j int) {
-	for _, p := range r.pages[i:j] {
-		if p.commit != 0 {
-			r.forgotten++
+// find returns the page that covers key, or nil if key is in a gap. If the argument "below" is true,
+// it looks for the position just below key instead.
+func (r *run) find(key []byte, below bool) *page {
+	if _, last, ok := r.pages.Max(); ok && last.covers(key, below) { // the common case in a feed or a small table
+		return last
+	}
+	start := btreemap.LE(key)
+	if below {
+		start = btreemap.LT(key)
+	}
+	for _, p := range r.pages.Descend(start, btreemap.Min[[]byte]()) {
+		if p.covers(key, below) {
+			return p
 		}
-		r.grain.shard.Cache.remove(p)
+		break
 	}
-	r.pages = slices.Delete(r.pages, i, j)
+	return nil
 }
 
-// install caches adjacent pages that were read from the store, unless they may be stale. The
-// argument "forgotten" is the value that r.forgotten had before the read. Any change since then is
-// detected in one of two ways. If the changed page is still cached, it overlaps the new pages. If
-// it has left the cache, r.forgotten has increased.
-func (r *run) install(pages []*page, forgotten uint64) {
-	lo, hi := pages[0].lo, pages[len(pages)-1].hi
-	i, _ := r.find(lo, false)
-	if r.forgotten == forgotten && (i == len(r.pages) || bytes.Compare(hi, r.pages[i].lo) <= 0) {
-		r.insert(i, pages...)
+// neighbors returns the pages before and after the gap at key. Either may be nil. On each side, it
+// looks past up to skip durable pages of a single key, so that these do not cut a scan into pieces.
+func (r *run) neighbors(key []byte, skip int) (before, after *page) {
+	durable := r.grain.shard.durable.Load()
+	first := func(pages iter.Seq2[[]byte, *page]) *page {
+		passed := 0
+		for _, p := range pages {
+			if passed == skip || !p.single() || p.commit > durable {
+				return p
+			}
+			passed++
+		}
+		return nil
 	}
+	before = first(r.pages.Descend(btreemap.LT(key), btreemap.Min[[]byte]()))
+	after = first(r.pages.Ascend(btreemap.GE(key), btreemap.Max[[]byte]()))
+	return before, after
+}
+
+func (r *run) insert(p *page) {
+	p.run = r
+	r.pages.ReplaceOrInsert(p.lo, p)
+	r.grain.shard.Cache.add(p)
+}
+
+func (r *run) drop(p *page) {
+	if r.misses.latest == p {
+		r.misses.latest = nil
+	}
+	r.pages.Delete(p.lo)
+	r.grain.shard.Cache.remove(p)
+}
+
+// dropBelow removes the pages that cover only keys below the given one. No fork may be reading.
+func (r *run) dropBelow(key []byte) {
+	for _, p, ok := r.pages.Min(); ok && bytes.Compare(p.hi, key) <= 0; _, p, ok = r.pages.Min() {
+		r.drop(p)
+	}
+}
+
+// install caches adjacent pages that were read from the store, unless they may be stale. They replace
+// the pages of single keys in their range. The argument "durable" is the latest commit that had
+// succeeded before the read. A later change is detected in one of two ways. If the changed page is
+// still cached, it overlaps the new pages. If it has been evicted, r.forgotten shows its commit.
+func (r *run) install(pages []*page, durable uint64) {
+	if r.forgotten > durable {
+		return
+	}
+	lo, hi := pages[0].lo, pages[len(pages)-1].hi
+	var replaced []*page
+	for _, p := range r.pages.Descend(btreemap.LT(hi), btreemap.Min[[]byte]()) {
+		if bytes.Compare(p.hi, lo) <= 0 {
+			break
+		}
+		if !p.single() || p.commit > durable {
+			return
+		}
+		replaced = append(replaced, p)
+	}
+	for _, p := range replaced {
+		r.forget(p)
+	}
+	for _, p := range pages {
+		r.insert(p)
+	}
+}
+
+// forget drops a durable page.
+func (r *run) forget(p *page) {
+	r.forgotten = max(r.forgotten, p.commit)
+	r.drop(p)
 }
 
 // evict drops a page if it is durable and has not been used recently. It reports whether the page
@@ -102,9 +140,8 @@ func (r *run) evict(p *page) (pinned bool) {
 	case p.touched:
 		p.touched = false
 	default:
-		i, _ := r.find(p.lo, false)
-		r.drop(i, i+1)
-		r.ahead = max(r.ahead/2, minAhead)
+		r.forget(p)
+		r.misses.ahead = max(r.misses.ahead/2, minAhead)
 	}
 	return false
 }
@@ -113,15 +150,14 @@ func (r *run) evict(p *page) (pinned bool) {
 // higher key.
 func (r *run) write(key []byte, c change, isLast bool) {
 	shard := r.grain.shard
-	at, covered := r.find(key, false)
-	if !covered {
-		p := &page{lo: bytes.Clone(key), hi: kind.KeyEnd}
-		if !isLast {
-			p.hi = successor(key)
+	p := r.find(key, false)
+	if p == nil {
+		p = newSingle(key)
+		if isLast {
+			p.hi = kind.KeyEnd
 		}
-		r.insert(at, p)
+		r.insert(p)
 	}
-	p := r.pages[at]
 	i, found := p.search(key)
 	switch {
 	case found:
@@ -129,17 +165,17 @@ func (r *run) write(key []byte, c change, isLast bool) {
 	case c.exists && i == len(p.slots) && p.full(): // start a new page, so that keys written in ascending order fill their pages
 		next := &page{lo: bytes.Clone(key), hi: p.hi, data: make([]byte, 0, min(p.live, 2*pageBytes)), slots: make([]slot, 0, i)}
 		p.hi = next.lo
-		p, at, i = next, at+1, 0
-		r.insert(at, next)
+		p, i = next, 0
+		r.insert(next)
 	}
 	p.commit = shard.commit
 	switch {
 	case c.exists:
 		p.insert(i, key, c.value)
 		if len(p.slots) > pageEntries || (len(p.slots) > 1 && p.live > 2*pageBytes) {
-			r.insert(at+1, p.split())
+			r.insert(p.split())
 		}
-	case len(p.slots) == 0 && r.dissolve(at):
+	case len(p.slots) == 0 && r.dissolve(p):
 		return
 	case cap(p.data) > 4*p.live+pageBytes/16:
 		p.compact(0)
@@ -147,23 +183,21 @@ func (r *run) write(key []byte, c change, isLast bool) {
 	shard.Cache.recharge(p)
 }
 
-// dissolve gives the range of the empty page i to an adjacent page, and reports whether an adjacent
+// dissolve gives the range of an empty page to an adjacent page, and reports whether an adjacent
 // page exists. Without this step, a table that is used as a queue would accumulate empty pages, and
 // every seek would have to skip them.
-func (r *run) dissolve(i int) bool {
-	empty := r.pages[i]
-	var heir *page
-	switch {
-	case i > 0 && bytes.Equal(r.pages[i-1].hi, empty.lo):
-		heir = r.pages[i-1]
-		heir.hi = empty.hi
-	case i+1 < len(r.pages) && bytes.Equal(r.pages[i+1].lo, empty.hi):
-		heir = r.pages[i+1]
-		heir.lo = empty.lo
-	default:
-		return false
+func (r *run) dissolve(empty *page) bool {
+	heir := r.find(empty.lo, true)
+	if heir != nil {
+		r.drop(empty)
+		heir.hi, heir.commit = empty.hi, empty.commit
+		return true
 	}
-	heir.commit = empty.commit
-	r.drop(i, i+1)
-	return true
+	_, heir, ok := r.pages.Delete(empty.hi)
+	if ok {
+		r.drop(empty)
+		heir.lo, heir.commit = empty.lo, empty.commit
+		r.pages.ReplaceOrInsert(heir.lo, heir)
+	}
+	return ok
 }

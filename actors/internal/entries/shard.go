@@ -13,6 +13,7 @@ import (
 
 // Store is the part of a storage.Store from which entries are read.
 type Store interface {
+	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 	ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 }

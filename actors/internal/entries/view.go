@@ -45,8 +45,8 @@ type override struct {
 	was change // the entry in the run; not set in a snapshot
 }
 
-// overlayDegree is the degree of an overlay's B-tree.
-const overlayDegree = 16
+// treeDegree is the degree of the B-trees of overlays and runs.
+const treeDegree = 16
 
 func (v *view) reset(base record.Head, r *run) {
 	v.base, v.head, v.run = base, base, r
@@ -60,7 +60,7 @@ func (v *view) reset(base record.Head, r *run) {
 
 func (v *view) override(key []byte, o override) {
 	if v.overlay == nil {
-		v.overlay = btreemap.New[[]byte, override](overlayDegree, bytes.Compare)
+		v.overlay = btreemap.New[[]byte, override](treeDegree, bytes.Compare)
 	}
 	v.overlay.ReplaceOrInsert(key, o)
 }
