@@ -107,6 +107,7 @@ type rare struct {
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
 	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first
+	trials         trials           // see collections_trial.go
 	commitSpan     tracing.Span     // set once the reply of a traced call waits at the gate
 	short          bool             // Operation.Short
 	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key

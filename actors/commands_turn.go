@@ -119,6 +119,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	changed, err := s.apply(g, s.current, nil, nil)
 	if err != nil {
 		if needsOperation(err) {
+			if cmd.Method.Write && g.is(keeps) {
+				r.leaveRest() // so that later writes do not overtake one that has missed an entry
+			}
 			return false
 		}
 		changed = false

@@ -273,7 +273,8 @@
 // design. A handler changes collections in a private transaction, which finishTurn applies. The
 // head of each collection (record.Head) is loaded, evicted and rolled back with the grain, and the
 // entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
-// runs again like a slow handler; see waits_slow.go.
+// runs again like a slow handler; see waits_slow.go. It also fetches the entries for the writes that
+// wait behind it; see collections_trial.go.
 //
 // # Local values
 //

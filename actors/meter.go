@@ -61,6 +61,9 @@ func (m *turnMeter) resume(r *slowCall) {
 
 // Starting implements kind.Observer.
 func (m *turnMeter) Starting(handler int) {
+	if m.call.trials.running {
+		return
+	}
 	if m.running { // the turn adopts the result of a slow handler
 		if m.call.finished {
 			m.shard.turnArg.Info = m.call.slow.inner.Info // its messages continue the handler's span

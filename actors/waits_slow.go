@@ -65,6 +65,8 @@ type slowCall struct {
 	index      int           // index in slowCalls.running, or -1
 	over       time.Duration // when the handler should have ended, as the time since clockOrigin
 	broken     *brokenHandler
+	// fetchesFor is the method whose waiting calls get trials, or empty; see collections_trial.go.
+	fetchesFor string
 	// state decides whether the handler's goroutine or the shard owns the call.
 	state    atomic.Uint32
 	search   deadlockSearch
@@ -185,6 +187,9 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	if !c.readOnly {
 		g.extras().slow = r
 		g.set(busy)
+		if rerun && c.purpose == callOperation && s.collections.missedKey() {
+			r.fetchesFor = c.runningMethod()
+		}
 	}
 	if rerun {
 		r.start()
@@ -256,6 +261,9 @@ func (r *slowCall) run() {
 		r.sendBack()
 	}()
 	r.handler.Run(&r.slowContext, &r.inner)
+	if r.fetchesFor != "" {
+		r.entries.Fetch()
+	}
 	returned = true
 }
 
@@ -404,6 +412,7 @@ func (wt *waits) awaitSlow(g *grain, c *call) {
 			c.arrival = arrival{number: s.numbers.next(), at: s.now()}
 		}
 		c.plain, c.client = false, nil
+		s.collections.try(g, c)
 		s.rt.parked.Add(1)
 		l.push(c)
 	}

@@ -2,12 +2,16 @@ package grains_test
 
 import (
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const coldBooks = 10_000
@@ -61,4 +65,94 @@ func TestMissesReadWhatTheyNeed(t *testing.T) {
 		}
 	})
 	wantReads("absent keys afterwards", 0, putAll(func(i int) string { return fmt.Sprint(scattered(i), "a") }))
+}
+
+// TestWritesKeepTheirOrderAndShareReads queues writes and messages behind a write that has missed. Some
+// of them miss nothing, and others miss two keys.
+func TestWritesKeepTheirOrderAndShareReads(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const writes, readTime = 60, time.Second
+		k := newColdKeeper(t)
+		beforeEntries(k.store, func() error { time.Sleep(readTime); return nil })
+		var want strings.Builder
+		var receipts atomic.Int32
+		receipt := k.task(func(*library, grains.AnyTurn) (string, error) { receipts.Add(1); return "", nil })
+		note := func(text string, titles ...string) int {
+			want.WriteString(text)
+			return k.task(func(s *library, t grains.AnyTurn) (string, error) {
+				s.Note += text
+				doWrite.Send(t, "clerk", receipt)
+				seq := loans.Append(t, text)
+				for _, name := range titles {
+					books.Put(t, name, text)
+				}
+				return fmt.Sprint(seq - coldBooks), nil
+			})
+		}
+		began, done := time.Now(), actors.NewWaiter(writes)
+		replies := make([]quernv1.GrainReply, writes)
+		for i := range writes {
+			titles := []string{scattered(i), scattered(writes + i)}
+			command := &quernv1.GrainCommand{Kind: "Library", Key: "main", Method: "Write"}
+			command.Request = fmt.Append(nil, note(fmt.Sprint(" w", i), titles[:(i+1)%3]...))
+			k.rt.Submit(0, &actors.Operation{Kind: "Library", Key: "main", Command: command, Reply: &replies[i]}, time.Time{}, done.For(i))
+			synctest.Wait()
+			message := note(fmt.Sprint(" m", i))
+			send := k.task(func(_ *library, t grains.AnyTurn) (string, error) { doWrite.Send(t, "main", message); return "", nil })
+			if _, err := doWrite.Call(t.Context(), k, "sender", send); err != nil {
+				t.Fatal(err)
+			}
+		}
+		done.Wait(t.Context())
+		if reads := int(time.Since(began) / readTime); reads > 6 {
+			t.Errorf("%d writes waited for %d reads in a row", writes, reads)
+		}
+		for i := range writes {
+			if _, err := done.Answer(i); err != nil || string(replies[i].GetReply()) != fmt.Sprintf(`"%d"`, 2*i+1) {
+				t.Errorf("write %d returned %s, %v", i, replies[i].GetReply(), err)
+			}
+		}
+		pass(time.Second)
+		got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
+		if got != want.String() || err != nil || receipts.Load() != 2*writes {
+			t.Errorf("applied %q, %v, with %d receipts; want %q", got, err, receipts.Load(), want.String())
+		}
+	})
+}
+
+// TestTrialDecidesNothing queues calls that fail unless the write before them has been applied.
+func TestTrialDecidesNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newColdKeeper(t)
+		release := k.blockScans()
+		var tried atomic.Int32
+		go k.change(func(t grains.AnyTurn) { loans.Append(t, ""); books.Put(t, title(0), "") })
+		for i, fail := range []func() error{
+			func() error { return errClosedToday },
+			func() error { return errBroken },
+			func() error { panic("too early") },
+		} {
+			synctest.Wait()
+			task := k.task(func(_ *library, t grains.AnyTurn) (string, error) {
+				if loans.Append(t, "") == coldBooks+1 {
+					tried.Add(1)
+					return "", fail()
+				}
+				return "", nil
+			})
+			go func() {
+				if _, err := doWrite.IdempotencyKey(title(i)).Call(t.Context(), k, "main", task); err != nil {
+					t.Error(err)
+				}
+			}()
+		}
+		synctest.Wait()
+		release()
+		if pass(time.Second); tried.Load() != 3 {
+			t.Errorf("%d calls had a trial, want 3", tried.Load())
+		}
+		k.want("10000 10004 10004", lengths)
+	})
 }

@@ -409,19 +409,19 @@ func TestBatchLeavesMissToCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := lend(true)
-	if got := b.together(2, lend(false), missing, lend(false)); got[0][0] != '"' || got[1] != "left" || got[2][0] != '"' {
-		t.Fatalf("got %v; want two replies, and only the second command left", got)
+	if got := b.together(2, lend(false), missing, lend(false)); got[0][0] != '"' || got[1] != "left" || got[2] != "left" {
+		t.Fatalf("got %v; want one reply, and no command to overtake the second", got)
 	}
 	for range 2 {
 		var a quernv1.GrainReply
 		_, err := b.rt.Invoke(t.Context(), 0, &actors.Operation{
 			Kind: "Library", Key: "main", Command: missing, Reply: &a, Session: handles.Session{ID: b.session.ID, Number: 3}, Short: true,
 		})
-		if string(a.GetReply()) != `"5"` || err != nil {
-			t.Errorf("got %s, %v; want entry 5", a.GetReply(), err)
+		if string(a.GetReply()) != `"4"` || err != nil {
+			t.Errorf("got %s, %v; want entry 4", a.GetReply(), err)
 		}
 	}
-	k.want("2 5 5", lengths)
+	k.want("2 4 4", lengths)
 }
 
 // TestAbandonedHandlerChangesNoEntry lets a handler continue after the watchdog has detached it.

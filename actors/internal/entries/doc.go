@@ -27,6 +27,9 @@
 // is a snapshot: each turn that changes an entry adds the previous value to the fork's overlay. The
 // snapshot can therefore read pages and the store even after later turns have changed them.
 //
+// A fork can also fetch the keys that other turns have missed ([Miss]), so that those turns find
+// them in the cache when they run again.
+//
 // # The sweep
 //
 // Clearing a collection only ends its generation, and trimming a feed only shortens its length.

@@ -21,6 +21,8 @@ type Grain struct {
 	runs   []*run // indexed like heads; nil for an empty collection
 	forks  []*Tx
 	closed bool
+	// wanted holds the keys for the next Tx.Fetch. Forks change it too, so it always requires the mutex.
+	wanted []*Miss
 }
 
 // NewGrain returns a Grain with the collections that the stored heads describe.

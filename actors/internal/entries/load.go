@@ -61,6 +61,9 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 		v.finger.touched = true
 		return v.finger, false, nil
 	case v.tx.fork == nil:
+		if to == around && v.large() {
+			v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key)}
+		}
 		return nil, false, kind.ErrMiss
 	}
 	v.finger, err = v.load(key, to)

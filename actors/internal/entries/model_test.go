@@ -245,6 +245,25 @@ func walk(of kind.Ordered, want map[string]string, from []byte, to kind.Directio
 	return nil
 }
 
+// fetch reads missed keys while other turns may change them. It wants no more keys than fit into one
+// read, because a world is not safe for concurrent use.
+func (w *world) fetch() {
+	for range fetchKeys {
+		w.own.Begin(w.grain, "Kind", "key")
+		table, _ := w.own.Table(aTable)
+		_, _, _ = table.Get([]byte(w.key(w.random)))
+		if m := w.own.Missed(); m != nil {
+			m.Want()
+		}
+	}
+	w.turn()
+	tx := w.grain.Fork(w.t.Context(), true)
+	w.intrude = true
+	tx.Fetch()
+	w.intrude = false
+	tx.Close()
+}
+
 func (w *world) step() {
 	switch op := w.random.IntN(20); {
 	case op < 7:
@@ -257,6 +276,8 @@ func (w *world) step() {
 		w.shard.Cache.SetLimit([]int64{0, 20 << 10, 1 << 30}[w.random.IntN(3)])
 	case op == 13 && len(w.snapshots) < 3:
 		w.snapshots = append(w.snapshots, snapshot{w.grain.Fork(w.t.Context(), true), w.want})
+	case op == 19:
+		w.fetch()
 	case len(w.snapshots) == 0:
 	case op < 16:
 		w.snapshots[0].tx.Close()

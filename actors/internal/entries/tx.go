@@ -27,6 +27,7 @@ type Tx struct {
 	// work estimates the time that the handler has spent on reading entries; see pace.
 	work       int
 	publishing kind.Publishing
+	missed     *Miss
 }
 
 // fork is the state of a Tx whose handler runs off the shard.
@@ -58,6 +59,7 @@ func (tx *Tx) Begin(g *Grain, kind, key string) {
 		tx.Reset()
 	}
 	tx.grain, tx.overhead, tx.work = g, overhead(kind, key), 0
+	tx.missed = nil
 }
 
 // Reset implements kind.Entries.

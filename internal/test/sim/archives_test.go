@@ -317,6 +317,10 @@ func (l *archives) step(k *worker) {
 		l.abandon(k, oneOf(k.dice, file, fileSlowly), key, f)
 		return
 	}
+	if k.oneIn(12) {
+		l.crowd(k, key)
+		return
+	}
 	switch k.IntN(8) {
 	case 0, 1:
 		k.attempt(func(ctx context.Context) error {
@@ -353,6 +357,24 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 	for n := oneOf(k.dice, 1, 9, 9); n > 0 && !k.load.stopping.Load(); n-- {
 		l.file(k, method, key, filing{ID: k.newID(), Lines: 1}, false)
 	}
+}
+
+// crowd fills an archive's table, so that its lookups read single keys. It then makes concurrent
+// filings, which get trials if the first of them has missed.
+func (l *archives) crowd(k *worker, key string) {
+	l.file(k, file, key, filing{ID: k.newID(), Lines: 1, Edits: []edit{{opPut, -folderKeys / 2, folderKeys}}}, true)
+	filings := make([]filing, 5)
+	for i := range filings {
+		filings[i] = filing{ID: k.newID(), Lines: 1, Edits: []edit{{opPut, k.IntN(folderKeys), 1}, drawEdit(k.dice)}}
+	}
+	filings[0].Lingers = 50 * time.Millisecond
+	var calls sync.WaitGroup
+	for _, f := range filings {
+		own := &worker{load: k.load, client: k.client, dice: newDice(k.Uint64(), 0)}
+		calls.Go(func() { l.file(own, file, key, f, true) })
+		pass(time.Millisecond)
+	}
+	calls.Wait()
 }
 
 // file calls a filing handler, and records the outcome.

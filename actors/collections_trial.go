@@ -1,0 +1,48 @@
+package actors
+
+import "github.com/quern-io/quern/actors/internal/entries"
+
+// While a write runs again after a miss, the other writes to its grain wait. If each of them then
+// missed in its turn, a large table would complete only one write per read of the store. So a write
+// that has to wait first gets a trial: a turn that is always undone, and only shows which key the write
+// will miss. The running write fetches all of those keys before it ends.
+//
+// Trials affect only the cache. The calls keep their places, and a wrong guess costs only a miss.
+
+// maxTrials limits the trials of one call. Each trial finds one key.
+const maxTrials = 4
+
+// trials records the trials of a call.
+type trials struct {
+	missed  *entries.Miss // the result of the latest trial
+	count   uint8
+	running bool
+}
+
+// missedKey reports whether the latest turn on the shard has missed a key that could be fetched.
+func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
+
+// try gives a trial to a call that is about to wait for its busy grain, if a trial may find a new key.
+// The call must have the same method as the running write, because only that method is known to use a
+// table. Other handlers are not required to tolerate a second run.
+func (cs *collections) try(g *grain, c *call) {
+	s, t := cs.shard, &c.trials
+	if t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched()) {
+		return
+	}
+	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {
+		return
+	}
+	before := g.size()
+	t.count++
+	t.running = true
+	if _, err := s.apply(g, c, c.command, c.reply); err == nil {
+		s.undo(g)
+	}
+	t.running = false
+	s.finishTurn(g, false, before)
+	c.rewind(s.rt)
+	if t.missed = cs.own.Missed(); t.missed != nil {
+		t.missed.Want()
+	}
+}
