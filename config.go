@@ -152,8 +152,7 @@ type Config struct {
 	// after the check against Access. They do not see direct calls on the Node, the calls and messages
 	// of grains, or requests that list keys, read many keys, export keys, manage stuck messages in bulk
 	// or administer the node. Give all nodes of a cluster the same interceptors, because a node does
-	// not intercept forwarded calls again. A node with interceptors runs the calls of its clients one
-	// by one instead of in batches.
+	// not intercept forwarded calls again.
 	Interceptors []grains.Interceptor
 	// Paused starts the node without delivering messages or reminders, which helps if the handler
 	// of a message keeps crashing the process. Every shard that the node acquires is paused as if
