@@ -44,7 +44,7 @@ func TestBacklogsTakeTurns(t *testing.T) {
 		store.set(func(f *faultStore) {
 			f.scan = func(shard uint32) {
 				if scans[shard].Add(1) == 2 {
-					if int(later.Add(1)) > max(1, runtime.GOMAXPROCS(0)/2) {
+					if int(later.Add(1)) > runtime.GOMAXPROCS(0)/2+1 {
 						crowded.Add(1)
 					}
 					defer later.Add(-1)

@@ -349,7 +349,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
 	r.life.background.Go(func() { r.surveyAll(ctx) })
-	for range max(1, runtime.GOMAXPROCS(0)/2) {
+	for range runtime.GOMAXPROCS(0)/2 + 1 {
 		r.life.background.Go(func() { r.catchUp(ctx) })
 	}
 

@@ -10,7 +10,8 @@ import (
 // Many timers may be due at the same time, for example after an outage or at midnight. If all
 // shards ran their timers as fast as possible, calls would have to queue behind the timers for
 // store reads and for processors. Shards with a backlog therefore alternate, running one page of
-// timers each, and together use only half of the processors.
+// timers each, and together use half of the processors plus one. So even on two processors, one page
+// can be read while the turns of another page run.
 
 // pageTimeout is the longest time that one page may hold up the pages of other shards. A page can
 // take longer if it waits for the store or for its shard, or if the machine is busy with calls.
