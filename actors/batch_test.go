@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -27,6 +28,7 @@ type command struct {
 	method         *handles.Method
 	key            string
 	request, reply proto.Message
+	info           *callinfo.Info
 	number         uint64 // the command's number in the session, for retries
 	err            error
 	left           bool // the batch did not run the command, so the caller must submit it separately
@@ -105,7 +107,7 @@ func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
 		if err != nil {
 			panic(err)
 		}
-		cmd := op.Command{Method: one.method, Request: request, Shard: b.shardOf(one.key)}
+		cmd := op.Command{Method: one.method, Request: request, Info: one.info, Shard: b.shardOf(one.key)}
 		if one.method.Write && in.ID != "" {
 			cmd.Session, cmd.Number, cmd.Settled = b.session(in.ID), in.Number, in.Settled
 			in.Number++
@@ -180,7 +182,7 @@ func (b *batcher) single(in handles.Session, one *command) error {
 	of := handles.Operation{Method: one.method, Request: one.request}
 	op := &actors.Operation{
 		Kind: of.Kind(), Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write,
-		Guard: of.Guard(), Command: one.request, Reply: one.reply,
+		Guard: of.Guard(), Info: one.info, Command: one.request, Reply: one.reply,
 	}
 	if one.method.Write && in.ID != "" {
 		op.Session, op.Memo = in, &b.session(in.ID).Memo

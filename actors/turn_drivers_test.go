@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -44,6 +45,9 @@ var (
 
 func (s *till) sell(t *grains.Turn, in sale) (int, error) {
 	s.Sum += in.Amount
+	if in.Amount%2 == 0 { // a stored result then belongs to its user
+		s.Sum += len(t.Caller().User)
+	}
 	tillSales.Put(t, in.Amount, in.Amount)
 	if in.Sends {
 		tillSell.Send(t, "{x}total", sale{Amount: in.Amount})
@@ -187,6 +191,7 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 			}
 		}
 		stayed := false
+		callers := []*callinfo.Info{nil, {User: "ann"}, {User: "bert", Personal: true}}
 		for round := range uint64(150) {
 			var in handles.Session
 			var id string
@@ -198,7 +203,9 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 			}
 			var all []*command
 			for _, key := range random.Perm(keys) {
-				all = append(all, randomCommand(random, "{x}"+strconv.Itoa(key), id))
+				c := randomCommand(random, "{x}"+strconv.Itoa(key), id)
+				c.info = callers[random.IntN(len(callers))]
+				all = append(all, c)
 			}
 			for range 1 + random.IntN(2) { // the second time is a retry
 				if !batched {

@@ -233,6 +233,7 @@ func TestBatches(t *testing.T) {
 		"one left":      {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}later").Requests[0] }, want: ok(1, 1, 1, 2), single: "{k}later 4"},
 		"one refused":   {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}busy").Requests[0] }, want: []outcome{{value: 1}, {reason: "OVERLOADED"}, {value: 1}, {value: 2}}},
 		"another's key": {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "other").Requests[0] }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
+		"invalid UTF-8": {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte("\x0a\x04{k}\xff") }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
 		"no request":    {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte{0xff} }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
 		"no method":     {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{refNone} }, want: refused(failure.UnknownMethod, 4)},
 		"one has none":  {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{1, refNone, refGet, 1} }, want: []outcome{{value: 1}, {reason: "UNKNOWN_METHOD"}, {value: 0}, {reason: "OVERLOADED"}}},

@@ -2,8 +2,10 @@ package stream
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"github.com/VictoriaMetrics/metrics"
 	"google.golang.org/protobuf/proto"
@@ -11,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -193,7 +196,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 
 // decode decodes the request and returns the operation's shard.
 func (o *operation) decode(request []byte) (shard uint32, refused *failure.Error) {
-	if err := proto.Unmarshal(request, o.op.Request); err != nil {
+	if err := unmarshal(request, o.op.Request); err != nil {
 		return 0, errUndecodable(err)
 	}
 	o.passage.Request = request
@@ -207,6 +210,16 @@ func (o *operation) decode(request []byte) (shard uint32, refused *failure.Error
 		o.op.IdempotencyKey = o.once.GetIdempotencyKey()
 	}
 	return o.stream.shardOf(o.op.Request, o.op.Key), nil
+}
+
+// unmarshal decodes a client's request. The generated decoders are faster than package proto, but
+// they do not validate UTF-8, so they get only requests that consist of ASCII.
+func unmarshal(b []byte, request proto.Message) error {
+	ascii := !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
+	if ascii && codec.Unmarshal(b, request) == nil {
+		return nil
+	}
+	return proto.Unmarshal(b, request)
 }
 
 // shardOf returns the shard of an operation. The shard also determines the session to which the
