@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -82,7 +83,7 @@ const (
 
 // run executes ops and returns when all of them have completed or ctx is done. It stores each
 // operation's error in its Err field.
-func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
+func (e *engine) run(ctx context.Context, info *callinfo.Info, ops []*handles.Operation) {
 	r := e.rounds.get(len(ops))
 	for i, op := range ops {
 		if err := r.add(i, op); err != nil {
@@ -90,7 +91,7 @@ func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
 		}
 	}
 	if r.remaining > 0 {
-		e.runRound(ctx, r)
+		e.runRound(ctx, info, r)
 	}
 	for i, op := range ops {
 		r.deliver(i, op)
@@ -99,8 +100,8 @@ func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
 }
 
 // runRound sends the commands of r and returns when all of them have completed or ctx is done.
-func (e *engine) runRound(ctx context.Context, r *round) {
-	if !r.setInfo(ctx) {
+func (e *engine) runRound(ctx context.Context, info *callinfo.Info, r *round) {
+	if !r.setInfo(info.Claims()) {
 		return
 	}
 	d, bounded := ctx.Deadline()

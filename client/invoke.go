@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
@@ -14,10 +15,13 @@ import (
 // errors that the package documentation lists.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 	var err error
-	if tracing.Present(ctx) {
+	switch present, sampled := tracing.Decision(ctx); {
+	case !present:
+		err = c.invoke(ctx, callinfo.From(ctx), op)
+	case !sampled:
+		err = c.invoke(ctx, tracing.AsUnsampled(callinfo.From(ctx)), op)
+	default:
 		err = c.invokeTraced(ctx, op)
-	} else {
-		err = c.invoke(ctx, op)
 	}
 	if op.Method == handles.GrainPoll && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
@@ -25,7 +29,7 @@ func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-func (c *Client) invoke(ctx context.Context, op *handles.Operation) error {
+func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Operation) error {
 	if err := check(op); err != nil {
 		return err
 	}
@@ -33,13 +37,13 @@ func (c *Client) invoke(ctx context.Context, op *handles.Operation) error {
 		return c.unary(ctx, op)
 	}
 	if op.Method.Many {
-		return c.many(ctx, op)
+		return c.many(ctx, info, op)
 	}
 	if err := ctx.Err(); err != nil {
 		return contextEnded(err)
 	}
 	ops := [1]*handles.Operation{op}
-	c.engine.run(ctx, ops[:])
+	c.engine.run(ctx, info, ops[:])
 	return op.Err
 }
 
@@ -55,7 +59,7 @@ func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		return
 	}
 	if len(ops) > 0 {
-		c.engine.run(ctx, ops)
+		c.engine.run(ctx, callinfo.From(ctx), ops)
 	}
 }
 

@@ -4,13 +4,14 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // many runs an AddMany as one Add per key.
-func (c *Client) many(ctx context.Context, bulk *handles.Operation) error {
+func (c *Client) many(ctx context.Context, info *callinfo.Info, bulk *handles.Operation) error {
 	in, out, err := op.CheckMany(bulk)
 	keys, deltas := in.GetKeys(), in.GetDeltas()
 	switch {
@@ -40,7 +41,7 @@ func (c *Client) many(ctx context.Context, bulk *handles.Operation) error {
 		}
 	}
 	if r.remaining > 0 {
-		e.runRound(ctx, r)
+		e.runRound(ctx, info, r)
 	}
 	out.Values = make([]int64, len(keys))
 	var reply quernv1.CounterServiceAddResponse

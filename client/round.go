@@ -1,7 +1,6 @@
 package client
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"time"
@@ -116,10 +115,9 @@ func (r *round) refuse(i int, err error) {
 	r.remaining--
 }
 
-// setInfo stores the metadata and the trace context of ctx. If they are invalid, setInfo fails all
+// setInfo stores the metadata and the trace context. If they are invalid, setInfo fails all
 // commands and returns false.
-func (r *round) setInfo(ctx context.Context) bool {
-	info := callinfo.From(ctx).Claims()
+func (r *round) setInfo(info *callinfo.Info) bool {
 	if info == nil {
 		return true
 	}

@@ -8,13 +8,10 @@ import (
 	"github.com/quern-io/quern/internal/tracing"
 )
 
-// invokeTraced is invoke for a context that holds a span.
+// invokeTraced is invoke for a context that holds a sampled span.
 func (c *Client) invokeTraced(ctx context.Context, op *handles.Operation) error {
-	if !tracing.Sampled(ctx) {
-		return c.invoke(unsampled(ctx), op)
-	}
 	span, info := tracing.ForClient(ctx).Call(ctx, callinfo.From(ctx), op)
-	err := c.invoke(callinfo.With(ctx, info), op)
+	err := c.invoke(callinfo.With(ctx, info), info, op)
 	span.Answered(op.Origin, err)
 	return err
 }

@@ -35,7 +35,7 @@ func TestCallsWithInfosShareABatch(t *testing.T) {
 		e.streams[0].hello.BatchInfos = test.infos
 		for i, op := range adds(len(contexts)) {
 			r := e.rounds.get(1)
-			if err := r.add(0, op); err != nil || !r.setInfo(contexts[i]) {
+			if err := r.add(0, op); err != nil || !r.setInfo(callinfo.From(contexts[i])) {
 				t.Fatalf("cannot prepare call %d: %v", i, err)
 			}
 			e.submit(r)

@@ -19,25 +19,35 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
-	if n.tracer != nil && (tracing.Present(ctx) || tracing.Carried(op.Info)) {
-		return n.invokeTraced(ctx, op)
+	if n.tracer != nil {
+		if present, sampled := tracing.Decision(ctx); present && !sampled && op.Method != handles.GrainPoll {
+			return n.invokeWithInfo(ctx, op, tracing.AsUnsampled(infoOf(ctx, op)))
+		} else if present || tracing.Carried(op.Info) {
+			return n.invokeTraced(ctx, op)
+		}
 	}
 	if op.Info != nil || callinfo.From(ctx) != nil {
-		return n.invokeWithInfo(ctx, op)
+		return n.invokeWithInfo(ctx, op, infoOf(ctx, op))
 	}
 	return n.route(ctx, op)
 }
 
-// invokeWithInfo is Invoke for an operation that has a caller or metadata.
-func (n *Node) invokeWithInfo(ctx context.Context, op *handles.Operation) error {
-	own := op.Info
-	defer func() { op.Info = own }() // the caller may reuse op with another context
-	if own == nil {
-		op.Info = callinfo.From(ctx)
+// infoOf returns the operation's own Info, or else that of ctx.
+func infoOf(ctx context.Context, op *handles.Operation) *callinfo.Info {
+	if op.Info != nil {
+		return op.Info
 	}
-	if err := op.Info.Err(); err != nil {
+	return callinfo.From(ctx)
+}
+
+// invokeWithInfo runs an operation with the given caller, metadata and trace context.
+func (n *Node) invokeWithInfo(ctx context.Context, op *handles.Operation, info *callinfo.Info) error {
+	if err := info.Err(); err != nil {
 		return err
 	}
+	own := op.Info
+	defer func() { op.Info = own }() // the caller may reuse op with another context
+	op.Info = info
 	return n.route(ctx, op)
 }
 

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/quern-io/quern/handles"
@@ -29,18 +28,14 @@ func (n *Node) newTracer() *tracing.Tracer {
 
 // invokeTraced is Invoke for an operation that may belong to a trace.
 func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) (err error) {
-	own := op.Info
-	info := cmp.Or(own, callinfo.From(ctx))
+	info := infoOf(ctx, op)
 	if err := info.Err(); err != nil {
 		return err
 	}
 	span, info := n.tracer.Call(ctx, info, op)
-	op.Info, err = info, tracing.ErrAborted
-	defer func() {
-		op.Info = own // the caller may reuse op with another context
-		span.Answered(op.Origin, err)
-	}()
-	return n.route(ctx, op)
+	err = tracing.ErrAborted
+	defer func() { span.Answered(op.Origin, err) }()
+	return n.invokeWithInfo(ctx, op, info)
 }
 
 // invokeAllTraced is InvokeAll for operations that belong to a trace.
@@ -60,5 +55,5 @@ func (n *Node) invokeAllTraced(ctx context.Context, ops []*handles.Operation) {
 
 // Invoke implements server.Backend. It starts no span, because the server has already started one.
 func (b backend) Invoke(ctx context.Context, op *handles.Operation) error {
-	return b.invokeWithInfo(ctx, op)
+	return b.invokeWithInfo(ctx, op, infoOf(ctx, op))
 }

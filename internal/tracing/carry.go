@@ -15,6 +15,12 @@ func Sampled(ctx context.Context) bool { return trace.SpanContextFromContext(ctx
 // Present reports whether ctx holds a span, sampled or not.
 func Present(ctx context.Context) bool { return trace.SpanContextFromContext(ctx).IsValid() }
 
+// Decision combines Present and Sampled, and searches ctx only once.
+func Decision(ctx context.Context) (present, sampled bool) {
+	span := trace.SpanContextFromContext(ctx)
+	return span.IsValid(), span.IsSampled()
+}
+
 // Carried reports whether info has a trace context, which may be malformed.
 func Carried(info *callinfo.Info) bool { return info != nil && info.TraceParent != "" }
 
