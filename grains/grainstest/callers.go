@@ -38,7 +38,7 @@ func (w *World) chain() []grains.Interceptor {
 // Handler is like quern.Node.Handler. Its requests pass through the interceptors of
 // [World.Intercepted], but [World.As] does not affect them.
 func (w *World) Handler(kinds ...*grains.Kind) http.Handler {
-	return w.node.HandlerThrough(kinds, w.chain())
+	return w.node.Load().HandlerThrough(kinds, w.chain())
 }
 
 // withCaller returns a context that holds the caller of the view.

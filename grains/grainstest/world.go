@@ -58,6 +58,7 @@ package grainstest
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -71,15 +72,35 @@ import (
 // safe for concurrent use.
 type World struct {
 	tb   testing.TB
-	node *node.Simulated
+	node *atomic.Pointer[deployed] // shared by all views
 	// caller and interceptors are set only in the views that As and Intercepted return.
 	caller       grains.Caller
 	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
 }
 
+// deployed is a node that runs one version of the program.
+type deployed struct {
+	*node.Simulated
+
+	config node.Config
+}
+
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
 // declaration fails the test. Log output from handlers goes to the test's log.
 func New(tb testing.TB, kinds ...*grains.Kind) *World {
+	tb.Helper()
+	config := configure(tb, kinds)
+	n, err := node.OpenSimulated(tb.Context(), config)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	w := &World{tb: tb, node: new(atomic.Pointer[deployed])}
+	w.node.Store(&deployed{n, config})
+	tb.Cleanup(w.close)
+	return w
+}
+
+func configure(tb testing.TB, kinds []*grains.Kind) node.Config {
 	tb.Helper()
 	watched := make([]*grains.Kind, len(kinds))
 	for i, k := range kinds {
@@ -87,24 +108,46 @@ func New(tb testing.TB, kinds ...*grains.Kind) *World {
 			watched[i] = grains.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k) })
 		}
 	}
-	n, err := node.OpenSimulated(tb.Context(), node.Config{
-		Node: "grainstest", Kinds: watched, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil)),
-	})
-	if err != nil {
-		tb.Fatal(err)
+	return node.Config{Node: "grainstest", Kinds: watched, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil))}
+}
+
+func (w *World) close() {
+	if err := w.node.Load().Close(context.WithoutCancel(w.tb.Context())); err != nil {
+		w.tb.Errorf("grainstest: %v", err)
 	}
-	tb.Cleanup(func() {
-		if err := n.Close(context.WithoutCancel(tb.Context())); err != nil {
-			tb.Errorf("grainstest: %v", err)
+}
+
+// Deploy restarts the world with another version of its kinds, on the same data and the same clock.
+// Use it to test an upgrade or a rollback. If a node would refuse to start with these kinds, Deploy
+// returns that error, and restarts the previous kinds.
+//
+// The restart interrupts calls, tasks, watchers and followers, and cancels [World.CrashAt]. The views
+// of w follow it, but an earlier result of [World.Handler] does not. Deploy must not run at the same
+// time as Advance, Settle, CrashAt or another Deploy.
+func (w *World) Deploy(kinds ...*grains.Kind) error {
+	w.tb.Helper()
+	w.close()
+	refused := w.reopen(configure(w.tb, kinds))
+	if refused != nil {
+		if err := w.reopen(w.node.Load().config); err != nil {
+			w.tb.Fatal(err)
 		}
-	})
-	return &World{tb: tb, node: n}
+	}
+	return refused
+}
+
+func (w *World) reopen(config node.Config) error {
+	n, err := w.node.Load().Reopen(w.tb.Context(), config)
+	if err == nil {
+		w.node.Store(&deployed{n, config})
+	}
+	return err
 }
 
 // Invoke implements handles.Invoker, so that a World can be passed to grain methods and to
 // functions such as handles.NewCounter in place of a node.
 func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
-	return w.node.InvokeThrough(w.withCaller(ctx), op, w.chain())
+	return w.node.Load().InvokeThrough(w.withCaller(ctx), op, w.chain())
 }
 
 // Advance moves the clock of all grains forward by d, and runs everything that becomes due in that
@@ -115,7 +158,7 @@ func (w *World) Advance(d time.Duration) {
 	if d < 0 {
 		w.tb.Fatalf("grainstest: Advance by %v: duration must not be negative", d)
 	}
-	if err := w.node.Advance(w.tb.Context(), d); err != nil {
+	if err := w.node.Load().Advance(w.tb.Context(), d); err != nil {
 		w.tb.Errorf("grainstest: grains are still busy: %v", err)
 	}
 }
@@ -129,10 +172,10 @@ func (w *World) Settle() {
 
 // Crash simulates a power failure and a restart. Every acknowledged write survives, and the World
 // remains usable.
-func (w *World) Crash() { w.node.Crash() }
+func (w *World) Crash() { w.node.Load().Crash() }
 
 // CrashAt schedules a power failure at a future commit, with 1 meaning the next commit. The chosen
 // commit becomes durable, but the callers that are waiting for it never learn that it succeeded.
 // Each call that changes a grain causes a commit, and concurrent calls share a commit. CrashAt(0)
 // cancels the scheduled failure.
-func (w *World) CrashAt(commit int) { w.node.CrashAt(commit) }
+func (w *World) CrashAt(commit int) { w.node.Load().CrashAt(commit) }

@@ -14,7 +14,11 @@ import (
 // when time passes and when the power fails.
 type Simulated struct {
 	*Node
+	*simulatedMachine
+}
 
+// simulatedMachine holds what outlives a simulated node.
+type simulatedMachine struct {
 	clock simulatedClock
 	disk  simulatedDisk
 	// advancing serializes calls to Advance.
@@ -25,11 +29,25 @@ type Simulated struct {
 // cfg that select a store or a cluster are ignored.
 func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
 	cfg.Store, cfg.Shards = StoreMemory, max(1, cfg.Shards)
-	s := &Simulated{clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
-	s.disk.crash = s.Crash
-	var err error
-	s.Node, err = OpenIn(ctx, cfg, Environment{Now: s.clock.now, Store: &s.disk})
-	return s, err
+	m := &simulatedMachine{clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
+	return m.open(ctx, cfg)
+}
+
+// Reopen starts another node with the disk and the clock of s, which must be closed.
+func (s *Simulated) Reopen(ctx context.Context, cfg Config) (*Simulated, error) {
+	cfg.Store, cfg.Shards = StoreMemory, s.info.Shards
+	return s.open(ctx, cfg)
+}
+
+func (m *simulatedMachine) open(ctx context.Context, cfg Config) (*Simulated, error) {
+	m.disk.remaining.Store(0)
+	n, err := OpenIn(ctx, cfg, Environment{Now: m.clock.now, Store: &m.disk})
+	if err != nil {
+		return nil, err
+	}
+	s := &Simulated{Node: n, simulatedMachine: m}
+	m.disk.crash = s.Crash
+	return s, nil
 }
 
 // Close stops the node. Close does not wait for slow handlers, because they may be blocked on a
@@ -108,6 +126,9 @@ func (d *simulatedDisk) Info() storage.Info {
 	info.Durable = true
 	return info
 }
+
+// Close implements storage.Store. The disk stays usable for the next node.
+func (d *simulatedDisk) Close(context.Context) error { return nil }
 
 // Commit implements storage.Store.
 func (d *simulatedDisk) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
