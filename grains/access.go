@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -35,6 +36,13 @@ type accessSlices struct {
 	kept []*collection
 	// key and record are buffers for encoding one entry.
 	key, record []byte
+	// partial holds the entries of tables that the handler has read, and that may have unknown members.
+	partial map[entryID]bool
+}
+
+type entryID struct {
+	table *collection
+	key   string
 }
 
 // slowAccess lets the goroutines of a slow handler share an access.
@@ -105,6 +113,21 @@ func (a *access) reuse(record []byte) {
 	if cap(record) <= keptRecord {
 		a.record = record
 	}
+}
+
+func (a *access) markPartial(c *collection, key unsafe.Pointer) {
+	a.lock()
+	defer a.unlock()
+	if a.partial == nil {
+		a.partial = make(map[entryID]bool)
+	}
+	a.partial[entryID{c, string(c.encodeKey(key))}] = true
+}
+
+func (a *access) isPartial(c *collection, key unsafe.Pointer) bool {
+	a.lock()
+	defer a.unlock()
+	return a.partial != nil && a.partial[entryID{c, string(c.encodeKey(key))}]
 }
 
 // use reports whether the handler can use a collection. mayMiss is true if the

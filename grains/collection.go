@@ -64,7 +64,7 @@ func newCollection[V any](of Name, name, site string, keys reflect.Type, upgrade
 	c := &collection{of: of, site: site}
 	c.init(name, keys, newCoder[V]())
 	for i := range upgrades {
-		c.values.addUpgrade(&upgrades[i].upgrade)
+		c.addUpgrade(upgrades[i].upgrade)
 	}
 	return c
 }
@@ -74,7 +74,7 @@ func (c *collection) init(name string, keys reflect.Type, values *coder) {
 	if c.Name = name; keys != nil {
 		c.keys = newKeyForm(c, keys)
 	}
-	c.values = &valueForm{valueType: newValueType(values), of: c, version: 1}
+	c.values = &valueForm{versions: newVersions(values, valueTerms)}
 	c.problems = append(c.problems, problemsOf(values.goType)...)
 }
 

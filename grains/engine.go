@@ -48,7 +48,7 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 			}
 			names[name] = k
 		}
-		engine, err := k.build(k)
+		engine, err := k.build(k, kinds)
 		if err != nil {
 			wrong = append(wrong, err)
 		}
@@ -64,8 +64,8 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 // form is passed through the given function; see [Engines].
 func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 	wrapped := *k
-	wrapped.build = func(*Kind) (kind.Kind, error) {
-		engine, err := k.build(k)
+	wrapped.build = func(_ *Kind, program []*Kind) (kind.Kind, error) {
+		engine, err := k.build(k, program)
 		if err != nil {
 			return nil, err
 		}
@@ -142,6 +142,9 @@ func (m *machine) Replay(request, reply proto.Message) error {
 	h := m.find(q.GetMethod())
 	if h == nil {
 		return m.unknownMethod(request)
+	}
+	if !h.reply.message {
+		a.Reply = h.presentReply(a.GetReply())
 	}
 	was, err := h.request.form(a.GetEncoding())
 	if err != nil {

@@ -59,7 +59,7 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 
 func (v *View) append(c *collection, value unsafe.Pointer) (seq uint64) {
 	a := &v.access
-	record, wrong := c.encode(a.buffer(), value, v.turn.Seen())
+	record, wrong := c.encode(a.buffer(), value, v.turn.Seen(), nil)
 	a.lock()
 	defer a.unlock()
 	feed := v.feed(c, false)

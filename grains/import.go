@@ -1,7 +1,6 @@
 package grains
 
 import (
-	"bytes"
 	"cmp"
 
 	"google.golang.org/protobuf/proto"
@@ -77,32 +76,11 @@ func (m *machine) decodeImported(t *kind.Turn, record []byte) (*state, error) {
 // function for that version decides which members matter.
 func (m *machine) unknownFieldOf(record []byte) *quernv1.UnknownField {
 	var e storev1.GrainState
-	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.version {
+	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.states.version {
 		return nil
 	}
 	return unknownField(m.form.goType, e.GetState())
 }
-
-// isTooNew reports whether err means that a record was stored by a later version of the kind.
-func isTooNew(err error) bool {
-	e, ok := err.(*failure.Error)
-	return ok && e.Reason == failure.StateTooNew
-}
-
-// formOf returns the state type of a version, or nil if the version is unknown. Version 0 means the
-// current version.
-func (m *machine) formOf(version uint32) *stateForm {
-	if version == 0 || version == m.version {
-		return &m.form
-	}
-	if u := m.upgradeFrom(int(version)); u != nil {
-		return &u.form
-	}
-	return nil
-}
-
-// newMessage returns an empty state of a type that is a protobuf message.
-func (f *stateForm) newMessage() proto.Message { return f.asMessage(f.newState()) }
 
 // ToJSON implements kind.Transcriber.
 func (m *machine) ToJSON(record []byte) ([]byte, bool) {
@@ -114,36 +92,12 @@ func (m *machine) ToJSON(record []byte) ([]byte, bool) {
 	if e.GetType() == 0 {
 		return record, true
 	}
-	of := m.formOf(e.GetVersion())
-	if of == nil || !of.message || of.typ != e.GetType() {
-		return nil, false
-	}
-	text, ok := messageToJSON(e.GetState(), of.newMessage)
+	text, ok := m.states.toJSON(kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetState()})
 	if !ok {
 		return nil, false
 	}
-	record, err := proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text})
+	record, err := proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text.Value})
 	return record, err == nil
-}
-
-// messageToJSON converts an encoded message to JSON. The function "empty" returns an empty message
-// of the right type. messageToJSON returns false if the conversion would lose data.
-func messageToJSON(b []byte, empty func() proto.Message) (text []byte, ok bool) {
-	stored := empty()
-	if proto.Unmarshal(b, stored) != nil {
-		return nil, false
-	}
-	text, err := appendMessageJSON(nil, stored)
-	if err != nil {
-		return nil, false
-	}
-	read := empty() // check the round trip, because JSON drops unknown protobuf fields
-	if decodeMessageJSON(text, read, true) != nil {
-		return nil, false
-	}
-	before, _ := encodeMessage(stored)
-	after, err := encodeMessage(read)
-	return text, err == nil && bytes.Equal(before, after)
 }
 
 // fromJSON converts an imported record into the format that the kind stores.
@@ -155,20 +109,15 @@ func (m *machine) fromJSON(record []byte) ([]byte, error) {
 	if err := proto.Unmarshal(record, &e); err != nil {
 		return nil, failure.Wrap(err, failure.InvalidField, "the state is not a valid grain record")
 	}
-	of := m.formOf(e.GetVersion())
+	e.Version = cmp.Or(e.GetVersion(), m.states.version)
+	of, _ := m.states.typeOf(e.GetVersion())
 	if e.GetType() != 0 || of == nil { // any problem is reported when the record is decoded
 		return record, nil
 	}
-	e.Version, e.Type = cmp.Or(e.GetVersion(), m.version), of.typ
-	if of.message {
-		state := of.newMessage()
-		if err := decodeMessageJSON(e.GetState(), state, true); err != nil {
-			return nil, failure.Wrap(err, failure.InvalidField, "the state is not a valid %s: %s", state.ProtoReflect().Descriptor().FullName(), excerpt(err))
-		}
-		var err error
-		if e.State, err = encodeMessage(state); err != nil {
-			return nil, failure.Wrap(err, failure.InvalidField, "cannot encode the state: %v", err)
-		}
+	state, err := of.encodeImported(e.GetState())
+	if err != nil {
+		return nil, failure.Wrap(err, failure.InvalidField, "the state is not a valid %s: %s", typeName(of.coder.goType), excerpt(err))
 	}
+	e.Type, e.State = of.hash(), state
 	return proto.Marshal(&e)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"unsafe"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
@@ -21,7 +22,7 @@ type Kind struct {
 	name, stored Name
 	site         string
 	kept         []kept
-	build        func(*Kind) (kind.Kind, error)
+	build        func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
@@ -36,7 +37,7 @@ type part struct {
 	handler  *handler
 	refusal  *refusal
 	task     *boundTask
-	upgrade  *upgrade
+	upgrade  *stateUpgrade
 	site     string
 	internal bool
 }
@@ -45,12 +46,12 @@ type part struct {
 // is stored as JSON, or a protobuf message. If the declaration is invalid, quern.Open returns an
 // error with the declaration's file and line.
 func New[S any](name Name, parts ...Part[S]) *Kind {
-	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind) (kind.Kind, error) {
+	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind, program []*Kind) (kind.Kind, error) {
 		erased := make([]part, len(parts))
 		for i := range parts {
 			erased[i] = parts[i].part
 		}
-		return build(k, stateTypeOf[S](), erased)
+		return build(k, program, stateTypeOf[S](), erased)
 	}}
 }
 
@@ -99,9 +100,18 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 // limit as a handler. The function does not run for an empty state, because an empty state has no
 // record.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
-	u := &upgrade{from: from, of: stateTypeOf[Old]()}
-	u.convert = func(old, s *state) error { return convert((*Old)(old.value()), (*S)(s.value())) }
+	u := &stateUpgrade{upgrade: upgrade{from: from}, of: stateTypeOf[Old]()}
+	u.convert = func(old, room unsafe.Pointer, _ *coder) (unsafe.Pointer, error) {
+		return room, convert((*Old)(old), (*S)(room))
+	}
 	return Part[S]{part: part{upgrade: u, site: caller()}}
+}
+
+// stateUpgrade is an upgrade whose old type has yet to be described; see newStateForm.
+type stateUpgrade struct {
+	upgrade
+
+	of stateType
 }
 
 // machine is the runtime form of a kind.
@@ -111,9 +121,9 @@ type machine struct {
 	pages        *handler // the handler of handles.GrainFollow
 	refusals     []*refusal
 	tasks        []*boundTask
-	upgrades     []*upgrade
 	collections  []*collection
-	version      uint32
+	program      []*Kind // all kinds of the node
+	states       versions
 	form         stateForm
 	shared       sharedState // used by states that have not had a turn yet
 	snapshots    sync.Pool   // holds *plan.Snapshot; see sharedState
@@ -121,8 +131,9 @@ type machine struct {
 	reportedUnknown atomic.Bool
 }
 
-func build(k *Kind, of stateType, parts []part) (kind.Kind, error) {
-	m := &machine{name: k.name, stored: k.stored, version: 1, form: newStateForm(of)}
+func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
+	m := &machine{name: k.name, stored: k.stored, program: slices.Clone(program), form: newStateForm(of)}
+	m.states = newVersions(m.form.newCoder(), stateTerms)
 	var wrong []error
 	report := func(site, format string, args ...any) {
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
@@ -172,6 +183,17 @@ func (m *machine) addHandler(p part, report func(site, format string, args ...an
 	}
 	m.checkHandler(h, p.site, report)
 	m.handlers = append(m.handlers, h)
+}
+
+func (m *machine) addUpgrade(u stateUpgrade, site string, report func(site, format string, args ...any)) {
+	old := newStateForm(u.of)
+	if len(old.problems) > 0 {
+		report(site, "the old state of %s: %s", m.name, strings.Join(old.problems, "; "))
+	}
+	u.old = newStoredType(old.newCoder())
+	if err := m.states.add(&u.upgrade, string(m.name)); err != nil {
+		report(site, "%v", err)
+	}
 }
 
 // checkHandler reports the problems with the declaration of a method or a task.

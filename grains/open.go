@@ -46,9 +46,8 @@ func (m *machine) envelope(record []byte) (*storev1.GrainState, error) {
 	if err := proto.Unmarshal(record, &e); err != nil {
 		return nil, err
 	}
-	if len(e.ProtoReflect().GetUnknown()) > 0 || e.GetVersion() > m.version {
-		return nil, failure.New(failure.StateTooNew, "was stored by version %d of the kind, but this node has version %d; retry after the node is upgraded",
-			e.GetVersion(), m.version)
+	if len(e.ProtoReflect().GetUnknown()) > 0 || e.GetVersion() > m.states.version {
+		return nil, m.states.tooNew(e.GetVersion())
 	}
 	return &e, nil
 }
@@ -81,8 +80,8 @@ func (s *state) unseal(t *kind.Turn) error {
 		attrs = append(attrs, slog.String("stack", p.stack))
 	}
 	t.Log().Error("a grain's state cannot be read", attrs...)
-	if e, bare := err.(*failure.Error); bare {
-		return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s %s", m.stored, t.Key(), e.Message)
+	if e, bare := err.(mismatchError); bare {
+		return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s %s", m.stored, t.Key(), string(e))
 	}
 	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s cannot be read: %s", m.stored, t.Key(), excerpt(err))
 }
@@ -110,55 +109,56 @@ type panicError struct {
 
 func (e *panicError) Error() string { return fmt.Sprintf("decoding panicked: %v", e.reason) }
 
-// decodeSupervised decodes the state in a record, under the same time limit as a handler.
-func (m *machine) decodeSupervised(t *kind.Turn, record []byte) (*state, error) {
+// supervise runs a function that decodes or upgrades a value, under the same time limit as a handler.
+func supervise(t *kind.Turn, decode func() error) error {
 	if t.Outside == nil {
-		return m.decode(record)
+		return catchPanic(decode)
 	}
 	call := t.Outside.Begin()
-	s, err := m.decode(record)
+	err := catchPanic(decode)
 	t.Outside.End(call)
-	return s, err
+	return err
 }
 
-// decode decodes the state in a record.
-func (m *machine) decode(record []byte) (s *state, err error) {
+func catchPanic(decode func() error) (err error) {
 	defer func() {
 		if reason := recover(); reason != nil {
 			err = &panicError{reason, string(debug.Stack())}
 		}
 	}()
+	return decode()
+}
+
+// decodeSupervised is like decode; see supervise.
+func (m *machine) decodeSupervised(t *kind.Turn, record []byte) (s *state, err error) {
+	err = supervise(t, func() (err error) {
+		s, err = m.decode(record)
+		return err
+	})
+	return s, err
+}
+
+// decode decodes the state in a record.
+func (m *machine) decode(record []byte) (*state, error) {
 	e, err := m.envelope(record)
 	if err != nil {
 		return nil, err
 	}
-	s = m.newState()
+	s := m.newState()
+	_, complete, err := m.states.read(kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetState()}, s.value())
+	if err != nil {
+		return nil, err
+	}
 	var unknown *plan.Unknown
-	if e.GetVersion() < m.version {
-		err = m.upgrade(s, e)
-	} else if complete, wrong := m.form.read(s, e); wrong != nil {
-		err = wrong
-	} else if !complete {
+	if !complete {
 		unknown = m.form.plan.Unknown(e.GetState())
 	}
-	if unknown != nil || e.GetVersion() < m.version || !m.form.fixed() {
+	if unknown != nil || e.GetVersion() < m.states.version || !m.form.fixed() {
 		s.more = new(more)
 		s.more.keep(unknown)
 		s.more.measured(len(e.GetState()))
 	}
-	return s, err
-}
-
-// read decodes the state in a record into s, whose value must be zero. The result "complete" reports
-// whether every member of the record was used.
-func (f *stateForm) read(s *state, e *storev1.GrainState) (complete bool, err error) {
-	if e.GetType() != f.typ {
-		return false, failure.New(failure.Internal, "is stored as %s, but the kind's state type is %s", storedAs(e.GetType()), f.goType.Name())
-	}
-	if f.message {
-		return true, proto.Unmarshal(e.GetState(), f.asMessage(s))
-	}
-	return f.plan.DecodeJSON(e.GetState(), s.value(), false)
+	return s, nil
 }
 
 // showRecord returns the JSON state of an unreadable record. If the record has no valid JSON

@@ -30,6 +30,9 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 		case h.find(inner.GetMethod()) == nil:
 			return false, h.unknownMethod(inner)
 		}
+		if err := s.upgradeEntry(t, h.feedOf(Name(t.From.Kind), entry.GetFeed()), entry, inner); err != nil {
+			return false, err
+		}
 		t.Seq = entry.GetSeq()
 		return s.Apply(t, inner, reply)
 	case fanout.MethodPublish:
@@ -59,6 +62,60 @@ func openEntry(q *command) (*command, *storev1.FeedMessage, error) {
 	return inner, entry, nil
 }
 
+// feedOf returns a feed of any of the node's kinds, or nil.
+func (m *machine) feedOf(publisher Name, name string) *collection {
+	for _, k := range m.program {
+		if k.stored != publisher && k.name != publisher {
+			continue
+		}
+		for _, c := range k.kept {
+			if c.Name == name && c.KeyType == "" {
+				return c.collection
+			}
+		}
+	}
+	return nil
+}
+
+// upgradeEntry gives the command q an entry's request in this node's version of the feed. It leaves q
+// alone if the feed is nil, or if a release that records no version has sent the entry.
+func (s *state) upgradeEntry(t *kind.Turn, feed *collection, entry *storev1.FeedMessage, q *command) error {
+	if feed == nil || entry.GetVersion() == feed.values.version || entry.GetVersion() == 0 || t.Ended != nil {
+		return nil
+	}
+	if err := s.Open(t); err != nil { // a sealed state would be blamed for an upgrade that hangs
+		return err
+	}
+	err := supervise(t, func() (err error) {
+		q.Request, err = feed.values.upgradeRequest(entry)
+		return err
+	})
+	if e, ok := err.(*failure.Error); ok && isTooNew(e) {
+		return failure.New(e.Reason, "entry %d of %s %s", entry.GetSeq(), feed, e.Message)
+	}
+	if err != nil {
+		return failure.New(failure.HandlerFailed, "entry %d of %s cannot be read: %s", entry.GetSeq(), feed, excerpt(err))
+	}
+	return nil
+}
+
+// upgradeRequest recovers an entry's record from its request, and converts the record again.
+func (f *valueForm) upgradeRequest(entry *storev1.FeedMessage) ([]byte, error) {
+	of, err := f.typeOf(entry.GetVersion())
+	if err != nil {
+		return nil, err
+	}
+	e := kind.Entry{Version: entry.GetVersion(), Type: of.hash(), Value: entry.GetRequest()}
+	if !entry.GetValues() {
+		var whole Entry[json.RawMessage]
+		if err := json.Unmarshal(e.Value, &whole); err != nil {
+			return nil, err
+		}
+		e.Time, e.Value = whole.Time.UnixMilli(), whole.Value
+	}
+	return f.request(entry.GetSeq(), e.Append(nil), entry.GetValues())
+}
+
 // openFeed opens the subscriptions to one of the kind's feeds, in an ordinary turn. If the kind
 // lacks the feed, the error makes the message wait for a node that runs another version of the
 // program.
@@ -77,7 +134,7 @@ func (m *machine) publish(t *Turn, job fanout.Job) error {
 		return err
 	}
 	t.begin() // converting an entry runs the user's code
-	envelopes, err := p.Publish(job, func(seq uint64, record []byte, values bool) ([]byte, error) {
+	envelopes, err := p.Publish(job, c.values.version, func(seq uint64, record []byte, values bool) ([]byte, error) {
 		request, err := c.values.request(seq, record, values)
 		if err != nil {
 			return nil, t.errUnreadable(c, kind.AppendKeyUint(nil, seq), err)
@@ -135,6 +192,9 @@ func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error)
 	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
 	if r != nil {
 		declared = r.method
+		if err := s.upgradeEntry(t, h.feedOf(h.stored, entry.GetFeed()), entry, inner); err != nil {
+			return false, err
+		}
 		t.Starting(h.refusalIndex(r))
 	}
 	return s.react(t, inner, declared, func(s *state, t *Turn, inner *command, _ *answer) error {

@@ -59,7 +59,7 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		}
 	}
 	before := len(b)
-	b = protowire.AppendVarint(protowire.AppendTag(b, fieldVersion, protowire.VarintType), uint64(m.version))
+	b = protowire.AppendVarint(protowire.AppendTag(b, fieldVersion, protowire.VarintType), uint64(m.states.version))
 	if m.form.typ != 0 {
 		b = protowire.AppendFixed32(protowire.AppendTag(b, fieldType, protowire.Fixed32Type), m.form.typ)
 	}

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -58,6 +59,14 @@ func newStateForm(of stateType) stateForm {
 		f.problems = problemsOf(t)
 	}
 	return f
+}
+
+// newCoder returns a coder for the values of states.
+func (f *stateForm) newCoder() *coder {
+	c := &coder{goType: f.goType, message: f.message, plan: f.plan}
+	c.empty = func() unsafe.Pointer { return f.newState().value() }
+	c.box = func(at unsafe.Pointer) any { return reflect.NewAt(f.goType, at).Interface() } // used only for messages
+	return c
 }
 
 // state is the state of one grain. It implements kind.State. The program's value follows the state in

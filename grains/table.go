@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
 )
 
 // Table is an ordered map that belongs to a grain. Each entry is stored in its own record, so a
@@ -59,11 +60,36 @@ func (v *View) get(c *collection, key unsafe.Pointer) (value unsafe.Pointer, ok 
 	if !ok {
 		return nil, false
 	}
-	value, _, err := c.values.decode(record)
+	return v.decodeValue(c, key, record)
+}
+
+// decodeValue returns the address of the value of a table's entry. If the value cannot be decoded, the
+// turn fails.
+func (v *View) decodeValue(c *collection, key unsafe.Pointer, record []byte) (value unsafe.Pointer, ok bool) {
+	var complete bool
+	e, err := kind.ParseEntry(record)
+	if err == nil {
+		value, complete, err = c.values.read(e, c.values.coder.empty())
+	}
 	if err != nil {
-		v.unreadable(c, c.keys.append(nil, key), err)
+		v.unreadable(c, c.encodeKey(key), err)
+	} else if !complete {
+		v.access.markPartial(c, key)
 	}
 	return value, err == nil
+}
+
+// unknownMembers returns the members that the handler did not get when it read an entry.
+func (v *View) unknownMembers(c *collection, key unsafe.Pointer) *plan.Unknown {
+	if !v.access.isPartial(c, key) {
+		return nil
+	}
+	record, ok := v.find(c, key)
+	e, err := kind.ParseEntry(record)
+	if !ok || err != nil {
+		return nil
+	}
+	return c.values.coder.plan.Unknown(e.Value)
 }
 
 // Has reports whether the table has a key. It does not decode the value.
@@ -86,14 +112,15 @@ func (v *View) find(c *collection, key unsafe.Pointer) (record []byte, ok bool) 
 	return record, a.check(err) && ok
 }
 
-// Put stores a copy of value under a key.
+// Put stores a copy of value under a key. If the handler has read the entry, the entry keeps the stored
+// fields that V lacks, such as those that a newer program has added.
 func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 	t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
 }
 
 func (v *View) put(c *collection, key, value unsafe.Pointer) {
 	a := &v.access
-	record, wrong := c.encode(a.buffer(), value, 0)
+	record, wrong := c.encode(a.buffer(), value, 0, v.unknownMembers(c, key))
 	a.lock()
 	defer a.unlock()
 	table := v.table(c, true)
@@ -190,12 +217,9 @@ func (tb Table[K, V]) walk(t Reader, from []byte, to kind.Direction) iter.Seq2[K
 // decodeEntry decodes the key of a table's entry into the last argument, and returns the address of the
 // entry's value. If either cannot be decoded, the turn fails.
 func (v *View) decodeEntry(c *collection, encoded, record []byte, key unsafe.Pointer) (value unsafe.Pointer, ok bool) {
-	err := c.keys.decode(encoded, key)
-	if err == nil {
-		value, _, err = c.values.decode(record)
-	}
-	if err != nil {
+	if err := c.keys.decode(encoded, key); err != nil {
 		v.unreadable(c, encoded, err)
+		return nil, false
 	}
-	return value, err == nil
+	return v.decodeValue(c, key, record)
 }

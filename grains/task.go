@@ -206,7 +206,7 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	}
 	if ended.Err != nil {
 		r.Err = ended.Err
-	} else if r.Reply, err = m.reply.decode(ended.Reply, m.reply.own(), false); err != nil {
+	} else if r.Reply, err = task.decodeReply(ended.Reply); err != nil {
 		return failure.New(failure.HandlerFailed, "cannot decode the stored reply of the task %s: %v", m, err)
 	}
 	t.begin()
@@ -216,6 +216,18 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 		return nil
 	}
 	return failure.New(failure.HandlerFailed, "the result handler of the task %s failed: %s", m, excerpt(err))
+}
+
+// decodeReply decodes the stored reply of the task. Like checkMembers, it rejects a renamed field.
+func (task *boundTask) decodeReply(b []byte) (unsafe.Pointer, error) {
+	reply := task.reply.empty()
+	if complete, err := task.reply.decodeStored(b, reply); complete || err != nil {
+		return reply, err
+	}
+	if unknown, missing := task.reply.plan.Renamed(b); unknown != "" {
+		return nil, fmt.Errorf("it has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag", unknown, missing)
+	}
+	return reply, nil
 }
 
 // Run implements kind.Task.

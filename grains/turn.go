@@ -194,7 +194,7 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	a := &seen.access
 	a.accessSlices = &seen.slices
 	a.entries, a.kept = t.Entries, m.collections
-	a.cold, a.failed = t.Cold, nil
+	a.cold, a.failed, a.partial = t.Cold, nil, nil
 }
 
 // begin and end bracket a call to a handler. If the handler does not return in time, the shard

@@ -34,6 +34,7 @@ type step struct {
 	*Publisher
 
 	convert  Converter
+	version  uint32
 	sweep    *storev1.SubscriptionProgress
 	weight   int
 	requests map[requestKey][]byte
@@ -74,8 +75,9 @@ var (
 )
 
 // Publish continues the current sweep, or starts a sweep if one is needed, and returns the envelopes
-// to send. If work remains, Publish marks the feed as due. A job that is a retry sends nothing.
-func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) {
+// to send. If work remains, Publish marks the feed as due. A job that is a retry sends nothing. The
+// version is that of the values that convert returns.
+func (p *Publisher) Publish(job Job, version uint32, convert Converter) ([]kind.Message, error) {
 	if p.subscribers.Len() == 0 {
 		return nil, p.feed.Need(0) // an imported feed may retain entries although it has no subscribers
 	}
@@ -93,7 +95,7 @@ func (p *Publisher) Publish(job Job, convert Converter) ([]kind.Message, error) 
 		sweep.Target, sweep.Lowest, sweep.Again = p.feed.Last(), p.feed.Last(), false
 	}
 	st := &step{
-		Publisher: p, convert: convert, sweep: sweep,
+		Publisher: p, convert: convert, version: version, sweep: sweep,
 		requests: make(map[requestKey][]byte), failed: make(map[requestKey]bool), open: make(map[batch]*storev1.FeedEnvelope),
 	}
 	if err := st.run(); err != nil {
@@ -268,7 +270,7 @@ func (st *step) request(of requestKey) ([]byte, error) {
 		st.retryLater(of.seq, of.values)
 		return nil, errUnconverted
 	}
-	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner})
+	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner, Version: st.version, Values: of.values})
 	st.requests[of] = request
 	st.weight += len(request)
 	return request, nil

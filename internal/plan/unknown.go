@@ -43,8 +43,9 @@ func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
 	case kindPointer:
 		return p.unknown(n.elem, b, depth+1)
 	case kindStruct:
-		for _, m := range splitObject(b) {
-			if known := n.member(m.name); known == nil {
+		object := splitObject(b)
+		for _, m := range object {
+			if known := n.storedMember(m.name, object); known == nil {
 				u.keep(m)
 			} else {
 				u.addChild(known.name, p.unknown(known.node, m.value, depth+1))
@@ -57,6 +58,7 @@ func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
 	case kindSlice, kindArray:
 		for _, element := range splitArray(b) {
 			if child := p.unknown(n.elem, element, depth+1); child != nil {
+				hideUnknown(n.elem, element, depth+1) // b is a private copy
 				u.addChild(string(p.recode(n.elem, element)), child)
 			}
 		}

@@ -370,7 +370,12 @@ type FeedMessage struct {
 	Method string `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
 	Seq    uint64 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
 	// In an $entry, the request of the method.
-	Request       []byte `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
+	Request []byte `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
+	// In an $entry, the version of the feed's value type that the request has. Releases up to 0.3.0
+	// neither write nor read this field and the next.
+	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
+	// Set if the request is the bare value of the entry.
+	Values        bool `protobuf:"varint,6,opt,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +436,20 @@ func (x *FeedMessage) GetRequest() []byte {
 		return x.Request
 	}
 	return nil
+}
+
+func (x *FeedMessage) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FeedMessage) GetValues() bool {
+	if x != nil {
+		return x.Values
+	}
+	return false
 }
 
 // FeedEnvelope is the request of the message $envelope, which carries the same entries to several
@@ -659,12 +678,14 @@ const file_quern_store_v1_subscriptions_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
 	"\x06method\x18\x03 \x01(\tR\x06method\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x10\n" +
-	"\x03why\x18\x05 \x01(\tR\x03why\"e\n" +
+	"\x03why\x18\x05 \x01(\tR\x03why\"\x97\x01\n" +
 	"\vFeedMessage\x12\x12\n" +
 	"\x04feed\x18\x01 \x01(\tR\x04feed\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x18\n" +
-	"\arequest\x18\x04 \x01(\fR\arequest\"v\n" +
+	"\arequest\x18\x04 \x01(\fR\arequest\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\rR\aversion\x12\x16\n" +
+	"\x06values\x18\x06 \x01(\bR\x06values\"v\n" +
 	"\fFeedEnvelope\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x18\n" +
 	"\aentries\x18\x02 \x03(\fR\aentries\x12\x1e\n" +
