@@ -159,6 +159,9 @@ type Config struct {
 	// by [Node.PauseGrains], and stays paused under later owners until [Node.ResumeGrains] is
 	// called.
 	Paused bool
+	// AcceptTypes starts the node even if the types of its kinds may misread or lose data that earlier
+	// versions of the program have stored. The types are then recorded, so later starts do not need it.
+	AcceptTypes bool
 	// Logger receives the node's state changes and errors. By default nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the node registers its metrics. By default the node creates its

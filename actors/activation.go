@@ -30,6 +30,7 @@ type activation struct {
 	tasks         tasks
 	collections   collections
 	subscriptions subscriptions
+	shapes        shapes
 
 	owner *shard
 }
@@ -57,6 +58,7 @@ func (s *shard) replaceActivation() {
 	a.tasks.init(s)
 	a.collections.init(s)
 	a.subscriptions.init(s)
+	a.shapes.init(s)
 	s.activation = a
 	s.published.Store(a)
 }

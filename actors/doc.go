@@ -53,6 +53,7 @@
 //	collections*.go   tables and feeds, and the sweep of their deleted entries
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
+//	shapes*.go        the shapes of the node's kinds, on their way into the store
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //

@@ -398,7 +398,7 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 	if gt.inFlight {
 		after++
 	}
-	if len(gt.dirtyGrains) > 0 {
+	if len(gt.dirtyGrains) > 0 || gt.forced {
 		after++
 	}
 	gt.commitWaiters = append(gt.commitWaiters, commitWaiter{after, done})

@@ -15,6 +15,7 @@ func (s *shard) beginActivation() {
 	s.mail.start()
 	s.tasks.start()
 	s.collections.start()
+	s.shapes.start()
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
@@ -153,6 +154,7 @@ func (s *shard) endActivation(err error) {
 	s.outbox.reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
 	s.subscriptions.reset()
+	s.shapes.reset()
 	s.waits.reset()
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

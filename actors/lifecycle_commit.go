@@ -52,6 +52,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	}
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
 	s.tasks.encode()        // after the states, for the same reason
+	s.shapes.encode(f)
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 
@@ -106,6 +107,7 @@ func (s *shard) committed() {
 	s.collections.committed()
 	s.mail.committed()
 	s.tasks.committed()
+	s.shapes.committed()
 	s.outbox.committed()
 	s.watches.committed()
 	s.gate.answerCommitted()
@@ -121,6 +123,7 @@ func (s *shard) rollback(err error) {
 	s.outbox.rollback()
 	s.mail.rollback()
 	s.tasks.rollback()
+	s.shapes.rollback()
 	s.subscriptions.rollback()
 	s.timers.rollback()
 	s.sessions.rollback()

@@ -225,6 +225,7 @@ type Runtime struct {
 	entries   sharedEntries
 	parked    atomic.Int64 // see Config.ParkLimit
 	taskSlots slots.Pool
+	newShapes atomic.Pointer[[]storage.Record] // see shapes
 
 	// These services work for the shards, on other goroutines.
 	lanes           lanes

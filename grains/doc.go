@@ -103,7 +103,7 @@
 // You can add a field to the state at any time. The field has its zero value in states that were
 // stored earlier. Nodes that still run the older program preserve the fields that they do not
 // know. If you change the type or the meaning of a field, use [Upgrade] to convert the stored
-// states.
+// states. A node refuses to start if its types would misread or lose stored data; see [Kind.Drops].
 //
 // The other subpackages of grains implement the built-in kinds.
 package grains

@@ -43,8 +43,9 @@ func loadEntry[V any](c *collection, e erasedEntry) Entry[V] {
 // NewFeed declares a feed of a kind. The name and the type V follow the rules of [NewTable].
 func NewFeed[V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Feed[V] {
 	c := newCollection(kind, name, caller(), nil, upgrades)
+	c.values.entryType = reflect.TypeFor[Entry[V]]()
 	c.values.encodeEntry = func(e erasedEntry) ([]byte, error) {
-		b, err := plan.Of(reflect.TypeFor[Entry[V]]()).AppendJSON(nil, unsafe.Pointer(new(loadEntry[V](c, e))))
+		b, err := plan.Of(c.values.entryType).AppendJSON(nil, unsafe.Pointer(new(loadEntry[V](c, e))))
 		return b, describeInvalid(err)
 	}
 	return Feed[V]{of: c}

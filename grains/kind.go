@@ -22,6 +22,7 @@ type Kind struct {
 	name, stored Name
 	site         string
 	kept         []kept
+	dropped      []string
 	build        func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
@@ -122,7 +123,8 @@ type machine struct {
 	refusals     []*refusal
 	tasks        []*boundTask
 	collections  []*collection
-	program      []*Kind // all kinds of the node
+	program      []*Kind  // all kinds of the node
+	dropped      []string // see Kind.Drops
 	states       versions
 	form         stateForm
 	shared       sharedState // used by states that have not had a turn yet
@@ -132,7 +134,7 @@ type machine struct {
 }
 
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
-	m := &machine{name: k.name, stored: k.stored, program: slices.Clone(program), form: newStateForm(of)}
+	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, program: slices.Clone(program), form: newStateForm(of)}
 	m.states = newVersions(m.form.newCoder(), stateTerms)
 	var wrong []error
 	report := func(site, format string, args ...any) {

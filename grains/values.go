@@ -53,8 +53,9 @@ func newValueUpgrade(from int, old *coder, none bool) upgrade {
 type valueForm struct {
 	versions
 
-	// encodeEntry encodes an Entry as JSON. The function is nil for a table.
+	// encodeEntry encodes an Entry as JSON. It and the type of an Entry are nil for a table.
 	encodeEntry func(erasedEntry) ([]byte, error)
+	entryType   reflect.Type
 }
 
 // addUpgrade adds an upgrade, and records any problems with it.

@@ -62,6 +62,7 @@ type Command struct {
 	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
 	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
+	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
 	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
@@ -244,7 +245,8 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
-		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
+		AcceptTypes: k.AcceptTypes,
+		Paused:      k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
 		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep, TaskGrace: k.TaskGrace,
 	}
 	if k.Shards != nil {

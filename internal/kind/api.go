@@ -1,10 +1,25 @@
 package kind
 
-import "reflect"
+import (
+	"reflect"
+
+	"github.com/quern-io/quern/internal/shape"
+)
 
 // Declarer is a Kind that a program has declared, and that can describe its declaration.
 type Declarer interface {
 	API() API
+	Shape() shape.Kind
+}
+
+// Shapes returns the shapes of those kinds that a program has declared.
+func Shapes(kinds []Kind) (all []shape.Kind) {
+	for _, k := range kinds {
+		if d, ok := k.(Declarer); ok {
+			all = append(all, d.Shape())
+		}
+	}
+	return all
 }
 
 // API describes what can be called and followed on the grains of a user-defined kind.

@@ -70,6 +70,7 @@ type Config struct {
 	Kinds                   []*grains.Kind
 	Interceptors            []grains.Interceptor
 	Paused                  bool
+	AcceptTypes             bool
 	Logger                  *slog.Logger
 	Metrics                 *metrics.Set
 	TracerProvider          trace.TracerProvider

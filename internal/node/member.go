@@ -187,9 +187,13 @@ func (m *member) start(ctx context.Context) error {
 	}
 	m.router.Start()
 	if m.replica != nil {
-		if err := m.replica.Start(ctx, ctl.Filled); err != nil {
+		if err := m.replica.Start(ctx); err != nil {
 			return err
 		}
+		if err := n.checkTypes(ctx); err != nil {
+			return err
+		}
+		ctl.Filled(ctx)
 	}
 	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	m.watching.Go(func() { m.authority.Watch(watching) })

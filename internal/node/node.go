@@ -198,6 +198,11 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	n.running.Store(n.runtime)
 	n.handlers = server.NewHandlers(n.runtime.FollowerLimit())
+	if n.member == nil || n.member.replica == nil { // a replica has to catch up first
+		if err := n.checkTypes(ctx); err != nil {
+			return err
+		}
+	}
 	if n.member != nil {
 		return n.member.start(ctx)
 	}

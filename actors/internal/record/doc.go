@@ -11,6 +11,7 @@
 //	'c' name(kind) key              the heads of a grain's collections
 //	'e' name(kind) name(key) generation key
 //	                                an entry of a collection
+//	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind
 //	'l' time                        the end of a period that a restore or an import has undone
 //	'q' ticket                      a task that is waiting for a slot or running
 //	'w' number                      a range of entries that waits for the sweep

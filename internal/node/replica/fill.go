@@ -13,16 +13,15 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// Start publishes this replica in Consul and starts tracking the other replicas. When this
-// replica has caught up with all committed writes, Start calls filled and returns.
-func (r *Replica) Start(ctx context.Context, filled func(context.Context)) error {
+// Start publishes this replica in Consul and starts tracking the other replicas. It returns when this
+// replica has caught up with all committed writes.
+func (r *Replica) Start(ctx context.Context) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.unfollow = cancel
 	r.following.Go(func() { r.follow(life) })
 	if err := r.fill(ctx, true); err != nil {
 		return err
 	}
-	filled(ctx)
 	r.following.Go(func() { r.refill(life) })
 	return nil
 }

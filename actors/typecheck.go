@@ -1,0 +1,139 @@
+package actors
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// shapesTimeout limits the delay of a node's start by reading the shapes.
+	shapesTimeout = 5 * time.Second
+	// maxShapeBytes limits the record of a shape, so that the record cannot get commits refused.
+	maxShapeBytes = 1 << 20
+	// searchers is the number of shards that Runtime.search scans at a time.
+	searchers = 8
+)
+
+// CheckTypes returns the ways in which the kinds would misread or lose the data in the store; see
+// docs/adr/0049-shapes.md. It must be called before the node serves a shard. If the node then does serve,
+// its shapes are recorded. If the recorded shapes cannot be read, CheckTypes only logs a warning.
+func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
+	kinds := kind.Shapes(r.cfg.Kinds)
+	if !r.gated || len(kinds) == 0 {
+		return nil
+	}
+	history, latest, err := r.readShapes(ctx)
+	if err != nil {
+		r.log.WarnContext(ctx, "cannot read the recorded types; starting without checking the kinds", slog.Any("err", err))
+	}
+	var records []storage.Record
+	for _, k := range slices.DeleteFunc(kinds, history.Has) {
+		conflicts = errors.Join(conflicts, history.Check(k, func(v *shape.Value) bool { return r.mayStore(ctx, k.Name, v) }))
+		if value, err := json.Marshal(k); err == nil && len(value) <= maxShapeBytes {
+			records = append(records, storage.Record{Key: record.ShapeKey(max(latest+1, time.Now().UnixMilli()), k.Name), Value: value})
+		} else {
+			r.log.WarnContext(ctx, "a kind's types are too large to be recorded", slog.String("kind", k.Name))
+		}
+	}
+	if len(records) > 0 {
+		r.newShapes.Store(&records)
+	}
+	return conflicts
+}
+
+// readShapes returns the recorded shapes, and the time of the latest. After an error, it returns no
+// shapes, because an incomplete history could make a valid change look like a conflict.
+func (r *Runtime) readShapes(ctx context.Context) (history shape.History, latest int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, shapesTimeout)
+	defer cancel()
+	found := make(map[string][]byte) // two nodes may use the same key in different shards
+	err = r.search(ctx, []byte{record.TableShape}, func(key, value []byte) bool {
+		found[string(key)+string(value)] = bytes.Clone(value)
+		latest = max(latest, record.ShapeTime(key))
+		return false
+	})
+	if err != nil {
+		return nil, latest, err
+	}
+	for _, id := range slices.Sorted(maps.Keys(found)) {
+		var k shape.Kind
+		if err := json.Unmarshal(found[id], &k); err != nil {
+			return nil, latest, err
+		}
+		if !history.Has(k) {
+			history = append(history, k)
+		}
+	}
+	return history, latest, nil
+}
+
+// mayStore returns false if the store is known to have no value in one place of a kind.
+func (r *Runtime) mayStore(ctx context.Context, kindName string, v *shape.Value) bool {
+	inTable := func(table byte, matches func(_, value []byte) bool) bool {
+		return r.search(ctx, record.AppendKindPrefix(nil, table, kindName), matches) != nil
+	}
+	switch v.Place {
+	case shape.State:
+		return inTable(record.TableState, func(_, state []byte) bool { return string(state) != kind.Mark })
+	case shape.Collection:
+		return inTable(record.TableHeads, func(_, heads []byte) bool { return record.NamesCollection(heads, v.Name) })
+	case shape.Reply: // a result does not name its method
+		return inTable(record.TableDedup, func(_, _ []byte) bool { return true })
+	default:
+	}
+	isTask := v.Place != shape.Request
+	waits := func(_, value []byte) bool {
+		msg, err := decodeMessage(0, value)
+		if err != nil || r.kindOf(msg.GetKind()) != r.kindOf(kindName) || (msg.GetTask() != nil) != isTask {
+			return false
+		}
+		return msg.handler() == v.Name || (msg.ofFeed() && bytes.Contains(msg.GetRequest(), []byte(v.Name)))
+	}
+	return r.search(ctx, []byte{record.TableOutbox}, waits) != nil || r.search(ctx, []byte{record.TableMail}, waits) != nil
+}
+
+var errFound = errors.New("actors: a record matches")
+
+// search passes the records of all shards that have a prefix to a function, one at a time. It stops
+// with errFound if the function returns true.
+func (r *Runtime) search(ctx context.Context, prefix []byte, matches func(key, value []byte) bool) error {
+	ctx, err := r.prepareScan(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	var mu sync.Mutex
+	visit := func(key, value []byte) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if matches(key, value) {
+			stop(errFound)
+		}
+		return ctx.Err() == nil
+	}
+	var all sync.WaitGroup
+	for first := range searchers {
+		all.Go(func() {
+			for shard := first; shard < len(r.shards) && ctx.Err() == nil; shard += searchers {
+				if err := r.scanRecords(ctx, uint32(shard), prefix, record.PrefixEnd(prefix), visit); err != nil {
+					stop(err)
+				}
+			}
+		})
+	}
+	all.Wait()
+	return context.Cause(ctx)
+}

@@ -1,0 +1,224 @@
+package grainstest_test
+
+import (
+	"errors"
+	"fmt"
+	"math/big"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+var (
+	fillVault = grains.Write[string, int]("Vault", "Fill")
+	errNotYet = errors.New("not yet")
+)
+
+// vaults returns a kind that has the type T in every place. Fill stores the value in the named place.
+func vaults[T any](value T, more ...grains.Part[T]) *grains.Kind {
+	table, feed := grains.NewTable[int, T]("Vault", "table"), grains.NewFeed[T]("Vault", "feed")
+	take, work := grains.Write[T, T]("Vault", "Take"), grains.NewTask[T, T]("Vault", "Work")
+	return grains.New("Vault", append(more,
+		grains.OnWrite(take, func(*T, *grains.Turn, T) (T, error) { return value, errNotYet }),
+		grains.OnTask(work,
+			func(*grains.TaskTurn, T) (T, error) { return value, nil },
+			func(*T, *grains.Turn, grains.Result[T, T]) error { return errNotYet }),
+		grains.OnWrite(fillVault, func(state *T, t *grains.Turn, place string) (int, error) {
+			switch place {
+			case "state":
+				*state = value
+			case "table":
+				table.Put(t, 1, value)
+			case "feed":
+				feed.Append(t, value)
+			case "Take.request":
+				take.Send(t, "other", value, grains.After(time.Hour))
+			case "Work.task", "Work.result":
+				work.Start(t, value)
+			}
+			return 0, nil
+		}))...).Keeps(table, feed)
+}
+
+func filledVault(t *testing.T, k *grains.Kind, place string) *grainstest.World {
+	t.Helper()
+	w, fill := grainstest.New(t, k), fillVault
+	if place == "Take.reply" {
+		fill = fill.IdempotencyKey("order")
+	}
+	if _, err := fill.Call(t.Context(), w, "k", place); err != nil {
+		t.Fatal(err)
+	}
+	w.Settle()
+	return w
+}
+
+func wantRefused(t *testing.T, w *grainstest.World, k *grains.Kind, why string) {
+	t.Helper()
+	if err := w.Deploy(k); err == nil || !strings.Contains(err.Error(), why) {
+		t.Fatalf("got %v\nwant %s", err, why)
+	}
+}
+
+// TestRenameIsRefused checks that a rename is refused for each place that has data, and for no other.
+func TestRenameIsRefused(t *testing.T) {
+	t.Parallel()
+	type tagged struct {
+		Amount int `json:"Euros"`
+	}
+	for _, places := range [][]string{{"state"}, {"table"}, {"feed"}, {"Take.request"}, {"Take.reply"}, {"Work.task", "Work.result"}} {
+		w, renamed := filledVault(t, vaults(euroPurse{5}), places[0]), vaults(centPurse{})
+		for _, place := range places {
+			wantRefused(t, w, renamed, fmt.Sprintf(`Vault: %s.Euros is gone; if you renamed it, tag it json:"Euros"; if you removed it, declare Drops("%[1]s.Euros")`, place))
+			renamed.Drops(place + ".Euros")
+		}
+		deploy(t, w, vaults(tagged{}))
+		deploy(t, w, renamed)
+	}
+	deploy(t, filledVault(t, vaults(euroPurse{5}), "nowhere"), vaults("another type"))
+}
+
+func TestHistoryOfTypes(t *testing.T) {
+	t.Parallel()
+	type (
+		first   struct{ A int32 }
+		added   struct{ A, B int64 }
+		swapped struct{ A, C int64 }
+		later   struct{ A, C, D int64 }
+		reused  struct {
+			later
+
+			B string
+		}
+	)
+	w := filledVault(t, vaults(first{1}), "state")
+	deploy(t, w, vaults(added{}))
+	deploy(t, w, vaults(first{}))
+	deploy(t, w, vaults(first{}).Keeps(grains.NewFeed[int]("Vault", "more"))) // a fix on top of the rollback
+	deploy(t, w, vaults(added{}))
+	wantRefused(t, w, vaults(swapped{}), "state.B is gone")
+	deploy(t, w, vaults(swapped{}).Drops("state.B"))
+	deploy(t, w, vaults(later{}))
+	wantRefused(t, w, vaults(reused{}).Drops("state.B"), "state.B is stored as int64, but would be read as string; undo the change, or declare Upgrade(1, …)")
+}
+
+func TestMistakenUpgrades(t *testing.T) {
+	t.Parallel()
+	same := func(_, _ *centPurse) error { return nil }
+	w := grainstest.New(t, euroPurses())
+	wantFill(t, w, "a", 1, 1)
+	wantRefused(t, w, centPurses(grains.Upgrade(2, eurosToCents)), "state may be stored in version 1, which has no upgrade; declare Upgrade(1, …)")
+	wantRefused(t, w, centPurses(grains.Upgrade(1, same)), "give the upgrade from version 1 the type that was stored")
+	deploy(t, w, centPurses(grains.Upgrade(1, eurosToCents)))
+	wantRefused(t, w, centPurses(), "state may be stored in version 2, but the program has only reached version 1")
+	wantRefused(t, w, centPurses(grains.Upgrade(2, same)), "version 1, which has no upgrade")
+	wantFill(t, w, "a", 1, 200)
+}
+
+func TestChangedReplyIsRefused(t *testing.T) {
+	t.Parallel()
+	w := grainstest.New(t, euroPurses())
+	if _, err := fillPurse.IdempotencyKey("order").Call(t.Context(), w, "a", 1); err != nil {
+		t.Fatal(err)
+	}
+	changed := grains.New("Purse", grains.OnWrite(grains.Write[int, euroPurse]("Purse", "Fill"),
+		func(p *euroPurse, _ *grains.Turn, _ int) (euroPurse, error) { return *p, nil }))
+	wantRefused(t, w, changed, "Fill.reply is stored as int64, but would be read as struct")
+	w.Advance(72 * time.Hour)
+	deploy(t, w, changed)
+}
+
+// selling returns a kind that subscribes to its own feed.
+func selling[V any](feed grains.Feed[V], sale V, receive func(V) error) *grains.Kind {
+	book := grains.Write[grains.Entry[V], struct{}]("Vault", "Book")
+	return grains.New("Vault",
+		grains.OnWrite(book, func(_ *int, _ *grains.Turn, e grains.Entry[V]) (struct{}, error) { return struct{}{}, receive(e.Value) }),
+		grains.OnWrite(fillVault, func(_ *int, t *grains.Turn, _ string) (int, error) {
+			feed.Subscribe(t, book, "books")
+			feed.Append(t, sale)
+			return 0, nil
+		})).Keeps(feed)
+}
+
+func TestChangedFeed(t *testing.T) {
+	t.Parallel()
+	w := filledVault(t, selling(grains.NewFeed[euroPurse]("Vault", "sales"), euroPurse{5}, func(euroPurse) error { return errNotYet }), "")
+	wantRefused(t, w, vaults(0), `the collection sales is gone; pass it to Keeps, or declare Drops("sales")`)
+	wantRefused(t, w, vaults(0).Keeps(grains.NewTable[int, euroPurse]("Vault", "sales")), "now has the keys (int)")
+	wantRefused(t, w, vaults(0).Keeps(grains.NewFeed[*durationpb.Duration]("Vault", "sales")), "stored as JSON, but would be read as google.protobuf.Duration")
+	wantRefused(t, w, selling(grains.NewFeed[centPurse]("Vault", "sales"), centPurse{}, nil), "Book.request.Value.Euros is gone")
+
+	upgrade := grains.UpgradeValue(1, func(old euroPurse) (centPurse, error) { return centPurse{100 * old.Euros}, nil })
+	var booked centPurse
+	deploy(t, w, selling(grains.NewFeed("Vault", "sales", upgrade), centPurse{}, func(sale centPurse) error {
+		booked = sale
+		return nil
+	}))
+	if w.Advance(time.Minute); booked.Cents != 500 {
+		t.Errorf("booked %v, want 500 cents", booked)
+	}
+	deploy(t, w, vaults(0).Drops("sales"))
+}
+
+// complaints records the errors of a test.
+type complaints struct {
+	testing.TB
+
+	text string
+}
+
+func (c *complaints) Errorf(format string, args ...any) { c.text += fmt.Sprintf(format, args...) }
+
+func TestCheckTypes(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "testdata", "types.json")
+	check := func(mode string, k *grains.Kind, want string) {
+		t.Helper()
+		t.Setenv("QUERN_TYPES", mode)
+		c := &complaints{TB: t}
+		if grainstest.CheckTypes(c, file, k); !strings.Contains(c.text, want) || (want == "") != (c.text == "") {
+			t.Errorf("got %q, want %q", c.text, want)
+		}
+	}
+	check("", euroPurses(), "QUERN_TYPES=record")
+	check("record", euroPurses(), "")
+	check("record", centPurses(), "state.Euros is gone")
+	check("", centPurses(), "state.Euros is gone")
+	check("", centPurses(grains.Upgrade(1, eurosToCents)), "lacks the current types of Purse")
+	check("accept", centPurses(), "")
+	check("", centPurses(), "")
+	check("", euroPurses(), "")
+	if err := os.WriteFile(file, []byte("<<<<<<<"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	check("record", euroPurses(), "invalid character")
+}
+
+// TestFormatOfShapes pins the stored form of shapes. If it fails, change the code, not the file.
+func TestFormatOfShapes(t *testing.T) {
+	t.Parallel()
+	type (
+		nest []nest
+		tree struct {
+			euroPurse
+
+			Children map[uint8]*tree
+			Nest     nest
+			At       [2]time.Time
+			Sums     map[time.Time]big.Int
+			Raw      []byte `json:"a.b"`
+			Serial   uint   `json:",string"`
+			Hidden   bool   `json:"-"`
+		}
+	)
+	upgrade := grains.UpgradeValue(1, func(*timestamppb.Timestamp) (*structpb.Value, error) { return structpb.NewNullValue(), nil })
+	grainstest.CheckTypes(t, "testdata/types.json", vaults(0.5).Keeps(grains.NewTable[string, tree]("Vault", "trees"), grains.NewFeed("Vault", "values", upgrade)))
+}

@@ -1,0 +1,153 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+var fillJar = grains.Write[int, int]("Jar", "Fill")
+
+func jarsOf[S any](full S) []*grains.Kind {
+	return []*grains.Kind{grains.New("Jar", grains.OnWrite(fillJar, func(s *S, _ *grains.Turn, _ int) (int, error) {
+		*s = full
+		return 0, nil
+	}))}
+}
+
+var (
+	firstJars   = jarsOf(struct{ Cents int }{1})
+	widerJars   = jarsOf(struct{ Cents, Tips int }{1, 2})
+	renamedJars = jarsOf(struct{ Cents, Gifts int }{1, 2})
+)
+
+func fillJars(t *testing.T, n *node.Node) {
+	t.Helper()
+	for i := range 16 {
+		if _, err := fillJar.Call(t.Context(), n, fmt.Sprint(i), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func wantTipsGone(t *testing.T, err error) {
+	t.Helper()
+	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "Jar: state.Tips is gone") {
+		t.Fatalf("the start returned %v", err)
+	}
+}
+
+// TestTypesInRollingUpgrade checks that the types of one upgraded node bind the others, and that the
+// cluster keeps serving while a node is refused.
+func TestTypesInRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		w.kinds = firstJars
+		all := w.openAll("", "", "")
+		restart := func(i int, kinds []*grains.Kind) error {
+			if err := all[i].Close(w.Context()); err != nil {
+				w.Fatal(err)
+			}
+			w.kinds = kinds
+			p, err := w.open(i+1, "")
+			if err == nil {
+				all[i] = p
+			}
+			w.pass(15 * time.Second)
+			return err
+		}
+		if err := restart(1, widerJars); err != nil {
+			w.Fatal(err)
+		}
+		fillJars(w.T, all[0].Node)
+		wantTipsGone(w.T, restart(2, renamedJars))
+		fillJars(w.T, all[0].Node)
+		if err := restart(2, firstJars); err != nil {
+			w.Fatal(err)
+		}
+	})
+}
+
+// lastingStore outlives its nodes.
+type lastingStore struct{ storage.Store }
+
+func (lastingStore) Close(context.Context) error { return nil }
+
+// TestTypesWithFaults checks that types are recorded after a failed commit, and that neither a failed
+// read nor an accepted conflict stops a node.
+func TestTypesWithFaults(t *testing.T) {
+	t.Parallel()
+	for _, status := range []storage.Status{storage.Refused, storage.Unclear} {
+		synctest.Test(t, func(t *testing.T) {
+			store := faultstore.Durable(16)
+			var committed, readFails atomic.Bool
+			store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+				if !committed.Swap(true) {
+					return status, false
+				}
+				return storage.Done, true
+			})
+			store.OnScan(func(read faultstore.Scan) error {
+				if readFails.Swap(false) {
+					return errors.New("unreachable")
+				}
+				return read.Do()
+			})
+			run := func(kinds []*grains.Kind, accept bool) error {
+				n, err := node.OpenIn(t.Context(), node.Config{Node: "n", Store: node.StoreMemory, Kinds: kinds, AcceptTypes: accept}, node.Environment{Store: lastingStore{store}})
+				if err != nil {
+					return err
+				}
+				synctest.Wait() // for the commit of the types
+				fillJars(t, n)
+				return n.Close(t.Context())
+			}
+			start := func(kinds []*grains.Kind, accept bool) {
+				t.Helper()
+				if err := run(kinds, accept); err != nil {
+					t.Fatal(err)
+				}
+			}
+			start(widerJars, false)
+			wantTipsGone(t, run(renamedJars, false))
+			wantTipsGone(t, run(renamedJars, false))
+			start(renamedJars, true)
+			start(renamedJars, false)
+			readFails.Store(true)
+			start(firstJars, false)
+		})
+	}
+}
+
+// TestTypesOfAnIdleNode checks that a node records its types even if it stops at once.
+func TestTypesOfAnIdleNode(t *testing.T) {
+	t.Parallel()
+	env := node.Environment{Store: lastingStore{faultstore.Durable(4)}}
+	open := func(kinds []*grains.Kind) (*node.Node, error) {
+		return node.OpenIn(t.Context(), node.Config{Node: "n", Store: node.StoreMemory, Kinds: kinds}, env)
+	}
+	for i, kinds := range [][]*grains.Kind{firstJars, widerJars} {
+		n, err := open(kinds)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if i == 0 {
+			fillJars(t, n)
+		}
+		if err := n.Close(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, err := open(renamedJars)
+	wantTipsGone(t, err)
+}

@@ -1,0 +1,50 @@
+package shape_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/quern-io/quern/internal/shape"
+)
+
+// stateOf returns a kind whose state has the given parts, as in "$=struct,$.A=int64".
+func stateOf(parts string) shape.Kind {
+	t := make(shape.Type)
+	for part := range strings.SplitSeq(parts, ",") {
+		path, form, _ := strings.Cut(part, "=")
+		t[path] = form
+	}
+	return shape.Kind{Name: "K", Values: []shape.Value{{Place: shape.State, Versions: map[uint32]shape.Type{1: t}}}}
+}
+
+// TestChanges covers the types that the property test in package grains cannot generate.
+func TestChanges(t *testing.T) {
+	t.Parallel()
+	const fine, chain, account = "<nil>", "$=struct,$.N=int64,$.Next=$", "$=message,$.cents#1=int32"
+	for _, tt := range [][3]string{
+		{chain, chain + ",$.More=bool", fine},
+		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.N=int64,$.Next.Next=$", fine},
+		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.Next=$", "state.N is gone"},
+		{chain, "$=struct,$.N=int64,$.Next=string", "state.Next is stored as struct"},
+		{chain, "$=custom", fine},
+		{"$=custom", chain, fine},
+		{"$=struct,$.Id=int64", "$=struct,$.Id=int64,$.ID=int64", "state.Id matches the fields ID and Id"},
+		{"$=struct,$.Id=int64,$.ID=int64", "$=struct,$.Id=int64,$.ID=int64,$.N=bool", fine},
+		{"$=struct,$.Id=int64,$.ID=int64", "$=struct,$.Id=int64", "state.ID is gone"},
+		{"$=quoted int32", "$=quoted int64", fine},
+		{"$=quoted int32", "$=int64", "would be read as int64"},
+		{"$=string", "$=base64", "would be read as base64"},
+		{"$=time", "$=string", fine},
+		{account, "$=message,$.amount#1=int64", fine},
+		{account, "$=message,$.name#11=string", fine},
+		{account, "$=message,$.cents#2=int32", "would be read as cents#2"},
+		{account, "$=message,$.cents#1=sint32", "would be read as sint32"},
+		{account, "$=message,$.cents#1=double", "would be read as double"},
+	} {
+		err := shape.History{stateOf(tt[0])}.Check(stateOf(tt[1]), func(*shape.Value) bool { return true })
+		if !strings.Contains(fmt.Sprint(err), tt[2]) {
+			t.Errorf("from %s to %s: got %v, want %s", tt[0], tt[1], err, tt[2])
+		}
+	}
+}
