@@ -86,13 +86,17 @@ func BenchmarkColdTable(b *testing.B) {
 			_, err := get.Call(ctx, path.via, "large", rand.Uint64N(*coldEntries))
 			return err
 		})
-		for name, keys := range map[string]uint64{"-put": *coldEntries, "-cached-put": 100} {
+	}
+	measurePuts := func(name string, keys uint64) {
+		for _, path := range paths {
 			measureCalls(b, path.name+name, n, func(ctx context.Context) error {
 				_, err := put.Call(ctx, path.via, "large", rand.Uint64N(keys))
 				return err
 			})
 		}
 	}
+	measurePuts("-cached-put", 100)
+	measurePuts("-put", *coldEntries) // last, because its compactions would slow down later rows
 	succeed(b, n.Close(b.Context()))
 	measurePebble(b, filepath.Join(cfg.DataDir, "states"))
 }
