@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
 	"github.com/quern-io/quern/storage"
@@ -28,7 +30,8 @@ const (
 
 // CheckTypes returns the ways in which the kinds would misread or lose the data in the store; see
 // docs/adr/0049-shapes.md. It must be called before the node serves a shard. If the node then does serve,
-// its shapes are recorded. If the recorded shapes cannot be read, CheckTypes only logs a warning.
+// its shapes are recorded. If the recorded shapes cannot be read, CheckTypes only logs a warning. It then
+// records nothing, because a recorded shape is never checked again.
 func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
 	kinds := kind.Shapes(r.cfg.Kinds)
 	if !r.gated || len(kinds) == 0 {
@@ -37,10 +40,19 @@ func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
 	history, latest, err := r.readShapes(ctx)
 	if err != nil {
 		r.log.WarnContext(ctx, "cannot read the recorded types; starting without checking the kinds", slog.Any("err", err))
+		return nil
 	}
 	var records []storage.Record
 	for _, k := range slices.DeleteFunc(kinds, history.Has) {
-		conflicts = errors.Join(conflicts, history.Check(k, func(v *shape.Value) bool { return r.mayStore(ctx, k.Name, v) }))
+		var failed error
+		found := history.Check(k, func(v *shape.Value) bool {
+			err := r.searchPlace(ctx, &k, v)
+			if err != nil && !errors.Is(err, errFound) {
+				failed = fmt.Errorf("%s: cannot tell whether the store has such data, so try again: %w", k.Name, err)
+			}
+			return err != nil
+		})
+		conflicts = errors.Join(conflicts, found, failed)
 		if value, err := json.Marshal(k); err == nil && len(value) <= maxShapeBytes {
 			records = append(records, storage.Record{Key: record.ShapeKey(max(latest+1, time.Now().UnixMilli()), k.Name), Value: value})
 		} else {
@@ -53,8 +65,7 @@ func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
 	return conflicts
 }
 
-// readShapes returns the recorded shapes, and the time of the latest. After an error, it returns no
-// shapes, because an incomplete history could make a valid change look like a conflict.
+// readShapes returns the recorded shapes, and the time of the latest.
 func (r *Runtime) readShapes(ctx context.Context) (history shape.History, latest int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, shapesTimeout)
 	defer cancel()
@@ -65,12 +76,12 @@ func (r *Runtime) readShapes(ctx context.Context) (history shape.History, latest
 		return false
 	})
 	if err != nil {
-		return nil, latest, err
+		return nil, 0, err
 	}
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		var k shape.Kind
 		if err := json.Unmarshal(found[id], &k); err != nil {
-			return nil, latest, err
+			return nil, 0, err
 		}
 		if !history.Has(k) {
 			history = append(history, k)
@@ -79,10 +90,10 @@ func (r *Runtime) readShapes(ctx context.Context) (history shape.History, latest
 	return history, latest, nil
 }
 
-// mayStore returns false if the store is known to have no value in one place of a kind.
-func (r *Runtime) mayStore(ctx context.Context, kindName string, v *shape.Value) bool {
-	inTable := func(table byte, matches func(_, value []byte) bool) bool {
-		return r.search(ctx, record.AppendKindPrefix(nil, table, kindName), matches) != nil
+// searchPlace returns errFound if the store may have a value in one place of a kind.
+func (r *Runtime) searchPlace(ctx context.Context, k *shape.Kind, v *shape.Value) error {
+	inTable := func(table byte, matches func(_, value []byte) bool) error {
+		return r.search(ctx, record.AppendKindPrefix(nil, table, k.Name), matches)
 	}
 	switch v.Place {
 	case shape.State:
@@ -96,12 +107,22 @@ func (r *Runtime) mayStore(ctx context.Context, kindName string, v *shape.Value)
 	isTask := v.Place != shape.Request
 	waits := func(_, value []byte) bool {
 		msg, err := decodeMessage(0, value)
-		if err != nil || r.kindOf(msg.GetKind()) != r.kindOf(kindName) || (msg.GetTask() != nil) != isTask {
+		switch {
+		case err != nil || r.kindOf(msg.GetKind()) != r.kindOf(k.Name) || (msg.GetTask() != nil) != isTask:
 			return false
+		case msg.isEnvelope():
+			return !k.Converts(v) && bytes.Contains(msg.GetRequest(), []byte(v.Name))
+		case msg.GetMethod() == fanout.MethodEntry:
+			entry := msg.header()
+			return entry.GetMethod() == v.Name && (entry.GetVersion() == 0 || !k.Converts(v))
+		default:
+			return msg.handler() == v.Name
 		}
-		return msg.handler() == v.Name || (msg.ofFeed() && bytes.Contains(msg.GetRequest(), []byte(v.Name)))
 	}
-	return r.search(ctx, []byte{record.TableOutbox}, waits) != nil || r.search(ctx, []byte{record.TableMail}, waits) != nil
+	if err := r.search(ctx, []byte{record.TableOutbox}, waits); err != nil {
+		return err
+	}
+	return r.search(ctx, []byte{record.TableMail}, waits)
 }
 
 var errFound = errors.New("actors: a record matches")

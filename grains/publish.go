@@ -24,13 +24,14 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 	switch q.GetMethod() {
 	case fanout.MethodEntry:
 		inner, entry, err := openEntry(q)
-		switch {
-		case err != nil:
+		if err != nil {
 			return false, err
-		case h.find(inner.GetMethod()) == nil:
+		}
+		to := h.find(inner.GetMethod())
+		if to == nil {
 			return false, h.unknownMethod(inner)
 		}
-		if err := s.upgradeEntry(t, h.feedOf(Name(t.From.Kind), entry.GetFeed()), entry, inner); err != nil {
+		if err := s.upgradeEntry(t, h.feedOf(Name(t.From.Kind), entry.GetFeed(), to.method), entry, inner); err != nil {
 			return false, err
 		}
 		t.Seq = entry.GetSeq()
@@ -62,19 +63,25 @@ func openEntry(q *command) (*command, *storev1.FeedMessage, error) {
 	return inner, entry, nil
 }
 
-// feedOf returns a feed of any of the node's kinds, or nil.
-func (m *machine) feedOf(publisher Name, name string) *collection {
+// feedOf returns a feed of any of the node's kinds, provided that a method takes its current type. A
+// method that has kept an earlier type must get its entries as they were sent.
+func (m *machine) feedOf(publisher Name, name string, to *method) *collection {
 	for _, k := range m.program {
 		if k.stored != publisher && k.name != publisher {
 			continue
 		}
 		for _, c := range k.kept {
-			if c.Name == name && c.KeyType == "" {
+			if c.Name == name && c.feeds(to) {
 				return c.collection
 			}
 		}
 	}
 	return nil
+}
+
+// feeds reports whether c is a feed whose entries or values a method takes.
+func (c *collection) feeds(to *method) bool {
+	return c.KeyType == "" && (to.request.goType == c.values.entryType || to.request.goType == c.values.coder.goType)
 }
 
 // upgradeEntry gives the command q an entry's request in this node's version of the feed. It leaves q
@@ -192,7 +199,7 @@ func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error)
 	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
 	if r != nil {
 		declared = r.method
-		if err := s.upgradeEntry(t, h.feedOf(h.stored, entry.GetFeed()), entry, inner); err != nil {
+		if err := s.upgradeEntry(t, h.feedOf(h.stored, entry.GetFeed(), declared), entry, inner); err != nil {
 			return false, err
 		}
 		t.Starting(h.refusalIndex(r))

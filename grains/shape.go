@@ -2,7 +2,6 @@ package grains
 
 import (
 	"cmp"
-	"reflect"
 	"slices"
 
 	"github.com/quern-io/quern/internal/shape"
@@ -26,12 +25,14 @@ func (m *machine) Shape() shape.Kind {
 	add := func(place shape.Place, name string, c *coder) {
 		values = append(values, shape.Value{Place: place, Name: name, Versions: map[uint32]shape.Type{1: c.shape()}})
 	}
+	var converted []string
 	for _, h := range m.handlers {
 		if h.write {
+			add(shape.Request, h.name, h.request)
 			add(shape.Reply, h.name, h.reply)
 		}
-		if h.write && !m.isUpgradedEntry(h.request.goType) {
-			add(shape.Request, h.name, h.request)
+		if m.takesUpgradedFeed(h.method) {
+			converted = append(converted, h.name)
 		}
 	}
 	for _, task := range m.tasks {
@@ -39,16 +40,13 @@ func (m *machine) Shape() shape.Kind {
 		add(shape.Result, task.name, task.reply)
 	}
 	slices.SortFunc(values, func(a, b shape.Value) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
-	return shape.Kind{Name: string(m.stored), Values: values, Dropped: m.dropped}
+	return shape.Kind{Name: string(m.stored), Values: values, Dropped: m.dropped, Converted: converted}
 }
 
-// isUpgradedEntry reports whether a request may be an entry of a feed that has upgrades. Such a request
-// changes with its feed, and is converted while it waits.
-func (m *machine) isUpgradedEntry(request reflect.Type) bool {
+// takesUpgradedFeed reports whether a method can subscribe to a feed that has upgrades.
+func (m *machine) takesUpgradedFeed(to *method) bool {
 	return slices.ContainsFunc(m.program, func(k *Kind) bool {
-		return slices.ContainsFunc(k.kept, func(c kept) bool {
-			return c.KeyType == "" && c.values.version > 1 && (request == c.values.entryType || request == c.values.coder.goType)
-		})
+		return slices.ContainsFunc(k.kept, func(c kept) bool { return c.values.version > 1 && c.feeds(to) })
 	})
 }
 

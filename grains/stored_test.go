@@ -246,6 +246,20 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 		pass(time.Minute)
 		s.wantShown("Books", handles.GrainState, `{"Entries":[1,2000,600,2,2000,120],"Values":[600,120]}`)
 	})
+	inBubble(t, "except for a method of the earlier type", func(t *testing.T) {
+		s := newStall(t)
+		s.deploy(s.kind().Keeps(netSales), bookkeeping(errBroken))
+		s.do(func(t *grains.Turn) {
+			grains.SubscribeValues(t, netSales, bookValue, "k")
+			netSales.Append(t, 5)
+		})
+		pass(0)
+		type cents int
+		inCents := grains.NewFeed("Stall", "sales", grains.UpgradeValue(1, func(euros int) (cents, error) { return cents(100 * euros), nil }))
+		s.deploy(s.kind().Keeps(inCents), bookkeeping(nil))
+		pass(time.Minute)
+		s.wantShown("Books", handles.GrainState, `"Values":[5]`)
+	})
 	inBubble(t, "after a refusal", func(t *testing.T) {
 		s := newStall(t)
 		refund := func(err error) *grains.Kind {
@@ -263,26 +277,5 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 		s.deploy(refund(nil).Keeps(grossSales(addTax)), bookkeeping(nil))
 		pass(time.Minute)
 		s.wantShown("Stall", handles.GrainState, "600")
-	})
-}
-
-func TestRenamedFieldOfATaskResult(t *testing.T) {
-	t.Parallel()
-	type (
-		before struct{ Cents int }
-		after  struct{ Amount int }
-	)
-	inBubble(t, "waits", func(t *testing.T) {
-		s, charge := newStall(t), grains.NewTask[int, before]("Stall", "Charge")
-		s.deploy(s.kind(grains.OnTask(charge,
-			func(*grains.TaskTurn, int) (before, error) { return before{500}, nil },
-			func(*int, *grains.Turn, grains.Result[int, before]) error { return errBroken })))
-		s.do(func(t *grains.Turn) { charge.Start(t, 0) })
-		pass(time.Second)
-		s.deploy(s.kind(grains.OnTask(grains.NewTask[int, after]("Stall", "Charge"),
-			func(*grains.TaskTurn, int) (after, error) { return after{}, errBroken },
-			func(*int, *grains.Turn, grains.Result[int, after]) error { return nil })))
-		pass(time.Minute)
-		s.wantShown("Stall", handles.GrainMessages, `unknown field \"Cents\" and lacks \"Amount\"`)
 	})
 }

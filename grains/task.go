@@ -218,16 +218,11 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	return failure.New(failure.HandlerFailed, "the result handler of the task %s failed: %s", m, excerpt(err))
 }
 
-// decodeReply decodes the stored reply of the task. Like checkMembers, it rejects a renamed field.
+// decodeReply decodes the stored reply of the task.
 func (task *boundTask) decodeReply(b []byte) (unsafe.Pointer, error) {
 	reply := task.reply.empty()
-	if complete, err := task.reply.decodeStored(b, reply); complete || err != nil {
-		return reply, err
-	}
-	if unknown, missing := task.reply.plan.Renamed(b); unknown != "" {
-		return nil, fmt.Errorf("it has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag", unknown, missing)
-	}
-	return reply, nil
+	_, err := task.reply.decodeStored(b, reply)
+	return reply, err
 }
 
 // Run implements kind.Task.

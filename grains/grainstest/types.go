@@ -44,7 +44,7 @@ func checkTypes(file string, kinds []*grains.Kind, mode string) error {
 	for _, k := range kind.Shapes(engines) {
 		if !history.Has(k) {
 			added = append(added, k)
-			wrong = errors.Join(wrong, history.Check(k, func(*shape.Value) bool { return true }))
+			wrong = errors.Join(wrong, history.Check(k, func(v *shape.Value) bool { return !k.Converts(v) }))
 		}
 	}
 	switch {

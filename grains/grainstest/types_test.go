@@ -167,6 +167,9 @@ func TestChangedFeed(t *testing.T) {
 		t.Errorf("booked %v, want 500 cents", booked)
 	}
 	deploy(t, w, vaults(0).Drops("sales"))
+
+	w = filledVault(t, vaults(euroPurse{5}), "Take.request") // no feed converts a reminder
+	wantRefused(t, w, vaults(centPurse{}).Keeps(grains.NewFeed("Vault", "sales", upgrade)), "Take.request.Euros is gone")
 }
 
 // complaints records the errors of a test.

@@ -119,12 +119,12 @@ func TestTypesWithFaults(t *testing.T) {
 				}
 			}
 			start(widerJars, false)
+			readFails.Store(true)
+			start(renamedJars, false) // unchecked, and therefore not recorded
 			wantTipsGone(t, run(renamedJars, false))
 			wantTipsGone(t, run(renamedJars, false))
 			start(renamedJars, true)
 			start(renamedJars, false)
-			readFails.Store(true)
-			start(firstJars, false)
 		})
 	}
 }

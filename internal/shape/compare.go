@@ -125,10 +125,16 @@ func (c *comparison) structs(from, to string) {
 // messages matches fields by their numbers. A field may be removed, because a rename looks different.
 func (c *comparison) messages(from, to string) {
 	now := c.now.fields(to)
+	sources := make(map[string]string) // each oneof can take only one earlier field or oneof
 	for _, field := range c.old.fields(from) {
 		name, number, _ := strings.Cut(field, "#")
 		if i := slices.IndexFunc(now, func(n string) bool { return strings.HasSuffix(n, "#"+number) }); i >= 0 {
 			c.parts(from+"."+field, to+"."+now[i])
+			source, oneof := cmp.Or(c.old[oneofOf+from+"."+field], field), c.now[oneofOf+to+"."+now[i]]
+			if other := sources[oneof]; oneof != "" && other != "" && other != source {
+				c.report(retyped, from+"."+field, "a field beside "+other, "its alternative in the oneof "+oneof)
+			}
+			sources[oneof] = source
 		} else if i := slices.IndexFunc(now, func(n string) bool { return strings.HasPrefix(n, name+"#") }); i >= 0 {
 			c.report(retyped, from+"."+field, field, now[i])
 		}

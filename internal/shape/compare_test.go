@@ -22,6 +22,7 @@ func stateOf(parts string) shape.Kind {
 func TestChanges(t *testing.T) {
 	t.Parallel()
 	const fine, chain, account = "<nil>", "$=struct,$.N=int64,$.Next=$", "$=message,$.cents#1=int32"
+	const pair, oneof = account + ",$.fee#2=int32", ",oneof of $.cents#1=sum,oneof of $.fee#2=sum"
 	for _, tt := range [][3]string{
 		{chain, chain + ",$.More=bool", fine},
 		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.N=int64,$.Next.Next=$", fine},
@@ -41,6 +42,9 @@ func TestChanges(t *testing.T) {
 		{account, "$=message,$.cents#2=int32", "would be read as cents#2"},
 		{account, "$=message,$.cents#1=sint32", "would be read as sint32"},
 		{account, "$=message,$.cents#1=double", "would be read as double"},
+		{pair, pair + oneof, "its alternative in the oneof sum"},
+		{account, pair + oneof, fine},
+		{pair + oneof, pair + oneof + ",$.tip#3=int32", fine},
 	} {
 		err := shape.History{stateOf(tt[0])}.Check(stateOf(tt[1]), func(*shape.Value) bool { return true })
 		if !strings.Contains(fmt.Sprint(err), tt[2]) {

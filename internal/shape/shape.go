@@ -7,6 +7,7 @@ package shape
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -18,6 +19,13 @@ type Kind struct {
 	Values []Value `json:"values"`
 	// Dropped lists the fields and collections that the program has removed on purpose.
 	Dropped []string `json:"-"`
+	// Converted lists the methods that take the entries of a feed with upgrades.
+	Converted []string `json:"-"`
+}
+
+// Converts reports whether the entries of feeds that wait in a place are upgraded. Other messages are not.
+func (k *Kind) Converts(v *Value) bool {
+	return v.Place == Request && slices.Contains(k.Converted, v.Name)
 }
 
 // Value is the shape of the values in one place.
@@ -67,6 +75,8 @@ const (
 	Keys     = ".key"
 	// MessageName is not a path. It maps to the name of a protobuf message, if that name is stored.
 	MessageName = "message"
+	// oneofOf, followed by the path of a field, maps to the name of the field's oneof.
+	oneofOf = "oneof of "
 
 	Struct = "struct"
 	List   = "list"
@@ -99,6 +109,9 @@ func (t Type) addMessage(path string, m protoreflect.MessageDescriptor, seen map
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
 		at := fmt.Sprintf("%s.%s#%d", path, f.Name(), f.Number())
+		if oneof := f.ContainingOneof(); oneof != nil && !oneof.IsSynthetic() {
+			t[oneofOf+at] = string(oneof.Name())
+		}
 		if f.Cardinality() == protoreflect.Repeated {
 			t[at] = List
 			at += Elements
