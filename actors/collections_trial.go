@@ -1,6 +1,12 @@
 package actors
 
-import "github.com/quern-io/quern/actors/internal/entries"
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/entries"
+)
 
 // While a write runs again after a miss, the other writes to its grain wait. If each of them then
 // missed in its turn, a large table would complete only one write per read of the store. So a write
@@ -11,6 +17,10 @@ import "github.com/quern-io/quern/actors/internal/entries"
 
 // maxTrials limits the trials of one call. Each trial finds one key.
 const maxTrials = 4
+
+// errTrialFailed ends a trial whose handler has panicked. The panic is not reported, because the handler
+// may depend on the writes that wait before it.
+var errTrialFailed = errors.New("actors: the handler failed in a trial")
 
 // trials records the trials of a call.
 type trials struct {
@@ -33,6 +43,9 @@ func (cs *collections) try(g *grain, c *call) {
 	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {
 		return
 	}
+	if c.guard != nil || (c.idempotencyKey != "" && !s.dedup.isNew(g, c.idempotencyKey)) {
+		return // the call may get its result without its handler
+	}
 	before := g.size()
 	t.count++
 	t.running = true
@@ -45,4 +58,12 @@ func (cs *collections) try(g *grain, c *call) {
 	if t.missed = cs.own.Missed(); t.missed != nil {
 		t.missed.Want()
 	}
+}
+
+// fetch reads the keys that trials have found. It uses at most half of the call's remaining time, so that
+// the call does not miss its deadline for the sake of others.
+func (r *slowCall) fetch() {
+	ctx, cancel := context.WithTimeout(&r.slowContext, (r.until-time.Since(clockOrigin))/2)
+	defer cancel()
+	r.entries.Fetch(ctx)
 }

@@ -120,7 +120,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	if err != nil {
 		if needsOperation(err) {
 			if cmd.Method.Write && g.is(keeps) {
-				r.leaveRest() // so that later writes do not overtake one that has missed an entry
+				r.leaveRest() // so that the slice's later writes do not overtake one that has missed an entry
 			}
 			return false
 		}

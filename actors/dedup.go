@@ -180,6 +180,12 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	return true
 }
 
+// isNew reports whether an idempotency key is known to have no result. The key must have been looked up.
+func (d *dedup) isNew(g *grain, id string) bool {
+	_, found, err := d.result(g.dedup().entries.Get(id))
+	return !found && err == nil
+}
+
 // replay copies a kept reply into the call, or returns a kept refusal. It fails with ID_REUSED if
 // the call has a different request, or if the result belongs to another user.
 func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {

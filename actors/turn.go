@@ -263,6 +263,9 @@ func (s *shard) undo(g *grain) {
 // call.
 func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 	s.undo(g)
+	if c.trials.running { // after a Goexit, shard.interrupted completes the call
+		return errTrialFailed
+	}
 	if reason == nil {
 		s.mail.endTurn() // otherwise the next call would pass for a message from the same sender
 	}

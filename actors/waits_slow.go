@@ -262,7 +262,7 @@ func (r *slowCall) run() {
 	}()
 	r.handler.Run(&r.slowContext, &r.inner)
 	if r.fetchesFor != "" {
-		r.entries.Fetch()
+		r.fetch()
 	}
 	returned = true
 }

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -154,5 +156,51 @@ func TestTrialDecidesNothing(t *testing.T) {
 			t.Errorf("%d calls had a trial, want 3", tried.Load())
 		}
 		k.want("10000 10004 10004", lengths)
+	})
+}
+
+// TestTrialOfRetry queues two retries whose handlers would end their goroutines. The first repeats a write
+// that has its result, and the second repeats the running write. Neither may be reported as not applied.
+func TestTrialOfRetry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newColdKeeper(t)
+		var exits atomic.Bool
+		put := func(name string) func() error {
+			task := k.task(func(_ *library, t grains.AnyTurn) (string, error) {
+				if exits.Load() {
+					runtime.Goexit()
+				}
+				books.Put(t, name, "new")
+				return "", nil
+			})
+			return func() error {
+				command := &quernv1.GrainCommand{Kind: "Library", Key: "main", Method: "Write", Request: fmt.Append(nil, task)}
+				o := &actors.Operation{Kind: "Library", Key: "main", IdempotencyKey: name, Command: command, Reply: new(quernv1.GrainReply)}
+				done := actors.NewWaiter(1)
+				go k.rt.Submit(0, o, time.Time{}, done.For(0))
+				done.Wait(t.Context())
+				_, err := done.Answer(0)
+				return err
+			}
+		}
+		start := func(call func() error) {
+			go func() {
+				if err := call(); err != nil {
+					t.Error(err)
+				}
+			}()
+			pass(time.Second)
+		}
+		applied, running := put(scattered(1)), put(scattered(2))
+		start(applied)
+		release := k.blockScans()
+		start(running)
+		exits.Store(true)
+		start(applied)
+		wantFailure(t, running(), failure.OutcomeUnknown, "interrupted")
+		release()
+		pass(time.Second)
+		k.want("newtrue", book(scattered(2)))
 	})
 }

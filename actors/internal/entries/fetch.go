@@ -1,6 +1,7 @@
 package entries
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -38,7 +39,7 @@ func (m *Miss) Want() {
 
 // Fetch caches the wanted keys of a fork's grain, with concurrent reads. It leaves out the values that
 // cannot be read or are larger than a page. The turns that need those values miss again.
-func (tx *Tx) Fetch() {
+func (tx *Tx) Fetch(ctx context.Context) {
 	var reads sync.WaitGroup
 	defer reads.Wait()
 	tx.lock()
@@ -53,20 +54,20 @@ func (tx *Tx) Fetch() {
 			}
 		}
 		for some := range slices.Chunk(missing, fetchKeys) {
-			reads.Go(func() { tx.fetch(some, durable) })
+			reads.Go(func() { tx.fetch(ctx, some, durable) })
 		}
 	}
 	tx.grain.wanted = nil
 }
 
 // fetch reads keys of one run, which were in gaps when the given commit was the latest durable one.
-func (tx *Tx) fetch(misses []*Miss, durable uint64) {
+func (tx *Tx) fetch(ctx context.Context, misses []*Miss, durable uint64) {
 	r, keys := misses[0].run, make([][]byte, len(misses))
 	for i, m := range misses {
 		keys[i] = m.key
 	}
 	tx.shard.Cache.misses.Add(uint64(len(keys)))
-	pages, err := tx.shard.read(tx.fork.ctx, r.readSingles(keys, pageBytes))
+	pages, err := tx.shard.read(ctx, r.readSingles(keys, pageBytes))
 	tx.lock()
 	defer tx.unlock()
 	if err != nil || tx.usable() != nil {

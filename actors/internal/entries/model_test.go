@@ -259,7 +259,7 @@ func (w *world) fetch() {
 	w.turn()
 	tx := w.grain.Fork(w.t.Context(), true)
 	w.intrude = true
-	tx.Fetch()
+	tx.Fetch(w.t.Context())
 	w.intrude = false
 	tx.Close()
 }
