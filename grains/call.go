@@ -236,6 +236,7 @@ func (p *pool) get(key, once string, guard *handles.Guard) *call {
 	c.op.Origin, c.op.Err = handles.Origin{}, nil
 	c.request.Key, c.request.IdempotencyKey = key, once
 	c.request.Guard, c.request.Request = nil, nil
+	c.request.Callers = nil // a refused write of a slow handler or a task is still signed
 	if guard != nil {
 		c.request.Guard = &quernv1.Guard{Lock: guard.Lock, Token: guard.Token}
 	}

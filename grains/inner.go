@@ -180,6 +180,21 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 	return func() { m.Clear(field) }
 }
 
+// unsigned returns a copy of a request without the fields that sign sets. A failed write keeps those
+// fields, and must still be recognized if it is retried.
+func unsigned(request proto.Message) proto.Message {
+	if request == nil {
+		return nil
+	}
+	m := proto.Clone(request).ProtoReflect()
+	for _, name := range []protoreflect.Name{"idempotency_key", "callers"} {
+		if field := m.Descriptor().Fields().ByName(name); field != nil && m.Has(field) {
+			m.Clear(field)
+		}
+	}
+	return m.Interface()
+}
+
 // plainCommand returns the GrainCommand of a request, or nil if the request is for a built-in
 // kind.
 func plainCommand(m proto.Message) *command {
@@ -204,7 +219,7 @@ type namedWrite struct {
 // new key, the numbers would depend on which attempts happened to fail.
 func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: id}
-	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(op.Request) // the write itself reports any error
+	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(unsigned(op.Request)) // the write itself reports any error
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	for i, failed := range t.failed {
