@@ -71,7 +71,7 @@ func (c *boundCall) parse(p *procedure, request []byte) *boundMethod {
 }
 
 // view returns b as a string without copying it.
-func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+func view(b []byte) string { return *(*string)(unsafe.Pointer(&b)) }
 
 // hasOnlyArguments reports whether the remaining fields of a request concern only the handler.
 func (p *procedure) hasOnlyArguments(f codec.Fields) bool {

@@ -48,6 +48,7 @@ type Turn struct {
 	View
 	effects
 
+	machine        *machine // the kind that has used the Turn last
 	request, reply room
 
 	slices accessSlices // View.access points here
@@ -110,9 +111,8 @@ func (e *effects) fail(err error) {
 }
 
 // begin clears the effects of the previous turn.
-func (e *effects) begin(t *kind.Turn, stored string) {
-	e.stored, e.identity = stored, t.Identity
-	e.due, e.seq = t.Due, t.Seq
+func (e *effects) begin(t *kind.Turn) {
+	e.identity, e.due, e.seq = t.Identity, t.Due, t.Seq
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.deleted, e.wrong = "", false, nil
@@ -183,17 +183,20 @@ func (m *machine) face(t *kind.Turn) *Turn {
 
 // enter prepares the Turn seen for a handler of the kind.
 func (m *machine) enter(seen *Turn, t *kind.Turn) {
-	seen.of, seen.key = string(m.name), t.Key()
-	seen.turn, seen.info = t, t.Info
+	a := &seen.access
+	if seen.machine != m {
+		seen.machine, seen.of, seen.stored = m, string(m.name), string(m.stored)
+		a.accessSlices = &seen.slices
+		a.kept = m.collections
+	}
+	seen.turn, seen.key, seen.info = t, t.Key(), t.Info
 	if t.Message {
 		seen.from = t.From
 	} else if seen.from.Kind != "" {
 		seen.from = kind.Address{}
 	}
-	seen.effects.begin(t, string(m.stored))
-	a := &seen.access
-	a.accessSlices = &seen.slices
-	a.entries, a.kept = t.Entries, m.collections
+	seen.effects.begin(t)
+	a.entries = t.Entries
 	a.cold, a.failed, a.partial = t.Cold, nil, nil
 }
 

@@ -30,6 +30,10 @@ func (f *Fields) At(number protowire.Number, typ protowire.Type) bool {
 
 // Varint consumes the field that At has found.
 func (f *Fields) Varint() uint64 {
+	if i := uint(f.at + 1); i < uint(len(f.b)) && f.b[i] < 0x80 {
+		f.at += 2
+		return uint64(f.b[i])
+	}
 	v, size := binary.Uvarint(f.b[f.at+1:])
 	if size > 0 {
 		f.at += 1 + size
@@ -40,12 +44,14 @@ func (f *Fields) Varint() uint64 {
 // Bytes consumes the field that At has found. The result aliases the message, and is nil only if the
 // field is malformed.
 func (f *Fields) Bytes() []byte {
-	b := f.b[f.at:]
-	if len(b) > 1 && b[1] < 0x80 && 2+int(b[1]) <= len(b) {
-		f.at += 2 + int(b[1])
-		return b[2 : 2+int(b[1])]
+	b, i := f.b, uint(f.at+1)
+	if i < uint(len(b)) && b[i] < 0x80 {
+		if end := i + 1 + uint(b[i]); end <= uint(len(b)) {
+			f.at = int(end)
+			return b[i+1 : end]
+		}
 	}
-	data, size := protowire.ConsumeBytes(b[1:])
+	data, size := protowire.ConsumeBytes(b[i:])
 	if size > 0 {
 		f.at += 1 + size
 	}

@@ -26,14 +26,14 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if len(b) == 0 {
 		return true, nil
 	}
-	if !utf8.Valid(b) {
-		return false, errNotUTF8
-	}
 	d := decoder{text: b}
 	if d.value(p.root, value) && d.at == len(b) {
 		return !d.uncertain, nil
 	}
 	p.root.value(value).SetZero()
+	if !utf8.Valid(b) {
+		return false, errNotUTF8
+	}
 	into := reflect.NewAt(p.root.typ, value).Interface()
 	if !strict {
 		return false, json.Unmarshal(b, into)
@@ -79,17 +79,19 @@ func (d *decoder) take(c byte) bool {
 }
 
 func (d *decoder) takeText(s string) bool {
-	if end := d.at + len(s); end > len(d.text) || string(d.text[d.at:end]) != s {
+	if !strings.HasPrefix(view(d.text)[d.at:], s) {
 		return false
 	}
 	d.at += len(s)
 	return true
 }
 
-// token consumes and returns the next value without validating it.
+// token consumes and returns the next value, or nil if it is not UTF-8. It validates nothing else.
 func (d *decoder) token() []byte {
 	start := d.at
-	d.at, _ = valueEnd(d.text, start)
+	if d.at, _ = valueEnd(d.text, start); !utf8.Valid(d.text[start:d.at]) {
+		return nil
+	}
 	return d.text[start:d.at]
 }
 
@@ -254,23 +256,27 @@ func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
 }
 
 // view returns b as a string without copying it. The string is valid until b is modified.
-func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+func view(b []byte) string { return *(*string)(unsafe.Pointer(&b)) }
 
 // plainString consumes a string that has no escapes. The result points into the input.
 func (d *decoder) plainString() (string, bool) {
-	start := skipSpace(d.text, d.at)
-	if start == len(d.text) || d.text[start] != '"' {
+	if !d.take('"') {
 		return "", false
 	}
-	for i := start + 1; ; i++ {
-		switch i += ordinary(view(d.text[i:])); {
-		case i < len(d.text) && d.text[i] == '"':
-			d.at = i + 1
-			return view(d.text[start+1 : i]), true
-		case i == len(d.text) || d.text[i] < utf8.RuneSelf:
-			return "", false
+	text := view(d.text)[d.at:]
+	for i := ordinary(text); i < len(text); i += ordinary(text[i:]) {
+		if text[i] == '"' {
+			d.at += i + 1
+			return text[:i], true
 		}
+		_, size := utf8.DecodeRuneInString(text[i:])
+		if size == 1 { // an escape, a control character or invalid UTF-8
+			break
+		}
+		i += size
 	}
+	d.at--
+	return "", false
 }
 
 func (d *decoder) string(to *string) bool {
@@ -283,24 +289,28 @@ func (d *decoder) string(to *string) bool {
 	}
 	start := d.at - 1
 	d.at = stringEnd(d.text, start)
-	return json.Unmarshal(d.text[start:d.at], to) == nil
+	return utf8.Valid(d.text[start:d.at]) && json.Unmarshal(d.text[start:d.at], to) == nil
 }
 
 // integer consumes a sign and digits. The caller rejects a fraction or an exponent that follows them.
 func (d *decoder) integer(n *node, p unsafe.Pointer) bool {
-	negative := d.takeText("-")
-	digits, count, v := d.text[d.at:], 0, uint64(0)
-	for ; count < len(digits) && digits[count]-'0' <= 9; count++ {
-		digit := uint64(digits[count] - '0')
+	text, start := d.text, d.at
+	negative := start < len(text) && text[start] == '-'
+	if negative {
+		start++
+	}
+	end, v := start, uint64(0)
+	for ; uint(end) < uint(len(text)) && text[end]-'0' <= 9; end++ {
+		digit := uint64(text[end] - '0')
 		if v > math.MaxUint64/10 || v*10+digit < digit {
 			return false
 		}
 		v = v*10 + digit
 	}
-	if d.at += count; count == 0 || (count > 1 && digits[0] == '0') || (negative && n.kind == kindUint) {
+	if d.at = end; end == start || (end > start+1 && text[start] == '0') || (negative && n.kind == kindUint) {
 		return false
 	}
-	limit := uint64(math.MaxUint64) >> (64 - 8*n.size)
+	limit := uint64(math.MaxUint64) >> ((64 - 8*n.size) & 63)
 	if n.kind == kindInt {
 		limit >>= 1
 	}

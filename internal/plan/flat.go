@@ -70,6 +70,16 @@ func (f *Flat) Size(p unsafe.Pointer) (size int) {
 // Bound returns an upper bound on the size of a value's encoding.
 func (f *Flat) Bound(p unsafe.Pointer) int { return f.overhead + escapedByte*f.Size(p) }
 
+// validText is utf8.ValidString, but is several times faster for short ASCII strings.
+func validText(s string) bool {
+	for i := range len(s) {
+		if s[i] >= utf8.RuneSelf || len(s) > 16 {
+			return utf8.ValidString(s)
+		}
+	}
+	return true
+}
+
 // Check returns an [*Error] if a value cannot be encoded.
 func (f *Flat) Check(p unsafe.Pointer) error {
 	if f.alwaysValid {
@@ -80,7 +90,7 @@ func (f *Flat) Check(p unsafe.Pointer) error {
 
 func (f *Flat) check(p unsafe.Pointer) error {
 	for _, offset := range f.strings {
-		if !utf8.ValidString(*(*string)(unsafe.Add(p, offset))) {
+		if !validText(*(*string)(unsafe.Add(p, offset))) {
 			return notUTF8()
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/quern-io/quern/internal/plan"
 )
@@ -201,7 +202,9 @@ func decodesAlike(of reflect.Type, text []byte) error {
 	clear(input) // the decoded value must not point into the input
 	want := json.Unmarshal(text, theirs.Interface())
 	switch {
-	case len(bytes.TrimSpace(text)) != len(text) || len(text) == 0 || !bytes.Equal(text, bytes.ToValidUTF8(text, nil)):
+	case !utf8.Valid(text) && err == nil:
+		return fmt.Errorf("%q is accepted, but is not UTF-8", text)
+	case len(bytes.TrimSpace(text)) != len(text) || len(text) == 0 || !utf8.Valid(text):
 		return nil // DecodeJSON has its own rules for these inputs
 	case (err == nil) != (want == nil), err == nil && !reflect.DeepEqual(ours.Interface(), theirs.Interface()):
 		return fmt.Errorf("%s is read as\n%+v, %v, but encoding/json reads\n%+v, %v", text, ours.Elem(), err, theirs.Elem(), want) //nolint:errorlint // either may be nil
@@ -220,7 +223,7 @@ func TestDecodingOfDamagedText(t *testing.T) {
 		text, err := standardJSON(v)
 		for i := 0; i < 30 && err == nil; i++ {
 			from := r.IntN(len(text))
-			patch := pick(r, "", " ", "0", "9", "-", ".", "e", ",", `"`, `\`, "]", "}", "f", "null", "\n", `"F0":1,`, `"x":1,`, "99999999999999999999")
+			patch := pick(r, "", " ", "0", "9", "-", ".", "e", ",", `"`, `\`, "]", "}", "f", "null", "\n", "\xff", `"F0":1,`, `"x":1,`, "99999999999999999999")
 			damaged := string(text[:from]) + patch + string(text[min(len(text), from+r.IntN(3)):])
 			if err := decodesAlike(v.Type().Elem(), []byte(damaged)); err != nil {
 				return fmt.Errorf("%w\nin %v", err, v.Type())

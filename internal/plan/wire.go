@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -51,10 +50,11 @@ func (n *node) decodeScalars(b []byte, p unsafe.Pointer) []byte {
 		case k == kindBool:
 			*(*bool)(at) = in.Varint() != 0
 		case k == kindString:
-			rest := in.Rest()
-			if *(*string)(at) = string(in.Bytes()); !utf8.ValidString(*(*string)(at)) {
+			rest, text := in.Rest(), string(in.Bytes())
+			if !validText(text) {
 				return rest
 			}
+			*(*string)(at) = text
 		}
 	}
 	return in.Rest()
@@ -118,8 +118,10 @@ func (e *encoder) message(b []byte, n *node, p unsafe.Pointer) (_ []byte, err er
 		return n.appendOpaqueMessage(b, p, false)
 	}
 	outer := e.trail
-	if err := e.trail.follow(reference{node: n, target: p}); err != nil {
-		return nil, err
+	if n.refs > 0 || e.trail.length > 0 { // a lone message is neither deep nor cyclic
+		if err := e.trail.follow(reference{node: n, target: p}); err != nil {
+			return nil, err
+		}
 	}
 	for i := range n.wire {
 		w := &n.wire[i]
@@ -175,7 +177,7 @@ func (e *encoder) tagged(b []byte, w *wireField, n *node, p unsafe.Pointer) (_ [
 	switch n.kind {
 	case kindString:
 		text := *(*string)(p)
-		if !utf8.ValidString(text) {
+		if !validText(text) {
 			return nil, notUTF8()
 		}
 		return append(binary.AppendUvarint(b, uint64(len(text))), text...), nil
