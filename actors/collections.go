@@ -92,13 +92,9 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 }
 
 // begin gives a new turn access to the grain's collections. If the turn applies the result of a
-// handler that ran off the shard, it takes over that handler's changes. Built-in kinds cannot have
-// collections, so their turns do not call begin.
+// handler that ran off the shard, it takes over that handler's changes. The grain must have the
+// flag keeps.
 func (cs *collections) begin(g *grain, c *call) {
-	if !g.is(keeps) {
-		cs.shard.turnArg.Entries = nil
-		return
-	}
 	if c.finished {
 		cs.current = c.slow.entries
 	} else {

@@ -27,6 +27,7 @@ type procedure struct {
 	wait      protowire.Number   // the argument that must be zero, or 0
 	builtIn   *boundMethod       // nil for a user's kind, and if the method never runs in a batch
 	named     []*boundMethod     // the methods of users' kinds; emptied when it has maxNamed entries
+	last      *boundMethod       // the method of the latest request for a user's kind, or nil
 }
 
 // Clients choose the names of methods, so a runner limits how many it keeps, and their size in bytes.

@@ -59,15 +59,25 @@ func (c *boundCall) parse(p *procedure, request []byte) *boundMethod {
 		}
 		return nil
 	}
-	names := f.Rest() // the fields kind and method of a GrainCommand
-	if !f.At(3, codec.Bytes) || f.Bytes() == nil || !f.At(4, codec.Bytes) || f.Bytes() == nil {
-		return nil
+	// The fields kind and method of a GrainCommand are usually those of the previous command.
+	var names string
+	same := p.last != nil && f.Skip(p.last.names)
+	if same {
+		names = p.last.names
+	} else {
+		names = view(f.Rest())
+		if !f.At(3, codec.Bytes) || f.Bytes() == nil || !f.At(4, codec.Bytes) || f.Bytes() == nil {
+			return nil
+		}
+		names = names[:len(names)-len(f.Rest())]
 	}
-	names = names[:len(names)-len(f.Rest())]
 	if f.At(5, codec.Bytes) {
 		c.body = f.Bytes()
 	}
-	return p.find(view(names), view(f.Rest()))
+	if options := view(f.Rest()); !same || options != p.last.options {
+		p.last = p.find(names, options)
+	}
+	return p.last
 }
 
 // view returns b as a string without copying it.

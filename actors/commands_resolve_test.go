@@ -81,6 +81,8 @@ func addRequests(f *testing.F) {
 		&quernv1.MapServicePutRequest{Key: "e", IfVersion: new(uint64(0)), Ttl: durationpb.New(1e9)},
 		&quernv1.LockServiceAcquireRequest{Key: "f", Wait: durationpb.New(1)},
 		&quernv1.GrainCommand{Key: "g", IdempotencyKey: "j", Kind: "K", Method: "M", Request: []byte("1"), Encoding: 2, Strict: true},
+		&quernv1.GrainCommand{Key: "g", Kind: "K", Method: "M"},
+		&quernv1.GrainCommand{Key: "g", Kind: "K", Method: "MM"},
 		&quernv1.GrainCommand{Key: "h", Kind: "K", Method: "M", Guard: guard},
 	} {
 		b, err := proto.Marshal(m)

@@ -127,7 +127,14 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		changed = false
 		b.fail(cmd, err)
 	}
-	r.keepResult(s, cmd, g, client, id)
+	switch { // keep the result, so that a repeat gets the same one
+	case cmd.Err != nil && isNoAnswer(cmd.Err):
+	case client != nil:
+		s.sessions.keep(client, &client.session().Default, cmd.Number, cmd.Reply, cmd.Err)
+		r.flags |= client.flags
+	case id != "":
+		r.keepKeyed(s, g, id)
+	}
 	if len(s.turnArg.Sent) > 0 {
 		s.needsFlush = true
 	}
@@ -147,20 +154,11 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	return true
 }
 
-// keepResult stores the result of a command on g, so that a repeat gets the same result. The result
-// goes into the session in the argument client if that is not nil, and otherwise under the
-// idempotency key id if that is not empty.
-func (r *commandRunner) keepResult(s *shard, cmd *op.Command, g, client *grain, id string) {
-	switch {
-	case cmd.Err != nil && isNoAnswer(cmd.Err):
-	case client != nil:
-		s.sessions.keep(client, &client.session().Default, cmd.Number, cmd.Reply, cmd.Err)
-		r.flags |= client.flags
-	case id != "":
-		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: r.bound.hash, User: s.turnArg.Info.Owner()}
-		if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
-			r.slice.batch.fail(cmd, err)
-		}
+// keepKeyed stores the result of the running command in g, under its idempotency key.
+func (r *commandRunner) keepKeyed(s *shard, g *grain, id string) {
+	result := record.Result{Reply: r.cmd.Reply, Refusal: r.cmd.Err, Hash: r.bound.hash, User: s.turnArg.Info.Owner()}
+	if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
+		r.slice.batch.fail(r.cmd, err)
 	}
 }
 

@@ -186,7 +186,9 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 	g.begin()
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
-		s.collections.begin(g, c)
+		if s.turnArg.Entries = nil; g.is(keeps) {
+			s.collections.begin(g, c)
+		}
 		s.meter.begin(g, c)
 		last = s.turnArg.Outside.Last()
 	}

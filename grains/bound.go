@@ -19,7 +19,7 @@ func (m *machine) Bind(request proto.Message) kind.Bound {
 	if as, err := h.request.form(q.GetEncoding()); err != nil || as != h.request.own() {
 		return nil
 	}
-	return &boundHandler{handler: h, command: command{Strict: q.GetStrict()}}
+	return &boundHandler{handler: h, command: command{Encoding: h.request.own(), Strict: q.GetStrict()}}
 }
 
 // boundHandler is an ordinary handler with the memory for its calls. The same Turn serves all shards
@@ -41,12 +41,12 @@ func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply 
 	s.sharedState.enter(&b.turn, t)
 	b.command.Request = request
 	err = b.turn.attempt(func() error {
-		out, as, err := h.handle(s, &b.turn, &b.command)
+		out, err := h.handle(s, &b.turn, &b.command, b.command.Encoding)
 		if err != nil {
 			return err
 		}
 		length := len(*reply) + 1 // the index of the length of GrainReply.reply, which is omitted if it is empty
-		encoded, err := h.appendReply(append(*reply, 1<<3|byte(codec.Bytes), 0), out, as)
+		encoded, err := h.appendReply(append(*reply, 1<<3|byte(codec.Bytes), 0), out, b.command.Encoding)
 		if len(encoded) > length+1 {
 			*reply = codec.SetLength(encoded, length)
 		}

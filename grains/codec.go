@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"reflect"
 	"unsafe"
 
@@ -224,9 +223,9 @@ func (r *room) message(c *coder) unsafe.Pointer {
 	return c.plan.At(r.at, r.unused)
 }
 
-// of returns the memory for a value, or nil if each value needs new memory. Only flat, plain values
-// share memory: a handler takes and returns copies of them, and their strings are never overwritten.
-// So a handler may keep any part of a decoded request.
+// of returns memory that may hold an earlier value, or nil if each value needs new memory.
+// Only flat, plain values share memory: a handler takes and returns copies of them, and their strings
+// are never overwritten. So a handler may keep any part of a decoded request.
 func (r *room) of(c *coder) unsafe.Pointer {
 	if c.zero == nil {
 		return nil
@@ -234,6 +233,18 @@ func (r *room) of(c *coder) unsafe.Pointer {
 	if r.plan != c.plan {
 		r.plan, r.at = c.plan, c.empty()
 	}
+	return r.at
+}
+
+// zero returns the address of a zero value or an empty message, in the room if possible. r may be nil.
+func (r *room) zero(c *coder) unsafe.Pointer {
+	if r == nil || c.zero == nil {
+		return c.empty()
+	}
+	if r.plan != c.plan {
+		return r.of(c)
+	}
+	c.plan.Move(r.at, c.zero)
 	return r.at
 }
 
@@ -251,5 +262,10 @@ func describeInvalid(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("it has %w", err)
+	return invalidValue{err}
 }
+
+type invalidValue struct{ cause error }
+
+func (e invalidValue) Error() string { return "it has " + e.cause.Error() }
+func (e invalidValue) Unwrap() error { return e.cause }

@@ -81,11 +81,8 @@ func (h *handler) setCode(of reflect.Type, code func(s *state, t *Turn, in, room
 	h.code, h.encoded = code, h.runEncoded
 }
 
-// run runs an ordinary handler, without encoding the request and the reply if possible.
+// run runs an ordinary handler with an encoded request and an encoded reply.
 func (h *handler) run(s *state, t *Turn, request, reply proto.Message) error {
-	if in, a := h.handedRequest(request), h.handableReply(reply); in != nil && a != nil {
-		return h.runHanded(s, t, in, a)
-	}
 	q, a := encodedCommand(request), encodedAnswer(reply)
 	if q == nil || a == nil {
 		return failure.New(failure.UnknownMethod, "%s does not support request type %T with reply type %T", h, request, reply)
@@ -113,7 +110,11 @@ func (h *handler) runHanded(s *state, t *Turn, request unsafe.Pointer, a *callRe
 
 // runEncoded is an encodedRun.
 func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
-	out, as, err := h.handle(s, t, q)
+	as, err := h.request.form(q.GetEncoding())
+	if err != nil {
+		return h.invalidRequest(err)
+	}
+	out, err := h.handle(s, t, q, as)
 	if err != nil {
 		return err
 	}
@@ -124,22 +125,23 @@ func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
 const smallRequest = 256
 
 // handle decodes a request and runs the handler. It returns the address of the reply, which is valid
-// until t is used again, and the encoding that the caller chose.
-func (h *handler) handle(s *state, t *Turn, q *command) (out unsafe.Pointer, as encoding, err error) {
-	in := t.request.of(h.request)
-	if in != nil {
-		h.request.plan.Move(in, h.request.zero)
-	} else if !h.keeps && len(q.GetRequest()) <= smallRequest {
+// until t is used again.
+func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Pointer, error) {
+	var in unsafe.Pointer
+	if h.request.message && !h.keeps && len(q.GetRequest()) <= smallRequest {
 		in = t.request.message(h.request)
+	} else {
+		in = t.request.zero(h.request)
 	}
-	if in, as, err = h.decode(q, in); err != nil {
-		return nil, as, err
+	if err := h.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
+		if in, err = h.decodeAgain(q, as, err); err != nil {
+			return nil, err
+		}
 	}
 	if t.turn.Decoded != nil {
 		t.turn.Decoded(h.request.box(in))
 	}
-	out, err = h.code(s, t, in, t.reply.of(h.reply))
-	return out, as, err
+	return h.code(s, t, in, t.reply.of(h.reply))
 }
 
 // writeReply encodes a handler's reply.
@@ -163,34 +165,37 @@ func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte,
 	return all, nil
 }
 
-// decode returns the address of a command's request, and the encoding that the caller chose. It
-// fills in the zero value at the address in, or allocates a value if in is nil.
-func (m *method) decode(q *command, in unsafe.Pointer) (_ unsafe.Pointer, as encoding, err error) {
-	if in == nil {
-		in = m.request.empty()
+// decode returns the address of a command's request, and the encoding that the caller chose. The
+// room may be nil.
+func (m *method) decode(q *command, into *room) (in unsafe.Pointer, as encoding, err error) {
+	if as, err = m.request.form(q.GetEncoding()); err != nil {
+		return nil, as, m.invalidRequest(err)
 	}
-	if as, err = m.request.form(q.GetEncoding()); err == nil {
-		err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict())
+	in = into.zero(m.request)
+	if err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
+		in, err = m.decodeAgain(q, as, err)
 	}
-	if err != nil && as == asJSON {
-		in, err = m.decodeAgain(q, err)
-	}
-	if err != nil {
-		return nil, as, failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(m.request.goType), err)
-	}
-	return in, as, nil
+	return in, as, err
 }
 
-// decodeAgain handles a JSON request whose decoding has failed with the given error. It accepts
+func (m *method) invalidRequest(err error) error {
+	return failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(m.request.goType), err)
+}
+
+// decodeAgain handles a request whose decoding has failed with the given error. It accepts JSON
 // integers that are written as 3.0 or 1e3, and explains a request that is not JSON at all.
-func (m *method) decodeAgain(q *command, failed error) (unsafe.Pointer, error) {
+func (m *method) decodeAgain(q *command, as encoding, failed error) (in unsafe.Pointer, err error) {
+	if as != asJSON {
+		return nil, m.invalidRequest(failed)
+	}
 	if !json.Valid(q.GetRequest()) {
-		return nil, fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, failed)
+		failed = fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, failed)
+	} else if plain, changed := jsonvalue.Integers(q.GetRequest()); changed {
+		if in, failed = m.request.decode(plain, asJSON, q.GetStrict()); failed == nil {
+			return in, nil
+		}
 	}
-	if plain, changed := jsonvalue.Integers(q.GetRequest()); changed {
-		return m.request.decode(plain, asJSON, q.GetStrict())
-	}
-	return nil, failed
+	return nil, m.invalidRequest(failed)
 }
 
 // describe returns a command's request as JSON.

@@ -47,10 +47,7 @@ var hashBuffers = sync.Pool{New: func() any { return new(hashBuffer) }}
 func (m *method) hash(prefix []byte, request proto.Message, into *room) (hash kind.Hash, err error) {
 	in := m.handedRequest(request)
 	if in == nil {
-		if in = into.of(m.request); in != nil {
-			m.request.plan.Move(in, m.request.zero)
-		}
-		if in, _, err = m.decode(encodedCommand(request), in); err != nil {
+		if in, _, err = m.decode(encodedCommand(request), into); err != nil {
 			return hash, err
 		}
 	}

@@ -192,7 +192,11 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return false, m.prepareSlow(s, t, request)
 	}
 	seen := h.face(t)
-	err = seen.attempt(func() error { return m.run(s, seen, request, reply) })
+	if in, a := m.handedRequest(request), m.handableReply(reply); in != nil && a != nil {
+		err = seen.attempt(func() error { return m.runHanded(s, seen, in, a) })
+	} else {
+		err = seen.attempt(func() error { return m.run(s, seen, request, reply) })
+	}
 	if err == kind.ErrMiss { //nolint:errorlint // attempt returns it bare
 		return false, s.runAgain(t, request, m.write, m.encoded)
 	}
@@ -218,8 +222,13 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 	if m != s.sharedState.pages {
 		t.Starting(m.index)
 	}
-	if err := s.Open(t); err != nil || !m.write || m.slow != nil || t.Ended != nil {
-		return err
+	if s.more != nil { // otherwise the state is open
+		if err := s.Open(t); err != nil {
+			return err
+		}
+	}
+	if !m.write || m.slow != nil || t.Ended != nil {
+		return nil
 	}
 	return s.sharedState.remember(s)
 }
@@ -279,6 +288,9 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
+	if e.wrong == nil && len(e.sent) == 0 && !e.deleted {
+		return s.sharedState.check(s, t)
+	}
 	if e.wrong == nil && len(e.sent) > 0 {
 		e.wrong = s.sharedState.checkBackground(e.sent, t.Key())
 	}
@@ -296,9 +308,7 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	if changed, err = s.sharedState.check(s, t); err != nil {
 		return false, err
 	}
-	if len(e.sent) > 0 {
-		t.Sent = append(t.Sent, e.sent...)
-	}
+	t.Sent = append(t.Sent, e.sent...)
 	return changed || e.deleted, nil
 }
 

@@ -54,21 +54,25 @@ func Tag(key string) string {
 	}
 }
 
-// plain reports whether key is at least 8 bytes long, is ASCII and has no opening brace, which is
+// plain reports whether key is ASCII and has no opening brace, which is
 // true of most keys. It examines 8 bytes at a time; the last word may overlap the previous one.
 func plain(key string) bool {
 	const ones, tops = 0x0101010101010101, 0x8080808080808080
-	found := uint64(tops)
-	if len(key) >= 8 {
-		found = 0
-		for i := 0; ; {
-			word := load(key[i : i+8])
-			brace := word ^ ones*'{' // each brace becomes a zero byte
-			found |= word | (brace-ones)&^brace
-			if i == len(key)-8 {
-				break
+	if len(key) < 8 {
+		for i := range len(key) {
+			if key[i] >= utf8.RuneSelf || key[i] == '{' {
+				return false
 			}
-			i = min(i+8, len(key)-8)
+		}
+		return true
+	}
+	found := uint64(0)
+	for i := 0; ; i = min(i+8, len(key)-8) {
+		word := load(key[i : i+8])
+		brace := word ^ ones*'{' // each brace becomes a zero byte
+		found |= word | (brace-ones)&^brace
+		if i == len(key)-8 {
+			break
 		}
 	}
 	return found&tops == 0

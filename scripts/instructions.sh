@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # scripts/instructions.sh [WRITE...] counts the instructions that the runtime needs for one write; see
-# TestInstructions in package actors. It needs valgrind. To see the count of each function, run
+# TestInstructions in package actors. It needs valgrind. With KEYS=1, a batch enters one shard instead of
+# about a hundred. To see the count of each function, run
 #   cg_annotate --diff .tools/instructions/{none,struct}.out
 set -euo pipefail
 cd "$(dirname "$0")/.."

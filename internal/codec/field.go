@@ -58,6 +58,16 @@ func (f *Fields) Bytes() []byte {
 	return data
 }
 
+// Skip consumes the given encoded fields if they come next, and reports whether they do.
+func (f *Fields) Skip(fields string) bool {
+	end := f.at + len(fields)
+	if end > len(f.b) || string(f.b[f.at:end]) != fields {
+		return false
+	}
+	f.at = end
+	return true
+}
+
 // Rest returns the fields that have not been consumed.
 func (f *Fields) Rest() []byte { return f.b[f.at:] }
 

@@ -79,7 +79,7 @@ func (d *decoder) take(c byte) bool {
 }
 
 func (d *decoder) takeText(s string) bool {
-	if !strings.HasPrefix(view(d.text)[d.at:], s) {
+	if end := d.at + len(s); end > len(d.text) || string(d.text[d.at:end]) != s {
 		return false
 	}
 	d.at += len(s)
@@ -96,10 +96,14 @@ func (d *decoder) token() []byte {
 }
 
 func (d *decoder) value(n *node, p unsafe.Pointer) bool {
-	if d.at = skipSpace(d.text, d.at); d.at == len(d.text) || n.mode&quoted != 0 {
+	if uint(d.at) >= uint(len(d.text)) || n.mode&quoted != 0 {
 		return false
 	}
-	if n.kind != kindMarshaler && d.text[d.at] == 'n' {
+	switch c := d.text[d.at]; {
+	case isSpace(c):
+		d.at = skipSpace(d.text, d.at)
+		return d.value(n, p)
+	case c == 'n' && n.kind != kindMarshaler:
 		return d.takeText("null")
 	}
 	switch n.kind {

@@ -21,6 +21,9 @@ import (
 // allocating. AppendMessage returns an [*Error] if the message is invalid.
 func (p *Plan) AppendMessage(b []byte, message unsafe.Pointer) ([]byte, error) {
 	e := encoder{plan: p}
+	if p.flat != nil { // it has no cycle and needs no scratch memory
+		return e.wireFields(b, p.root, message)
+	}
 	b, err := e.message(b, p.root, message)
 	e.release()
 	return b, err
@@ -118,19 +121,25 @@ func (e *encoder) message(b []byte, n *node, p unsafe.Pointer) (_ []byte, err er
 		return n.appendOpaqueMessage(b, p, false)
 	}
 	outer := e.trail
-	if n.refs > 0 || e.trail.length > 0 { // a lone message is neither deep nor cyclic
-		if err := e.trail.follow(reference{node: n, target: p}); err != nil {
-			return nil, err
-		}
+	if err := e.trail.follow(reference{node: n, target: p}); err != nil {
+		return nil, err
 	}
+	b, err = e.wireFields(b, n, p)
+	e.trail = outer
+	return b, err
+}
+
+func (e *encoder) wireFields(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
 	for i := range n.wire {
 		w := &n.wire[i]
 		f := &n.fields[w.index]
+		if f.node.kind == kindBits { // the unknown fields come last
+			return append(b, *(*[]byte)(unsafe.Add(p, f.offset))...), nil
+		}
 		if b, err = e.wireField(b, w, f.node, unsafe.Add(p, f.offset)); err != nil {
 			return nil, within(f.name, err)
 		}
 	}
-	e.trail = outer
 	return b, nil
 }
 
@@ -138,8 +147,6 @@ func (e *encoder) message(b []byte, n *node, p unsafe.Pointer) (_ []byte, err er
 func (e *encoder) wireField(b []byte, w *wireField, n *node, p unsafe.Pointer) ([]byte, error) {
 	present := false
 	switch n.kind {
-	case kindBits:
-		return append(b, *(*[]byte)(p)...), nil
 	case kindOneof:
 		if wrapper := (*oneofHeader)(p).wrapper; wrapper != nil {
 			variant := e.plan.variant(n, p)
