@@ -48,9 +48,11 @@ func adjustGC(before gcState) {
 		return // the program has chosen a percentage
 	}
 	now.percent = now.percentSince(before)
-	if own := debug.SetGCPercent(now.percent); own != before.percent {
-		debug.SetGCPercent(own) // it has done so since readGC
-		return
+	if now.percent != before.percent { // setting it stops all goroutines for a moment
+		if own := debug.SetGCPercent(now.percent); own != before.percent {
+			debug.SetGCPercent(own) // the program has chosen one since readGC
+			return
+		}
 	}
 	adjustAfterGC(now)
 }
