@@ -268,13 +268,17 @@ func testConcurrent(f *fixture) {
 			}
 		})
 		readers.Go(func() {
-			// Read in bursts, so that the readers do not take the processors from the committers.
-			bursts := time.NewTicker(time.Millisecond)
-			defer bursts.Stop()
+			// Read in bursts, with pauses that leave half of a processor idle however slow the reads
+			// are. Go rarely polls the network while all of its processors are busy.
+			began := time.Now()
 			var last []byte
 			for n := 1; ; n++ {
 				if n%32 == 0 {
-					<-bursts.C
+					select {
+					case <-time.After(max(time.Millisecond, 2*Shards*time.Since(began))):
+					case <-stop:
+					}
+					began = time.Now()
 				}
 				select {
 				case <-stop:
