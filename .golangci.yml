@@ -132,6 +132,10 @@ linters:
       - path: ^actors/commands_resolve\.go
         linters: [gosec]
         text: G103
+      # Prefetching takes addresses; see package prefetch.
+      - path: ^actors/(commands_prefetch|internal/index/index|internal/session/window)\.go
+        linters: [gosec]
+        text: G103
       # The simulation logs its own steps only for the reader of a failure.
       - path: ^internal/test/sim/
         linters: [sloglint]

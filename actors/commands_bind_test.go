@@ -105,10 +105,10 @@ func TestBlockedHandlerInABatch(t *testing.T) {
 			return all
 		}
 		b.singles(handles.Session{}, sleeps(0)...)
-		for pause := range time.Duration(20) {
+		for pause := range 20 {
 			synctest.Wait()
 			b.submit(b.batch(handles.Session{}, sleeps(0))).next(2)
-			pass(pause * time.Millisecond / 2)
+			pass(time.Duration(pause) * time.Millisecond / 2)
 			began, c := time.Now(), b.batch(handles.Session{}, sleeps(20*time.Millisecond))
 			done := b.submit(c)
 			if first := done.next(1); first[0] != 1 || c.List[1].Left || time.Since(began) != 5*time.Millisecond {

@@ -155,11 +155,11 @@ func runsAlike(t *testing.T, k Kind, code kind.Bound, body []byte, request, repl
 			return false
 		}
 		clear(input)
-		got := fmt.Sprint(ours, encoded, changed, err)
+		got := fmt.Sprintf("%v %x %v %v", ours, encoded, changed, err)
 		proto.Reset(reply)
 		changed, err = theirs.Apply(turn, request, reply)
 		encoded, _ = proto.Marshal(reply)
-		if want := fmt.Sprint(theirs, encoded, changed, err); got != want && invalid == nil {
+		if want := fmt.Sprintf("%v %x %v %v", theirs, encoded, changed, err); got != want && invalid == nil {
 			t.Fatalf("%T{%v}:\n got %s\nwant %s", request, request, got, want)
 		}
 	}

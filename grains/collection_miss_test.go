@@ -130,7 +130,16 @@ func TestTrialDecidesNothing(t *testing.T) {
 		k := newColdKeeper(t)
 		release := k.blockScans()
 		var tried atomic.Int32
-		go k.change(func(t grains.AnyTurn) { loans.Append(t, ""); books.Put(t, title(0), "") })
+		first := k.task(func(_ *library, t grains.AnyTurn) (string, error) {
+			loans.Append(t, "")
+			books.Put(t, title(0), "")
+			return "", nil
+		})
+		go func() {
+			if _, err := doWrite.Call(t.Context(), k, "main", first); err != nil {
+				t.Error(err)
+			}
+		}()
 		for i, fail := range []func() error{
 			func() error { return errClosedToday },
 			func() error { return errBroken },

@@ -71,7 +71,7 @@ func hashesAlike(v reflect.Value, slow *plan.Plan) error {
 	want, _, wrong := slow.AppendCanonical(nil, at)
 	switch {
 	case err != nil && wrong != nil:
-		return nil
+		return nil //nolint:nilerr // both refuse the value
 	case err != nil || wrong != nil || !bytes.Equal(exact, want):
 		return errors.Join(fmt.Errorf("%v: the canonical form is %s, want %s", v.Type(), exact, want), err, wrong)
 	}

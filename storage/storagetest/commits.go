@@ -274,9 +274,11 @@ func testConcurrent(f *fixture) {
 			var last []byte
 			for n := 1; ; n++ {
 				if n%32 == 0 {
+					pause := time.NewTimer(max(time.Millisecond, 2*Shards*time.Since(began)))
 					select {
-					case <-time.After(max(time.Millisecond, 2*Shards*time.Since(began))):
+					case <-pause.C:
 					case <-stop:
+						pause.Stop()
 					}
 					began = time.Now()
 				}

@@ -84,7 +84,7 @@ type Service struct {
 // New returns a service without streams.
 func New(cfg Config) *Service {
 	g := &Service{cfg: cfg, control: cfg.Control, limiter: cfg.Control.Calls, backend: cfg.Backend, stopping: make(chan struct{})}
-	g.interceptors.life, g.interceptors.end = context.WithCancel(context.Background())
+	g.interceptors.life, g.interceptors.end = context.WithCancel(context.Background()) //nolint:fatcontext // set only once
 	g.commands, _ = g.backend.(op.CommandSubmitter)
 	return g
 }
