@@ -29,6 +29,8 @@ TESTFLAGS ?=
 RACE ?=
 # Flags that `make run` passes to `quern bench run`.
 ARGS ?= --duration 10s
+# The profile is not named default.pgo, because go test would then compile every package twice.
+PGO ?= cmd/quern/node.pgo
 BENCH ?= .
 BENCHTIME ?= 1s
 COUNT ?= 1
@@ -44,8 +46,8 @@ help: ## List the targets
 	  /^[a-zA-Z0-9_-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 .PHONY: build
-build: ## Build bin/quern
-	go build -o bin/quern ./cmd/quern
+build: ## Build bin/quern with profile-guided optimization (PGO=off compiles faster)
+	go build -pgo=$(PGO) -o bin/quern ./cmd/quern
 
 .PHONY: deb
 deb: build ## Build a Debian package in bin/, with a systemd unit
@@ -214,6 +216,10 @@ generate: buf plugins ## Generate Go code from the protobuf files
 .PHONY: docs
 docs: ## Update the generated tables in the manual
 	@go test ./internal/test/repo/docscheck -count=1 -write
+
+.PHONY: profile
+profile: redis ## Record the profile with which make build optimizes quern
+	@scripts/profile.sh
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's screenshots of the console and the chat

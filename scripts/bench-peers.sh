@@ -20,7 +20,7 @@ else
 fi
 
 if [[ -z ${QUERN_TEST_BINARY:-} ]]; then
-	go build -o bin/quern ./cmd/quern
+	make --no-print-directory build
 	export QUERN_TEST_BINARY=$PWD/bin/quern
 fi
 
