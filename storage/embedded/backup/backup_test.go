@@ -379,7 +379,11 @@ func TestSalvage(t *testing.T) {
 	const keys, filler = 3000, 200
 	r.put(1, 0, keys, filler)
 	r.backup()
-	r.put(2, 0, keys/2, filler) // goes into a second table
+	// These writes go into a second table. They replace only half of each block of the first, so that
+	// damage loses records whether or not a compaction has merged the tables.
+	for from := 0; from < keys; from += 10 {
+		r.put(2, from, 5, filler)
+	}
 	made, _ := r.backup()
 	names, err := r.fs.List(made.Dir + "/states")
 	if err != nil {
@@ -421,7 +425,7 @@ func TestSalvage(t *testing.T) {
 		err := s.Scan(t.Context(), shard, nil, nil, func(key, v []byte) bool {
 			found++
 			got, want := binary.BigEndian.Uint64(v), uint64(1)
-			if string(key) < fmt.Sprintf("key-%06d", keys/2) {
+			if key[len(key)-1] < '5' {
 				want = 2
 			}
 			if got < want {
