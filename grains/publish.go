@@ -88,7 +88,7 @@ func (c *collection) feeds(to *method) bool {
 // alone if the feed is nil, or if a release that records no version has sent the entry.
 func (s *state) upgradeEntry(t *kind.Turn, feed *collection, entry *storev1.FeedMessage, q *command) error {
 	if feed == nil || entry.GetVersion() == feed.values.version || entry.GetVersion() == 0 || t.Ended != nil {
-		return nil //nolint:nilerr // Ended is news for the handler, not a failure
+		return nil //nolint:nilerr // Ended is a slow run, not a failure
 	}
 	if err := s.Open(t); err != nil { // a sealed state would be blamed for an upgrade that hangs
 		return err

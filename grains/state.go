@@ -228,7 +228,7 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 		}
 	}
 	if !m.write || m.slow != nil || t.Ended != nil {
-		return nil //nolint:nilerr // Ended is news for the handler, not a failure
+		return nil //nolint:nilerr // Ended is a slow run, not a failure
 	}
 	return s.sharedState.remember(s)
 }
