@@ -16,6 +16,6 @@ func (n *Node) checkTypes(ctx context.Context) error {
 		n.cfg.Logger.WarnContext(ctx, "accepting types that may misread or lose stored data", slog.Any("err", conflicts))
 		return nil
 	default:
-		return fmt.Errorf("%w: the program's types would misread or lose stored data:\n%w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
+		return fmt.Errorf("%w: the program's types would misread or lose stored data: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
 	}
 }
