@@ -234,18 +234,16 @@ func BenchmarkCommands(b *testing.B) {
 }
 
 var (
-	countedWrite  = flag.String("write", "", "the write that TestInstructions repeats")
-	countedWrites = flag.Int("writes", 0, "the number of writes in TestInstructions")
+	countedWrite  = flag.String("write", "struct", "the write that TestInstructions repeats")
+	countedWrites = flag.Int("writes", batchSize, "the number of writes in TestInstructions")
 	countedKeys   = flag.Int("write-keys", 1024, "the number of keys in TestInstructions, at most 1024")
 )
 
 // TestInstructions is the load of scripts/instructions.sh. It runs the writes of BenchmarkCommands or
 // BenchmarkKind at a million per second of simulated time, so that the share of commits and sweeps does
 // not depend on the machine. The setup is the same for all writes, so that the script can subtract it.
+// Without flags, it checks that the commands of one batch succeed without leaving the batch.
 func TestInstructions(t *testing.T) {
-	if *countedWrite == "" {
-		t.Skip("run by make instructions")
-	}
 	synctest.Test(t, func(t *testing.T) {
 		r, ctx := newRig(t, memory.New(256), withMap, withTallies(t)), t.Context()
 		runs := map[string]func(){"embedded": func() {

@@ -50,5 +50,5 @@ func (sh *shapes) rollback() {
 // reset is like rollback, because storing the records twice does no harm.
 func (sh *shapes) reset() { sh.rollback() }
 
-// AwaitCommits waits for the commits that the shards have asked for, such as that of new shapes.
+// AwaitCommits waits for the commits that the shards have asked for, such as the commit of new shapes.
 func (r *Runtime) AwaitCommits(ctx context.Context) error { return r.commitShards(ctx, r.shards...) }

@@ -76,7 +76,7 @@ var (
 
 // Publish continues the current sweep, or starts a sweep if one is needed, and returns the envelopes
 // to send. If work remains, Publish marks the feed as due. A job that is a retry sends nothing. The
-// version is that of the values that convert returns.
+// The values that convert returns have the given version.
 func (p *Publisher) Publish(job Job, version uint32, convert Converter) ([]kind.Message, error) {
 	if p.subscribers.Len() == 0 {
 		return nil, p.feed.Need(0) // an imported feed may retain entries although it has no subscribers

@@ -32,7 +32,7 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	return n.route(ctx, op)
 }
 
-// infoOf returns the operation's own Info, or else that of ctx.
+// infoOf returns the operation's Info, or the Info in ctx if the operation has none.
 func infoOf(ctx context.Context, op *handles.Operation) *callinfo.Info {
 	if op.Info != nil {
 		return op.Info

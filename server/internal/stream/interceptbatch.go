@@ -15,7 +15,7 @@ import (
 type allowedCalls struct {
 	mu   sync.Mutex    // guards the fields below, and the open batch
 	open *allowedBatch // nil if no batch accepts commands
-	last int           // the length of the latest batch, which predicts that of the next
+	last int           // the length of the latest batch, which predicts the next batch's length
 }
 
 // allowedBatch is a batch in which each command has a goroutine that waits for it.
