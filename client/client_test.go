@@ -3,11 +3,14 @@ package client_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -83,19 +86,31 @@ func deadAddr(t *testing.T) string {
 	return conn.LocalAddr().String()
 }
 
-// inTime runs the given function with a deadline. If the function reports that it did not get far
-// enough before the deadline, which can happen on a busy machine, inTime runs the function again
-// with a longer deadline. inTime returns the last error.
-func inTime(t *testing.T, call func(context.Context) (enough bool, err error)) error {
-	t.Helper()
-	for bound := 50 * time.Millisecond; ; bound *= 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), bound)
-		enough, err := call(ctx)
-		cancel()
-		if enough || bound > testTimeout {
-			return err
-		}
+// expiring is a context whose deadline passes when its parent is canceled, so that a test can choose
+// the moment.
+type expiring struct{ context.Context }
+
+func (e expiring) Err() error {
+	if e.Context.Err() != nil {
+		return context.DeadlineExceeded
 	}
+	return nil
+}
+
+// Value hides the parent, which package context would otherwise ask for the error.
+func (expiring) Value(any) any { return nil }
+
+// dialFor dials for a second. It must be called in a bubble, where the second passes only once the
+// client has nothing else to do.
+func dialFor(t *testing.T, target string, connect func(context.Context, string) (net.Conn, error)) error {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	_, err := client.DialWith(ctx, target, client.Options{Dial: connect})
+	if !errors.Is(err, client.ErrUnreachable) {
+		t.Fatalf("got %v", err)
+	}
+	return err
 }
 
 // unplug returns a dial function, and a function after which it no longer connects to addr. The
@@ -138,48 +153,42 @@ func TestDialRefusesBadTargets(t *testing.T) {
 
 func TestDialWaitsAndSaysWhereItFailed(t *testing.T) {
 	t.Parallel()
-	one, two := deadAddr(t), deadAddr(t)
-	err := inTime(t, func(ctx context.Context) (bool, error) {
-		_, err := client.Dial(ctx, one+", "+two)
-		return err != nil && strings.Contains(err.Error(), "refused"), err
-	})
-	if !errors.Is(err, client.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
-	}
-	for _, want := range []string{one, two} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("no %s in %v", want, err)
+	synctest.Test(t, func(t *testing.T) {
+		err := dialFor(t, "one:1, two:2", func(context.Context, string) (net.Conn, error) {
+			return nil, syscall.ECONNREFUSED
+		})
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
 		}
-	}
+		for _, want := range []string{"one:1", "two:2", "refused"} {
+			if !strings.Contains(err.Error(), want) {
+				t.Errorf("no %s in %v", want, err)
+			}
+		}
+	})
 	canceled, cancelNow := context.WithCancel(t.Context())
 	cancelNow()
-	if _, err := client.Dial(canceled, one); !errors.Is(err, context.Canceled) {
+	if _, err := client.Dial(canceled, deadAddr(t)); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestDialToSomethingElse(t *testing.T) {
 	t.Parallel()
-	lis := listen(t)
-	var accepting sync.WaitGroup
-	accepting.Go(func() {
-		for {
-			c, err := lis.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = c.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
-			_ = c.Close()
+	synctest.Test(t, func(t *testing.T) {
+		err := dialFor(t, "web:80", func(context.Context, string) (net.Conn, error) {
+			ours, theirs := net.Pipe()
+			go func() { _, _ = io.Copy(io.Discard, theirs) }()
+			go func() {
+				_, _ = theirs.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
+				_ = theirs.Close()
+			}()
+			return ours, nil
+		})
+		if !strings.Contains(err.Error(), "gRPC port") {
+			t.Errorf("got %v", err)
 		}
 	})
-	t.Cleanup(func() { _ = lis.Close(); accepting.Wait() })
-	err := inTime(t, func(ctx context.Context) (bool, error) {
-		_, err := client.Dial(ctx, lis.Addr().String())
-		return err != nil && strings.Contains(err.Error(), "gRPC port"), err
-	})
-	if !errors.Is(err, client.ErrUnreachable) {
-		t.Errorf("got %v", err)
-	}
 }
 
 func TestFailover(t *testing.T) {
@@ -251,21 +260,22 @@ func TestUnreachableIsNotDone(t *testing.T) {
 
 func TestContextEnds(t *testing.T) {
 	t.Parallel()
-	entered := make(chan struct{}, 100) // large enough for all of inTime's attempts
+	entered := make(chan struct{}, 3)
 	addr, _ := serve(t, func(ctx context.Context) (*quernv1.CounterServiceAddResponse, error) {
 		entered <- struct{}{}
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
 	c := dial(t, addr)
-	err := inTime(t, func(ctx context.Context) (bool, error) {
-		_, err := c.Counter("k").Add(ctx, 1)
-		return len(entered) > 0, err
-	})
+	parent, expire := context.WithCancel(t.Context())
+	go func() {
+		<-entered
+		expire()
+	}()
+	_, err := c.Counter("k").Add(expiring{parent}, 1)
 	if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, failure.DeadlineExceeded) || failure.OutcomeOf(err) != failure.Unknown {
 		t.Errorf("got %v", err)
 	}
-	<-entered
 	canceled, cancelNow := context.WithCancel(t.Context())
 	go func() {
 		<-entered
