@@ -80,7 +80,13 @@
 // The authority lists a process for a minute after the process has exited. The process's health
 // check is shown as passing until the check expires, and is shown as passing again if a snapshot
 // is restored. So if several processes with the same name are shown as passing, the placement, the
-// moves and the View use only the latest of those processes.
+// moves and the View use only the latest of those processes. If the latest process fails, an earlier
+// one may still be shown as passing. The leader ignores that earlier process while it has no session,
+// so the node loses its shards as quickly as any other failed node.
+//
+// A restored snapshot also brings back the sessions of exited processes, with their locks. No other
+// process can acquire those locks, which may include the leader's lock, until the sessions expire
+// after twice the session TTL. A takeover that needs one of those locks waits until then.
 //
 // A starting node probes each member that has the same name or address and a passing health check.
 // The start fails if that member's process responds or keeps renewing its session. If the probe

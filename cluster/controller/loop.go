@@ -28,6 +28,9 @@ type core struct {
 	tableApplied bool
 	// passing maps the members whose health checks are passing to their names.
 	passing map[cluster.Incarnation]string
+	// latest maps each node's name to the listed process that joined last, which need not be the
+	// node's current process.
+	latest map[string]cluster.Member
 	// recordErr is the reason why this node cannot serve under the cluster record, or nil.
 	recordErr error
 

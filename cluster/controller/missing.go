@@ -63,10 +63,11 @@ func (a *missingMembers) serves(name string) bool {
 	return q != nil && q.serves
 }
 
-// remember records the current process of each node. A process that is no longer listed is kept
-// until another process of the same node has a passing health check, because the authority may
+// rememberMembers records the current process of each node. A process that is no longer listed is
+// kept until another process of the same node has a passing health check, because the authority may
 // merely have lost the entry in a wipe or restore.
-func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
+func (c *core) rememberMembers() {
+	a, list := &c.placement.missing, c.members.List
 	if a.lastSeen == nil || len(a.lastSeen)+len(list) > maxLastSeen {
 		a.lastSeen = make(map[string]cluster.Member)
 	}
@@ -78,11 +79,11 @@ func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
 		if last, found := a.lastSeen[m.Name]; m.Passing || !found || listed[last.Incarnation] {
 			a.lastSeen[m.Name] = m
 		}
-		if m.Passing {
+		if m.Passing && !c.replaced(&m) {
 			delete(a.probes, m.Name)
 		}
 	}
-	a.probeAt = now
+	a.probeAt = c.now()
 }
 
 // eachMissing calls yield with the name and first shard of each member that has shards and whose
@@ -93,7 +94,7 @@ func (c *core) eachMissing(yield func(name string, shard uint32)) {
 	p := &c.placement
 	seen := map[string]bool{"": true, c.ctl.cfg.Member.Name: true}
 	for _, m := range c.members.List {
-		seen[m.Name] = seen[m.Name] || m.Passing
+		seen[m.Name] = seen[m.Name] || (m.Passing && !c.replaced(&m))
 	}
 	for shard := range c.ctl.record.Shards {
 		if name := p.known.Node(shard); !seen[name] {
@@ -126,6 +127,9 @@ func (c *core) probeMissing(ctx context.Context) {
 		m, met := a.lastSeen[name]
 		if !met || (now >= c.missingUntil() && !a.serves(name)) {
 			return
+		}
+		if c.replaced(&m) {
+			m = c.latest[name]
 		}
 		q := a.probes[name]
 		if q == nil {

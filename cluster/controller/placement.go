@@ -377,6 +377,7 @@ func (c *core) noteSessions(alive map[cluster.Incarnation]bool) {
 		since, known := c.placement.sessionless[m.Incarnation]
 		if !known {
 			since = c.now()
+			c.placement.missing.scheduleProbe(since) // the member's node may now count as missing
 		}
 		sessionless[m.Incarnation] = since
 	}
@@ -402,7 +403,8 @@ func (c *core) collectTime() time.Duration {
 // that fails its probes loses its shards early.
 //
 // A member without a session gets no new shards either. Such a member loses its shards after a
-// period that is long enough for a running process to open a new session.
+// period that is long enough for a running process to open a new session. If the member has been
+// replaced by a later process, its node counts as missing instead.
 func (c *core) candidates() []placement.Member {
 	p := &c.placement
 	self := c.ctl.self()
@@ -410,7 +412,7 @@ func (c *core) candidates() []placement.Member {
 	for _, m := range c.members.List {
 		since, sessionless := p.sessionless[m.Incarnation]
 		ended := sessionless && c.now()-since > cluster.SessionTTL/2+c.ctl.cfg.CheckTTL
-		if m.Passing && m.Incarnation != self.Incarnation && !ended && c.admits(&m) {
+		if m.Passing && m.Incarnation != self.Incarnation && !ended && !c.replaced(&m) && c.admits(&m) {
 			of := candidate(m)
 			of.Cordoned = of.Cordoned || sessionless
 			members = append(members, of)

@@ -41,6 +41,16 @@ func supersede(list []cluster.Member, self cluster.Member) []cluster.Member {
 	return out
 }
 
+// replaced reports whether a process has no session and a later process of its node is listed. Such
+// a process does not stand for its node even if its health check is passing, because a restored
+// snapshot would otherwise hide the failure of the later process. Only the leader reads the sessions,
+// so the result is false on other nodes.
+func (c *core) replaced(m *cluster.Member) bool {
+	_, sessionless := c.placement.sessionless[m.Incarnation]
+	latest, listed := c.latest[m.Name]
+	return sessionless && listed && latest.Incarnation != m.Incarnation
+}
+
 // currentProcesses returns the current process of each node in a list that supersede has ordered.
 func currentProcesses(list []cluster.Member) []cluster.Member {
 	nodes := make([]cluster.Member, 0, len(list))

@@ -3,6 +3,7 @@ package controller_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -80,6 +81,83 @@ func TestEndedProcessLosesItsShards(t *testing.T) {
 		a, b := restoreEnded(w, cluster.Ready)
 		w.run(sessionEnd)
 		w.settle(cluster.SessionTTL, a, b)
+	})
+}
+
+// restorePredecessor starts the nodes a, b and c, and restarts the one with the given position. It
+// then restores a snapshot from before the restart, and waits until the restored sessions have ended.
+// The exited process is still listed as passing when restorePredecessor returns.
+func restorePredecessor(w *testCluster, which int) (restarted *node, others []*node) {
+	w.Helper()
+	w.confirms, w.lookEvery = true, 50*time.Millisecond
+	nodes := []*node{w.start("a"), w.start("b"), w.start("c")}
+	w.settle(10*time.Second, nodes...)
+	snapshot := w.consul.Snapshot()
+	nodes[which].kill()
+	restarted = w.start(nodes[which].member.Name)
+	nodes[which] = restarted
+	w.settle(10*time.Second, nodes...)
+	w.consul.RestoreWithMembers(snapshot)
+	w.run(sessionEnd + 10*time.Second)
+	w.settle(0, nodes...)
+	return restarted, slices.Delete(nodes, which, which+1)
+}
+
+// TestTakeoverDespitePredecessor checks that a crashed node is replaced as fast as usual although
+// the authority lists the node's previous process as passing.
+func TestTakeoverDespitePredecessor(t *testing.T) {
+	t.Parallel()
+	const bound = cluster.DefaultCheckTTL + 2*time.Second + time.Second // the lock-delay is 2 s
+	for _, large := range []bool{false, true} {
+		for which := range 3 {
+			t.Run(fmt.Sprint("large ", large, ", node ", which), func(t *testing.T) {
+				t.Parallel()
+				bubble(t, 1, 32, true, func(w *testCluster) {
+					w.large = large
+					restarted, others := restorePredecessor(w, which)
+					restarted.kill()
+					w.settle(bound, others...)
+				})
+			})
+		}
+	}
+}
+
+// TestAwaitedDespitePredecessor checks that a node that rejoins late after an outage keeps its
+// shards although the authority lists the node's previous process as passing.
+func TestAwaitedDespitePredecessor(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		late, _ := restorePredecessor(w, 2)
+		before := late.count()
+		late.client.Stall()
+		w.consul.Stop()
+		w.run(5 * time.Second)
+		w.consul.Start()
+		w.run(12 * time.Second)
+		if now := late.count(); now != before {
+			w.Errorf("the node serves %d shards, want %d", now, before)
+		}
+	})
+}
+
+// TestPredecessorReturns checks that a process that was only paused gets shards again after its
+// successor has crashed.
+func TestPredecessorReturns(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		a, b, c := w.start("a"), w.start("b"), w.start("c")
+		w.settle(10*time.Second, a, b, c)
+		c.pause()
+		w.run(2 * cluster.DefaultCheckTTL)
+		successor := w.bootAt("c", "c:2")
+		if err := successor.controller.Start(w.Context()); err != nil {
+			w.Fatal(err)
+		}
+		w.settle(10*time.Second, a, b, successor)
+		successor.kill()
+		c.resume()
+		w.settle(10*time.Second, a, b, c)
 	})
 }
 

@@ -181,9 +181,13 @@ func (c *core) readMembers(m cluster.Members) {
 	if m.IndexReset {
 		c.placement.resetMissing(c)
 	}
+	c.latest = make(map[string]cluster.Member, len(m.List))
+	for _, process := range m.List {
+		c.latest[process.Name] = process
+	}
 	m.List = supersede(m.List, c.ctl.self())
 	c.members, c.dirty = m, true
 	c.placement.recompute, c.moves.pending = true, true
-	c.placement.missing.remember(m.List, c.now())
+	c.rememberMembers()
 	c.measureCluster()
 }
