@@ -40,6 +40,13 @@ func (fc *FakeConsul) Connect(name string, checkTTL time.Duration) *Client {
 	return &Client{consul: fc, cluster: name, checkTTL: checkTTL}
 }
 
+// Incarnation returns the incarnation with which this client has joined, or zero if it has not.
+func (c *Client) Incarnation() cluster.Incarnation {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.self.incarnation
+}
+
 // Cut makes this client's requests fail until Heal is called. New requests fail immediately, and
 // watches in progress fail when they next wake up.
 func (c *Client) Cut() { c.setCut(errors.New("connection refused")) }

@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -56,6 +57,9 @@ func (w *world) checkTakeover() bool {
 	if len(members) < largeNodes {
 		return true
 	}
+	if !w.eventually("only running processes have sessions", w.noStaleSessions) {
+		return false
+	}
 	w.take(timedTakeover)
 	pass(calmTime)
 	lost, other, began := members[len(members)-1], members[0].running(), time.Now()
@@ -71,6 +75,22 @@ func (w *world) checkTakeover() bool {
 	}
 	lost.start()
 	return w.eventually("the cluster is healthy after a takeover", w.operator.healthy)
+}
+
+// noStaleSessions returns an error if an exited process has a session. A restored snapshot brings
+// such sessions back with their locks, and no node can acquire those locks until the sessions expire.
+func (w *world) noStaleSessions(ctx context.Context) error {
+	sessions, err := w.consul.Connect(clusterName, 0).Sessions(ctx)
+	if err != nil {
+		return err
+	}
+	for _, m := range w.members() {
+		delete(sessions, m.last().consul.Incarnation())
+	}
+	if len(sessions) > 0 {
+		return fmt.Errorf("%d exited processes have sessions", len(sessions))
+	}
+	return nil
 }
 
 // Excerpt counts the excerpts that omit some of the locks.
