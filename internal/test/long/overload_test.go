@@ -27,9 +27,9 @@ const (
 )
 
 // TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node must
-// reject the excess calls as not done. Its memory must stay bounded, and must be freed afterwards. A
-// call may cost the node at most 25% more allocations than at peak throughput. An add may cost 2.5 times
-// the CPU time, because a machine's speed can vary twofold. BenchmarkOverload reports the throughput.
+// reject the excess calls as not done. Its memory must stay flat, and must be freed afterwards. A call
+// may cost the node at most 25% more allocations than at peak throughput, and an add at most 25% more
+// CPU time. BenchmarkOverload reports the throughput.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
 	l := newLoad(t)
 	idle := allocated(t, l.node.HTTP)
@@ -43,6 +43,10 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 		return adds, each, (cpu(t, l.node.Client) - began) / adds
 	}
 	_, best, bestSeconds := work(saturating, 10*time.Second, nil)
+	// The heap takes several collections to reach its size, so the warm-up is measured in adds.
+	for adds := 0.0; adds < 8*overloading && l.failed.Load() == 0; {
+		adds += l.run(t.Context(), overloading, 15*time.Second, nil)
+	}
 	before := l.overloaded.Load()
 	var sizes []int
 	adds, each, seconds := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
@@ -60,13 +64,16 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	if each > 1.25*best {
 		t.Errorf("a call costs %.1f allocations under twice the load, and %.1f at the peak", each, best)
 	}
-	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6)
-	if seconds > 2.5*bestSeconds {
+	// The machine's speed may have changed, so the peak is measured on both sides of the overload.
+	_, _, laterSeconds := work(saturating, 10*time.Second, nil)
+	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6, laterSeconds*1e6)
+	if seconds > 1.25*max(bestSeconds, laterSeconds) {
 		t.Error("the throughput has collapsed")
 	}
-	// The resident memory is a multiple of what the calls in flight hold, so it varies with scheduling.
-	if peak := slices.Max(sizes); peak > 2048 {
-		t.Errorf("the node used %d MiB", peak)
+	// The resident memory rises and falls with each collection, so only its peaks can be compared.
+	early, late := slices.Max(sizes[:len(sizes)/2]), slices.Max(sizes[len(sizes)/2:])
+	if late > early*5/4+64 || late > 2048 {
+		t.Errorf("memory went from %d to %d MiB", early, late)
 	}
 	fallsBack(t, l.node, idle+(128<<20)) // half of the margin is for the commits that the store buffers
 	t.Logf("the heap had %d MiB before the load, and has %d MiB after it", idle>>20, allocated(t, l.node.HTTP)>>20)
