@@ -39,7 +39,7 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g
 	// The command must be known not to be a retry.
 	switch id = c.id; {
 	case id != "":
-		if s.dedup.acceptsCommand(g, id) {
+		if s.dedup.acceptsCommand(g, id) && s.rt.mayStore(c.method.replyVersion) == nil {
 			id = strings.Clone(id) // it aliases the request
 			s.turnArg.Identity = kind.Identity{Of: id, Grain: true}
 			if g.kind.detaches {

@@ -43,6 +43,7 @@ type boundMethod struct {
 	// For a user's kind, these are the encoded fields of a GrainCommand before and after its request.
 	names, options string
 	kind           int // index in Runtime.kinds
+	replyVersion   uint32
 	code           kind.Bound
 	messages       *messageMethod
 }
@@ -117,7 +118,7 @@ func (p *procedure) bind(kindName string, request proto.Message) *boundMethod {
 	_, reply := messagesOf(p.Procedure)
 	messages := &messageMethod{request: codec.NewRequest(request), reply: reply, blank: codec.NewBlank(reply)}
 	messages.command, _ = request.(*quernv1.GrainCommand)
-	m := &boundMethod{of: p, kind: index, code: messages, messages: messages}
+	m := &boundMethod{of: p, kind: index, replyVersion: p.rt.replyVersion(index, request), code: messages, messages: messages}
 	if binder, ok := p.rt.kinds[index].kind.(kind.Binder); ok {
 		m.code = cmp.Or(binder.Bind(request), m.code)
 	}

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 
@@ -172,7 +173,7 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	case d.boundToOther(e, c):
 		s.gate.answer(g, 0, c, usedByOther(c.idempotencyKey))
 	default:
-		if err = d.makeRoom(t); err == nil {
+		if err = cmp.Or(d.makeRoom(t), s.rt.mayStore(s.rt.replyVersion(c.kindIndex, c.command))); err == nil {
 			return false
 		}
 		s.refuse(c, err)
@@ -202,13 +203,22 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	if r.Refusal != nil {
 		return r.Refusal
 	}
-	if err := proto.Unmarshal(r.Reply, c.reply); err != nil {
+	version, reply := kind.CutVersion(r.Reply)
+	if err := proto.Unmarshal(reply, c.reply); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 	}
 	if replayer := d.shard.rt.kinds[c.kindIndex].replayer; replayer != nil {
-		return replayer.Replay(c.command, c.reply)
+		return replayer.Replay(c.command, c.reply, version)
 	}
 	return nil
+}
+
+// replyVersion returns the version with which the reply to a command is kept.
+func (r *Runtime) replyVersion(kindIndex int, command proto.Message) uint32 {
+	if replayer := r.kinds[kindIndex].replayer; replayer != nil {
+		return replayer.ReplyVersion(command)
+	}
+	return 1
 }
 
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
@@ -223,7 +233,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, er
 	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error)
-	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
+	} else if r.Reply, err = codec.Append(kind.AppendVersion(nil, d.shard.rt.replyVersion(c.kindIndex, c.command)), c.reply); err != nil {
 		d.shard.undoTurn(g, c)
 		return false, unencodedReply(err)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -30,6 +31,10 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 		id := a.GetIdempotencyKey()
 		if id == "" || len(id) > MaxIdempotencyKeyBytes {
 			return failure.New(failure.InvalidField, "invalid idempotency key of an imported result: %d bytes, want 1 to %d", len(id), MaxIdempotencyKeyBytes)
+		}
+		version, _ := kind.CutVersion(a.GetRecord().GetReply())
+		if err := d.shard.rt.mayStore(version); err != nil {
+			return err
 		}
 		if d.imports(t, a) {
 			after.add(a.GetRecord().GetAtMs(), proto.Size(a.GetRecord()))

@@ -19,10 +19,21 @@ const featureSubscriptions = "subscriptions"
 // Earlier releases can read them, but walk all of them in each turn, and count them as a backlog.
 const featureManyReminders = "many-reminders"
 
+// featureVersions covers the stored requests and replies that have a tag; see kind.AppendVersion.
+const featureVersions = "request-versions"
+
+// mayStore returns a retryable error if the cluster cannot store a request or a reply of a version yet.
+func (r *Runtime) mayStore(version uint32) error {
+	if version <= 1 {
+		return nil
+	}
+	return r.cfg.UseFeature(featureVersions)
+}
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
 // rejects nodes that lack it.
 func Features() []string {
-	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders}
+	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions}
 }

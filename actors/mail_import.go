@@ -77,6 +77,9 @@ func (ml *mail) admitImport(c *call) (err error) {
 			case fanout.IsMethod(m.GetMethod()):
 				err = ml.shard.rt.cfg.UseFeature(featureSubscriptions)
 			}
+			if err == nil && (kind.HasVersion(m.GetRequest()) || kind.HasVersion(m.GetTask().GetReply())) {
+				err = ml.shard.rt.cfg.UseFeature(featureVersions)
+			}
 			if err != nil {
 				return err
 			}

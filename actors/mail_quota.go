@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -67,6 +68,11 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 	}
 	if slices.ContainsFunc(sent, func(one kind.Message) bool { return one.Background() }) {
 		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
+			return err
+		}
+	}
+	if slices.ContainsFunc(sent, func(one kind.Message) bool { return kind.HasVersion(one.Request) && !fanout.IsMethod(one.Method) }) {
+		if err := s.rt.cfg.UseFeature(featureVersions); err != nil {
 			return err
 		}
 	}

@@ -105,7 +105,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		}
 		msg.Failure = failureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
-	if code == nil || g.inbox().replyBytes > waitingReplyBytes {
+	if code == nil || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}
@@ -119,6 +119,20 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	state.Running = true
 	ml.markChanged(g, msg)
 	return code
+}
+
+// knowsVersions reports whether this node can read a task's request and may store its reply. Otherwise the
+// task waits, so that a rollout does not use up its attempts.
+func (ml *mail) knowsVersions(code kind.Task, msg *message) bool {
+	request, reply := code.Versions()
+	err := ml.shard.rt.mayStore(reply)
+	if stored, _ := kind.CutVersion(msg.GetRequest()); stored > request {
+		err = failure.New(failure.StateTooNew, "the request of the task %s has version %d, but this node has version %d", msg.handler(), stored, request)
+	}
+	if err != nil {
+		msg.Failure = failureText(err)
+	}
+	return err == nil
 }
 
 // countCrash records that a task's last attempt was lost without notice, and reports whether the

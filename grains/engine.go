@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -130,8 +131,16 @@ func (m *machine) Warnings() []string {
 	return slices.Compact(all)
 }
 
+// ReplyVersion implements kind.Replayer.
+func (m *machine) ReplyVersion(request proto.Message) uint32 {
+	if h := m.find(plainCommand(request).GetMethod()); h != nil {
+		return h.replies.version
+	}
+	return 1
+}
+
 // Replay implements kind.Replayer.
-func (m *machine) Replay(request, reply proto.Message) error {
+func (m *machine) Replay(request, reply proto.Message, version uint32) error {
 	q, a := encodedCommand(request), encodedAnswer(reply)
 	if q == nil || a == nil {
 		return m.unknownMethod(request)
@@ -143,24 +152,22 @@ func (m *machine) Replay(request, reply proto.Message) error {
 	if h == nil {
 		return m.unknownMethod(request)
 	}
-	if !h.reply.message {
-		a.Reply = h.presentReply(a.GetReply())
-	}
-	was, err := h.request.form(a.GetEncoding())
-	if err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
-	}
 	wanted, err := h.request.form(q.GetEncoding())
-	if err != nil || was == wanted {
-		return err
-	}
-	if a.Reply, err = h.reply.recode(a.GetReply(), was, wanted); err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
+	switch {
+	case err != nil:
+	case version != h.replies.version:
+		err = h.upgradeReply(a, version, wanted)
+	case !h.reply.message:
+		a.Reply = m.presentReply(h.method, a.GetReply())
+	case cmp.Or(a.GetEncoding(), asProto) != wanted:
+		if a.Reply, err = h.reply.recode(a.GetReply(), cmp.Or(a.GetEncoding(), asProto), wanted); err != nil {
+			err = failure.Wrap(err, failure.Internal, "cannot decode the stored result")
+		}
 	}
 	if a.Encoding = 0; wanted != h.request.own() {
 		a.Encoding = wanted
 	}
-	return nil
+	return err
 }
 
 // Describe implements kind.Describer.
@@ -178,9 +185,13 @@ func (m *machine) Describe(request proto.Message) []byte {
 	if h == nil {
 		return nil
 	}
-	b, err := h.describe(q)
+	// The request is shown as it is stored, because an upgrade may be the reason why the message is stuck.
+	version, value := kind.CutVersion(q.GetRequest())
+	of, err := h.requests.typeOf(version)
 	if err != nil {
 		return nil
 	}
+	stored := method{request: of.coder}
+	b, _ := stored.describe(&command{Request: value, Encoding: q.GetEncoding()})
 	return b
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/jsonvalue"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -211,7 +212,7 @@ func (m *method) describe(q *command) ([]byte, error) {
 // the message was sent. Decoding would leave that field zero, and nobody would notice, because no
 // caller waits for a message's reply.
 func (m *method) checkMembers(q *command) error {
-	if m.request == nil || m.request.message || q == nil {
+	if m.request == nil || m.request.message || q == nil || kind.HasVersion(q.GetRequest()) {
 		return nil
 	}
 	if unknown, missing := m.request.plan.Renamed(q.GetRequest()); unknown != "" {

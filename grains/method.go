@@ -86,9 +86,10 @@ type method struct {
 	write bool
 	site  string // file and line of the declaration
 
-	request, reply *coder   // nil for a built-in method
-	problems       []string // validation errors for the request and reply types
-	calls          pool
+	request, reply    *coder   // nil for a built-in method
+	requests, replies versions // for stored values; see upgrade.go
+	problems          []string // validation errors for the request and reply types
+	calls             pool
 }
 
 func newMethod[Q, A any](kind Name, name string, write bool, site string) *method {
@@ -98,6 +99,7 @@ func newMethod[Q, A any](kind Name, name string, write bool, site string) *metho
 }
 
 func (m *method) init(withRoom func() *call) {
+	m.requests, m.replies = newVersions(m.request, requestTerms), newVersions(m.reply, replyTerms)
 	m.problems = append(problemsOf(m.request.goType), problemsOf(m.reply.goType)...)
 	if m.request.message != m.reply.message {
 		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",

@@ -97,7 +97,7 @@ func (m *machine) reportUnknown(t *kind.Turn, unknown *plan.Unknown) {
 		return
 	}
 	names := unknown.Names()
-	t.Log().Warn("stored states have fields that their Go type lacks; the data is preserved, but a renamed field now reads as empty",
+	t.Log().Warn("stored states have fields that their Go type lacks, as is usual during a rollout; the data is preserved",
 		slog.String("kind", string(m.name)), slog.String("key", t.Key()), slog.Any("members", names[:min(len(names), maxNames)]))
 }
 

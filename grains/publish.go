@@ -31,7 +31,12 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 		if to == nil {
 			return false, h.unknownMethod(inner)
 		}
-		if err := s.upgradeEntry(t, h.feedOf(Name(t.From.Kind), entry.GetFeed(), to.method), entry, inner); err != nil {
+		feed := h.feedOf(Name(t.From.Kind), entry.GetFeed(), to.method)
+		if feed == nil && to.requests.version > 1 {
+			return false, failure.New(failure.HandlerFailed, "the request of %s has changed, and this node has no feed %s/%s of that type with which to convert the entry",
+				to, t.From.Kind, entry.GetFeed())
+		}
+		if err := s.upgradeEntry(t, feed, entry, inner); err != nil {
 			return false, err
 		}
 		t.Seq = entry.GetSeq()
@@ -255,8 +260,9 @@ func (m *machine) describeFanout(q *command) []byte {
 		if err != nil {
 			return nil
 		}
-		if shown.Feed, shown.Seq = entry.GetFeed(), entry.GetSeq(); q.GetMethod() == fanout.MethodEntry && m.find(inner.GetMethod()) != nil {
-			shown.Request = m.Describe(inner)
+		shown.Feed, shown.Seq = entry.GetFeed(), entry.GetSeq()
+		if h := m.find(inner.GetMethod()); q.GetMethod() == fanout.MethodEntry && h != nil {
+			shown.Request, _ = h.describe(inner)
 		}
 	}
 	b, _ := json.Marshal(shown) // b is nil if the request is not valid JSON

@@ -101,8 +101,8 @@ func (m *machine) checkBackground(sent []kind.Message, key string) error {
 // pack adds the request at the given address to a message. The argument "value" is the sent
 // that hold returned, if any.
 func (m *method) pack(to *kind.Message, in unsafe.Pointer, value *sent) (err error) {
-	if m.calls.in == nil || to.Background() {
-		to.Request, err = m.request.append(nil, in, m.request.own())
+	if m.calls.in == nil || to.Background() || m.requests.version > 1 {
+		to.Request, err = m.request.append(kind.AppendVersion(nil, m.requests.version), in, m.request.own())
 		return err
 	}
 	if value == nil {

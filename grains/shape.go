@@ -22,22 +22,26 @@ func (m *machine) Shape() shape.Kind {
 	for _, c := range m.collections {
 		values = append(values, shape.Value{Place: shape.Collection, Name: c.Name, Key: string(c.KeyType), Versions: c.values.shapes()})
 	}
-	add := func(place shape.Place, name string, c *coder) {
-		values = append(values, shape.Value{Place: place, Name: name, Versions: map[uint32]shape.Type{1: c.shape()}})
+	add := func(place shape.Place, name string, v *versions) {
+		types := v.shapes()
+		for _, t := range types {
+			delete(t, shape.MessageName) // it is not stored
+		}
+		values = append(values, shape.Value{Place: place, Name: name, Versions: types})
 	}
 	var converted []string
 	for _, h := range m.handlers {
 		if h.write {
-			add(shape.Request, h.name, h.request)
-			add(shape.Reply, h.name, h.reply)
+			add(shape.Request, h.name, &h.requests)
+			add(shape.Reply, h.name, &h.replies)
 		}
 		if m.takesUpgradedFeed(h.method) {
 			converted = append(converted, h.name)
 		}
 	}
 	for _, task := range m.tasks {
-		add(shape.Task, task.name, task.request)
-		add(shape.Result, task.name, task.reply)
+		add(shape.Task, task.name, &task.requests)
+		add(shape.Result, task.name, &task.replies)
 	}
 	slices.SortFunc(values, func(a, b shape.Value) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
 	return shape.Kind{Name: string(m.stored), Values: values, Dropped: m.dropped, Converted: converted}

@@ -158,14 +158,28 @@ func sketchedKind(t reflect.Type) *machine {
 	c.init(t)
 	feed, h := new(collection), &handler{method: &method{name: "Do", write: true, request: c, reply: c}}
 	feed.init("feed", nil, c)
+	h.requests, h.replies = newVersions(c, requestTerms), newVersions(c, replyTerms)
 	return &machine{
 		stored: "Sketch", states: newVersions(c, stateTerms), collections: []*collection{feed},
 		handlers: []*handler{h}, tasks: []*boundTask{{handler: h}},
 	}
 }
 
-// readFrom decodes a value as the kind does in one place. For a feed and a reply, it returns what a
-// client receives.
+// upgradeFrom gives every place an upgrade from the old type, which puts the old value into got.
+func (m *machine) upgradeFrom(old reflect.Type, got *reflect.Value) error {
+	h := m.handlers[0]
+	var wrong error
+	for _, v := range []*versions{&m.states, &m.collections[0].values.versions, &h.requests, &h.replies} {
+		wrong = cmp.Or(wrong, v.add(&upgrade{from: 1, old: sketchedKind(old).states.storedType, convert: func(was, room unsafe.Pointer, _ *coder) (unsafe.Pointer, error) {
+			*got = reflect.NewAt(old, was)
+			return room, nil
+		}}, "the sketch"))
+	}
+	return wrong
+}
+
+// readFrom decodes a value of version 1 as the kind does in one place. For a feed and a reply, it returns
+// what a client receives.
 func (m *machine) readFrom(place shape.Place, stored []byte) (value unsafe.Pointer, err error) {
 	h, e := m.handlers[0], kind.Entry{Version: 1, Value: stored}
 	switch place {
@@ -178,18 +192,26 @@ func (m *machine) readFrom(place shape.Place, stored []byte) (value unsafe.Point
 		}
 		return h.reply.decode(stored, asJSON, true)
 	case shape.Reply:
-		return h.reply.decode(h.presentReply(stored), asJSON, true)
+		a := &answer{Reply: stored}
+		if err := m.Replay(&command{Method: h.name}, a, 1); err != nil {
+			return nil, err
+		}
+		return h.reply.decode(a.GetReply(), asJSON, false)
 	case shape.Result:
 		return m.tasks[0].decodeReply(stored)
 	default:
-		q := &command{Request: stored}
+		q, err := h.currentCommand(&command{Request: stored})
+		if err != nil {
+			return nil, err
+		}
 		value, _, err = h.decode(q, nil)
 		return value, cmp.Or(h.checkMembers(q), err)
 	}
 }
 
 // TestRandomChanges checks that a change to a type is refused if it loses data, and only then. The
-// exception is two names that differ only in case, which harm the earlier program.
+// exception is two names that differ only in case, which harm the earlier program. With an upgrade,
+// every change passes, and the upgrade gets all data.
 func TestRandomChanges(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 300) {
@@ -209,12 +231,21 @@ func TestRandomChanges(t *testing.T) {
 		}
 		history, m := shape.History{sketchedKind(before).Shape()}, sketchedKind(after)
 		now, want := m.Shape(), dataOf(written, "")
+		var got reflect.Value
+		upgraded := sketchedKind(after)
+		if err := cmp.Or(upgraded.upgradeFrom(before, &got), history.Check(upgraded.Shape(), func(*shape.Value) bool { return true })); err != nil {
+			t.Fatalf("from %v\nto %v\nwith an upgrade: %v", before, after, err)
+		}
 		for _, place := range []shape.Place{shape.State, shape.Collection, shape.Request, shape.Reply, shape.Task, shape.Result} {
 			refusal := history.Check(now, func(v *shape.Value) bool { return v.Place == place })
 			value, err := m.readFrom(place, stored)
 			kept := err == nil && slices.Equal(dataOf(reflect.NewAt(after, value), ""), want)
 			if kept != (refusal == nil) && !strings.Contains(fmt.Sprint(refusal), "only in case") {
 				t.Fatalf("%s: from %v\nto %v\nthe data was kept: %t (%v), but the check returned %v", place, before, after, kept, err, refusal)
+			}
+			got = reflect.New(before)
+			if _, err := upgraded.readFrom(place, stored); err != nil || !slices.Equal(dataOf(got, ""), want) {
+				t.Fatalf("%s: the upgrade from %v got %v (%v)", place, before, got, err)
 			}
 		}
 	}

@@ -182,6 +182,11 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return s.applyFanout(t, q, reply)
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
+	case t.Message && !m.isCurrent(q):
+		if q, err = s.upgradeMessage(t, m.method, encodedCommand(request)); err != nil {
+			return false, err
+		}
+		request = q
 	}
 	switch err := s.prepare(t, m, q); {
 	case err != nil:
@@ -331,6 +336,9 @@ func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err
 // handler has no reply. The command holds that request, and m is its method.
 func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (changed bool, err error) {
 	h := s.sharedState
+	if q, err = s.upgradeMessage(t, m, q); err != nil {
+		return false, err
+	}
 	if err := m.checkMembers(q); err != nil {
 		return false, err
 	}

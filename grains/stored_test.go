@@ -169,10 +169,12 @@ func TestRetriesGetTheCurrentForm(t *testing.T) {
 		Cents, Fee int
 		Email      string `json:"-"`
 	}
-	for stored, want := range map[string]string{
-		`{"Cents":5,"Email":"a@example.com"}`: `{"Cents":5,"Fee":0}`,
-		`5`:                                   `5`, // the caller of the first attempt can still read it
+	for _, tt := range [][3]string{
+		{`{"Cents":5,"Email":"a@example.com"}`, "Pay.reply.Email", `{"Cents":5,"Fee":0}`},
+		{`{"Cents":5,"Tip":1}`, "state.Email", `{"Cents":5,"Fee":0,"Tip":1}`}, // a later program has added the field
+		{`5`, "", `5`}, // the caller of the first attempt can still read it
 	} {
+		stored, dropped, want := tt[0], tt[1], tt[2]
 		s := newStall(t)
 		s.deploy(s.kind(grains.OnWrite(grains.Write[int, json.RawMessage]("Stall", "Pay"),
 			func(*int, *grains.Turn, int) (json.RawMessage, error) { return []byte(stored), nil })))
@@ -180,7 +182,7 @@ func TestRetriesGetTheCurrentForm(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.deploy(s.kind(grains.OnWrite(grains.Write[int, receipt]("Stall", "Pay"),
-			func(*int, *grains.Turn, int) (receipt, error) { return receipt{}, errBroken })))
+			func(*int, *grains.Turn, int) (receipt, error) { return receipt{}, errBroken })).Drops(dropped))
 		if got, err := s.raw("Stall", "Pay", "k", "order", 0, "5"); got != want || err != nil {
 			t.Errorf("got %s, %v; want %s", got, err, want)
 		}

@@ -206,10 +206,14 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	}
 	if ended.Err != nil {
 		r.Err = ended.Err
-	} else if r.Reply, err = task.decodeReply(ended.Reply); err != nil {
-		return failure.New(failure.HandlerFailed, "cannot decode the stored reply of the task %s: %v", m, err)
 	}
-	t.begin()
+	t.begin() // an upgrade is the user's code
+	if r.Err == nil {
+		if r.Reply, err = task.decodeReply(ended.Reply); err != nil {
+			t.end()
+			return m.replies.unreadable(m, err)
+		}
+	}
 	err = task.done(s, t, r)
 	t.end()
 	if isNil(err) {
@@ -220,14 +224,27 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 
 // decodeReply decodes the stored reply of the task.
 func (task *boundTask) decodeReply(b []byte) (unsafe.Pointer, error) {
+	b, err := task.replies.current(b)
+	if err != nil {
+		return nil, err
+	}
 	reply := task.reply.empty()
-	_, err := task.reply.decodeStored(b, reply)
+	_, err = task.reply.decodeStored(b, reply)
 	return reply, err
+}
+
+// Versions implements kind.Task.
+func (task *boundTask) Versions() (request, reply uint32) {
+	return task.requests.version, task.replies.version
 }
 
 // Run implements kind.Task.
 func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
-	m, q := task.method, &command{Request: run.Request}
+	m := task.method
+	q, err := m.currentCommand(&command{Request: run.Request})
+	if err != nil {
+		return nil, err
+	}
 	if err := m.checkMembers(q); err != nil {
 		return nil, err
 	}
@@ -241,7 +258,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	if err != nil {
 		return nil, attemptError(m, err)
 	}
-	reply, err := m.reply.append(nil, out, as)
+	reply, err := m.reply.append(kind.AppendVersion(nil, m.replies.version), out, as)
 	switch {
 	case err != nil:
 		return nil, failure.New(failure.Limit, "cannot encode the reply of the task %s: %v", m, err)

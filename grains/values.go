@@ -13,16 +13,16 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// ValueUpgrade converts the stored values of a collection to its value type V. Create one with
-// [UpgradeValue], and pass it to [NewTable] or [NewFeed].
+// ValueUpgrade converts stored values to the type V. Create one with [UpgradeValue], and pass it to
+// [NewTable], [NewFeed], [WriteMethod.UpgradeRequest], [WriteMethod.UpgradeReply], or the same methods of a [Task].
 type ValueUpgrade[V any] struct {
 	_       [0]*V // see erase.go
 	upgrade upgrade
 }
 
-// UpgradeValue converts values that were stored while the collection's value type was Old. The
-// argument "from" is the version of those values. The first value type is version 1, and each later
-// type adds one. A collection must keep an upgrade from every earlier version directly to its
+// UpgradeValue converts values that were stored while their type was Old. The
+// argument "from" is the version of those values. The first type is version 1, and each later
+// type adds one. A declaration must keep an upgrade from every earlier version directly to its
 // current type.
 //
 // The function convert runs each time that a handler reads such a value, and also for a feed's entry

@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// versions holds the current and the earlier types of a state or of a collection's values. States,
-// entries, and entries that wait at a subscriber are all read through it, each as a kind.Entry. Its
-// methods may be called concurrently once the upgrades have been added.
+// versions holds the current and the earlier types of a state, a collection's values, a request or a
+// reply. Every stored value is read through it, as a kind.Entry. Its methods may be called concurrently
+// once the upgrades have been added.
 type versions struct {
 	storedType // the current type
 
@@ -26,12 +26,14 @@ type versions struct {
 	terms    terms
 }
 
-// terms holds the words with which errors refer to a state or to a collection's value.
+// terms holds the words with which errors refer to a stored value.
 type terms struct{ owner, value, upgrade, declaration string }
 
 var (
-	stateTerms = terms{owner: "the kind", value: "state", upgrade: "Upgrade", declaration: "Upgrade"}
-	valueTerms = terms{owner: "its collection", value: "value", upgrade: "upgrade", declaration: "UpgradeValue"}
+	stateTerms   = terms{owner: "the kind", value: "state", upgrade: "Upgrade", declaration: "Upgrade"}
+	valueTerms   = terms{owner: "its collection", value: "value", upgrade: "upgrade", declaration: "UpgradeValue"}
+	requestTerms = terms{owner: "its method", value: "request", upgrade: "upgrade", declaration: "UpgradeValue"}
+	replyTerms   = terms{owner: "its method", value: "reply", upgrade: "upgrade", declaration: "UpgradeValue"}
 )
 
 // upgrade converts the values of one earlier version.
@@ -169,23 +171,6 @@ func (t *storedType) fits(b []byte) bool {
 	}
 	_, certain := t.coder.plan.Fits(b)
 	return certain
-}
-
-// presentReply is like versions.present, for the stored reply of a method with plain Go types. A reply
-// that the current type cannot hold stays as it is, because its first caller can still read it.
-func (m *method) presentReply(stored []byte) (reply []byte) {
-	if fits, _ := m.reply.plan.Fits(stored); fits {
-		return stored
-	}
-	v := newVersions(m.reply, terms{})
-	err := catchPanic(func() (err error) {
-		reply, err = v.present(kind.Entry{Version: v.version, Value: stored}, asJSON)
-		return err
-	})
-	if err != nil {
-		return stored
-	}
-	return reply
 }
 
 // toJSON converts a message of any version for export. It returns false if that would lose data.

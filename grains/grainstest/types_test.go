@@ -132,7 +132,7 @@ func TestChangedReplyIsRefused(t *testing.T) {
 	}
 	changed := grains.New("Purse", grains.OnWrite(grains.Write[int, euroPurse]("Purse", "Fill"),
 		func(p *euroPurse, _ *grains.Turn, _ int) (euroPurse, error) { return *p, nil }))
-	wantRefused(t, w, changed, "Fill.reply is stored as int64, but would be read as struct")
+	wantRefused(t, w, changed, "Fill.reply is stored as int64, but would be read as struct; undo the change, or declare Fill.UpgradeReply(UpgradeValue(1, …))")
 	w.Advance(72 * time.Hour)
 	deploy(t, w, changed)
 }
@@ -169,7 +169,7 @@ func TestChangedFeed(t *testing.T) {
 	deploy(t, w, vaults(0).Drops("sales"))
 
 	w = filledVault(t, vaults(euroPurse{5}), "Take.request") // no feed converts a reminder
-	wantRefused(t, w, vaults(centPurse{}).Keeps(grains.NewFeed("Vault", "sales", upgrade)), "Take.request.Euros is gone")
+	wantRefused(t, w, vaults(centPurse{}).Keeps(grains.NewFeed("Vault", "sales", upgrade)), "declare Take.UpgradeRequest(UpgradeValue(1, …))")
 }
 
 // complaints records the errors of a test.

@@ -163,7 +163,9 @@ type Restricter interface {
 // encoding than the first attempt did.
 type Replayer interface {
 	Kind
-	// Replay converts the stored reply to the encoding that the command asks for. Replay may be
-	// called concurrently.
-	Replay(command, reply proto.Message) error
+	// ReplyVersion returns the current version of the command's reply type.
+	ReplyVersion(command proto.Message) uint32
+	// Replay converts a stored reply of the given version to the current version, and to the encoding
+	// that the command asks for. Both methods may be called concurrently.
+	Replay(command, reply proto.Message, version uint32) error
 }

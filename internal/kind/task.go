@@ -36,6 +36,8 @@ type Task interface {
 	// *failure.Error. The reasons REFUSED and LIMIT end the task. Any other reason fails only the
 	// attempt, and its RetryAfter is the least delay before the next one. Run may be called concurrently.
 	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
+	// Versions returns the current versions of the request and the reply; see [AppendVersion].
+	Versions() (request, reply uint32)
 }
 
 // ErrInterrupted is returned by [Task.Run] to discard an attempt that has not failed, as a shard

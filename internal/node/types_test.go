@@ -90,7 +90,7 @@ func TestTypesWithFaults(t *testing.T) {
 	for _, status := range []storage.Status{storage.Refused, storage.Unclear} {
 		synctest.Test(t, func(t *testing.T) {
 			store := faultstore.Durable(16)
-			var committed, readFails atomic.Bool
+			var committed, readFails, searchFails atomic.Bool
 			store.OnBatch(func(storage.Batch) (storage.Status, bool) {
 				if !committed.Swap(true) {
 					return status, false
@@ -98,7 +98,7 @@ func TestTypesWithFaults(t *testing.T) {
 				return storage.Done, true
 			})
 			store.OnScan(func(read faultstore.Scan) error {
-				if readFails.Swap(false) {
+				if readFails.Swap(false) || (searchFails.Load() && read.From[0] == 's') {
 					return errors.New("unreachable")
 				}
 				return read.Do()
@@ -122,6 +122,11 @@ func TestTypesWithFaults(t *testing.T) {
 			readFails.Store(true)
 			start(renamedJars, false) // unchecked, and therefore not recorded
 			wantTipsGone(t, run(renamedJars, false))
+			searchFails.Store(true)
+			if err := run(renamedJars, false); !strings.Contains(fmt.Sprint(err), "cannot tell whether the store has such data") {
+				t.Errorf("with an unreadable store, the start returned %v", err)
+			}
+			searchFails.Store(false)
 			wantTipsGone(t, run(renamedJars, false))
 			start(renamedJars, true)
 			start(renamedJars, false)

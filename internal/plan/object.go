@@ -20,6 +20,8 @@ type member struct {
 	node  *node
 	// path holds the indexes in node.fields that lead to the member through embedded structs.
 	path []int
+	// optional is true if the member is omitted for some values.
+	optional bool
 }
 
 // tag describes how encoding/json treats a field.
@@ -243,7 +245,7 @@ func (n *node) listMembers() {
 			switch f, here := &in.fields[i], append(slices.Clip(path), i); {
 			case f.role != stored:
 			case f.label != "":
-				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.label, f.node, here})
+				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.label, f.node, here, f.omit != nil})
 			case f.node.kind == kindPointer:
 				walk(f.node.elem, here)
 			default:

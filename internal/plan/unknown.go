@@ -228,7 +228,7 @@ func (u *Unknown) appendMerged(b, value []byte) ([]byte, *Unknown) {
 
 // Renamed looks in valid JSON for a sign that a field has been renamed since the JSON was written.
 // The sign is an object that has a non-zero unknown member, and also lacks one of the members that
-// the object's struct declares. Renamed returns the quoted names of the unknown member and the
+// the object's struct always writes. Renamed returns the quoted names of the unknown member and the
 // missing member, or empty strings.
 func (p *Plan) Renamed(b []byte) (unknown, missing string) {
 	return p.renamed(p.root, bytes.TrimSpace(b), 0)
@@ -287,7 +287,7 @@ func (p *Plan) renamed(n *node, b []byte, depth int) (unknown, missing string) {
 func mismatch(all, strangers []pair, wanted []member) (unknown, missing string) {
 	stranger := slices.IndexFunc(strangers, func(m pair) bool { return hasValue(m.value) })
 	absent := slices.IndexFunc(wanted, func(w member) bool {
-		return !slices.ContainsFunc(all, func(m pair) bool { return strings.EqualFold(m.name, w.name) })
+		return !w.optional && !slices.ContainsFunc(all, func(m pair) bool { return strings.EqualFold(m.name, w.name) })
 	})
 	if stranger < 0 || absent < 0 {
 		return "", ""

@@ -85,7 +85,7 @@ func (c *conflict) name(of *Value) string { return of.label() + c.path[len(Root)
 
 // describe explains a conflict and its fix.
 func (c *conflict) describe(of *Value) string {
-	name, convert := c.name(of), "declare a method or a task with a new name"
+	name, convert := c.name(of), ""
 	switch {
 	case c.upgraded:
 		convert = fmt.Sprintf("give the upgrade from version %d the type that was stored", c.version)
@@ -93,6 +93,10 @@ func (c *conflict) describe(of *Value) string {
 		convert = fmt.Sprintf("declare Upgrade(%d, …)", c.version)
 	case of.Place == Collection:
 		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
+	case of.Place == Request, of.Place == Task:
+		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
+	default:
+		convert = fmt.Sprintf("declare %s.UpgradeReply(UpgradeValue(%d, …))", of.Name, c.version)
 	}
 	switch {
 	case c.problem == removed && c.path == Root:

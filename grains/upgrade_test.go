@@ -1,0 +1,231 @@
+package grains_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// A tollBooth is one version of a program whose amounts are in euros, or in cents after the upgrade. Its
+// handlers fail until it is open, and then note the amounts that they get.
+type tollBooth struct {
+	pay, decline grains.WriteMethod[int, int]
+	collect      grains.Task[int, int]
+	open         bool
+	got          []int
+}
+
+func newTollBooth(upgraded, open bool) *tollBooth {
+	b := &tollBooth{
+		pay: grains.Write[int, int]("Stall", "Pay"), decline: grains.Write[int, int]("Stall", "Decline"),
+		collect: grains.NewTask[int, int]("Stall", "Collect"), open: open,
+	}
+	if upgraded {
+		toCents := grains.UpgradeValue(1, func(euros int) (int, error) { return 100 * euros, nil })
+		b.pay.UpgradeRequest(toCents).UpgradeReply(toCents)
+		b.decline.UpgradeRequest(toCents)
+		b.collect.UpgradeRequest(toCents).UpgradeReply(toCents)
+	}
+	return b
+}
+
+func (b *tollBooth) note(amounts ...int) error {
+	if !b.open {
+		return errBroken
+	}
+	b.got = append(b.got, amounts...)
+	return nil
+}
+
+func (b *tollBooth) at(s *stall) *grains.Kind {
+	return s.kind(
+		grains.OnWrite(b.pay, func(_ *int, _ *grains.SlowTurn, amount int) (int, error) { return 7, b.note(amount) }),
+		grains.OnWrite(b.decline, func(*int, *grains.Turn, int) (int, error) { return 0, failure.Refusal("NO") }),
+		grains.OnRefusal(b.decline, func(_ *int, _ *grains.Turn, r grains.Refused[int]) error { return b.note(r.In) }),
+		grains.OnTask(b.collect,
+			func(_ *grains.TaskTurn, amount int) (int, error) { return amount + 1, nil },
+			func(_ *int, _ *grains.Turn, r grains.Result[int, int]) error {
+				return errors.Join(r.Err, b.note(r.Request, r.Reply))
+			}))
+}
+
+// fill leaves an amount in every place where a request or a task's reply waits.
+func (b *tollBooth) fill(t *grains.Turn) {
+	b.pay.Send(t, "other", 1)
+	b.pay.Send(t, "k", 2, grains.After(time.Minute))
+	b.pay.Send(t, "k", 3, grains.Named("tick"), grains.Every(time.Hour))
+	b.decline.Send(t, "third", 4)
+	b.collect.Start(t, 5)
+	b.collect.Start(t, 7, grains.After(time.Minute), grains.Attempts(1))
+}
+
+func (b *tollBooth) want(t *testing.T, amounts ...int) {
+	t.Helper()
+	if slices.Sort(b.got); !slices.Equal(b.got, amounts) {
+		t.Errorf("the handlers got %v, want %v", b.got, amounts)
+	}
+}
+
+func TestWaitingRequestsAreUpgraded(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "from the earlier version", func(t *testing.T) {
+		s, before, after := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
+		s.deploy(before.at(s))
+		s.do(before.fill)
+		pass(time.Second)
+		s.deploy(after.at(s))
+		pass(61 * time.Minute)
+		after.want(t, 100, 200, 300, 400, 500, 600, 700, 701)
+	})
+	inBubble(t, "but only once, and they outlast a rollback", func(t *testing.T) {
+		s, before, back, after := newStall(t), newTollBooth(true, false), newTollBooth(false, true), newTollBooth(true, true)
+		s.deploy(before.at(s))
+		s.do(before.fill)
+		pass(time.Second)
+		s.wantShown("Stall", handles.GrainMessages, `"request":2`)
+		s.deploy(back.at(s))
+		pass(10 * time.Minute)
+		back.want(t)
+		s.wantShown("Stall", handles.GrainMessages, "STATE_TOO_NEW: the request of Stall/Pay was stored by version 2")
+		s.deploy(after.at(s))
+		pass(51 * time.Minute)
+		after.want(t, 1, 2, 3, 4, 5, 6, 7, 8)
+	})
+}
+
+func TestStoredRepliesAreUpgraded(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "plain", func(t *testing.T) {
+		s := newStall(t)
+		wantReply := func(id, want string) {
+			t.Helper()
+			if got, err := s.raw("Stall", "Pay", "k", id, 0, "1"); got != want || err != nil {
+				t.Errorf("%s got %s, %v; want %s", id, got, err, want)
+			}
+		}
+		s.deploy(newTollBooth(false, true).at(s))
+		wantReply("old", "7")
+		s.deploy(newTollBooth(true, true).at(s))
+		wantReply("old", "700")
+		wantReply("new", "7")
+		wantReply("new", "7")
+		s.deploy(newTollBooth(false, true).at(s))
+		if _, err := s.raw("Stall", "Pay", "k", "new", 0, "1"); !errors.Is(err, failure.StateTooNew) {
+			t.Errorf("the earlier program returned %v", err)
+		}
+	})
+	inBubble(t, "in a batch", func(t *testing.T) {
+		s := newStall(t)
+		pay := grains.Write[int, int]("Stall", "Pay").UpgradeReply(grains.UpgradeValue(1, addTax))
+		s.deploy(s.kind(grains.OnWrite(pay, func(*int, *grains.Turn, int) (int, error) { return 5, nil })))
+		if _, err := s.raw("Stall", "Pay", "k", "first", 0, "1"); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second) // for the grain's filter
+		list, done := s.submitBatch(func(int, *op.Command) {}, &quernv1.GrainCommand{Key: "k", IdempotencyKey: "id", Kind: "Stall", Method: "Pay", Request: []byte("1")})
+		<-done
+		if again, err := s.raw("Stall", "Pay", "k", "id", 0, "1"); outcomes(list)[0] != "5" || again != "5" || err != nil {
+			t.Errorf("got %v, and then %s, %v", outcomes(list), again, err)
+		}
+	})
+	inBubble(t, "protobuf", func(t *testing.T) {
+		type seconds = wrapperspb.Int64Value
+		s := newStall(t)
+		s.deploy(grains.New("Clock", grains.OnWrite(grains.Write[*seconds, *seconds]("Clock", "Wind"),
+			func(_ *seconds, _ *grains.Turn, in *seconds) (*seconds, error) { return in, nil })))
+		wind := grains.Write[*seconds, *durationpb.Duration]("Clock", "Wind").UpgradeReply(
+			grains.UpgradeValue(1, func(old *seconds) (*durationpb.Duration, error) {
+				return &durationpb.Duration{Seconds: old.GetValue()}, nil
+			}))
+		if _, err := s.raw("Clock", "Wind", "k", "id", quernv1.Encoding_ENCODING_JSON, `"3"`); err != nil {
+			t.Fatal(err)
+		}
+		s.deploy(grains.New("Clock", grains.OnWrite(wind, func(*seconds, *grains.Turn, *seconds) (*durationpb.Duration, error) { return nil, errBroken })))
+		if got, err := wind.IdempotencyKey("id").Call(t.Context(), s, "k", wrapperspb.Int64(3)); got.GetSeconds() != 3 || err != nil {
+			t.Errorf("got %v, %v", got, err)
+		}
+	})
+}
+
+func TestVersionsOfRequestsNeedTheirFeature(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "lacking", func(t *testing.T) {
+		s, before, b := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
+		s.deploy(before.at(s))
+		s.do(func(t *grains.Turn) { before.collect.Start(t, 1, grains.After(time.Minute)) })
+		s.stop()
+		s.rig = newRigWith(t, actors.Config{Store: s.store, UseFeature: func(name string) error {
+			if name == "request-versions" {
+				return failure.New(failure.StateTooNew, "a node lacks %s", name)
+			}
+			return nil
+		}}, b.at(s))
+		s.code = func(t *grains.Turn) { b.pay.Send(t, "k", 1) }
+		_, sent := atStall.Call(t.Context(), s, "k", 0)
+		_, kept := b.pay.IdempotencyKey("id").Call(t.Context(), s, "k", 1)
+		if !errors.Is(sent, failure.StateTooNew) || !errors.Is(kept, failure.StateTooNew) {
+			t.Errorf("a message got %v, and a call with a key got %v", sent, kept)
+		}
+		pass(time.Hour)
+		b.want(t)
+	})
+}
+
+// TestEntriesHaveTheirFeedsVersion checks that the upgrade of a method does not convert an entry again.
+func TestEntriesHaveTheirFeedsVersion(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "once", func(t *testing.T) {
+		s, before, after := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
+		s.deploy(before.at(s).Keeps(netSales))
+		s.do(func(t *grains.Turn) {
+			grains.SubscribeValues(t, netSales, before.pay, "books")
+			netSales.Append(t, 5)
+		})
+		pass(time.Second)
+		s.deploy(after.at(s))
+		pass(time.Minute)
+		if waiting := s.messages("Stall", "books"); len(waiting) == 0 || !strings.Contains(waiting[0].Why, "has no feed Stall/sales") {
+			t.Errorf("without its feed, the entry is %v", waiting)
+		}
+		s.deploy(after.at(s).Keeps(grossSales(addTax)))
+		pass(time.Hour)
+		after.want(t, 6)
+	})
+}
+
+// TestNewFieldIsNoRename sends a message with a new field to a program whose own field is omitted if empty.
+func TestNewFieldIsNoRename(t *testing.T) {
+	t.Parallel()
+	type (
+		older struct {
+			Note string `json:",omitempty"`
+		}
+		newer struct {
+			older
+
+			Tip int
+		}
+	)
+	inBubble(t, "in a rollout", func(t *testing.T) {
+		s, take := newStall(t), grains.Write[newer, int]("Stall", "Take")
+		s.deploy(s.kind(grains.OnWrite(grains.Write[older, int]("Stall", "Take"), func(n *int, _ *grains.Turn, _ older) (int, error) {
+			*n++
+			return 0, nil
+		})))
+		s.do(func(t *grains.Turn) { take.Send(t, "k", newer{Tip: 1}, grains.After(time.Second)) })
+		pass(time.Minute)
+		s.wantShown("Stall", handles.GrainState, "1")
+	})
+}
