@@ -31,6 +31,7 @@ type activation struct {
 	collections   collections
 	subscriptions subscriptions
 	shapes        shapes
+	indexes       indexes
 
 	owner *shard
 }
@@ -59,6 +60,7 @@ func (s *shard) replaceActivation() {
 	a.collections.init(s)
 	a.subscriptions.init(s)
 	a.shapes.init(s)
+	a.indexes.init(s)
 	s.activation = a
 	s.published.Store(a)
 }

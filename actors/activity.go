@@ -34,6 +34,8 @@ type activity struct {
 	// that a shard rejects as OVERLOADED are counted in shardCounts instead.
 	failed [64]atomic.Uint64
 	kinds  []kindInfo
+	// samples counts the samples, so that background work can tell whether calls are being served.
+	samples atomic.Uint64
 
 	mu     sync.Mutex // protects the fields below
 	ticked time.Duration
@@ -111,6 +113,7 @@ func (a *activity) measuredBatch(s *sample, commands int) {
 // note counts a sample with the given number of operations. The duration counts only if the last
 // argument is true. a.mu must be held.
 func (a *activity) note(represents float64, operations int, took time.Duration, timed bool) {
+	a.samples.Add(1)
 	a.sampler.Took(represents)
 	a.now.operations += represents * float64(operations)
 	if timed {

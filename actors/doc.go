@@ -54,6 +54,7 @@
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
+//	indexes*.go       the entries of indexes, their markers, and the pass over stored grains
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
@@ -76,8 +77,9 @@
 //	            nodeStopping, endActivation
 //	ownership   ownershipProven, ownershipInDoubt,             awaitsProof
 //	            handoverBegins
-//	load        readLoad, installGrain, loadFailed, loadEnded  lacks
-//	grain       grainChanged, encodeGrain, grainCommitted,     weight, bytes, evictable
+//	load        loadBegins, readLoad, installGrain,            lacks
+//	            loadFailed, loadEnded
+//	grain       grainChanged, encodeGrain, grainCommitted,     weight, bytes, evictable, due
 //	            rollbackGrain, grainDropped
 //	commit      encode, committed, rollback                    hasChanges
 //	call        proceed, rewind, complete
@@ -276,6 +278,14 @@
 // entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
 // runs again like a slow handler; see waits_slow.go. It also fetches the entries for the writes that
 // wait behind it; see collections_trial.go.
+//
+// # Indexes and changes
+//
+// shard.apply computes a grain's index entries after each handler that changes the state, so a failure
+// undoes the turn. The commit writes the difference from the entries that the state's envelope listed
+// before (indexes.go). A marker says which indexes are complete in the shard (indexes_markers.go), and a
+// pass visits the stored grains to complete the others, or to migrate them (indexes_pass.go). Queries and
+// followers read the records without running turns; see internal/scan.
 //
 // # Local values
 //

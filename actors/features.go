@@ -30,10 +30,15 @@ func (r *Runtime) mayStore(version uint32) error {
 	return r.cfg.UseFeature(featureVersions)
 }
 
+// featureIndexes covers the entries of indexes, and the envelopes in the states that list them.
+const featureIndexes = "indexes"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
 // rejects nodes that lack it.
 func Features() []string {
-	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions}
+	return []string{
+		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
+	}
 }

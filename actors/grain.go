@@ -54,11 +54,14 @@ const (
 	// mayHaveLocals means that the grain has run a slow handler, or that its kind has tasks. Both
 	// can open local values.
 	mayHaveLocals
+	// listed means that the grain's kind declares indexes or tracks its changes, or that the grain has
+	// stored index entries.
+	listed
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
 // shard.dispatch, instead of a batch or the fast path.
-const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals
+const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals | listed
 
 // extra holds the fields that few grains use.
 type extra struct {
@@ -79,6 +82,8 @@ type extra struct {
 	inbox *inbox
 	// collections holds the tables and feeds; see grain.collections.
 	collections *entries.Grain
+	// listing holds the index entries. The field is nil if the grain has had none since it was loaded.
+	listing *listing
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters

@@ -32,6 +32,7 @@ type kindInfo struct {
 	hasher     kind.Hasher
 	replayer   kind.Replayer
 	restricter kind.Restricter
+	indexer    kind.Indexer
 }
 
 func newKindInfo(k Kind) kindInfo {
@@ -40,6 +41,7 @@ func newKindInfo(k Kind) kindInfo {
 	info.hasher, _ = k.(kind.Hasher)
 	info.replayer, _ = k.(kind.Replayer)
 	info.restricter, _ = k.(kind.Restricter)
+	info.indexer, _ = k.(kind.Indexer)
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)
 	if keeper, ok := k.(kind.Keeper); ok {

@@ -16,6 +16,7 @@ func (s *shard) beginActivation() {
 	s.tasks.start()
 	s.collections.start()
 	s.shapes.start()
+	s.indexes.start()
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
@@ -120,6 +121,9 @@ func (s *shard) tick(now time.Time) {
 	if a.waits.anySlow() {
 		a.post(a.waits.sweepSlow)
 	}
+	if a.indexes.retryDue() {
+		a.post(a.indexes.retry)
+	}
 	if a.outbox.retryDue(elapsed) {
 		a.post(a.outbox.retry)
 	}
@@ -134,7 +138,7 @@ func (s *shard) quiet() bool {
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy()
+		s.tasks.busy() || s.collections.busy() || s.indexes.busy()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
@@ -155,6 +159,7 @@ func (s *shard) endActivation(err error) {
 	s.mail.reset()
 	s.subscriptions.reset()
 	s.shapes.reset()
+	s.indexes.reset()
 	s.waits.reset()
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

@@ -48,6 +48,7 @@ func (s *shard) audit() string {
 	s.tasks.audit(a)
 	s.collections.audit(a)
 	s.subscriptions.audit(a)
+	s.indexes.audit(a)
 	if complete := s.residents.audit(a); complete {
 		s.gate.auditGrains(a)
 		a.require("shard.waiting", a.waiting == s.waiting)

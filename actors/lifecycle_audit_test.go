@@ -66,6 +66,8 @@ func TestAuditNotices(t *testing.T) {
 		"outbox.n":              func() { s.outbox.n++ },
 		"tasks.committing":      func() { s.tasks.committing = []taskStep{{}} },
 		"tasks.count":           func() { s.tasks.count.Add(1) },
+		"indexes.pending":       func() { s.indexes.pending.grain = g },
+		"marker.committing":     func() { s.indexes.markers = []*marker{{committing: true}} },
 		"collections.sweep":     func() { s.collections.sweep.phase = sweepCommitting },
 	} {
 		s, g = auditedShard(t)

@@ -12,7 +12,9 @@ import (
 // This file has the events of a commit; see lifecycle.go.
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
-func (s *shard) hasChanges() bool { return s.mail.changed() || s.collections.changed() }
+func (s *shard) hasChanges() bool {
+	return s.mail.changed() || s.collections.changed() || s.indexes.changed()
+}
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
 // called between turns.
@@ -42,6 +44,7 @@ func (s *shard) commitTo(f *pendingCommit) {
 // its change cannot be rolled back separately from the other changes. Such a failure indicates a
 // bug in a kind.
 func (s *shard) encode(f *pendingCommit) error {
+	s.indexes.encode(f) // first, so that no reader sees a state that contradicts the markers
 	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
 	// depend on that state must first be removed from the sessions.
 	if err := s.gate.encode(f); err != nil {
@@ -59,10 +62,17 @@ func (s *shard) encode(f *pendingCommit) error {
 // encodeGrain adds to f the records that the parts keep for one dirty grain.
 func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
 	if !g.is(mailOnly) {
-		if err := s.residents.encode(f, g, g.collections().HasEntries()); err != nil {
+		var envelope *record.Envelope
+		if g.is(listed) {
+			envelope = s.indexes.seal(g)
+		}
+		if err := s.residents.encode(f, g, envelope, g.collections().HasEntries()); err != nil {
 			return err
 		}
-		s.timers.encode(f, g, record.TableState, &g.timer, g.state.Due())
+		if envelope != nil {
+			s.indexes.encodeEntries(f, g)
+		}
+		s.timers.encode(f, g, record.TableState, &g.timer, g.due())
 	}
 	g.clear(mailOnly)
 	if t := g.dedup(); t != nil {
@@ -108,6 +118,7 @@ func (s *shard) committed() {
 	s.mail.committed()
 	s.tasks.committed()
 	s.shapes.committed()
+	s.indexes.committed()
 	s.outbox.committed()
 	s.watches.committed()
 	s.gate.answerCommitted()
@@ -124,6 +135,7 @@ func (s *shard) rollback(err error) {
 	s.mail.rollback()
 	s.tasks.rollback()
 	s.shapes.rollback()
+	s.indexes.rollback()
 	s.subscriptions.rollback()
 	s.timers.rollback()
 	s.sessions.rollback()

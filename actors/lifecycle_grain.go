@@ -72,7 +72,7 @@ func (x *extra) awaited() bool {
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
-		!x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
+		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
 		g.extra = nil
 	}
 }
@@ -104,5 +104,16 @@ func (g *grain) bytes() int {
 	if g.collections() != nil {
 		n += collectionsBytes
 	}
+	if g.is(listed) {
+		n += g.listing().bytes()
+	}
 	return n
+}
+
+// due returns the time of the timer of the grain's state record, or 0.
+func (g *grain) due() int64 {
+	if g.is(listed) {
+		return earlier(g.state.Due(), g.listing().expires())
+	}
+	return g.state.Due()
 }

@@ -16,7 +16,8 @@ type wanted struct {
 	grain         *grain
 	guards, inbox bool
 	// The loader sets the fields below.
-	state    []byte // nil if there is no record
+	envelope record.Envelope
+	state    []byte // the rest of the state's record; empty if there is none
 	marks    []byte // the guard record
 	heads    []byte // the record that describes the grain's collections
 	messages []*message
@@ -28,9 +29,19 @@ func (g *grain) lacks(guards, inbox bool) (noGuards, noInbox bool) {
 	return guards && g.guards() == nil, inbox && (g.inbox() == nil || !g.inbox().read)
 }
 
+// loadBegins lets the features add to a load.
+func (s *shard) loadBegins(l *loadList) { l.markers = s.indexes.wantMarkers() }
+
 // readLoad reads all records of a load. It does not run in a turn.
 func (r *Runtime) readLoad(ctx context.Context, shard uint32, l *loadList) {
 	r.readGrains(ctx, shard, l.wanted)
+	if l.markers != nil {
+		if err := r.readMarkers(ctx, shard, l.markers); err != nil {
+			for i := range l.wanted { // no grain may be written before the markers are known
+				l.wanted[i].err = err
+			}
+		}
+	}
 	l.lookupErr = r.readResults(ctx, shard, l.lookups)
 }
 
@@ -66,10 +77,23 @@ func (r *Runtime) readGrains(ctx context.Context, shard uint32, items []wanted) 
 	for i := range items {
 		if err != nil {
 			items[i].err = unreadable(err)
-		} else if items[i].err = r.readLateHeads(ctx, shard, &items[i]); items[i].err == nil && items[i].inbox {
-			items[i].err = r.readInbox(ctx, shard, &items[i])
+		} else {
+			items[i].err = r.readRest(ctx, shard, &items[i])
 		}
 	}
+}
+
+// readRest splits the record of a state, and reads the records that depend on it.
+func (r *Runtime) readRest(ctx context.Context, shard uint32, w *wanted) (err error) {
+	if w.grain.kind.detaches {
+		if w.envelope, w.state, err = record.CutEnvelope(w.state); err != nil {
+			return undecodable(w.grain, err)
+		}
+	}
+	if err := r.readLateHeads(ctx, shard, w); err != nil || !w.inbox {
+		return err
+	}
+	return r.readInbox(ctx, shard, w)
 }
 
 // installGrain decodes the loaded records into the grain.
@@ -79,7 +103,7 @@ func (s *shard) installGrain(w *wanted) error {
 	}
 	g := w.grain
 	if g.is(loading) {
-		if w.state != nil {
+		if len(w.state) > 0 {
 			before := g.weight()
 			err := record.DecodeState(g.state, w.state)
 			s.residents.charge(g.weight() - before)
@@ -90,7 +114,8 @@ func (s *shard) installGrain(w *wanted) error {
 		if err := s.collections.install(g, w.heads); err != nil {
 			return err
 		}
-		g.timer = g.state.Due()
+		s.indexes.install(g, w.envelope)
+		g.timer = g.due()
 		g.clear(loading)
 	}
 	if w.inbox {
@@ -120,6 +145,7 @@ func (s *shard) loadFailed(g *grain, waiting *callList, err error) {
 
 // loadEnded is called once each grain of a load has been installed or has failed.
 func (s *shard) loadEnded(l *loadList) {
+	s.indexes.loaded(l.markers)
 	s.dedup.lookedUp(l.lookups, l.lookupErr)
 	s.subscriptions.loaded()
 }

@@ -257,11 +257,15 @@ func (r *residents) drop(g *grain) {
 	r.ring = r.ring[:last]
 }
 
-// encode adds a grain's state to the commit. A marked state begins with kind.Mark.
-func (r *residents) encode(f *pendingCommit, g *grain, marked bool) error {
+// encode adds a grain's state to the commit. The envelope, which may be nil, comes first. A marked state
+// then begins with kind.Mark.
+func (r *residents) encode(f *pendingCommit, g *grain, envelope *record.Envelope, marked bool) error {
 	start := len(f.arena)
 	f.arena = record.AppendStateKey(f.arena, g.kind.kind.Name(), g.key)
 	middle := len(f.arena)
+	if envelope != nil {
+		f.arena = envelope.Append(f.arena)
+	}
 	if marked {
 		f.arena = append(f.arena, kind.Mark...)
 	}

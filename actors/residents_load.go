@@ -21,7 +21,8 @@ type loadQueue struct {
 type loadList struct {
 	wanted    []wanted
 	lookups   []lookup
-	lookupErr error // set by the loader
+	lookupErr error       // set by the loader
+	markers   *markerLoad // usually nil
 }
 
 // want queues the read of a grain.
@@ -75,6 +76,7 @@ func (r *residents) startLoad() {
 	}
 	s, l := r.shard, r.load.next
 	r.load = loadQueue{inProgress: true}
+	s.loadBegins(l)
 	s.activation.readStore(func(ctx context.Context) func() {
 		s.rt.readLoad(ctx, s.id, l)
 		return func() {

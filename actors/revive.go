@@ -65,6 +65,9 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		}
 		began := max(r.Time, now.UnixMilli())
 		records := []storage.Record{paused, record.LostPeriod(r.Time, began)}
+		if i == 0 { // invalidates the cursors of changes
+			records = append(records, storage.Record{Key: []byte{record.TableRestore}, Value: incarnation[:]})
+		}
 		// The next restore uses this time to compute how far the epoch was ahead of the clock.
 		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: began, Records: records}
 	}

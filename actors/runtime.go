@@ -225,6 +225,7 @@ type Runtime struct {
 	entries   sharedEntries
 	parked    atomic.Int64 // see Config.ParkLimit
 	taskSlots slots.Pool
+	passSlots chan struct{}                    // holds one element for each step of a pass that is running
 	newShapes atomic.Pointer[[]storage.Record] // see shapes
 
 	// These services work for the shards, on other goroutines.
@@ -300,6 +301,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.init(&cfg, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
+	r.passSlots = make(chan struct{}, passSteps)
 	r.limitEntryCache()
 	r.lanes.init(r)
 	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds

@@ -86,6 +86,7 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 			changed, err := s.apply(g, c, in, c.reply)
 			if changed && err == nil {
 				s.gate.markChanged(g, size)
+				s.indexes.finish(g)
 			}
 			return err
 		})

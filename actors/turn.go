@@ -118,6 +118,9 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 	if changed {
 		s.gate.markChanged(g, before)
 	}
+	if g.is(listed) {
+		s.indexes.finish(g)
+	}
 	if g.is(keeps) {
 		s.collections.finish(g)
 	}
@@ -175,6 +178,9 @@ func (s *shard) dueTurn(g *grain, c *call) {
 	if c.dueClass == record.TableDedup {
 		s.dedup.timerFired(g, c.due)
 	}
+	if g.is(listed) {
+		s.indexes.expire(g)
+	}
 	c.complete(nil)
 }
 
@@ -217,6 +223,9 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 		}
 		changed, err = g.state.Apply(&s.turnArg, command, reply)
 	}
+	if g.is(listed) && err == nil {
+		err = s.indexes.compute(g, command, changed)
+	}
 	returned = true
 	if err == kind.ErrMail && c.runner == nil { //nolint:errorlint // kinds return it bare
 		return s.aboutGrain(g, c)
@@ -251,6 +260,7 @@ func (s *shard) undo(g *grain) {
 	s.dropWoken()
 	s.dropSent()
 	s.collections.undo()
+	s.indexes.undo()
 	if g.kind.undoes {
 		if u, ok := g.state.(Undoer); ok {
 			u.Undo()

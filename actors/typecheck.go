@@ -97,7 +97,7 @@ func (r *Runtime) searchPlace(ctx context.Context, k *shape.Kind, v *shape.Value
 	}
 	switch v.Place {
 	case shape.State:
-		return inTable(record.TableState, func(_, state []byte) bool { return string(state) != kind.Mark })
+		return inTable(record.TableState, func(_, state []byte) bool { return record.HasState(state) })
 	case shape.Collection:
 		return inTable(record.TableHeads, func(_, heads []byte) bool { return record.NamesCollection(heads, v.Name) })
 	case shape.Reply: // a result does not name its method

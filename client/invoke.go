@@ -23,7 +23,7 @@ func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 	default:
 		err = c.invokeTraced(ctx, op)
 	}
-	if op.Method == handles.GrainPoll && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
+	if (op.Method == handles.GrainPoll || op.Method == handles.KeyChanges) && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
 	}
 	return err
@@ -33,7 +33,10 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 	if err := check(op); err != nil {
 		return err
 	}
-	if c.engine == nil {
+	if op.Method.Kind == handles.KindKey && c.conn == nil {
+		return errNoCalls
+	}
+	if c.engine == nil || op.Method.Kind == handles.KindKey {
 		return c.unary(ctx, op)
 	}
 	if op.Method.Many {
@@ -69,7 +72,7 @@ type singly struct{ handles.Invoker }
 // sendable reports whether all operations can be sent over a stream.
 func (*Client) sendable(ctx context.Context, ops []*handles.Operation) bool {
 	for _, op := range ops {
-		if op.Method.Many || check(op) != nil {
+		if op.Method.Many || op.Method.Kind == handles.KindKey || check(op) != nil {
 			return false
 		}
 	}

@@ -105,6 +105,9 @@ const (
 	// TooManyFollowers means that a node or a connection has reached its limit of followers and
 	// watchers. Retry after [Error.RetryAfter].
 	TooManyFollowers
+	// IndexNotReady means that an index is still being built, so a query could miss grains. Retry
+	// after [Error.RetryAfter].
+	IndexNotReady
 	reasonCount
 )
 
@@ -171,6 +174,7 @@ var table = [reasonCount]row{
 	CursorTrimmed:    {"CURSOR_TRIMMED", codeOutOfRange, http.StatusBadRequest, NotDone, false},
 	CursorAhead:      {"CURSOR_AHEAD", codeOutOfRange, http.StatusBadRequest, NotDone, false},
 	TooManyFollowers: {"TOO_MANY_FOLLOWERS", codeResourceExhausted, http.StatusTooManyRequests, NotDone, true},
+	IndexNotReady:    {"INDEX_NOT_READY", codeUnavailable, http.StatusServiceUnavailable, NotDone, true},
 }
 
 // String returns the reason's name on the wire, such as NOT_OWNER.

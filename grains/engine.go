@@ -25,6 +25,8 @@ var (
 	_ kind.Tasker     = (*machine)(nil)
 	_ kind.Warner     = (*machine)(nil)
 	_ kind.Measured   = (*machine)(nil)
+	_ kind.Indexer    = (*machine)(nil)
+	_ kind.Indexed    = (*state)(nil)
 	_ kind.Opener     = (*state)(nil)
 	_ kind.Detacher   = (*state)(nil)
 	_ kind.Sizer      = (*state)(nil)

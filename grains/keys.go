@@ -4,50 +4,60 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"time"
 	"unicode/utf8"
 	"unsafe"
 
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// keyForm lists the fields of a table's keys, in the order in which they are compared. Package
-// internal/kind defines their encoding. The methods of keyForm take pointers to keys.
+// keyForm lists the fields of a table's keys or of an index's values, in the order in which they are
+// compared. Package internal/kind defines their encoding. The methods of keyForm take pointers to keys.
 type keyForm []keyField
 
-// keyField is a string or an integer within a key.
+// keyField is one field within a key.
 type keyField struct {
 	offset uintptr
-	bits   int // the width of an integer; 0 for a string
-	signed bool
+	typ    string // such as kind.KeyInt
+	bits   int    // the width of an integer
+	last   bool   // nothing follows the field, so a string needs no terminator
 }
 
-// newKeyForm returns the description of a key type. It also records that type, and any problems with
-// it, in the table c.
-func newKeyForm(c *collection, key reflect.Type) keyForm {
-	var (
-		form  keyForm
-		types []string
-		add   func(t reflect.Type, name string, offset uintptr)
-	)
+// describeKey returns the description of a table's key type, or of an index's value type, and any problems
+// with that type.
+func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, problems []string) {
+	root, allowed := "key", "a string, an integer"
+	if ofIndex {
+		root, allowed = "value", "a string, an integer, a bool, a time.Time"
+	}
+	var add func(t reflect.Type, name string, offset uintptr)
 	add = func(t reflect.Type, name string, offset uintptr) {
 		switch k := t.Kind(); {
 		case k == reflect.String:
-			form, types = append(form, keyField{offset: offset}), append(types, kind.KeyString)
+			form = append(form, keyField{offset: offset, typ: kind.KeyString})
 		case reflect.Int <= k && k <= reflect.Int64:
-			form, types = append(form, keyField{offset, t.Bits(), true}), append(types, kind.KeyInt)
+			form = append(form, keyField{offset: offset, typ: kind.KeyInt, bits: t.Bits()})
 		case reflect.Uint <= k && k <= reflect.Uint64:
-			form, types = append(form, keyField{offset, t.Bits(), false}), append(types, kind.KeyUint)
+			form = append(form, keyField{offset: offset, typ: kind.KeyUint, bits: t.Bits()})
+		case ofIndex && k == reflect.Bool:
+			form = append(form, keyField{offset: offset, typ: kind.KeyBool})
+		case ofIndex && k == reflect.Struct && t.ConvertibleTo(reflect.TypeFor[time.Time]()):
+			form = append(form, keyField{offset: offset, typ: kind.KeyTime})
 		case k == reflect.Struct && t.NumField() > 0 && !hasPrivateFields(t):
 			for f := range t.Fields() {
 				add(f.Type, name+"."+f.Name, offset+f.Offset)
 			}
 		default:
-			c.problems = append(c.problems, fmt.Sprintf("%s has the unsupported type %v; use a string, an integer, or a struct whose fields are exported and have such types", name, t))
+			problems = append(problems, fmt.Sprintf("%s has the unsupported type %v; use %s, or a struct whose fields are exported and have such types", name, t, allowed))
 		}
 	}
-	add(key, "key", 0)
-	c.KeyType = kind.KeyType(strings.Join(types, ","))
-	return form
+	add(key, root, 0)
+	types := make([]string, len(form))
+	for i := range form {
+		types[i] = form[i].typ
+		form[i].last = !ofIndex && i == len(form)-1
+	}
+	return form, kind.KeyType(strings.Join(types, ",")), problems
 }
 
 // hasPrivateFields reports whether a struct has unexported fields, which its package is free to
@@ -63,28 +73,38 @@ func hasPrivateFields(t reflect.Type) bool {
 
 // append appends the encoding of a key.
 func (form keyForm) append(b []byte, key unsafe.Pointer) []byte {
-	for i, f := range form {
-		at := unsafe.Add(key, f.offset)
-		switch {
-		case f.bits == 0:
-			b = kind.AppendKeyString(b, *(*string)(at), i == len(form)-1)
-		case f.signed:
+	for _, f := range form {
+		switch at := unsafe.Add(key, f.offset); f.typ {
+		case kind.KeyString:
+			b = kind.AppendKeyString(b, *(*string)(at), f.last)
+		case kind.KeyInt:
 			b = kind.AppendKeyInt(b, int64(f.extend(f.load(at))))
-		default:
+		case kind.KeyUint:
 			b = kind.AppendKeyUint(b, f.load(at))
+		case kind.KeyBool:
+			b = kind.AppendKeyBool(b, *(*bool)(at))
+		case kind.KeyTime:
+			b = kind.AppendKeyTime(b, *(*time.Time)(at))
 		}
 	}
 	return b
 }
 
-// valid reports whether all strings of a key are valid UTF-8.
-func (form keyForm) valid(key unsafe.Pointer) bool {
+// problem says why a key cannot be written as JSON, without a subject. It returns "" for a valid key.
+func (form keyForm) problem(key unsafe.Pointer) string {
 	for _, f := range form {
-		if f.bits == 0 && !utf8.ValidString(*(*string)(unsafe.Add(key, f.offset))) {
-			return false
+		switch at := unsafe.Add(key, f.offset); f.typ {
+		case kind.KeyString:
+			if !utf8.ValidString(*(*string)(at)) {
+				return "has a string that is not valid UTF-8"
+			}
+		case kind.KeyTime:
+			if year := (*time.Time)(at).UTC().Year(); year < 0 || year > 9999 {
+				return "has a time outside the years 0 to 9999"
+			}
 		}
 	}
-	return true
+	return ""
 }
 
 // decode decodes b into a key.
@@ -95,15 +115,19 @@ func (form keyForm) decode(b []byte, key unsafe.Pointer) error {
 			n  uint64
 			ok bool
 		)
-		switch {
-		case f.bits == 0:
-			*(*string)(at), b, ok = kind.CutKeyString(b, i == len(form)-1)
-		case f.signed:
+		switch f.typ {
+		case kind.KeyString:
+			*(*string)(at), b, ok = kind.CutKeyString(b, f.last)
+		case kind.KeyInt:
 			var signed int64
 			signed, b, ok = kind.CutKeyInt(b)
 			n = uint64(signed)
-		default:
+		case kind.KeyUint:
 			n, b, ok = kind.CutKeyUint(b)
+		case kind.KeyBool:
+			*(*bool)(at), b, ok = kind.CutKeyBool(b)
+		case kind.KeyTime:
+			*(*time.Time)(at), b, ok = kind.CutKeyTime(b)
 		}
 		switch {
 		case !ok:
@@ -124,7 +148,7 @@ func (form keyForm) decode(b []byte, key unsafe.Pointer) error {
 // extend returns the 64-bit value of the integer in the low bits of n.
 func (f keyField) extend(n uint64) uint64 {
 	unused := 64 - f.bits
-	if f.signed {
+	if f.typ == kind.KeyInt {
 		return uint64(int64(n) << unused >> unused)
 	}
 	return n << unused >> unused

@@ -23,11 +23,12 @@ type Kind struct {
 	site         string
 	kept         []kept
 	dropped      []string
+	tracked      bool
 	build        func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
-// [OnWrite], [OnRead], [OnRefusal], [OnTask] and [Upgrade].
+// [OnWrite], [OnRead], [OnRefusal], [OnTask], [OnIndex] and [Upgrade].
 type Part[S any] struct {
 	_    [0]func(*S) // prevents comparison, so that fields can be added later; see also erase.go
 	part part
@@ -38,6 +39,7 @@ type part struct {
 	handler  *handler
 	refusal  *refusal
 	task     *boundTask
+	index    *boundIndex
 	upgrade  *stateUpgrade
 	site     string
 	internal bool
@@ -123,8 +125,11 @@ type machine struct {
 	refusals     []*refusal
 	tasks        []*boundTask
 	collections  []*collection
-	program      []*Kind  // all kinds of the node
-	dropped      []string // see Kind.Drops
+	indexes      []*boundIndex
+	tracked      bool         // see Kind.TrackChanges
+	declared     []kind.Index // the result of Indexes
+	program      []*Kind      // all kinds of the node
+	dropped      []string     // see Kind.Drops
 	states       versions
 	form         stateForm
 	shared       sharedState // used by states that have not had a turn yet
@@ -134,7 +139,7 @@ type machine struct {
 }
 
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
-	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, program: slices.Clone(program), form: newStateForm(of)}
+	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, tracked: k.tracked, program: slices.Clone(program), form: newStateForm(of)}
 	m.states = newVersions(m.form.newCoder(), stateTerms)
 	var wrong []error
 	report := func(site, format string, args ...any) {
@@ -158,10 +163,12 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 			m.addRefusal(p.refusal, p.site, report)
 		case p.task != nil:
 			m.addTask(p.task, p.site, report)
+		case p.index != nil:
+			m.addIndex(p.index, p.site, report)
 		case p.upgrade != nil:
 			m.addUpgrade(*p.upgrade, p.site, report)
 		default:
-			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask or Upgrade", k.name)
+			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask, OnIndex or Upgrade", k.name)
 		}
 	}
 	for _, c := range k.kept {
@@ -174,6 +181,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		return nil, err
 	}
 	m.shared.machine, m.pages = m, m.pageHandler()
+	m.declared = m.describeIndexes()
 	return m, nil
 }
 

@@ -176,6 +176,8 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		m = h.find(handed.of.name)
 	} else if in, ok := request.(*kind.Import); ok {
 		return s.takeImport(t, in)
+	} else if v, ok := request.(*kind.Visit); ok {
+		return s.visit(t, v, encodedAnswer(reply))
 	}
 	switch {
 	case m == nil && t.Message && fanout.IsMethod(q.GetMethod()):

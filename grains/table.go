@@ -132,7 +132,7 @@ func (v *View) put(c *collection, key, value unsafe.Pointer) {
 	switch {
 	case len(a.key) > MaxEntryKeyBytes:
 		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", c, len(a.key), MaxEntryKeyBytes))
-	case !c.keys.valid(key):
+	case c.keys.problem(key) != "":
 		a.check(failure.New(failure.HandlerFailed, "a key of %s has a string that is not valid UTF-8; the change was undone", c))
 	default:
 		a.check(table.Put(a.key, record))

@@ -48,7 +48,7 @@ func (o *Operation) Kind() string {
 	if o.Method.Many {
 		return KindMany
 	}
-	if o.Method.Kind != KindGrain {
+	if o.Method.Kind != KindGrain && o.Method.Kind != KindKey {
 		return o.Method.Kind
 	}
 	if q, ok := o.Request.(interface{ GetKind() string }); ok {

@@ -30,6 +30,10 @@ plugins:
       - quern.v1.GrainServicePollRequest
       - quern.v1.GrainServicePollResponse
       - quern.v1.KeyServiceListResponse
+      - quern.v1.KeyServiceFindResponse
+      - quern.v1.FoundGrain
+      - quern.v1.KeyServiceChangesResponse
+      - quern.v1.ChangedGrain
       - quern.v1.KeyRecord
       - quern.v1.KeptAnswer
       - quern.v1.TransferServiceImportRequest

@@ -63,6 +63,8 @@ var services = []service{
 	{&quernv1.KeyService_ServiceDesc, []binding{
 		administered("key", quernv1.KeyService_List_FullMethodName, admin.ListKeys),
 		administered("key", quernv1.KeyService_Get_FullMethodName, admin.GetKeys),
+		unary(handles.KeyFind, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse]),
+		unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse]),
 	}},
 	{&quernv1.KindService_ServiceDesc, []binding{
 		answered("kind", quernv1.KindService_List_FullMethodName, listKinds),

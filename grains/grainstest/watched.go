@@ -29,6 +29,7 @@ type engine interface {
 	kind.Keeper
 	kind.Tasker
 	kind.Measured
+	kind.Indexer
 }
 
 // watched wraps a kind and checks each of its turns.
@@ -91,6 +92,7 @@ type grain interface {
 	kind.Detacher
 	kind.Sizer
 	kind.Opener
+	kind.Indexed
 }
 
 // state is the state of a watched kind.
@@ -186,6 +188,16 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return false, err
 	}
 	return changed, s.reload(name, t)
+}
+
+// List implements kind.Indexed.
+func (s *state) List(t *kind.Turn, buffer []byte) (kind.Listing, error) {
+	before, _ := s.Append(nil)
+	l, err := s.grain.List(t, buffer)
+	if after, _ := s.Append(nil); !bytes.Equal(before, after) {
+		s.of.tb.Errorf("an index function of %s changed the state of %s", s.of.Name(), t.Key())
+	}
+	return l, err
 }
 
 // watchedRead is a read that runs again, on a copy of the state, after a miss. The field "before"

@@ -86,6 +86,9 @@ var needs = map[string]*Need{
 	quernv1.KeyService_List_FullMethodName: {verb: read, items: listItem},
 	quernv1.KeyService_Get_FullMethodName:  {verb: read, items: getItem},
 
+	quernv1.KeyService_Find_FullMethodName:    {verb: read, items: queryItem},
+	quernv1.KeyService_Changes_FullMethodName: {verb: read, items: queryItem},
+
 	quernv1.KindService_List_FullMethodName: Known, // the response is filtered; see Control.Visible
 
 	quernv1.MessageService_List_FullMethodName:  {verb: read, items: scanItem},
@@ -202,6 +205,15 @@ func listItem(request proto.Message, i int) (right, bool) {
 		return right{}, i == 0
 	}
 	return right{verb: read, kind: q.GetKind(), key: q.GetPrefix(), all: true}, i == 0
+}
+
+// queryItem returns the right to read all keys of the request's kind.
+func queryItem(request proto.Message, i int) (right, bool) {
+	q, ok := request.(interface{ GetKind() string })
+	if !ok {
+		return right{}, i == 0
+	}
+	return right{verb: read, kind: q.GetKind(), all: true}, i == 0
 }
 
 // getItem returns the right to read each of the request's keys.

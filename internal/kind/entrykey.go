@@ -2,12 +2,14 @@ package kind
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/internal/jsonvalue"
@@ -18,6 +20,10 @@ import (
 // highest bit inverted. A string that is the last field is stored as it is. In any other string,
 // each 0x00 is followed by 0xff, and the string ends with 0x00 0x01. The key of a feed's entry is
 // its sequence number, encoded as an unsigned integer.
+//
+// The values of indexes have the same encoding, but even their last string is terminated, because a
+// grain's key follows. A value may also have booleans, which take one byte, and times, which take the
+// Unix seconds as a signed integer and then 4 bytes of nanoseconds.
 
 // KeyType lists the fields of a table's key, separated by commas, such as "int,string". The width
 // of an integer is not part of the type.
@@ -28,6 +34,8 @@ const (
 	KeyInt    = "int"
 	KeyUint   = "uint"
 	KeyString = "string"
+	KeyBool   = "bool"
+	KeyTime   = "time"
 )
 
 // KeyEnd is greater than every key that can be stored. It must not be modified.
@@ -57,6 +65,36 @@ func AppendKeyString(b []byte, s string, last bool) []byte {
 		}
 		b, s = append(b, 0, 0xff), after
 	}
+}
+
+// AppendKeyBool appends a boolean field of a value.
+func AppendKeyBool(b []byte, v bool) []byte {
+	if v {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}
+
+// AppendKeyTime appends a time field of a value.
+func AppendKeyTime(b []byte, t time.Time) []byte {
+	return binary.BigEndian.AppendUint32(AppendKeyInt(b, t.Unix()), uint32(t.Nanosecond()))
+}
+
+// CutKeyBool splits b into the boolean field at its start and the rest.
+func CutKeyBool(b []byte) (v bool, rest []byte, ok bool) {
+	if len(b) == 0 {
+		return false, nil, false
+	}
+	return b[0] != 0, b[1:], true
+}
+
+// CutKeyTime splits b into the time field at its start, in UTC, and the rest.
+func CutKeyTime(b []byte) (t time.Time, rest []byte, ok bool) {
+	seconds, rest, ok := CutKeyInt(b)
+	if !ok || len(rest) < 4 {
+		return time.Time{}, nil, false
+	}
+	return time.Unix(seconds, int64(binary.BigEndian.Uint32(rest))).UTC(), rest[4:], true
 }
 
 // CutKeyUint splits b into the unsigned field at its start and the rest.
@@ -103,55 +141,99 @@ func (t KeyType) fields() []string {
 // ToJSON returns an encoded key as JSON: a number or a string if the key has one field, and an
 // array of numbers and strings otherwise. It returns [ErrEntryKey] if the key is malformed.
 func (t KeyType) ToJSON(key []byte) ([]byte, error) {
-	fields := t.fields()
-	values := make([]any, len(fields))
-	for i, field := range fields {
-		var ok bool
-		switch field {
-		case KeyInt:
-			values[i], key, ok = CutKeyInt(key)
-		case KeyUint:
-			values[i], key, ok = CutKeyUint(key)
-		case KeyString:
-			var s string
-			s, key, ok = CutKeyString(key, i == len(fields)-1)
-			values[i], ok = s, ok && utf8.ValidString(s)
-		}
-		if !ok {
-			return nil, ErrEntryKey
-		}
-	}
-	if len(key) > 0 {
+	text, rest, ok := t.cutJSON(nil, key, false)
+	if !ok || len(rest) > 0 {
 		return nil, ErrEntryKey
 	}
-	var whole any = values
-	if len(values) == 1 {
-		whole = values[0]
+	return text, nil
+}
+
+// CutValue appends to text the JSON of the index value at the start of b, as in [KeyType.ToJSON]. It
+// also returns the rest of b.
+func (t KeyType) CutValue(text, b []byte) (_, rest []byte, ok bool) { return t.cutJSON(text, b, true) }
+
+func (t KeyType) cutJSON(text, b []byte, terminated bool) (_, rest []byte, ok bool) {
+	fields := cmp.Or(string(t), KeyUint)
+	several := strings.Contains(fields, ",")
+	if several {
+		text = append(text, '[')
 	}
-	var text bytes.Buffer
-	out := json.NewEncoder(&text)
+	for more := true; more; {
+		var field string
+		field, fields, more = strings.Cut(fields, ",")
+		text, b, ok = cutFieldJSON(text, b, field, !more && !terminated)
+		if !ok {
+			return nil, nil, false
+		}
+		if more {
+			text = append(text, ',')
+		}
+	}
+	if several {
+		text = append(text, ']')
+	}
+	return text, b, true
+}
+
+// cutFieldJSON appends to text the JSON of the field at the start of b.
+func cutFieldJSON(text, b []byte, field string, last bool) (_, rest []byte, ok bool) {
+	switch field {
+	case KeyInt:
+		v, rest, ok := CutKeyInt(b)
+		return strconv.AppendInt(text, v, 10), rest, ok
+	case KeyUint:
+		v, rest, ok := CutKeyUint(b)
+		return strconv.AppendUint(text, v, 10), rest, ok
+	case KeyBool:
+		v, rest, ok := CutKeyBool(b)
+		return strconv.AppendBool(text, v), rest, ok
+	case KeyTime:
+		v, rest, ok := CutKeyTime(b)
+		return append(v.AppendFormat(append(text, '"'), time.RFC3339Nano), '"'), rest, ok
+	case KeyString:
+		v, rest, ok := CutKeyString(b, last)
+		return appendJSONString(text, v), rest, ok && utf8.ValidString(v)
+	default:
+		return nil, nil, false
+	}
+}
+
+// needsEscape reports whether JSON may have to write a character as an escape sequence.
+func needsEscape(r rune) bool { return r < ' ' || r > '~' || r == '"' || r == '\\' }
+
+func appendJSONString(text []byte, s string) []byte {
+	if !strings.ContainsFunc(s, needsEscape) {
+		return append(append(append(text, '"'), s...), '"')
+	}
+	buffer := bytes.NewBuffer(text)
+	out := json.NewEncoder(buffer)
 	out.SetEscapeHTML(false)
-	err := out.Encode(whole)
-	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+	_ = out.Encode(s) //nolint:errchkjson // a string can always be encoded
+	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n"))
 }
 
 // FromJSON is the inverse of [KeyType.ToJSON]. It rejects a key that is longer than [MaxEntryKey].
-func (t KeyType) FromJSON(text []byte) (key []byte, err error) {
+func (t KeyType) FromJSON(text []byte) ([]byte, error) { return t.fromJSON(text, "key", false) }
+
+// ValueFromJSON is the inverse of [KeyType.CutValue], with the same limit as FromJSON.
+func (t KeyType) ValueFromJSON(text []byte) ([]byte, error) { return t.fromJSON(text, "value", true) }
+
+func (t KeyType) fromJSON(text []byte, noun string, terminated bool) (key []byte, err error) {
 	fields, values := t.fields(), []json.RawMessage{bytes.TrimSpace(text)}
 	if len(fields) > 1 {
 		if values = nil; json.Unmarshal(text, &values) != nil || len(values) != len(fields) {
-			return nil, fmt.Errorf("the key %.100s is not an array of %d fields (%s)", text, len(fields), t)
+			return nil, fmt.Errorf("the %s %.100s is not an array of %d fields (%s)", noun, text, len(fields), t)
 		}
 	}
 	key = []byte{}
 	for i, field := range fields {
 		var ok bool
-		if key, ok = appendKeyJSON(key, field, values[i], i == len(fields)-1); !ok {
-			return nil, fmt.Errorf("the key field %.100s is not a valid %s", values[i], field)
+		if key, ok = appendKeyJSON(key, field, values[i], i == len(fields)-1 && !terminated); !ok {
+			return nil, fmt.Errorf("the %s field %.100s is not a valid %s", noun, values[i], field)
 		}
 	}
 	if len(key) > MaxEntryKey {
-		return nil, fmt.Errorf("the key is too long: %d bytes, limit %d", len(key), MaxEntryKey)
+		return nil, fmt.Errorf("the %s is too long: %d bytes, limit %d", noun, len(key), MaxEntryKey)
 	}
 	return key, nil
 }
@@ -165,6 +247,12 @@ func appendKeyJSON(b []byte, field string, value []byte, last bool) ([]byte, boo
 	case KeyUint:
 		v, err := strconv.ParseUint(jsonvalue.Integer(string(value)), 10, 64)
 		return AppendKeyUint(b, v), err == nil
+	case KeyBool:
+		return AppendKeyBool(b, string(value) == "true"), string(value) == "true" || string(value) == "false"
+	case KeyTime:
+		var t time.Time
+		err := t.UnmarshalJSON(value)
+		return AppendKeyTime(b, t), err == nil && string(value) != "null"
 	case KeyString:
 		var s *string
 		if !utf8.Valid(value) || json.Unmarshal(value, &s) != nil || s == nil {

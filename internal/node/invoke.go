@@ -53,10 +53,32 @@ func (n *Node) invokeWithInfo(ctx context.Context, op *handles.Operation, info *
 
 // route runs an operation on this node, or forwards it to the owner of its shard.
 func (n *Node) route(ctx context.Context, op *handles.Operation) error {
+	if op.Key == "" && op.Method.Kind == handles.KindKey {
+		return n.query(ctx, op)
+	}
 	if n.member != nil {
 		return n.member.router.Invoke(ctx, op)
 	}
 	return n.invokeHere(ctx, op)
+}
+
+// query answers an operation that reads the grains of all shards.
+func (n *Node) query(ctx context.Context, op *handles.Operation) error {
+	switch in := op.Request.(type) {
+	case *quernv1.KeyServiceFindRequest:
+		if out, ok := op.Reply.(*quernv1.KeyServiceFindResponse); ok {
+			page, err := n.runtime.FindGrains(ctx, in)
+			out.Grains, out.Next = page.GetGrains(), page.GetNext()
+			return err
+		}
+	case *quernv1.KeyServiceChangesRequest:
+		if out, ok := op.Reply.(*quernv1.KeyServiceChangesResponse); ok {
+			page, err := n.runtime.ListChanges(ctx, in)
+			out.Changes, out.Cursor, out.CaughtUp = page.GetChanges(), page.GetCursor(), page.GetCaughtUp()
+			return err
+		}
+	}
+	return failure.New(failure.UnknownMethod, "%T with the reply %T is not a query", op.Request, op.Reply)
 }
 
 // invokeHere runs an operation on a shard of this node.

@@ -11,9 +11,13 @@
 //	'c' name(kind) key              the heads of a grain's collections
 //	'e' name(kind) name(key) generation key
 //	                                an entry of a collection
+//	'i' name(kind) name(index) value key
+//	                                an entry of an index, which has no value
+//	'j' name(kind)                  the marker of a kind
 //	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind
 //	'l' time                        the end of a period that a restore or an import has undone
 //	'q' ticket                      a task that is waiting for a slot or running
+//	'r'                             a random text that each restore replaces; only in shard 0
 //	'w' number                      a range of entries that waits for the sweep
 //	'x' shard number                a message in the outbox, addressed to that shard
 //	'y' shard                       the highest message number accepted from that shard
@@ -29,7 +33,10 @@
 // has subscribers, the first byte is 2, and each collection also has Head.Needed. The record
 // of a range is name(first key), followed by the key at which the range ends. Package
 // internal/kind defines the keys and the values of entries. All other values are defined in
-// proto/quern/store/v1/records.proto.
+// proto/quern/store/v1.
+//
+// The state of a grain that has index entries starts with an [Envelope]. In the index "$changes", the
+// value is the number of the grain's latest change.
 //
 // Keys and values are a stored format that released versions read, so their encodings must not
 // change.

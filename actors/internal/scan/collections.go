@@ -96,7 +96,11 @@ func (s *Scanner) describeShard(ctx context.Context, shard uint32, name string, 
 	if err != nil || states == nil {
 		return err
 	}
-	return s.Records.Read(ctx, shard, states, func(n int, _ []byte) { describe(empty[n]) })
+	return s.Records.Read(ctx, shard, states, func(n int, state []byte) {
+		if len(record.WithoutEnvelope(state)) > 0 {
+			describe(empty[n])
+		}
+	})
 }
 
 // entryPageBytes limits the size of a page of entries. A page may exceed the limit by one entry.

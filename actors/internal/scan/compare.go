@@ -44,7 +44,7 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord
 			// A trial overwrites, so that the new state is validated even if the key already has a state.
 			trials[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
 			var err error
-			if failures[i], err = s.try(ctx, shard, ev, &trials[i], stored[n], stored[len(indexes)+n]); err != nil {
+			if failures[i], err = s.try(ctx, shard, ev, &trials[i], record.WithoutEnvelope(stored[n]), stored[len(indexes)+n]); err != nil {
 				return err
 			}
 		}

@@ -1,5 +1,5 @@
-// Package scan lists, exports and compares keys by reading the records of all shards. It is part
-// of Quern's engine; programs do not import it.
+// Package scan lists, finds, exports and compares keys by reading the records of all shards. It is
+// part of Quern's engine; programs do not import it.
 //
 // A scan runs no turns and loads no grains, so it works on any node, regardless of which nodes own
 // the shards. A scan sees only what has been committed; the caller must flush first if the store
@@ -11,6 +11,12 @@
 // few records that follow the previous page, and merges those records in key order. The page ends
 // as soon as the merge has used up the records that were read from a shard that has further
 // records. Beyond that point, the page could miss keys of that shard.
+//
+// # Queries
+//
+// A page of an index is merged in the same way. A query reads each shard's marker before its entries, and
+// again with the states, so it fails instead of missing a grain while the index is built or removed. It
+// drops an entry that the state's envelope does not list any more.
 //
 // # Consistency of an export
 //

@@ -90,7 +90,7 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 	values := make([][]byte, len(keys))
 	err := p.s.Records.Read(ctx, shard, keys, func(i int, value []byte) { values[i] = bytes.Clone(value) })
 	if r.State = values[0]; p.sends() {
-		r.State, _ = kind.CutMark(values[1])
+		r.State, _ = kind.CutMark(record.WithoutEnvelope(values[1]))
 		c.Heads, c.Changed = values[2], !bytes.Equal(values[0], values[2])
 	}
 	return err

@@ -59,6 +59,9 @@ func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key str
 // kind's Upgrade function may hang. After a timeout the rest of the page has no values, so that
 // each page leaks at most one goroutine.
 func (s *Scanner) valueOf(ctx context.Context, ev *evaluator, e *entry, q *Query) (value proto.Message, exists bool) {
+	if len(e.state) == 0 { // only the record of a deletion is left
+		return nil, false
+	}
 	if !ev.kind.UserCode || q.Get == nil {
 		return ev.value(e, q)
 	}

@@ -87,7 +87,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {
 			return false
 		}
-		keys, p.states = append(keys, key[named:]...), append(p.states, value...)
+		keys, p.states = append(keys, key[named:]...), append(p.states, record.WithoutEnvelope(value)...)
 		p.ends = append(p.ends, recordEnd{uint32(len(keys)), uint32(len(p.states))})
 		return true
 	})

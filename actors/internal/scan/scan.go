@@ -35,6 +35,8 @@ type Scanner struct {
 	// Records reads the records of any shard, and Shards is the number of shards.
 	Records Reader
 	Shards  int
+	// Store is the ID of the store, which cursors repeat.
+	Store [16]byte
 	// Remote is true if every read is a network round trip.
 	Remote bool
 	// FindKind returns the kind that has the given name or alias. If this node does not serve the
@@ -92,4 +94,12 @@ func (s *Scanner) each(n int, read func(i int) error) error {
 		return *err
 	}
 	return nil
+}
+
+// now returns the current time of grains.
+func (s *Scanner) now() time.Time {
+	if s.Now != nil {
+		return s.Now()
+	}
+	return time.Now()
 }

@@ -21,6 +21,479 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type KeyServiceFindRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a user-defined kind.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The name of the index. If it is empty, the value of each grain is its key.
+	Index string `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`
+	// The lowest and the highest value to include, as JSON: a number, a string, a boolean, a time in
+	// RFC 3339 form, or an array of them. Empty means no bound.
+	From string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To   string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// Whether to start at the highest value.
+	Backward bool `protobuf:"varint,5,opt,name=backward,proto3" json:"backward,omitempty"`
+	// If not empty, only the grains whose keys have this tag are found.
+	Tag string `protobuf:"bytes,6,opt,name=tag,proto3" json:"tag,omitempty"`
+	// The `next` field of the previous page, or the `cursor` of a grain. Empty for the first page.
+	After string `protobuf:"bytes,7,opt,name=after,proto3" json:"after,omitempty"`
+	// The maximum number of grains on the page: 100 by default, and at most 10,000. A page may have
+	// fewer grains, or even none, without being the last page.
+	Limit uint32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If set, the states of a kind that uses protobuf messages are returned in the wire format.
+	Binary bool `protobuf:"varint,9,opt,name=binary,proto3" json:"binary,omitempty"`
+	// If not empty, the fields that the caller expects the values to have, such as string,time.
+	ValueType     string `protobuf:"bytes,10,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceFindRequest) Reset() {
+	*x = KeyServiceFindRequest{}
+	mi := &file_quern_v1_key_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceFindRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceFindRequest) ProtoMessage() {}
+
+func (x *KeyServiceFindRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceFindRequest.ProtoReflect.Descriptor instead.
+func (*KeyServiceFindRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *KeyServiceFindRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetBackward() bool {
+	if x != nil {
+		return x.Backward
+	}
+	return false
+}
+
+func (x *KeyServiceFindRequest) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *KeyServiceFindRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *KeyServiceFindRequest) GetBinary() bool {
+	if x != nil {
+		return x.Binary
+	}
+	return false
+}
+
+func (x *KeyServiceFindRequest) GetValueType() string {
+	if x != nil {
+		return x.ValueType
+	}
+	return ""
+}
+
+type KeyServiceFindResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Grains []*FoundGrain          `protobuf:"bytes,1,rep,name=grains,proto3" json:"grains,omitempty"`
+	// The value to pass as `after` to get the next page. Empty on the last page.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceFindResponse) Reset() {
+	*x = KeyServiceFindResponse{}
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceFindResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceFindResponse) ProtoMessage() {}
+
+func (x *KeyServiceFindResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceFindResponse.ProtoReflect.Descriptor instead.
+func (*KeyServiceFindResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KeyServiceFindResponse) GetGrains() []*FoundGrain {
+	if x != nil {
+		return x.Grains
+	}
+	return nil
+}
+
+func (x *KeyServiceFindResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+type FoundGrain struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The value under which the grain was found, as JSON.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// The state as JSON, unless `binary_state` holds it.
+	State       string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	BinaryState []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
+	// The value of `after` that continues after this grain.
+	Cursor        string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundGrain) Reset() {
+	*x = FoundGrain{}
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundGrain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundGrain) ProtoMessage() {}
+
+func (x *FoundGrain) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundGrain.ProtoReflect.Descriptor instead.
+func (*FoundGrain) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FoundGrain) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *FoundGrain) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *FoundGrain) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *FoundGrain) GetBinaryState() []byte {
+	if x != nil {
+		return x.BinaryState
+	}
+	return nil
+}
+
+func (x *FoundGrain) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+type KeyServiceChangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a user-defined kind.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The `cursor` of an earlier page. If it is empty, the pages start with all grains of the kind.
+	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	// The maximum number of changes on the page: 1,000 by default, and at most 10,000.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// As in KeyServiceFindRequest.
+	Binary        bool `protobuf:"varint,4,opt,name=binary,proto3" json:"binary,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceChangesRequest) Reset() {
+	*x = KeyServiceChangesRequest{}
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceChangesRequest) ProtoMessage() {}
+
+func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceChangesRequest.ProtoReflect.Descriptor instead.
+func (*KeyServiceChangesRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KeyServiceChangesRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *KeyServiceChangesRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *KeyServiceChangesRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *KeyServiceChangesRequest) GetBinary() bool {
+	if x != nil {
+		return x.Binary
+	}
+	return false
+}
+
+type KeyServiceChangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each grain appears at most once.
+	Changes []*ChangedGrain `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The value to pass as `after` to get the next page. It is never empty.
+	Cursor string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// Whether the pages so far have had every change that was acknowledged before this call. If so,
+	// wait a moment before the next call.
+	CaughtUp      bool `protobuf:"varint,3,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceChangesResponse) Reset() {
+	*x = KeyServiceChangesResponse{}
+	mi := &file_quern_v1_key_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceChangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceChangesResponse) ProtoMessage() {}
+
+func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceChangesResponse.ProtoReflect.Descriptor instead.
+func (*KeyServiceChangesResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KeyServiceChangesResponse) GetChanges() []*ChangedGrain {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *KeyServiceChangesResponse) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+func (x *KeyServiceChangesResponse) GetCaughtUp() bool {
+	if x != nil {
+		return x.CaughtUp
+	}
+	return false
+}
+
+type ChangedGrain struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Higher for each later state of the same grain.
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// As in FoundGrain. Both fields are empty if the grain was deleted or its state is empty.
+	State         string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	BinaryState   []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
+	Deleted       bool   `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangedGrain) Reset() {
+	*x = ChangedGrain{}
+	mi := &file_quern_v1_key_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangedGrain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangedGrain) ProtoMessage() {}
+
+func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangedGrain.ProtoReflect.Descriptor instead.
+func (*ChangedGrain) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ChangedGrain) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ChangedGrain) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *ChangedGrain) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ChangedGrain) GetBinaryState() []byte {
+	if x != nil {
+		return x.BinaryState
+	}
+	return nil
+}
+
+func (x *ChangedGrain) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
 type KeyServiceGetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in KeyServiceListRequest.
@@ -36,7 +509,7 @@ type KeyServiceGetRequest struct {
 
 func (x *KeyServiceGetRequest) Reset() {
 	*x = KeyServiceGetRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[0]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -48,7 +521,7 @@ func (x *KeyServiceGetRequest) String() string {
 func (*KeyServiceGetRequest) ProtoMessage() {}
 
 func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[0]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -61,7 +534,7 @@ func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KeyServiceGetRequest) GetKind() string {
@@ -101,7 +574,7 @@ type EntryQuery struct {
 
 func (x *EntryQuery) Reset() {
 	*x = EntryQuery{}
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -113,7 +586,7 @@ func (x *EntryQuery) String() string {
 func (*EntryQuery) ProtoMessage() {}
 
 func (x *EntryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -126,7 +599,7 @@ func (x *EntryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryQuery.ProtoReflect.Descriptor instead.
 func (*EntryQuery) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *EntryQuery) GetCollection() string {
@@ -168,7 +641,7 @@ type EntryPage struct {
 
 func (x *EntryPage) Reset() {
 	*x = EntryPage{}
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -180,7 +653,7 @@ func (x *EntryPage) String() string {
 func (*EntryPage) ProtoMessage() {}
 
 func (x *EntryPage) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -193,7 +666,7 @@ func (x *EntryPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryPage.ProtoReflect.Descriptor instead.
 func (*EntryPage) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *EntryPage) GetEntries() []*ListedEntry {
@@ -224,7 +697,7 @@ type ListedEntry struct {
 
 func (x *ListedEntry) Reset() {
 	*x = ListedEntry{}
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -236,7 +709,7 @@ func (x *ListedEntry) String() string {
 func (*ListedEntry) ProtoMessage() {}
 
 func (x *ListedEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -249,7 +722,7 @@ func (x *ListedEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedEntry.ProtoReflect.Descriptor instead.
 func (*ListedEntry) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListedEntry) GetKey() string {
@@ -285,7 +758,7 @@ type KeyServiceGetResponse struct {
 
 func (x *KeyServiceGetResponse) Reset() {
 	*x = KeyServiceGetResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -297,7 +770,7 @@ func (x *KeyServiceGetResponse) String() string {
 func (*KeyServiceGetResponse) ProtoMessage() {}
 
 func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -310,7 +783,7 @@ func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeyServiceGetResponse) GetKeys() []*ListedKey {
@@ -346,7 +819,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[5]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +831,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[5]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +844,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -420,7 +893,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -432,7 +905,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -445,7 +918,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -483,7 +956,7 @@ type ListedKey struct {
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +968,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +981,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -612,7 +1085,7 @@ type ListedCollection struct {
 
 func (x *ListedCollection) Reset() {
 	*x = ListedCollection{}
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +1097,7 @@ func (x *ListedCollection) String() string {
 func (*ListedCollection) ProtoMessage() {}
 
 func (x *ListedCollection) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +1110,7 @@ func (x *ListedCollection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
 func (*ListedCollection) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListedCollection) GetName() string {
@@ -672,7 +1145,45 @@ var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"n\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\xf6\x01\n" +
+	"\x15KeyServiceFindRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\tR\x05index\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x1a\n" +
+	"\bbackward\x18\x05 \x01(\bR\bbackward\x12\x10\n" +
+	"\x03tag\x18\x06 \x01(\tR\x03tag\x12\x14\n" +
+	"\x05after\x18\a \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\b \x01(\rR\x05limit\x12\x16\n" +
+	"\x06binary\x18\t \x01(\bR\x06binary\x12\x1d\n" +
+	"\n" +
+	"value_type\x18\n" +
+	" \x01(\tR\tvalueType\"Z\n" +
+	"\x16KeyServiceFindResponse\x12,\n" +
+	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x85\x01\n" +
+	"\n" +
+	"FoundGrain\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
+	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x16\n" +
+	"\x06cursor\x18\x05 \x01(\tR\x06cursor\"r\n" +
+	"\x18KeyServiceChangesRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x16\n" +
+	"\x06binary\x18\x04 \x01(\bR\x06binary\"\x82\x01\n" +
+	"\x19KeyServiceChangesResponse\x120\n" +
+	"\achanges\x18\x01 \x03(\v2\x16.quern.v1.ChangedGrainR\achanges\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12\x1b\n" +
+	"\tcaught_up\x18\x03 \x01(\bR\bcaughtUp\"\x8d\x01\n" +
+	"\fChangedGrain\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
+	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x18\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\"n\n" +
 	"\x14KeyServiceGetRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12.\n" +
@@ -716,11 +1227,13 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x10\n" +
 	"\x03len\x18\x03 \x01(\x04R\x03len\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\x04R\x04last2\x9f\x01\n" +
+	"\x04last\x18\x04 \x01(\x04R\x04last2\xbe\x02\n" +
 	"\n" +
 	"KeyService\x12I\n" +
 	"\x04List\x12\x1f.quern.v1.KeyServiceListRequest\x1a .quern.v1.KeyServiceListResponse\x12F\n" +
-	"\x03Get\x12\x1e.quern.v1.KeyServiceGetRequest\x1a\x1f.quern.v1.KeyServiceGetResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\x03Get\x12\x1e.quern.v1.KeyServiceGetRequest\x1a\x1f.quern.v1.KeyServiceGetResponse\x12I\n" +
+	"\x04Find\x12\x1f.quern.v1.KeyServiceFindRequest\x1a .quern.v1.KeyServiceFindResponse\x12R\n" +
+	"\aChanges\x12\".quern.v1.KeyServiceChangesRequest\x1a#.quern.v1.KeyServiceChangesResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_key_proto_rawDescOnce sync.Once
@@ -734,40 +1247,52 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_quern_v1_key_proto_goTypes = []any{
-	(*KeyServiceGetRequest)(nil),      // 0: quern.v1.KeyServiceGetRequest
-	(*EntryQuery)(nil),                // 1: quern.v1.EntryQuery
-	(*EntryPage)(nil),                 // 2: quern.v1.EntryPage
-	(*ListedEntry)(nil),               // 3: quern.v1.ListedEntry
-	(*KeyServiceGetResponse)(nil),     // 4: quern.v1.KeyServiceGetResponse
-	(*KeyServiceListRequest)(nil),     // 5: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 6: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 7: quern.v1.ListedKey
-	(*ListedCollection)(nil),          // 8: quern.v1.ListedCollection
-	(*CounterServiceGetResponse)(nil), // 9: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 10: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 11: quern.v1.LockServiceGetResponse
+	(*KeyServiceFindRequest)(nil),     // 0: quern.v1.KeyServiceFindRequest
+	(*KeyServiceFindResponse)(nil),    // 1: quern.v1.KeyServiceFindResponse
+	(*FoundGrain)(nil),                // 2: quern.v1.FoundGrain
+	(*KeyServiceChangesRequest)(nil),  // 3: quern.v1.KeyServiceChangesRequest
+	(*KeyServiceChangesResponse)(nil), // 4: quern.v1.KeyServiceChangesResponse
+	(*ChangedGrain)(nil),              // 5: quern.v1.ChangedGrain
+	(*KeyServiceGetRequest)(nil),      // 6: quern.v1.KeyServiceGetRequest
+	(*EntryQuery)(nil),                // 7: quern.v1.EntryQuery
+	(*EntryPage)(nil),                 // 8: quern.v1.EntryPage
+	(*ListedEntry)(nil),               // 9: quern.v1.ListedEntry
+	(*KeyServiceGetResponse)(nil),     // 10: quern.v1.KeyServiceGetResponse
+	(*KeyServiceListRequest)(nil),     // 11: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 12: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 13: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 14: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 15: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 16: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 17: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
-	1,  // 0: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
-	3,  // 1: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
-	7,  // 2: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
-	2,  // 3: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
-	7,  // 4: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	9,  // 5: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	10, // 6: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	11, // 7: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	8,  // 8: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
-	5,  // 9: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	0,  // 10: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	6,  // 11: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	4,  // 12: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	11, // [11:13] is the sub-list for method output_type
-	9,  // [9:11] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	2,  // 0: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
+	5,  // 1: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
+	7,  // 2: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
+	9,  // 3: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
+	13, // 4: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	8,  // 5: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
+	13, // 6: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	15, // 7: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	16, // 8: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	17, // 9: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	14, // 10: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	11, // 11: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	6,  // 12: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	0,  // 13: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
+	3,  // 14: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
+	12, // 15: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	10, // 16: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	1,  // 17: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
+	4,  // 18: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
+	15, // [15:19] is the sub-list for method output_type
+	11, // [11:15] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -778,7 +1303,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
-	file_quern_v1_key_proto_msgTypes[7].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[13].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -790,7 +1315,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,15 +19,17 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	KeyService_List_FullMethodName = "/quern.v1.KeyService/List"
-	KeyService_Get_FullMethodName  = "/quern.v1.KeyService/Get"
+	KeyService_List_FullMethodName    = "/quern.v1.KeyService/List"
+	KeyService_Get_FullMethodName     = "/quern.v1.KeyService/Get"
+	KeyService_Find_FullMethodName    = "/quern.v1.KeyService/Find"
+	KeyService_Changes_FullMethodName = "/quern.v1.KeyService/Changes"
 )
 
 // KeyServiceClient is the client API for KeyService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// KeyService lists keys and reads many keys at once.
+// KeyService lists keys, reads many keys at once, and finds grains.
 type KeyServiceClient interface {
 	// List returns a page of the keys of a kind, in byte order. A page reflects the data that was
 	// durable while it was read. A key that exists for the whole listing appears on exactly one
@@ -36,6 +38,15 @@ type KeyServiceClient interface {
 	// Get reads the values of many keys of a kind, with the same results as the kind's own Get.
 	// If one read fails, the whole call fails.
 	Get(ctx context.Context, in *KeyServiceGetRequest, opts ...grpc.CallOption) (*KeyServiceGetResponse, error)
+	// Find returns a page of the grains that have a value in an index, ordered by value and then by
+	// key. A grain that has such a value during the whole query appears exactly once for that value.
+	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
+	// INVALID_CURSOR.
+	Find(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error)
+	// Changes returns a page of the grains that have changed after a cursor, each with its latest
+	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
+	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
+	Changes(ctx context.Context, in *KeyServiceChangesRequest, opts ...grpc.CallOption) (*KeyServiceChangesResponse, error)
 }
 
 type keyServiceClient struct {
@@ -66,11 +77,31 @@ func (c *keyServiceClient) Get(ctx context.Context, in *KeyServiceGetRequest, op
 	return out, nil
 }
 
+func (c *keyServiceClient) Find(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyServiceFindResponse)
+	err := c.cc.Invoke(ctx, KeyService_Find_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keyServiceClient) Changes(ctx context.Context, in *KeyServiceChangesRequest, opts ...grpc.CallOption) (*KeyServiceChangesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyServiceChangesResponse)
+	err := c.cc.Invoke(ctx, KeyService_Changes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KeyServiceServer is the server API for KeyService service.
 // All implementations must embed UnimplementedKeyServiceServer
 // for forward compatibility.
 //
-// KeyService lists keys and reads many keys at once.
+// KeyService lists keys, reads many keys at once, and finds grains.
 type KeyServiceServer interface {
 	// List returns a page of the keys of a kind, in byte order. A page reflects the data that was
 	// durable while it was read. A key that exists for the whole listing appears on exactly one
@@ -79,6 +110,15 @@ type KeyServiceServer interface {
 	// Get reads the values of many keys of a kind, with the same results as the kind's own Get.
 	// If one read fails, the whole call fails.
 	Get(context.Context, *KeyServiceGetRequest) (*KeyServiceGetResponse, error)
+	// Find returns a page of the grains that have a value in an index, ordered by value and then by
+	// key. A grain that has such a value during the whole query appears exactly once for that value.
+	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
+	// INVALID_CURSOR.
+	Find(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error)
+	// Changes returns a page of the grains that have changed after a cursor, each with its latest
+	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
+	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
+	Changes(context.Context, *KeyServiceChangesRequest) (*KeyServiceChangesResponse, error)
 	mustEmbedUnimplementedKeyServiceServer()
 }
 
@@ -94,6 +134,12 @@ func (UnimplementedKeyServiceServer) List(context.Context, *KeyServiceListReques
 }
 func (UnimplementedKeyServiceServer) Get(context.Context, *KeyServiceGetRequest) (*KeyServiceGetResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
+}
+func (UnimplementedKeyServiceServer) Find(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedKeyServiceServer) Changes(context.Context, *KeyServiceChangesRequest) (*KeyServiceChangesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
 }
 func (UnimplementedKeyServiceServer) mustEmbedUnimplementedKeyServiceServer() {}
 func (UnimplementedKeyServiceServer) testEmbeddedByValue()                    {}
@@ -152,6 +198,42 @@ func _KeyService_Get_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KeyService_Find_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyServiceFindRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeyServiceServer).Find(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KeyService_Find_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeyServiceServer).Find(ctx, req.(*KeyServiceFindRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KeyService_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyServiceChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeyServiceServer).Changes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KeyService_Changes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeyServiceServer).Changes(ctx, req.(*KeyServiceChangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // KeyService_ServiceDesc is the grpc.ServiceDesc for KeyService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -166,6 +248,14 @@ var KeyService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Get",
 			Handler:    _KeyService_Get_Handler,
+		},
+		{
+			MethodName: "Find",
+			Handler:    _KeyService_Find_Handler,
+		},
+		{
+			MethodName: "Changes",
+			Handler:    _KeyService_Changes_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

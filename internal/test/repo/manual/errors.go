@@ -25,6 +25,7 @@ var reasons = []reasonText{
 	{failure.Internal, "Quern has a bug, or a record is damaged.", "Read the node's log and report the problem. Retry with the same idempotency key."},
 
 	{failure.Overloaded, "A queue, a table or the disk is full. The message says which.", "Retry after the delay that the error gives, and reduce your load."},
+	{failure.IndexNotReady, "An index is still being built in some shard, so the query could miss grains. The message shows the progress, or names a grain that cannot be indexed.", "Retry. See [queries.md](queries.md#building-an-index)."},
 	{failure.TooManyFollowers, "The node or the connection has reached its limit of followers and watchers.", "Retry after the delay that the error gives, or raise `--max-followers`."},
 	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](operations.md#troubleshooting)."},
 	{failure.Moving, "The key's shard is moving to another node, which takes up to 5 s.", "Retry."},

@@ -32,6 +32,8 @@ var bounds = []struct {
 	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
 	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
+	{"[indexes](queries.md) of one kind", "grains", "MaxIndexes", count, "the node does not start"},
+	{"index values of one grain", "grains", "MaxIndexValues", count, "`LIMIT`"},
 	{"[reminders and other scheduled messages](grains.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
 	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},

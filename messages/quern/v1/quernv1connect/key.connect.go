@@ -37,6 +37,10 @@ const (
 	KeyServiceListProcedure = "/quern.v1.KeyService/List"
 	// KeyServiceGetProcedure is the fully-qualified name of the KeyService's Get RPC.
 	KeyServiceGetProcedure = "/quern.v1.KeyService/Get"
+	// KeyServiceFindProcedure is the fully-qualified name of the KeyService's Find RPC.
+	KeyServiceFindProcedure = "/quern.v1.KeyService/Find"
+	// KeyServiceChangesProcedure is the fully-qualified name of the KeyService's Changes RPC.
+	KeyServiceChangesProcedure = "/quern.v1.KeyService/Changes"
 )
 
 // KeyServiceClient is a client for the quern.v1.KeyService service.
@@ -48,6 +52,15 @@ type KeyServiceClient interface {
 	// Get reads the values of many keys of a kind, with the same results as the kind's own Get.
 	// If one read fails, the whole call fails.
 	Get(context.Context, *v1.KeyServiceGetRequest) (*v1.KeyServiceGetResponse, error)
+	// Find returns a page of the grains that have a value in an index, ordered by value and then by
+	// key. A grain that has such a value during the whole query appears exactly once for that value.
+	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
+	// INVALID_CURSOR.
+	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// Changes returns a page of the grains that have changed after a cursor, each with its latest
+	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
+	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
+	Changes(context.Context, *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error)
 }
 
 // NewKeyServiceClient constructs a client for the quern.v1.KeyService service. By default, it uses
@@ -73,13 +86,27 @@ func NewKeyServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			connect.WithSchema(keyServiceMethods.ByName("Get")),
 			connect.WithClientOptions(opts...),
 		),
+		find: connect.NewClient[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse](
+			httpClient,
+			baseURL+KeyServiceFindProcedure,
+			connect.WithSchema(keyServiceMethods.ByName("Find")),
+			connect.WithClientOptions(opts...),
+		),
+		changes: connect.NewClient[v1.KeyServiceChangesRequest, v1.KeyServiceChangesResponse](
+			httpClient,
+			baseURL+KeyServiceChangesProcedure,
+			connect.WithSchema(keyServiceMethods.ByName("Changes")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // keyServiceClient implements KeyServiceClient.
 type keyServiceClient struct {
-	list *connect.Client[v1.KeyServiceListRequest, v1.KeyServiceListResponse]
-	get  *connect.Client[v1.KeyServiceGetRequest, v1.KeyServiceGetResponse]
+	list    *connect.Client[v1.KeyServiceListRequest, v1.KeyServiceListResponse]
+	get     *connect.Client[v1.KeyServiceGetRequest, v1.KeyServiceGetResponse]
+	find    *connect.Client[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse]
+	changes *connect.Client[v1.KeyServiceChangesRequest, v1.KeyServiceChangesResponse]
 }
 
 // List calls quern.v1.KeyService.List.
@@ -100,6 +127,24 @@ func (c *keyServiceClient) Get(ctx context.Context, req *v1.KeyServiceGetRequest
 	return nil, err
 }
 
+// Find calls quern.v1.KeyService.Find.
+func (c *keyServiceClient) Find(ctx context.Context, req *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error) {
+	response, err := c.find.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Changes calls quern.v1.KeyService.Changes.
+func (c *keyServiceClient) Changes(ctx context.Context, req *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error) {
+	response, err := c.changes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // KeyServiceHandler is an implementation of the quern.v1.KeyService service.
 type KeyServiceHandler interface {
 	// List returns a page of the keys of a kind, in byte order. A page reflects the data that was
@@ -109,6 +154,15 @@ type KeyServiceHandler interface {
 	// Get reads the values of many keys of a kind, with the same results as the kind's own Get.
 	// If one read fails, the whole call fails.
 	Get(context.Context, *v1.KeyServiceGetRequest) (*v1.KeyServiceGetResponse, error)
+	// Find returns a page of the grains that have a value in an index, ordered by value and then by
+	// key. A grain that has such a value during the whole query appears exactly once for that value.
+	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
+	// INVALID_CURSOR.
+	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// Changes returns a page of the grains that have changed after a cursor, each with its latest
+	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
+	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
+	Changes(context.Context, *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error)
 }
 
 // NewKeyServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -130,12 +184,28 @@ func NewKeyServiceHandler(svc KeyServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(keyServiceMethods.ByName("Get")),
 		connect.WithHandlerOptions(opts...),
 	)
+	keyServiceFindHandler := connect.NewUnaryHandlerSimple(
+		KeyServiceFindProcedure,
+		svc.Find,
+		connect.WithSchema(keyServiceMethods.ByName("Find")),
+		connect.WithHandlerOptions(opts...),
+	)
+	keyServiceChangesHandler := connect.NewUnaryHandlerSimple(
+		KeyServiceChangesProcedure,
+		svc.Changes,
+		connect.WithSchema(keyServiceMethods.ByName("Changes")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.KeyService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case KeyServiceListProcedure:
 			keyServiceListHandler.ServeHTTP(w, r)
 		case KeyServiceGetProcedure:
 			keyServiceGetHandler.ServeHTTP(w, r)
+		case KeyServiceFindProcedure:
+			keyServiceFindHandler.ServeHTTP(w, r)
+		case KeyServiceChangesProcedure:
+			keyServiceChangesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -151,4 +221,12 @@ func (UnimplementedKeyServiceHandler) List(context.Context, *v1.KeyServiceListRe
 
 func (UnimplementedKeyServiceHandler) Get(context.Context, *v1.KeyServiceGetRequest) (*v1.KeyServiceGetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.Get is not implemented"))
+}
+
+func (UnimplementedKeyServiceHandler) Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.Find is not implemented"))
+}
+
+func (UnimplementedKeyServiceHandler) Changes(context.Context, *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.Changes is not implemented"))
 }

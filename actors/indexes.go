@@ -1,0 +1,212 @@
+package actors
+
+import (
+	"bytes"
+	"math"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// indexes is the part that maintains the indexes and the changes of kinds. This file keeps the entries
+// of each grain equal to its state. The markers (indexes_markers.go) say which indexes are complete, and
+// the pass (indexes_pass.go) completes the others.
+type indexes struct {
+	part
+	// pending is the result of compute for the running turn.
+	// Invariant: its grain is nil between turns.
+	pending pendingListing
+	// enabled is set once the shard may store index entries. Until then, no marker lists an index.
+	enabled bool
+
+	// markers has an element for each user-defined kind. It is nil until the markers have been read.
+	markers []*marker
+	// commitDue asks for a commit of the markers that have changed.
+	commitDue bool
+	// retryAt is the time on the shard's clock at which to call retry, or 0. The sweeper reads this field.
+	retryAt atomic.Int64
+	// waiting holds the work that needs the markers, until they have been read.
+	waiting []func()
+}
+
+func (ix *indexes) audit(a *audit) {
+	a.require("indexes.pending", ix.pending.grain == nil)
+	for _, m := range ix.markers {
+		a.require("marker.committing", !m.committing || ix.shard.gate.busy())
+	}
+}
+
+// pendingListing describes the state that a turn has produced, until that turn ends.
+type pendingListing struct {
+	kind.Listing
+
+	grain   *grain
+	changed bool
+}
+
+// listing holds the index entries of a resident grain. It is discarded with the grain.
+//
+// Invariant: the two envelopes are equal unless the grain is dirty. Their entries are never modified.
+type listing struct {
+	// stored is the envelope that the store has once the commit in flight is durable.
+	stored record.Envelope
+	wanted record.Envelope
+}
+
+// nextChange stands for the number of a change until its commit starts. The numbers therefore rise in
+// the order in which the changes become visible, on which the cursors of followers rely.
+const nextChange = math.MaxUint64
+
+func (g *grain) listing() *listing {
+	if g.extra == nil {
+		return nil
+	}
+	return g.extra.listing
+}
+
+// bytes estimates the memory of a listing, which may be nil.
+func (l *listing) bytes() int {
+	const fixed = 250 // the listing and the grain's extra
+	if l == nil {
+		return 0
+	}
+	return fixed + len(l.wanted.Entries)
+}
+
+// expires returns the time at which a deleted grain stops being tracked, or 0. l may be nil.
+func (l *listing) expires() int64 {
+	if l == nil {
+		return 0
+	}
+	return l.wanted.Expires
+}
+
+// install gives a grain that has just been loaded its stored envelope.
+func (ix *indexes) install(g *grain, stored record.Envelope) {
+	if !g.kind.detaches {
+		return
+	}
+	if !stored.IsZero() {
+		stored.Entries = bytes.Clone(stored.Entries) // frees the rest of the record
+		g.extras().listing = &listing{stored: stored, wanted: stored}
+		g.set(listed)
+	} else if k, ok := g.kind.kind.(kind.Indexer); ok && len(k.Indexes()) > 0 {
+		g.set(listed)
+	}
+}
+
+// compute runs the index functions after a handler has succeeded, if the handler has changed the state or
+// the turn is a visit. If compute fails, so does the turn.
+func (ix *indexes) compute(g *grain, command proto.Message, changed bool) error {
+	_, visit := command.(*kind.Visit)
+	state, ok := g.state.(kind.Indexed)
+	if !ok || !(changed || visit) || (!ix.enabled && g.listing() == nil) {
+		return nil
+	}
+	found, err := state.List(&ix.shard.turnArg, ix.pending.Entries[:0])
+	if err != nil {
+		return err
+	}
+	ix.pending = pendingListing{Listing: found, grain: g, changed: changed}
+	return nil
+}
+
+// undo discards the result of compute.
+func (ix *indexes) undo() { ix.pending.grain = nil }
+
+// finish adopts the result of compute, when the turn can no longer be undone.
+func (ix *indexes) finish(g *grain) {
+	p := &ix.pending
+	if p.grain != g {
+		return
+	}
+	p.grain = nil
+	var e record.Envelope
+	if l := g.listing(); l != nil {
+		e = l.wanted
+	}
+	// A grain stays tracked under a program that tracks nothing, so that no deletion is lost in a rollout.
+	renumber := (e.Change != 0 && p.changed) || (e.Change == 0 && p.Tracked && !p.Empty)
+	if renumber {
+		e.Change, e.Expires = nextChange, 0
+		if p.Empty {
+			e.Expires = ix.shard.now() + scan.DeletionsKept.Milliseconds()
+		}
+	}
+	relist := !bytes.Equal(e.Entries, p.Entries)
+	if relist {
+		e.Entries = bytes.Clone(p.Entries)
+	}
+	if renumber || relist {
+		ix.want(g, e)
+	}
+}
+
+// want makes the next commit store an envelope.
+func (ix *indexes) want(g *grain, e record.Envelope) {
+	x := g.extras()
+	if x.listing == nil {
+		x.listing = new(listing)
+	}
+	l := x.listing
+	first := !g.is(dirty) || (l.wanted.Change == l.stored.Change && bytes.Equal(l.wanted.Entries, l.stored.Entries))
+	l.wanted = e
+	ix.shard.gate.markDirty(g)
+	if first { // later changes replace the same records
+		size := 2 * (recordOverhead + len(g.key))
+		for entry := range e.Entries.All() {
+			size += 2*(recordOverhead+len(g.key)) + 3*len(entry)
+		}
+		ix.shard.gate.charge(size)
+	}
+}
+
+// expire stops tracking a grain whose deletion every follower has had time to see.
+func (ix *indexes) expire(g *grain) {
+	if at := g.listing().expires(); at != 0 && at <= ix.shard.now() {
+		ix.want(g, record.Envelope{})
+	}
+}
+
+// seal returns the envelope for the commit that is starting, or nil if the grain has no listing.
+func (ix *indexes) seal(g *grain) *record.Envelope {
+	l := g.listing()
+	if l == nil {
+		return nil
+	}
+	if l.wanted.Change == nextChange {
+		l.wanted.Change = ix.shard.numbers.next()
+	}
+	return &l.wanted
+}
+
+// encodeEntries follows the record of a grain's state. It adds the new entries before it deletes the old
+// ones, so that a reader who sees only a part of the commit does not miss the grain.
+func (ix *indexes) encodeEntries(f *pendingCommit, g *grain) {
+	l, name := g.listing(), g.kind.kind.Name()
+	relisted := !bytes.Equal(l.wanted.Entries, l.stored.Entries)
+	difference := func(one, other *record.Envelope, remove bool) {
+		if one.Change != 0 && one.Change != other.Change {
+			start := len(f.arena)
+			f.arena = record.AppendChangeKey(f.arena, name, one.Change, g.key)
+			f.add(start, len(f.arena), remove)
+		}
+		if !relisted {
+			return
+		}
+		for entry := range one.Entries.All() {
+			if !other.Entries.Has(entry) {
+				start := len(f.arena)
+				f.arena = record.AppendIndexKey(f.arena, name, entry, g.key)
+				f.add(start, len(f.arena), remove)
+			}
+		}
+	}
+	difference(&l.wanted, &l.stored, false)
+	difference(&l.stored, &l.wanted, true)
+	l.stored = l.wanted
+}

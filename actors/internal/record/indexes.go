@@ -1,0 +1,136 @@
+package record
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// The tables of indexes.
+const (
+	TableIndex   = 'i'
+	TableMarker  = 'j'
+	TableRestore = 'r'
+)
+
+// MarkerKey returns the key of a kind's marker.
+func MarkerKey(kind string) []byte { return AppendKindPrefix(nil, TableMarker, kind) }
+
+// AppendIndexPrefix appends the prefix that the keys of all entries of an index share.
+func AppendIndexPrefix(b []byte, of, index string) []byte {
+	return kind.AppendIndexName(AppendKindPrefix(b, TableIndex, of), index)
+}
+
+// AppendIndexKey appends the key of one of a grain's [kind.IndexEntries].
+func AppendIndexKey(b []byte, of string, entry []byte, key string) []byte {
+	return append(append(AppendKindPrefix(b, TableIndex, of), entry...), key...)
+}
+
+// AppendChangeKey appends the key of a grain's entry in the index [kind.Changes].
+func AppendChangeKey(b []byte, of string, number uint64, key string) []byte {
+	return append(binary.BigEndian.AppendUint64(AppendIndexPrefix(b, of, kind.Changes), number), key...)
+}
+
+// Envelope is what the runtime stores in front of a state. It lists the grain's index entries, so they
+// can be removed without the code that has computed them.
+//
+// An envelope is the byte 0, a length as a uvarint, and the fields in the protobuf wire format. No
+// protobuf message starts with that byte, so earlier releases reject the record.
+type Envelope struct {
+	Entries kind.IndexEntries
+	// Change is the number of the grain's latest change, or 0 if the grain is not tracked.
+	Change uint64
+	// Expires is set if a tracked grain's state is empty, and is the time at which the grain stops being
+	// tracked, in Unix milliseconds.
+	Expires int64
+}
+
+const (
+	envelopeEntries = 1
+	envelopeChange  = 2
+	envelopeExpires = 3
+)
+
+// IsZero reports whether the envelope is empty. An empty envelope is not stored.
+func (e *Envelope) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 }
+
+// Append appends the envelope, unless it is empty.
+func (e *Envelope) Append(b []byte) []byte {
+	if e.IsZero() {
+		return b
+	}
+	size := sizeUint(e.Change) + sizeUint(uint64(e.Expires))
+	if len(e.Entries) > 0 {
+		size += tagBytes + protowire.SizeBytes(len(e.Entries))
+	}
+	b = binary.AppendUvarint(append(b, 0), uint64(size))
+	if len(e.Entries) > 0 {
+		b = protowire.AppendBytes(protowire.AppendTag(b, envelopeEntries, protowire.BytesType), e.Entries)
+	}
+	b = kind.AppendUint(b, envelopeChange, e.Change)
+	return kind.AppendUint(b, envelopeExpires, uint64(e.Expires))
+}
+
+// sizeUint returns the number of bytes that kind.AppendUint appends.
+func sizeUint(v uint64) int {
+	if v == 0 {
+		return 0
+	}
+	return tagBytes + protowire.SizeVarint(v)
+}
+
+var (
+	errEnvelope       = errors.New("actors: malformed envelope")
+	errEnvelopeTooNew = failure.New(failure.StateTooNew, "was stored by a later release of Quern; retry after the node is upgraded")
+)
+
+// CutEnvelope splits the record of a state into its envelope and the rest. Both share memory with the
+// record. It fails with STATE_TOO_NEW if the envelope has an unknown field.
+func CutEnvelope(record []byte) (e Envelope, rest []byte, err error) {
+	if len(record) == 0 || record[0] != 0 {
+		return Envelope{}, record, nil
+	}
+	fields, rest, ok := CutName(record[1:])
+	ok = ok && kind.EachField(fields, func(field protowire.Number, v uint64, b []byte) bool {
+		switch field {
+		case envelopeEntries:
+			e.Entries = b
+		case envelopeChange:
+			e.Change = v
+		case envelopeExpires:
+			e.Expires = int64(v)
+		default:
+			err = errEnvelopeTooNew
+		}
+		return true
+	})
+	if !ok {
+		return Envelope{}, nil, errEnvelope
+	}
+	return e, rest, err
+}
+
+// WithoutEnvelope returns the rest of a state's record. It returns the whole record if the envelope
+// cannot be read, so that the state counts as unreadable.
+func WithoutEnvelope(record []byte) []byte {
+	if _, rest, err := CutEnvelope(record); err == nil {
+		return rest
+	}
+	return record
+}
+
+// HasState reports whether a record of TableState holds more than an envelope and a [kind.Mark].
+func HasState(record []byte) bool {
+	state, _ := kind.CutMark(WithoutEnvelope(record))
+	return len(state) > 0
+}
+
+// Marks reports whether an element of a marker describes an index.
+func Marks(marked *storev1.MarkedIndex, index kind.Index) bool {
+	return marked.GetName() == index.Name && marked.GetValueType() == string(index.Type) && marked.GetVersion() == index.Version
+}

@@ -1,0 +1,254 @@
+package scan
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// cursorLife is how long a follower may stay behind.
+	cursorLife = 7 * 24 * time.Hour
+	// DeletionsKept is how long a deleted grain keeps its entry among the changes. The margin over
+	// cursorLife allows for differences between clocks.
+	DeletionsKept = cursorLife + 24*time.Hour
+)
+
+// place is the position of a follower.
+type place struct {
+	// since is a time before which the follower has seen every deletion that concerns it, in Unix
+	// milliseconds.
+	since int64
+	// numbers holds, for each shard, the number up to which the follower has seen all changes.
+	numbers []uint64
+}
+
+// encode writes each number as the difference from the one before, because most shards share an epoch.
+// A shard without changes takes one byte.
+func (p *place) encode() []byte {
+	b, last := binary.AppendVarint(nil, p.since), uint64(0)
+	for _, n := range p.numbers {
+		if n == 0 {
+			b = append(b, 0)
+			continue
+		}
+		step := int64(n - last)
+		if step >= 0 {
+			step++
+		}
+		b, last = binary.AppendVarint(b, step), n
+	}
+	return b
+}
+
+func decodePlace(b []byte) (p place, ok bool) {
+	var width int
+	if p.since, width = binary.Varint(b); width <= 0 {
+		return place{}, false
+	}
+	last := uint64(0)
+	for b = b[width:]; len(b) > 0; b = b[width:] {
+		var step int64
+		if step, width = binary.Varint(b); width <= 0 {
+			return place{}, false
+		}
+		if step == 0 {
+			p.numbers = append(p.numbers, 0)
+			continue
+		}
+		if step > 0 {
+			step--
+		}
+		last += uint64(step)
+		p.numbers = append(p.numbers, last)
+	}
+	return p, true
+}
+
+// shardChanges is what one shard contributes to a page of changes.
+type shardChanges struct {
+	// head is the shard's highest number before the entries were read.
+	head uint64
+	hits []hit
+	// delivered counts the hits that the page has.
+	delivered int
+}
+
+var errOtherStore = failure.New(failure.CursorAhead,
+	"the cursor belongs to another store, or the store has been restored since; discard the copy of the grains, and start again with an empty cursor")
+
+// Changes returns a page of the changes of a kind. The limit of the request must be positive.
+//
+// The entries of a shard are not read from a snapshot: a grain can move to a higher number while the scan
+// is between the two. So the scan goes beyond the shard's highest number, or a busy grain would never be
+// delivered. But the cursor does not pass that number, because the scan may have missed later entries.
+func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
+	index := kind.Index{Name: kind.Changes}
+	if !slices.Contains(k.Indexes(), index) {
+		return nil, failure.New(failure.UnknownMethod, "%s does not track its changes; add TrackChanges to its declaration", in.GetKind())
+	}
+	c, now := cursors{query: fingerprint(k.Name(), kind.Changes)}, s.now()
+	at, store, err := s.placeOf(c, in.GetAfter(), now)
+	if err != nil {
+		return nil, err
+	}
+	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
+	shards, restored, err := s.findChanges(ctx, k.Name(), at, limit, marked)
+	if err != nil {
+		return nil, err
+	}
+	c.store = fingerprint(string(s.Store[:]), restored)
+	if in.GetAfter() != "" && store != c.store {
+		return nil, errOtherStore
+	}
+	if now.Sub(time.UnixMilli(at.since)) > cursorLife {
+		return nil, failure.New(failure.CursorTrimmed, "the follower has not caught up for more than %s, so deletions may be missing; "+
+			"discard the copy of the grains, and start again with an empty cursor", duration.Format(cursorLife))
+	}
+	stuck, unbuilt := marked.check(k.Name(), index, s.allShards())
+	if stuck {
+		return nil, unbuilt
+	}
+	hits, err := s.readHits(ctx, k.Name(), interleave(shards, int(in.GetLimit())), nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	complete := at.advance(shards, hits, limit)
+	if complete {
+		at.since = now.UnixMilli()
+	}
+	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && unbuilt == nil}
+	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
+	return out, err
+}
+
+// placeOf decodes a cursor, and also returns the fingerprint of its store.
+func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, store uint32, err error) {
+	if cursor == "" {
+		return place{since: now.UnixMilli(), numbers: make([]uint64, s.Shards)}, 0, nil
+	}
+	position, store, err := c.decode(cursor)
+	if err != nil {
+		return at, 0, err
+	}
+	at, ok := decodePlace(position)
+	switch {
+	case !ok:
+		return at, 0, errMalformedCursor
+	case len(at.numbers) != s.Shards:
+		return at, 0, errOtherStore
+	default:
+		return at, store, nil
+	}
+}
+
+// findChanges reads from each shard its marker, its highest number, and up to limit entries that follow the
+// place, in that order. It also returns the text that identifies the store's latest restore.
+func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) (shards []shardChanges, restored string, err error) {
+	prefix, markerKey := record.AppendIndexPrefix(nil, name, kind.Changes), record.MarkerKey(name)
+	end := record.PrefixEnd(prefix)
+	probes := append(make([]storage.Probe, 0, 1+3*s.Shards), storage.Probe{From: []byte{record.TableRestore}})
+	for shard, number := range at.numbers {
+		from := record.AppendChangeKey(nil, name, number+1, "")
+		probes = append(probes,
+			storage.Probe{Shard: uint32(shard), From: markerKey},
+			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: 1, Backward: true},
+			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: limit})
+	}
+	shards = make([]shardChanges, s.Shards)
+	err = s.survey(ctx, probes, func(i int, key, value []byte) {
+		p := &probes[i]
+		switch of := &shards[p.Shard]; {
+		case i == 0:
+			restored = string(value)
+		case p.Limit == 0:
+			marked.set(p.Shard, value)
+		case len(key) <= len(prefix)+8: // malformed
+		case p.Backward:
+			of.head = binary.BigEndian.Uint64(key[len(prefix):])
+		default:
+			position := bytes.Clone(key[len(prefix):])
+			of.hits = append(of.hits, hit{shard: p.Shard, position: position, key: string(position[8:])})
+		}
+	})
+	return shards, restored, err
+}
+
+// interleave returns up to limit hits, one from each shard in turn. The order of the shards is random, so that
+// small pages starve none of them.
+func interleave(shards []shardChanges, limit int) (hits []*hit) {
+	active := make([]*shardChanges, 0, len(shards))
+	for i := range shards {
+		if len(shards[i].hits) > 0 {
+			active = append(active, &shards[i])
+		}
+	}
+	rand.Shuffle(len(active), func(i, j int) { active[i], active[j] = active[j], active[i] })
+	for round := 0; len(active) > 0 && len(hits) < limit; round++ {
+		for _, of := range active {
+			hits = append(hits, &of.hits[round])
+		}
+		active = slices.DeleteFunc(active, func(of *shardChanges) bool { return len(of.hits) == round+1 })
+	}
+	return hits[:min(len(hits), limit)]
+}
+
+// advance moves a place past the hits of a page, and reports whether the page has completed every shard.
+func (p *place) advance(shards []shardChanges, hits []*hit, limit int) (complete bool) {
+	for _, h := range hits {
+		shards[h.shard].delivered++
+	}
+	complete = true
+	for i := range shards {
+		of := &shards[i]
+		reached := of.head
+		if of.delivered < len(of.hits) || len(of.hits) == limit {
+			complete = false
+			reached = 0
+			if of.delivered > 0 {
+				reached = min(of.head, binary.BigEndian.Uint64(of.hits[of.delivered-1].position))
+			}
+		}
+		p.numbers[i] = max(p.numbers[i], reached)
+	}
+	return complete
+}
+
+// describeChanges returns the latest state of each grain that the hits name.
+func (s *Scanner) describeChanges(ctx context.Context, k kind.Indexer, hits []*hit, binaryStates bool) ([]*quernv1.ChangedGrain, error) {
+	// A scan meets a grain twice if the grain changes meanwhile. Each read of its state is later than the
+	// scan, so any one of them will do.
+	seen := make(map[string]bool, len(hits))
+	hits = slices.DeleteFunc(hits, func(h *hit) bool {
+		again := seen[h.key]
+		seen[h.key] = true
+		return again
+	})
+	changes, out := make([]quernv1.ChangedGrain, len(hits)), make([]*quernv1.ChangedGrain, len(hits))
+	for i, h := range hits {
+		out[i] = &changes[i]
+		out[i].Key, out[i].Deleted = h.key, len(h.state) == 0
+		out[i].Version = max(h.envelope.Change, binary.BigEndian.Uint64(h.position))
+	}
+	if err := s.present(ctx, k, hits, binaryStates); err != nil {
+		return nil, err
+	}
+	for i, h := range hits {
+		if h.isJSON {
+			out[i].State = string(h.state)
+		} else {
+			out[i].BinaryState = h.state
+		}
+	}
+	return out, nil
+}

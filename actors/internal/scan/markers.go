@@ -1,0 +1,118 @@
+package scan
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// Progress sums up the markers of one kind.
+type Progress struct {
+	// Shards is the number of shards. Unfinished counts those whose pass has not finished, and Migrating
+	// those of them that migrate.
+	Shards, Unfinished, Migrating int
+	// Visited is the number of grains that the unfinished passes have visited.
+	Visited uint64
+	// Unbuilt has, for each declared index, the number of shards in which it is not complete.
+	Unbuilt map[string]int
+	// FailedKey is a grain whose visit fails, or empty, and Failure is the error.
+	FailedKey, Failure string
+}
+
+// Progress reads the markers of a kind.
+func (s *Scanner) Progress(ctx context.Context, k kind.Indexer) (*Progress, error) {
+	markers, probes := make(markers, s.Shards), make([]storage.Probe, s.Shards)
+	for shard := range probes {
+		probes[shard] = storage.Probe{Shard: uint32(shard), From: record.MarkerKey(k.Name())}
+	}
+	if err := s.survey(ctx, probes, func(shard int, _, value []byte) { markers.set(uint32(shard), value) }); err != nil {
+		return nil, err
+	}
+	p := &Progress{Shards: s.Shards, Unbuilt: make(map[string]int)}
+	for _, index := range k.Indexes() {
+		p.Unbuilt[index.Name] = 0
+		for shard := range markers {
+			if markers.built(uint32(shard), index) == 0 {
+				p.Unbuilt[index.Name]++
+			}
+		}
+	}
+	for _, m := range markers {
+		pass := m.GetPass()
+		if pass == nil {
+			continue
+		}
+		p.Unfinished++
+		p.Visited += pass.GetVisited()
+		if pass.GetMigratesTo() != "" {
+			p.Migrating++
+		}
+		if pass.GetFailedKey() != "" {
+			p.FailedKey, p.Failure = pass.GetFailedKey(), pass.GetFailure()
+		}
+	}
+	return p, nil
+}
+
+// markers holds the marker of one kind in each shard. An element is nil if the shard has no marker.
+type markers []*storev1.Marker
+
+// set decodes a marker. It may be called concurrently for different shards.
+func (ms markers) set(shard uint32, value []byte) {
+	m := new(storev1.Marker)
+	if proto.Unmarshal(value, m) == nil {
+		ms[shard] = m
+	}
+}
+
+// built returns the number at which an index was completed in a shard, or 0 if it is not complete. An
+// index of another version of the state type does not count, because an upgrade may change the values.
+func (ms markers) built(shard uint32, index kind.Index) uint64 {
+	for _, marked := range ms[shard].GetIndexes() {
+		if record.Marks(marked, index) {
+			return marked.GetBuilt()
+		}
+	}
+	return 0
+}
+
+// readyRetryAfter is the RetryAfter of INDEX_NOT_READY.
+const readyRetryAfter = time.Second
+
+// check returns INDEX_NOT_READY unless an index is complete in the given shards. It also reports whether
+// the cause is a grain that cannot be indexed, so that waiting does not help.
+func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck bool, err error) {
+	unbuilt, undeclared, visited := 0, 0, uint64(0)
+	for _, shard := range shards {
+		if ms.built(shard, index) != 0 {
+			continue
+		}
+		pass := ms[shard].GetPass()
+		if pass.GetFailedKey() != "" {
+			return true, failure.New(failure.IndexNotReady, "the index %s of %s is incomplete, because %s/%s cannot be indexed: %s; correct the program or the grain",
+				index.Name, name, name, pass.GetFailedKey(), pass.GetFailure()).After(readyRetryAfter)
+		}
+		unbuilt++
+		visited += pass.GetVisited()
+		if pass == nil {
+			undeclared++
+		}
+	}
+	switch {
+	case unbuilt == 0:
+		return false, nil
+	case undeclared > 0:
+		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; every node must run a program that declares it, with the same version of the state",
+			undeclared, len(shards), index.Name, name).After(readyRetryAfter)
+	default:
+		return false, failure.New(failure.IndexNotReady, "the index %s of %s is being built: %d of %d shards are complete, and the others have indexed %d grains",
+			index.Name, name, len(shards)-unbuilt, len(shards), visited).After(readyRetryAfter)
+	}
+}

@@ -1,0 +1,180 @@
+package grains
+
+import (
+	"context"
+	"iter"
+	"reflect"
+	"unsafe"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Cursor is a position in a query, or in the changes of a kind. It is printable, safe in a URL, and valid
+// on every node. The empty cursor is the beginning.
+type Cursor string
+
+// Range selects a part of an [Index], or of the keys of a kind. The zero Range selects everything.
+type Range[K comparable] struct {
+	// From and To are the lowest and the highest value to include. Nil means no bound.
+	From, To *K
+	// Backward starts at the highest value.
+	Backward bool
+	// Tag selects only the grains whose keys have this tag, so that only one shard is read.
+	Tag string
+	// After continues an earlier query after one of its matches. The query must have had the same direction
+	// and tag.
+	After Cursor
+}
+
+// Match is a grain that a query has found.
+type Match[S any, K comparable] struct {
+	Key string
+	// Value is the value under which the grain was found. Times are in UTC.
+	Value K
+	// State is a copy of a durable state that has the value.
+	State *S
+	// Cursor continues the query after this match; see [Range].
+	Cursor Cursor
+}
+
+// Find yields the grains that have the given value, in the order of their keys. See [Index.Scan].
+func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) iter.Seq2[Match[S, K], error] {
+	return ix.Scan(ctx, to, Range[K]{From: &value, To: &value})
+}
+
+// Scan yields the grains that have a value in the range, ordered by value and then by key. A grain appears
+// once for each such value. An error ends the iteration.
+//
+// A query sees every write that was acknowledged before it began. It is not a snapshot, so a grain whose
+// value changes meanwhile may be missed or repeated. Scan fails with INDEX_NOT_READY while the existing
+// grains are being indexed.
+func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
+	return func(yield func(Match[S, K], error) bool) {
+		q := query{index: ix.of, state: stateTypeOf[S](), from: unsafe.Pointer(r.From), to: unsafe.Pointer(r.To)}
+		q.backward, q.tag, q.after = r.Backward, r.Tag, r.After
+		var m Match[S, K]
+		err := q.run(ctx, to, unsafe.Pointer(&m.Value), func(found *quernv1.FoundGrain, state unsafe.Pointer) bool {
+			m.Key, m.State, m.Cursor = found.GetKey(), (*S)(state), Cursor(found.GetCursor())
+			return yield(m, nil)
+		})
+		if err != nil {
+			yield(Match[S, K]{}, err)
+		}
+	}
+}
+
+// All yields the grains of a kind whose keys are in the range, in the order of their keys. S is the type of
+// the state. All needs no index, and otherwise works like [Index.Scan]. It omits the grains whose states
+// are empty.
+func All[S any](ctx context.Context, to handles.Invoker, kind Name, r Range[string]) iter.Seq2[Match[S, string], error] {
+	return Index[S, string]{of: newIndex(kind, "", "", reflect.TypeFor[string]())}.Scan(ctx, to, r)
+}
+
+// query is a call of Index.Scan with its types erased.
+type query struct {
+	index    *index
+	state    stateType
+	from, to unsafe.Pointer // nil means no bound
+	backward bool
+	tag      string
+	after    Cursor
+}
+
+// run calls found for each match, after decoding the match's value to the given address.
+func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointer, found func(*quernv1.FoundGrain, unsafe.Pointer) bool) error {
+	ix := q.index
+	if ix == nil {
+		return failure.New(failure.InvalidField, "the index is uninitialized; create indexes with NewIndex")
+	}
+	states, err := newStateReader(ix.of, q.state)
+	if err != nil {
+		return err
+	}
+	from, err := ix.bound(q.from)
+	if err != nil {
+		return err
+	}
+	until, err := ix.bound(q.to)
+	if err != nil {
+		return err
+	}
+	in := &quernv1.KeyServiceFindRequest{
+		Kind: string(ix.of), Index: ix.Name, ValueType: string(ix.Type), From: from, To: until,
+		Backward: q.backward, Tag: q.tag, After: string(q.after), Binary: true,
+	}
+	for g, err := range handles.FindGrains(ctx, to, in) {
+		if err != nil {
+			return err
+		}
+		state, err := states.decode(g.GetKey(), g.GetState(), g.GetBinaryState())
+		if err == nil {
+			err = ix.decodeValue(g, value)
+		}
+		if err != nil || !found(g, state) {
+			return err
+		}
+	}
+	return nil
+}
+
+// bound returns a value as JSON, or "" if its address is nil.
+func (ix *index) bound(value unsafe.Pointer) (string, error) {
+	if len(ix.problems) > 0 {
+		return "", failure.New(failure.InvalidField, "%s: %s", ix, ix.problems[0])
+	}
+	if value == nil {
+		return "", nil
+	}
+	if problem := ix.values.problem(value); problem != "" {
+		return "", failure.New(failure.InvalidField, "a bound of the range %s", problem)
+	}
+	text, _, _ := ix.Type.CutValue(nil, ix.values.append(nil, value))
+	return string(text), nil
+}
+
+// decodeValue decodes the value of a match to the given address.
+func (ix *index) decodeValue(g *quernv1.FoundGrain, value unsafe.Pointer) error {
+	if ix.Name == "" {
+		*(*string)(value) = g.GetKey()
+		return nil
+	}
+	encoded, err := ix.Type.ValueFromJSON([]byte(g.GetValue()))
+	if err == nil {
+		err = ix.values.decode(encoded, value)
+	}
+	if err != nil {
+		return failure.Wrap(err, failure.InvalidField, "cannot decode the value of %s in %s: %v", g.GetKey(), ix, err)
+	}
+	return nil
+}
+
+// stateReader decodes the states that a query returns.
+type stateReader struct {
+	of    Name
+	coder *coder
+}
+
+func newStateReader(of Name, state stateType) (stateReader, error) {
+	form := newStateForm(state)
+	if len(form.problems) > 0 {
+		return stateReader{}, failure.New(failure.InvalidField, "the state of %s: %s", of, form.problems[0])
+	}
+	return stateReader{of, form.newCoder()}, nil
+}
+
+// decode returns the address of a new state, which is given either as JSON or in the protobuf wire format.
+func (r stateReader) decode(key, text string, binary []byte) (state unsafe.Pointer, err error) {
+	if (text == "") != r.coder.message {
+		return nil, failure.New(failure.InvalidField, "%v is not the state type of %s: only one of them is a protobuf message", r.coder.goType, r.of)
+	}
+	if text != "" {
+		binary = []byte(text)
+	}
+	state = r.coder.empty()
+	if _, err := r.coder.decodeStored(binary, state); err != nil {
+		return nil, failure.Wrap(err, failure.InvalidField, "cannot decode %s/%s as a %v: %s", r.of, key, r.coder.goType, excerpt(err))
+	}
+	return state, nil
+}

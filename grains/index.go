@@ -1,0 +1,210 @@
+package grains
+
+import (
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+	"unsafe"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// The limits of indexes. A turn that exceeds a limit fails with LIMIT.
+const (
+	// MaxIndexes is the maximum number of indexes of a kind.
+	MaxIndexes = 8
+	// MaxIndexValues is the maximum number of values of one grain, in all indexes together.
+	MaxIndexValues = 64
+	// MaxIndexValueBytes is the maximum size of an encoded value. An integer takes 8 bytes, a time 12, a
+	// boolean 1, and a string its length plus 2.
+	MaxIndexValueBytes = kind.MaxEntryKey
+)
+
+// Index finds the grains of a kind by values that are derived from their states. S is the type of the
+// state, and K is the type of the values. An Index is a declaration, and holds no data. [OnIndex] adds it
+// to its kind.
+type Index[S any, K comparable] struct {
+	_  [0]func(*S) K // prevents comparison, so that fields can be added later; see also erase.go
+	of *index
+}
+
+// index is an Index with its types erased.
+type index struct {
+	kind.Index
+
+	of       Name
+	site     string
+	problems []string // validation errors for the type of the values
+	values   keyForm
+	size     uintptr // the size of a value in memory
+}
+
+// NewIndex declares an index of the given kind. The name consists of letters, digits and underscores, and
+// identifies the index in the store. Choose a new name if you change the function that [OnIndex] binds, so
+// that the existing grains are indexed again.
+//
+// K is a string, an integer, a bool, a time.Time, or a struct of such fields. Values are ordered field by
+// field. Strings are compared byte by byte, and must be valid UTF-8.
+func NewIndex[S any, K comparable](kind Name, name string) Index[S, K] {
+	return Index[S, K]{of: newIndex(kind, name, caller(), reflect.TypeFor[K]())}
+}
+
+func newIndex(of Name, name, site string, values reflect.Type) *index {
+	ix := &index{of: of, site: site, size: values.Size()}
+	ix.Name = name
+	ix.values, ix.Type, ix.problems = describeKey(values, true)
+	return ix
+}
+
+func (ix *index) String() string { return string(ix.of) + "/" + ix.Name }
+
+// boundIndex is an index with its function.
+type boundIndex struct {
+	*index
+
+	// compute returns the address of the first of a state's values, and their number. It is nil if the
+	// user's function is.
+	compute func(state unsafe.Pointer) (first unsafe.Pointer, n int)
+}
+
+// OnIndex binds an index to the function that returns a grain's values. A grain with no values is not in
+// the index. The entries of the index are committed together with the state, and existing grains are
+// indexed in the background.
+//
+// The function runs at the end of each turn that changes the state, unless the state is then empty. It
+// must depend only on the state, and must not change it. If the function panics, the turn fails.
+func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Part[S] {
+	b := &boundIndex{index: ix.of}
+	if values != nil {
+		b.compute = func(state unsafe.Pointer) (unsafe.Pointer, int) {
+			found := values((*S)(state))
+			return unsafe.Pointer(unsafe.SliceData(found)), len(found)
+		}
+	}
+	return Part[S]{part: part{index: b, site: caller()}}
+}
+
+// TrackChanges lets [Changes] follow the grains of the kind. It returns k.
+func (k *Kind) TrackChanges() *Kind {
+	k.tracked = true
+	return k
+}
+
+func (m *machine) addIndex(b *boundIndex, site string, report func(site, format string, args ...any)) {
+	if b.index == nil {
+		report(site, "an index of %s is uninitialized; create indexes with NewIndex", m.name)
+		return
+	}
+	for _, problem := range b.problems {
+		report(b.site, "%s: %s", b.index, problem)
+	}
+	switch {
+	case b.compute == nil:
+		report(site, "%s: the function passed to OnIndex is nil", b.index)
+	case b.of != m.name && b.of != m.stored:
+		report(site, "%s binds the index %s, which was declared at %s for another kind", m.name, b.index, b.site)
+	case b.Name == "" || len(b.Name) > maxNameBytes || strings.ContainsFunc(b.Name, func(r rune) bool { return !wordRune(r) }):
+		report(b.site, "index name %q must consist of 1 to %d letters, digits and underscores", b.Name, maxNameBytes)
+	case slices.ContainsFunc(m.indexes, func(other *boundIndex) bool { return other.Name == b.Name }):
+		report(site, "%s has two indexes named %s", m.name, b.Name)
+	case len(m.indexes) == MaxIndexes:
+		report(site, "%s has too many indexes: limit %d", m.name, MaxIndexes)
+	}
+	m.indexes = append(m.indexes, b)
+}
+
+// describeIndexes returns the result of Indexes. The kind's upgrades must have been added.
+func (m *machine) describeIndexes() (all []kind.Index) {
+	for _, b := range m.indexes {
+		all = append(all, kind.Index{Name: b.Name, Type: b.Type, Version: m.states.version})
+	}
+	if m.tracked {
+		all = append(all, kind.Index{Name: kind.Changes})
+	}
+	return all
+}
+
+// Indexes implements kind.Indexer.
+func (m *machine) Indexes() []kind.Index { return m.declared }
+
+// Present implements kind.Indexer.
+func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool, err error) {
+	as := asJSON
+	if binary {
+		as = m.states.coder.own()
+	}
+	record, _ = kind.CutMark(record)
+	e, err := m.envelope(record)
+	if err != nil {
+		return nil, false, err
+	}
+	err = catchPanic(func() (err error) {
+		state, err = m.states.present(kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetState()}, as)
+		return err
+	})
+	return state, as == asJSON, err
+}
+
+// List implements kind.Indexed. A sealed state stays sealed, so that an index does not upgrade the records
+// and thereby prevent a rollback.
+func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
+	m, record := s.sharedState.machine, s.rare().record
+	l = kind.Listing{Entries: buffer, Tracked: m.tracked}
+	switch {
+	case record == nil && s.rare().unreadable != nil:
+		return l, s.Open(t)
+	case record == nil:
+		l.Empty = s.empty()
+	case len(m.indexes) > 0:
+		if s, err = m.decodeSupervised(t, record); err != nil {
+			return l, failure.Wrap(kind.ErrUnreadable, failure.Internal, "the state cannot be read: %s", excerpt(err))
+		}
+	}
+	if l.Empty {
+		return l, nil
+	}
+	count := 0
+	for _, b := range m.indexes {
+		first, n, err := b.run(t, s)
+		if count += n; err == nil && count > MaxIndexValues {
+			err = failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)
+		}
+		for i := 0; i < n && err == nil; i++ {
+			l.Entries, err = b.add(l.Entries, unsafe.Add(first, uintptr(i)*b.size))
+		}
+		if e, ok := err.(*failure.Error); ok {
+			return l, failure.New(e.Reason, "cannot add %s/%s to the index %s: %s; the change was undone", m.name, t.Key(), b.Name, e.Message)
+		}
+	}
+	return l, nil
+}
+
+// run calls the user's function, under the same time limit as a handler.
+func (b *boundIndex) run(t *kind.Turn, s *state) (first unsafe.Pointer, n int, err error) {
+	err = supervise(t, func() error {
+		first, n = b.compute(s.value())
+		return nil
+	})
+	if p, ok := err.(*panicError); ok { //nolint:errorlint // catchPanic returns it bare
+		t.Log().Error("index function panicked", slog.String("index", b.String()), slog.String("key", t.Key()),
+			slog.Any("panic", p.reason), slog.String("stack", p.stack))
+		return nil, 0, failure.New(failure.HandlerFailed, "its function panicked")
+	}
+	return first, n, nil
+}
+
+// add adds the entry for one value to a list.
+func (b *boundIndex) add(entries kind.IndexEntries, value unsafe.Pointer) (kind.IndexEntries, error) {
+	if problem := b.values.problem(value); problem != "" {
+		return nil, failure.New(failure.HandlerFailed, "a value %s", problem)
+	}
+	entry := kind.AppendIndexName(make([]byte, 0, 128), b.Name)
+	named := len(entry)
+	entry = b.values.append(entry, value)
+	if size := len(entry) - named; size > MaxIndexValueBytes {
+		return nil, failure.New(failure.Limit, "a value is too long: %d bytes, limit %d", size, MaxIndexValueBytes)
+	}
+	return entries.With(entry), nil
+}

@@ -1,0 +1,143 @@
+package handles
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/paging"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// KindKey is the Method.Kind of the methods that read the grains of all shards. The request names the
+// actual kind.
+const KindKey = "key"
+
+// The methods that carry queries, for use by implementations of [Invoker]. Their operations have no Key,
+// and any node can answer them. Programs use them through grains.Index, grains.All and grains.Changes.
+var (
+	KeyFind    = &Method{Kind: KindKey, Name: "Find", Procedure: quernv1.KeyService_Find_FullMethodName}
+	KeyChanges = &Method{Kind: KindKey, Name: "Changes", Procedure: quernv1.KeyService_Changes_FullMethodName}
+)
+
+// firstFound is the size of a query's first page. Later pages grow, because many callers need only the
+// first matches.
+const firstFound = 100
+
+// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. It ignores the limit
+// of the request. An error ends the iteration. Most programs should use grains.Index instead.
+func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
+	return func(yield func(*quernv1.FoundGrain, error) bool) {
+		limit := uint32(firstFound)
+		var notReady error // is kept from paging.Pages, which would retry it
+		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
+			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
+			q.After, q.Limit = cmp.Or(after, in.GetAfter()), limit
+			switch err := to.Invoke(ctx, &Operation{Method: KeyFind, Request: q, Reply: out}); {
+			case errors.Is(err, failure.IndexNotReady):
+				notReady = err
+				return nil, "", nil
+			case err != nil:
+				return nil, "", err
+			}
+			limit = min(10*limit, keyPage)
+			return out.GetGrains(), out.GetNext(), nil
+		})
+		for page, err := range pages {
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			for _, g := range page {
+				if !yield(g, nil) {
+					return
+				}
+			}
+		}
+		if notReady != nil {
+			yield(nil, notReady)
+		}
+	}
+}
+
+const (
+	// A follower that has caught up, or whose request has failed, pauses for firstPause. The pause doubles
+	// up to lastPause while nothing changes.
+	firstPause = 50 * time.Millisecond
+	lastPause  = time.Second
+	// renewEvery is how often an idle follower gets a new cursor.
+	renewEvery = time.Minute
+	// changesTimeout limits one request, so that a node that hangs does not stop the follower.
+	changesTimeout = 30 * time.Second
+)
+
+// FollowChanges yields the pages of KeyService.Changes until an error is not temporary. It omits an empty
+// page, unless the page is the first to catch up or the last one is a minute old. Most programs should use
+// grains.Changes instead.
+func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChangesRequest) iter.Seq2[*quernv1.KeyServiceChangesResponse, error] {
+	return func(yield func(*quernv1.KeyServiceChangesResponse, error) bool) {
+		after, pause := in.GetAfter(), firstPause
+		caughtUp, yielded := false, time.Now()
+		for {
+			page, err := readChanges(ctx, to, in, after)
+			if err != nil && (ctx.Err() != nil || !mayPass(err)) {
+				yield(nil, cmp.Or(ctx.Err(), err))
+				return
+			}
+			changed := len(page.GetChanges()) > 0
+			if err == nil {
+				after = page.GetCursor()
+			}
+			if err == nil && (changed || (page.GetCaughtUp() && !caughtUp) || time.Since(yielded) >= renewEvery) {
+				caughtUp, yielded = page.GetCaughtUp(), time.Now()
+				if !yield(page, nil) {
+					return
+				}
+			}
+			if changed {
+				pause = firstPause
+			}
+			if changed && !caughtUp {
+				continue
+			}
+			timer := time.NewTimer(pause)
+			select {
+			case <-timer.C:
+				pause = min(2*pause, lastPause)
+			case <-ctx.Done():
+				timer.Stop()
+				yield(nil, ctx.Err())
+				return
+			}
+		}
+	}
+}
+
+func readChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChangesRequest, after string) (*quernv1.KeyServiceChangesResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, changesTimeout)
+	defer cancel()
+	q, out := proto.CloneOf(in), new(quernv1.KeyServiceChangesResponse)
+	q.After = after
+	if err := to.Invoke(ctx, &Operation{Method: KeyChanges, Request: q, Reply: out}); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// mayPass reports whether a follower should repeat a request that has failed. An embedded node that is
+// closing fails with STOPPING for good; a client reports a stopping node as UNREACHABLE.
+func mayPass(err error) bool {
+	e, ok := errors.AsType[*failure.Error](err)
+	if !ok {
+		return errors.Is(err, context.DeadlineExceeded)
+	}
+	if e.Reason == failure.Stopping || e.Reason == failure.IndexNotReady || e.Reason == failure.Internal {
+		return false
+	}
+	return e.Retryable() || e.Outcome() == failure.Unknown
+}

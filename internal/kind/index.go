@@ -1,0 +1,104 @@
+package kind
+
+import (
+	"bytes"
+	"encoding/binary"
+	"iter"
+
+	"google.golang.org/protobuf/types/known/emptypb"
+)
+
+// Changes is the name of the index that orders the grains of a shard by their latest change.
+const Changes = "$changes"
+
+// Index describes an index of a kind.
+type Index struct {
+	Name string
+	// Type and Version describe the values, and the state type from which they are computed. Both are
+	// empty for [Changes].
+	Type    KeyType
+	Version uint32
+}
+
+// Indexer is a Kind whose grains can be indexed, queried and migrated. Its states are [Indexed]. Its
+// methods may be called concurrently. A record is that of a state, and may start with [Mark].
+type Indexer interface {
+	Kind
+	// Indexes returns the declared indexes, including Changes. The caller must not modify the slice.
+	Indexes() []Index
+	// Versions returns a text that names the current versions of the kind's types.
+	Versions() string
+	// Outdated reports whether the state in a record has an earlier version, and whether the grain may
+	// have entries of earlier versions.
+	Outdated(record []byte) (state, entries bool)
+	// Present returns the state in a record as a client gets it: in the current type, and as JSON unless
+	// binary is true and the type is a protobuf message. It runs the user's code, and recovers from panics.
+	Present(record []byte, binary bool) (state []byte, isJSON bool, err error)
+}
+
+// Indexed is the State of an [Indexer].
+type Indexed interface {
+	// List describes the state for the indexes. It runs the user's code within a turn, and does not
+	// change the state's record. The result may use the buffer. Any error is a *failure.Error.
+	List(t *Turn, buffer []byte) (Listing, error)
+}
+
+// Listing describes a state for the indexes.
+type Listing struct {
+	Entries IndexEntries
+	// Empty is true if the state has no record, and Tracked is true if its kind tracks changes.
+	Empty, Tracked bool
+}
+
+// IndexEntries lists the index entries of one grain. Each is a length, followed by the length of the
+// index's name, that name, and the value. The lengths are uvarints.
+type IndexEntries []byte
+
+// AppendIndexName appends the start of an index entry, which the value must follow.
+func AppendIndexName(b []byte, index string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(index))), index...)
+}
+
+// With returns the list with one more entry, unless it already has that entry.
+func (l IndexEntries) With(entry []byte) IndexEntries {
+	if l.Has(entry) {
+		return l
+	}
+	return append(binary.AppendUvarint(l, uint64(len(entry))), entry...)
+}
+
+// Has reports whether the list has an entry.
+func (l IndexEntries) Has(entry []byte) bool {
+	for one := range l.All() {
+		if bytes.Equal(one, entry) {
+			return true
+		}
+	}
+	return false
+}
+
+// All yields the entries, without their lengths. It stops at a malformed entry.
+func (l IndexEntries) All() iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for rest := l; len(rest) > 0; {
+			n, width := binary.Uvarint(rest)
+			if width <= 0 || n > uint64(len(rest)-width) || !yield(rest[width:][:n]) {
+				return
+			}
+			rest = rest[width:][n:]
+		}
+	}
+}
+
+// Visit is the command with which a pass gives a stored grain a turn. After the turn, the runtime
+// computes the grain's index entries. Clients cannot send this command.
+//
+// The reply is a GrainReply. If it is not empty, the grain has further entries to rewrite, and the next
+// Visit must have that reply as its Position.
+type Visit struct {
+	emptypb.Empty
+
+	// State and Entries say what to rewrite in the current version.
+	State, Entries bool
+	Position       []byte
+}

@@ -1,0 +1,279 @@
+package data_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+// fill stores n grains in Oslo, and returns their keys as keysOf does.
+func (r *rig) fill(n int) string {
+	r.t.Helper()
+	keys := make([]string, n)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("%04d", i)
+		r.set(keys[i], order{City: "Oslo"})
+	}
+	return strings.Join(keys, " ")
+}
+
+// holdScans blocks the scans of one table until the returned function is called.
+func (r *rig) holdScans(table string) (release func()) {
+	held := make(chan struct{})
+	r.store.OnScan(func(scan faultstore.Scan) error {
+		if bytes.HasPrefix(scan.From, []byte(table)) {
+			select {
+			case <-held:
+			case <-scan.Context.Done():
+			}
+		}
+		return scan.Do()
+	})
+	return sync.OnceFunc(func() { close(held) })
+}
+
+// orderStates is the prefix of the keys of the kind's states.
+const orderStates = "s\x05Order"
+
+// TestPassVisitsEachGrain builds an index in several steps, with a restart between them.
+func TestPassVisitsEachGrain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders())
+		all := r.fill(1300)
+		if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 || r.records('s')[0].Value[0] == 0 {
+			t.Error("a program without indexes has stored something new")
+		}
+		var visits atomic.Int64
+		counted := grains.OnIndex(byCity, func(o *order) []string {
+			visits.Add(1)
+			return []string{o.City}
+		})
+		release := r.holdScans(orderStates + "0512")
+		r.deploy(orders(counted))
+		_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
+		wantError(t, err, failure.IndexNotReady, "0 of 1 shards are complete, and the others have indexed 512 grains")
+		r.stop()
+		release()
+		r.deploy(orders(counted))
+		r.wantIn("Oslo", all)
+		if visits.Load() != 1300 {
+			t.Errorf("%d visits", visits.Load())
+		}
+		var metrics strings.Builder
+		r.Metrics().WritePrometheus(&metrics)
+		if !strings.Contains(metrics.String(), "quern_shard_resident_grains 0\n") {
+			t.Error("the pass has left its grains in memory")
+		}
+	})
+}
+
+// TestProgramWithoutTheIndexReplacesTheMarker writes a grain before that program's pass has done anything.
+func TestProgramWithoutTheIndexReplacesTheMarker(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.set("a", order{City: "Oslo"})
+		r.wantIn("Oslo", "a")
+		release := r.holdScans(orderStates)
+		r.deploy(orders())
+		r.set("b", order{City: "Oslo"})
+		r.stop()
+		release()
+		r.deploy(orders(cities))
+		r.wantIn("Oslo", "a b")
+	})
+}
+
+func TestNoWriteBeforeTheMarkersAreRead(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.wantIn("Oslo", "")
+		r.store.OnRead(func(read faultstore.Read) error {
+			if read.Keys[0][0] == 'j' {
+				return faultstore.ErrInjected
+			}
+			return read.Do()
+		})
+		r.deploy(orders())
+		_, err := set.Call(t.Context(), r, "a", order{City: "Oslo"})
+		wantError(t, err, failure.StoreUnavailable, "")
+		r.store.OnRead(nil)
+		pass(2 * time.Second)
+		if markers := r.records('j'); len(markers) > 0 {
+			t.Errorf("the markers were not read again: %q", markers)
+		}
+	})
+}
+
+// TestQueryReadsTheMarkersFirst completes the index just after the query has scanned it.
+func TestQueryReadsTheMarkersFirst(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deploy(orders())
+		r.set("a", order{City: "Oslo"})
+		scanned := make(chan struct{})
+		release := sync.OnceFunc(func() { close(scanned) })
+		r.store.OnScan(func(scan faultstore.Scan) error {
+			if bytes.HasPrefix(scan.From, []byte(orderStates)) {
+				<-scanned
+			}
+			err := scan.Do()
+			if scan.From[0] == 'i' {
+				release()
+				<-time.After(100 * time.Millisecond)
+			}
+			return err
+		})
+		r.deploy(orders(cities))
+		r.wantIn("Oslo", "a")
+	})
+}
+
+// TestQueryNoticesARemovalOfTheIndex runs a query on one node while another takes over with another program.
+func TestQueryNoticesARemovalOfTheIndex(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.set("a", order{City: "Oslo"})
+		r.wantIn("Oslo", "a")
+		release := r.holdScans("i")
+		found := make(chan error)
+		go func() {
+			_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
+			found <- err
+		}()
+		synctest.Wait()
+		successor := &rig{t: t, store: r.store, env: r.env}
+		successor.deploy(orders())
+		defer successor.stop()
+		pass(time.Second)
+		release()
+		wantError(t, <-found, failure.IndexNotReady, "")
+	})
+}
+
+func TestGrainThatCannotBeIndexed(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders())
+		for _, key := range []string{"a", "b", "c", "d"} {
+			r.set(key, order{City: "Oslo", Paid: key == "b" || key == "d"})
+		}
+		var panics atomic.Int64
+		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+			if o.Paid {
+				panics.Add(1)
+				panic("paid")
+			}
+			return []string{o.City}
+		})).TrackChanges())
+		pass(10 * time.Minute)
+		if n := panics.Load(); n > 20 {
+			t.Errorf("the pass has tried %d times", n)
+		}
+		for _, key := range []string{"b", "d"} {
+			_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
+			wantError(t, err, failure.IndexNotReady, "Order/"+key+" cannot be indexed")
+			_, err = r.changes("", 0)
+			wantError(t, err, failure.IndexNotReady, "Order/"+key+" cannot be indexed")
+			r.set(key, order{City: "Oslo"})
+			pass(61 * time.Second)
+		}
+		r.wantIn("Oslo", "a b c d")
+	})
+}
+
+// TestWritesContinueWithoutTheFeature stands for a cluster in which a node runs an earlier release.
+func TestWritesContinueWithoutTheFeature(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.env.Features = cluster.NewFeatures("collections")
+		r.deploy(orders(cities).TrackChanges())
+		r.set("a", order{City: "Oslo"})
+		_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
+		wantError(t, err, failure.IndexNotReady, "every node must run")
+		if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 || r.records('s')[0].Value[0] == 0 {
+			t.Error("the node has stored a form that another cannot read")
+		}
+		r.env.Features = ""
+		r.deploy(orders(cities))
+		r.wantIn("Oslo", "a")
+	})
+}
+
+// renamed is the second version of order, whose upgrade changes an indexed value.
+func renamed() grains.Part[order] {
+	return grains.Upgrade(1, func(old, o *order) error {
+		if old.City == "nowhere" {
+			return errors.New("no such city")
+		}
+		*o = *old
+		o.City = strings.ReplaceAll(o.City, "Christiania", "Oslo")
+		return nil
+	})
+}
+
+func TestUpgradeRebuildsTheIndexAndAllowsARollback(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.set("a", order{City: "Christiania"})
+		r.deploy(orders(cities, renamed()))
+		r.wantIn("Oslo", "a")
+		r.wantIn("Christiania", "")
+		r.deploy(orders(cities))
+		r.wantIn("Christiania", "a")
+	})
+}
+
+func TestQueryNamesAnUnreadableGrain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders())
+		r.set("a", order{City: "nowhere"})
+		r.deploy(orders(renamed()).TrackChanges())
+		pass(time.Second)
+		_, err := keysOf(grains.All[order](t.Context(), r, "Order", grains.Range[string]{}))
+		wantError(t, err, failure.Internal, "Order/a cannot be read: the Upgrade from version 1 failed: no such city")
+		for _, err := range grains.Changes[order](t.Context(), r, "Order", "") {
+			wantError(t, err, failure.Internal, "Order/a cannot be read")
+		}
+	})
+}
+
+// TestUnchangedValueCostsNoRecord counts the index entries that each write adds or deletes.
+func TestUnchangedValueCostsNoRecord(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.set("a", order{City: "Oslo"})
+		r.wantIn("Oslo", "a")
+		var written []string
+		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			for _, record := range c.Batches[0].Records {
+				written = append(written, string(record.Key[:1])+" "+strconv.FormatBool(record.Delete))
+			}
+			return c.Do()
+		})
+		r.set("a", order{City: "Oslo", Cents: 1})
+		r.set("a", order{City: "Rome", Cents: 1})
+		if got := strings.Join(written, ", "); got != "s false, s false, i false, i true" {
+			t.Errorf("got %s", got)
+		}
+	})
+}

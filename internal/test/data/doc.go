@@ -1,0 +1,2 @@
+// Package data tests indexes, changes and migrations on a whole node, whose store can fail.
+package data

@@ -1,0 +1,192 @@
+package data_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+// order is the state of the kind that most tests use.
+type order struct {
+	City   string    `json:",omitempty"`
+	Cents  int64     `json:",omitempty"`
+	Paid   bool      `json:",omitempty"`
+	Placed time.Time `json:",omitzero"`
+	Labels []string  `json:",omitempty"`
+}
+
+type rank struct {
+	City  string
+	Cents int64
+}
+
+type debt struct {
+	Paid   bool
+	Placed time.Time
+}
+
+const errRefused = failure.Refusal("REFUSED_BY_TEST")
+
+var (
+	set     = grains.Write[order, struct{}]("Order", "Set")
+	setSlow = grains.Write[order, struct{}]("Order", "SetSlow")
+	refuse  = grains.Write[order, struct{}]("Order", "Refuse")
+	relay   = grains.Write[order, struct{}]("Order", "Relay") // sends Set to the grain itself
+	remove  = grains.Write[struct{}, struct{}]("Order", "Remove")
+	get     = grains.Read[struct{}, order]("Order", "Get")
+
+	byCity  = grains.NewIndex[order, string]("Order", "byCity")
+	byRank  = grains.NewIndex[order, rank]("Order", "byRank")
+	byDebt  = grains.NewIndex[order, debt]("Order", "byDebt")
+	byLabel = grains.NewIndex[order, string]("Order", "byLabel")
+
+	cities = grains.OnIndex(byCity, func(o *order) []string { return []string{o.City} })
+	ranks  = grains.OnIndex(byRank, func(o *order) []rank { return []rank{{o.City, o.Cents}} })
+	debts  = grains.OnIndex(byDebt, func(o *order) []debt { return []debt{{o.Paid, o.Placed}} })
+	labels = grains.OnIndex(byLabel, func(o *order) []string { return o.Labels })
+)
+
+// orders declares the kind Order with the given further parts.
+func orders(parts ...grains.Part[order]) *grains.Kind {
+	return grains.New("Order", append(parts,
+		grains.OnWrite(set, func(o *order, _ *grains.Turn, in order) (struct{}, error) {
+			*o = in
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(setSlow, func(o *order, _ *grains.SlowTurn, in order) (struct{}, error) {
+			*o = in
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(refuse, func(o *order, _ *grains.Turn, in order) (struct{}, error) {
+			*o = in
+			return struct{}{}, errRefused
+		}),
+		grains.OnWrite(relay, func(_ *order, t *grains.Turn, in order) (struct{}, error) {
+			set.Send(t, t.Key(), in)
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(remove, func(_ *order, t *grains.Turn, _ struct{}) (struct{}, error) {
+			t.Delete()
+			return struct{}{}, nil
+		}),
+		grains.OnRead(get, func(o *order, _ *grains.View, _ struct{}) (order, error) { return *o, nil }))...)
+}
+
+// rig is a node in a bubble, on a store that outlives it.
+type rig struct {
+	*node.Node
+
+	t     *testing.T
+	store *faultstore.Store
+	env   node.Environment
+}
+
+// inBubble runs a test with a store of the given number of shards. The test must call deploy.
+func inBubble(t *testing.T, shards uint32, test func(*testing.T, *rig)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { test(t, newRig(t, shards)) })
+}
+
+func newRig(t *testing.T, shards uint32) *rig {
+	t.Helper()
+	r := &rig{t: t, store: faultstore.Durable(shards)}
+	r.store.KeepOpen()
+	r.env.Store = r.store
+	t.Cleanup(r.stop)
+	return r
+}
+
+func (r *rig) stop() {
+	if r.Node == nil {
+		return
+	}
+	if err := r.Close(context.WithoutCancel(r.t.Context())); err != nil {
+		r.t.Error(err)
+	}
+	r.Node = nil
+}
+
+// deploy starts the node, after stopping the previous one.
+func (r *rig) deploy(kinds ...*grains.Kind) {
+	r.t.Helper()
+	r.stop()
+	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: r.store.Info().Shards, Kinds: kinds}
+	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
+	n, err := node.OpenIn(r.t.Context(), cfg, r.env)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.Node = n
+}
+
+func (r *rig) set(key string, o order) {
+	r.t.Helper()
+	if _, err := set.Call(r.t.Context(), r, key, o); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *rig) remove(key string) {
+	r.t.Helper()
+	if _, err := remove.Call(r.t.Context(), r, key, struct{}{}); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// records returns the records of one table, in all shards.
+func (r *rig) records(table byte) (all []storage.Record) {
+	r.t.Helper()
+	for shard := range r.store.Info().Shards {
+		err := r.store.Inner().Scan(r.t.Context(), shard, []byte{table}, []byte{table + 1}, func(key, value []byte) bool {
+			all = append(all, storage.Record{Key: append([]byte{}, key...), Value: append([]byte{}, value...)})
+			return true
+		})
+		if err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	return all
+}
+
+// pass lets time pass in the bubble.
+func pass(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
+}
+
+// keysOf returns the keys of the matches, separated by spaces.
+func keysOf[S any, K comparable](matches iter.Seq2[grains.Match[S, K], error]) (string, error) {
+	var keys []string
+	for m, err := range matches {
+		if err != nil {
+			return strings.Join(keys, " "), err
+		}
+		keys = append(keys, m.Key)
+	}
+	return strings.Join(keys, " "), nil
+}
+
+func (r *rig) wantIn(city, want string) {
+	r.t.Helper()
+	if got, err := keysOf(byCity.Find(r.t.Context(), r, city)); got != want || err != nil {
+		r.t.Errorf("in %s: got %q, %v; want %q", city, got, err, want)
+	}
+}
+
+func wantError(t *testing.T, err error, reason failure.Reason, text string) {
+	t.Helper()
+	if !errors.Is(err, reason) || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want %v with %q", err, reason, text)
+	}
+}
