@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -118,6 +119,7 @@ type rare struct {
 	attempt        *attempt         // the attempt of a callAttempt
 	activation     *activation      // the activation in which the event may run; nil means any
 	loads          uint8            // the number of loads for which a callDeliver has waited
+	erases         *session.Numbers // for callClose: the session stays open, and only loses the contents of these results
 	pauses         bool             // for callPause: true to pause, false to resume
 }
 

@@ -52,6 +52,9 @@ type dedupTable struct {
 	expired []string
 	changed []*dedupEntry
 	timers  dedupTimers
+	// markChanged is set if the next commit writes or deletes the mark of a purge; see dedup_purge.go.
+	purge       purgePhase
+	markChanged bool
 }
 
 // dedupEntry is the state of one idempotency key in memory. The entry stays in its table for as
@@ -76,6 +79,9 @@ func (d *dedup) table(g *grain) *dedupTable {
 	x := g.extras()
 	if x.dedup == nil {
 		x.dedup = &dedupTable{part: d, grain: g}
+		if g.kind.detaches { // only user-defined kinds are purged
+			x.dedup.purge = purgeUnknown
+		}
 	}
 	return x.dedup
 }
@@ -190,6 +196,10 @@ func (d *dedup) isNew(g *grain, id string) bool {
 // replay copies a kept reply into the call, or returns a kept refusal. It fails with ID_REUSED if
 // the call has a different request, or if the result belongs to another user.
 func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
+	if r.Refusal != nil && r.Refusal.Reason == failure.Purged { // it has no hash and no user
+		d.adopt(e, r, c.keptFor)
+		return r.Refusal
+	}
 	if !c.info.MayRepeat(r.User) {
 		return usedByOther(c.idempotencyKey)
 	}
@@ -298,6 +308,7 @@ func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
 		t.changed = nil
 	}
 	d.encodeTimers(f, t)
+	d.encodeMark(f, t)
 }
 
 // committed releases the entries whose records can now be read from the store.
@@ -318,7 +329,7 @@ func (d *dedup) rollback() { d.committing = nil }
 // command can do so if the key is known to be new without a read of the store.
 func (d *dedup) acceptsCommand(g *grain, id string) bool {
 	t := g.dedup()
-	return t != nil && t.surelyNew(id) && t.entries.Get(id) == nil && d.makeRoom(t) == nil
+	return t != nil && t.purge == notPurging && t.surelyNew(id) && t.entries.Get(id) == nil && d.makeRoom(t) == nil
 }
 
 // keepNew keeps a result with the current time, under a key that has no entry and no record.

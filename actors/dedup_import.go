@@ -36,6 +36,11 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 		if err := d.shard.rt.mayStore(version); err != nil {
 			return err
 		}
+		if a.GetRecord().GetRefusal().GetReason() == failure.Purged.String() {
+			if err := d.shard.rt.cfg.UseFeature(featurePurges); err != nil {
+				return err
+			}
+		}
 		if d.imports(t, a) {
 			after.add(a.GetRecord().GetAtMs(), proto.Size(a.GetRecord()))
 		}

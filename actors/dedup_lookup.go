@@ -8,7 +8,7 @@ import (
 
 // lookup is a request to read the record of one idempotency key. The shard reads these records
 // when it loads grains, so all lookups that are requested during one load are combined in the
-// next.
+// next. An entry without a key stands for the mark of a purge.
 type lookup struct {
 	entry  *dedupEntry
 	record []byte // set by the loader; nil if there is no record
@@ -19,6 +19,10 @@ type lookup struct {
 // so the key is looked up only once, however many turns the call takes.
 func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	t := d.table(g)
+	mayBePurging := d.continuePurge(t)
+	if t.purge == purging {
+		return true
+	}
 	e := t.entries.Get(id)
 	if e == nil {
 		e = t.newEntry(id, t.surelyNew(id))
@@ -31,7 +35,7 @@ func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 		e.requested = true
 		d.shard.residents.wantResult(lookup{entry: e})
 	}
-	return !e.known
+	return !e.known || mayBePurging
 }
 
 // readResults reads the records of lookups from the store.
@@ -44,7 +48,11 @@ func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []looku
 	keys := make([][]byte, len(lookups))
 	for i, l := range lookups {
 		g := l.entry.table.grain
-		keys[i] = append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
+		if l.entry.id == "" {
+			keys[i] = record.PurgeMark(g.kind.kind.Name(), g.key)
+		} else {
+			keys[i] = append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
+		}
 	}
 	err := r.store.Read(ctx, shard, keys, func(i int, value []byte) { lookups[i].record = append([]byte{}, value...) })
 	if err != nil {
@@ -57,8 +65,12 @@ func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []looku
 // read has failed with err, lookedUp fails those calls instead.
 func (d *dedup) lookedUp(lookups []lookup, err error) {
 	s := d.shard
-	s.counts.lookups.Add(uint64(len(lookups)))
 	for _, l := range lookups {
+		if l.entry.id == "" {
+			d.markLookedUp(l.entry.table, l.record != nil, err)
+			continue
+		}
+		s.counts.lookups.Add(1)
 		l.entry.record, l.entry.known, l.entry.requested = l.record, err == nil, false
 	}
 	for _, l := range lookups {

@@ -85,7 +85,7 @@ func (d *dedup) removeEarly(t *dedupTable, until int64) {
 // requestPage queues the next page of a grain's scan, and starts a scan if there is none.
 func (d *dedup) requestPage(t *dedupTable) {
 	if t.scan == nil {
-		t.scan = &resultScan{filter: filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
+		t.scan = &resultScan{filter: d.newFilter(t)}
 	}
 	if !t.scan.queued {
 		t.scan.queued = true
@@ -93,6 +93,10 @@ func (d *dedup) requestPage(t *dedupTable) {
 		d.pages.waiting = append(d.pages.waiting, t)
 		d.shard.needsFlush = true
 	}
+}
+
+func (d *dedup) newFilter(t *dedupTable) *filter.Filter {
+	return filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)
 }
 
 // holdForPage keeps an entry in memory until the current read finishes, because the page may
@@ -114,14 +118,20 @@ func (d *dedup) holdForPage(p *resultScan, e *dedupEntry) bool {
 
 // resultPage is the request for one page of a scan, and its result.
 type resultPage struct {
-	table *dedupTable
-	from  string
-	until int64 // the results up to this time are due for deletion
+	table  *dedupTable
+	from   string
+	until  int64 // the results up to this time are due for deletion
+	erases bool  // the grain has been purged
 	// The reader sets the fields below.
 	read    bool // false if the earlier pages had already reached the size limit of one read
 	records []pagedResult
 	next    string // the first idempotency key of the next page; empty if this is the last page
 	err     error
+}
+
+// covers reports whether an idempotency key is in the page's range.
+func (page *resultPage) covers(id string) bool {
+	return id >= page.from && (id < page.next || page.next == "")
 }
 
 // pagedResult describes one record of a page.
@@ -133,20 +143,26 @@ type pagedResult struct {
 	// kept is set if the result is due for deletion, but belongs to a message that may still
 	// be waiting.
 	kept *record.Result
+	// erased is the record after a purge, or nil if the record needs no change.
+	erased []byte
 }
 
 // startPages starts to read the queued pages. It waits while the next commit is large, so that
 // deletions leave room for calls.
 func (d *dedup) startPages() {
 	s, q := d.shard, &d.pages
-	if len(q.waiting) == 0 || q.inProgress || s.gate.size() > commitBytes/8 || s.ownership.stopping() {
+	if len(q.waiting) > 0 && s.ownership.stopping() {
+		d.failPurging()
+		return
+	}
+	if len(q.waiting) == 0 || q.inProgress || s.gate.size() > commitBytes/8 {
 		return
 	}
 	pages := make([]resultPage, min(len(q.waiting), pagesAtOnce))
 	for i := range pages {
 		t := q.waiting[i]
 		t.scan.reading = true
-		pages[i] = resultPage{table: t, from: t.scan.cursor, until: max(d.expiredUntil(), t.scan.removeUntil)}
+		pages[i] = resultPage{table: t, from: t.scan.cursor, until: max(d.expiredUntil(), t.scan.removeUntil), erases: t.purge == purging}
 	}
 	q.waiting, q.inProgress = slices.Delete(q.waiting, 0, len(pages)), true
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
@@ -186,6 +202,9 @@ func (r *Runtime) readPages(ctx context.Context, shard uint32, pages []resultPag
 func (page *resultPage) describe(id string, value []byte) pagedResult {
 	at, kept := record.ResultAge(value)
 	r := pagedResult{id: id, at: at, bytes: len(value), due: at != 0 && at <= page.until}
+	if page.erases {
+		r.erased = record.EraseResult(value)
+	}
 	if r.due && kept {
 		if result, err := record.DecodeResult(value); err == nil {
 			r.kept = &result
@@ -205,8 +224,10 @@ func (d *dedup) pageArrived(page *resultPage) {
 		d.abandonScan(t)
 	case page.err != nil:
 		s.logFailedRead("cannot read the results of idempotency keys", page.err)
-		d.abandonScan(t)
-	case !usable || !s.ownership.is(serving):
+		if d.abandonScan(t); t.purge == purging {
+			s.residents.failLoad(t.grain, unreadable(page.err))
+		}
+	case !usable || !s.ownership.is(serving) || (page.erases && !d.erasePage(t, page)):
 		d.requestPage(t)
 	default:
 		d.applyPage(t, page)
@@ -220,7 +241,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 // abandonScan ends a scan that cannot continue. The grain's timers are still stored, and will start
 // another scan.
 func (d *dedup) abandonScan(t *dedupTable) {
-	if len(t.timers.fired) > 0 {
+	if len(t.timers.fired) > 0 || t.purge == purging {
 		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
 	}
 	t.scan, t.timers.fired = nil, nil
@@ -242,20 +263,22 @@ func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 		}
 	}
 	for e := range t.entries.All {
-		if id := e.id; e.known && e.record != nil && id >= page.from && (id < page.next || page.next == "") {
+		if id := e.id; e.known && e.record != nil && page.covers(id) {
 			at, _ := record.ResultAge(e.record)
 			p.note(id, at, len(e.record))
 		}
 	}
 	if page.next == "" {
 		t.filter, t.total, t.scan = p.filter, p.seen, nil
-		d.replaceFired(t)
+		if d.replaceFired(t); page.erases {
+			d.endPurge(t)
+		}
 		return
 	}
 	p.cursor = page.next
 	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), earlier(t.total.oldest, p.seen.oldest)}
 	counting := !d.unlimited && !p.seen.reaches(d.shard.rt.cfg.Dedup.Loadable) // makeRoom needs the tally
-	if counting || len(t.timers.fired) > 0 || p.removeUntil != 0 {
+	if counting || page.erases || len(t.timers.fired) > 0 || p.removeUntil != 0 {
 		d.requestPage(t)
 	}
 }

@@ -40,6 +40,8 @@ func (ts *dedupTimers) want(expiry int64) { ts.wanted = earlier(ts.wanted, expir
 func (d *dedup) timerFired(g *grain, due int64) {
 	t := d.table(g)
 	switch ts := &t.timers; {
+	case due == record.PurgeDue:
+		d.continuePurge(t) // the timer may have been read before it was deleted
 	case due <= ts.replacedAt:
 		ts.replaced = append(ts.replaced, due)
 		d.shard.gate.markDirty(g)

@@ -159,7 +159,8 @@
 // (dedup_lookup.go). A scan of the grain's records builds that filter and deletes the expired
 // results (dedup_scan.go, dedup_timers.go). If the handler of a message made the call, the result
 // is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
-// only while a member of the cluster runs an earlier release (dedup_limit.go).
+// only while a member of the cluster runs an earlier release (dedup_limit.go). After a purge, the
+// scan erases the contents of the results (dedup_purge.go).
 //
 // # Guards
 //

@@ -22,6 +22,9 @@ const featureManyReminders = "many-reminders"
 // featureVersions covers the stored requests and replies that have a tag; see kind.AppendVersion.
 const featureVersions = "request-versions"
 
+// featurePurges covers erased results, and the mark of a purge.
+const featurePurges = "purges"
+
 // mayStore returns a retryable error if the cluster cannot store a request or a reply of a version yet.
 func (r *Runtime) mayStore(version uint32) error {
 	if version <= 1 {
@@ -40,5 +43,6 @@ const featureIndexes = "indexes"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
+		featurePurges,
 	}
 }

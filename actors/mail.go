@@ -148,6 +148,10 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 			if sent.Name == "" { // only a deletion cancels all messages
 				s.locals.delete(g)
 			}
+			if sent.Purge {
+				ml.purge(g, ib)
+				s.dedup.purge(g)
+			}
 			continue
 		}
 		msg := s.rt.pools.messages.get()

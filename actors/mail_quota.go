@@ -66,13 +66,8 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 	if of.publishes() { // the publisher has already waited for room in the outbox
 		return nil
 	}
-	if slices.ContainsFunc(sent, func(one kind.Message) bool { return one.Background() }) {
-		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
-			return err
-		}
-	}
-	if slices.ContainsFunc(sent, func(one kind.Message) bool { return kind.HasVersion(one.Request) && !fanout.IsMethod(one.Method) }) {
-		if err := s.rt.cfg.UseFeature(featureVersions); err != nil {
+	for i := range sent {
+		if err := ml.useFeatures(&sent[i]); err != nil {
 			return err
 		}
 	}
@@ -96,6 +91,20 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 	default:
 		return ml.overloaded("%d messages from %s/%s are already waiting; run quern grain show to see why", waiting.n, g.kind.kind.Name(), g.key)
 	}
+}
+
+// useFeatures returns a retryable error if a message needs a feature that the cluster cannot use yet.
+func (ml *mail) useFeatures(one *kind.Message) (err error) {
+	use := ml.shard.rt.cfg.UseFeature
+	if one.Background() {
+		err = use(featureBackground)
+	} else if one.Purge {
+		err = use(featurePurges)
+	}
+	if err == nil && kind.HasVersion(one.Request) && !fanout.IsMethod(one.Method) {
+		err = use(featureVersions)
+	}
+	return err
 }
 
 func (ml *mail) overloaded(format string, args ...any) error {

@@ -152,11 +152,15 @@ func (ss *sessions) openSession(c *call) {
 	s.gate.answer(g, 0, c, nil)
 }
 
-// closeSession runs the turn that closes a session.
+// closeSession runs the turn that closes a session, or erases its results.
 func (ss *sessions) closeSession(g *grain, c *call) {
 	c.wrote = true
-	if g.session().IsOpen() {
+	switch ses, before := g.session(), g.weight(); {
+	case c.erases == nil && ses.IsOpen():
 		ss.endSession(g)
+	case c.erases != nil && ses.Erase(*c.erases):
+		ss.shard.residents.charge(g.weight() - before)
+		ss.shard.gate.markDirty(g)
 	}
 	ss.shard.gate.answer(g, 0, c, nil)
 }

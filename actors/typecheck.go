@@ -52,7 +52,7 @@ func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
 			}
 			return err != nil
 		})
-		conflicts = errors.Join(conflicts, found, failed)
+		conflicts = errors.Join(conflicts, found, failed, r.checkRetired(ctx, history, k))
 		if value, err := json.Marshal(k); err == nil && len(value) <= maxShapeBytes {
 			records = append(records, storage.Record{Key: record.ShapeKey(max(latest+1, time.Now().UnixMilli()), k.Name), Value: value})
 		} else {
@@ -63,6 +63,26 @@ func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
 		r.newShapes.Store(&records)
 	}
 	return conflicts
+}
+
+// checkRetired returns an error if the store has values of a version that the kind has retired.
+func (r *Runtime) checkRetired(ctx context.Context, history shape.History, k shape.Kind) error {
+	var failed error
+	stored := sync.OnceValue(func() (counts map[storedIn]uint64) {
+		if counts, failed = r.storedVersions(ctx, k.Name); failed != nil {
+			failed = fmt.Errorf("%s: cannot tell whether the store has retired versions, so try again: %w", k.Name, failed)
+		}
+		return counts
+	})
+	found := history.CheckRetired(k, func(v *shape.Value) bool {
+		for at := range stored() {
+			if at.place == v.Place && (at.name == v.Name || at.place == shape.Reply) && at.version <= v.Retired {
+				return true
+			}
+		}
+		return false
+	})
+	return errors.Join(found, failed)
 }
 
 // readShapes returns the recorded shapes, and the time of the latest.

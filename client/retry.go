@@ -18,7 +18,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 	case err.Reason == failure.Slow && c.method == handles.GrainWrite:
 		e.sendSlow(c)
 		return
-	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && c.repeatable():
+	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && c.repeatable():
 		c.maybeApplied = true
 	case !err.Retryable() || (c.method == handles.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
 		// These refusals of a poll are not retried here, so that a new watcher or follower fails quickly.

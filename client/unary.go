@@ -146,6 +146,29 @@ func (c *Client) ResumeGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_ResumeGrains_FullMethodName, &quernv1.MaintenanceServiceResumeGrainsRequest{}, new(quernv1.MaintenanceServiceResumeGrainsResponse))
 }
 
+// Purge erases a grain of a user-defined kind; see MaintenanceService.
+func (c *Client) Purge(ctx context.Context, kind, key string) error {
+	return c.ask(ctx, quernv1.MaintenanceService_Purge_FullMethodName, &quernv1.MaintenanceServicePurgeRequest{Kind: kind, Key: key}, new(quernv1.MaintenanceServicePurgeResponse))
+}
+
+// CompactStore removes deleted data from the disks of all nodes; see MaintenanceService.
+func (c *Client) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
+	out := new(quernv1.MaintenanceServiceCompactResponse)
+	return out, c.ask(ctx, quernv1.MaintenanceService_Compact_FullMethodName, in, out)
+}
+
+// CountVersions returns one page of a count of a kind's stored values; see MaintenanceService.
+func (c *Client) CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
+	out := new(quernv1.MaintenanceServiceCountVersionsResponse)
+	return out, c.ask(ctx, quernv1.MaintenanceService_CountVersions_FullMethodName, in, out)
+}
+
+// Migrate starts the migration of a kind, or reports its progress; see MaintenanceService.
+func (c *Client) Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {
+	out := new(quernv1.MaintenanceServiceMigrateResponse)
+	return out, c.ask(ctx, quernv1.MaintenanceService_Migrate_FullMethodName, in, out)
+}
+
 // ListKinds returns the user-defined kinds of the connected node, with their methods; see
 // KindService.
 func (c *Client) ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error) {

@@ -108,6 +108,9 @@ const (
 	// IndexNotReady means that an index is still being built, so a query could miss grains. Retry
 	// after [Error.RetryAfter].
 	IndexNotReady
+	// Purged means that the call is a retry whose stored result has been erased. The call did not run
+	// again, but it may have been applied the first time. Do not retry it.
+	Purged
 	reasonCount
 )
 
@@ -175,6 +178,7 @@ var table = [reasonCount]row{
 	CursorAhead:      {"CURSOR_AHEAD", codeOutOfRange, http.StatusBadRequest, NotDone, false},
 	TooManyFollowers: {"TOO_MANY_FOLLOWERS", codeResourceExhausted, http.StatusTooManyRequests, NotDone, true},
 	IndexNotReady:    {"INDEX_NOT_READY", codeUnavailable, http.StatusServiceUnavailable, NotDone, true},
+	Purged:           {"PURGED", codeFailedPrecondition, http.StatusBadRequest, Unknown, false},
 }
 
 // String returns the reason's name on the wire, such as NOT_OWNER.

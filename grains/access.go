@@ -230,7 +230,7 @@ func (t *Turn) attempt(run func() error) (err error) {
 		t.leave()
 		err = t.access.failed
 	}()
-	if err = run(); err == nil && t.deleted {
+	if err = run(); err == nil && t.deleted && !t.purged {
 		t.endSubscriptions()
 	}
 	return err

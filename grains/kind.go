@@ -110,6 +110,13 @@ func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[
 	return Part[S]{part: part{upgrade: u, site: caller()}}
 }
 
+// Retire takes the place of the Upgrades from the given version and all earlier ones, once "quern grain
+// migrate" has rewritten their states. It keeps the kind's version from falling back. A node refuses to
+// start with a new Retire while the store has such a state.
+func Retire[S any](version int) Part[S] {
+	return Part[S]{part: part{upgrade: &stateUpgrade{upgrade: upgrade{from: version, retires: true}}, site: caller()}}
+}
+
 // stateUpgrade is an upgrade whose old type has yet to be described; see newStateForm.
 type stateUpgrade struct {
 	upgrade
@@ -196,11 +203,13 @@ func (m *machine) addHandler(p part, report func(site, format string, args ...an
 }
 
 func (m *machine) addUpgrade(u stateUpgrade, site string, report func(site, format string, args ...any)) {
-	old := newStateForm(u.of)
-	if len(old.problems) > 0 {
-		report(site, "the old state of %s: %s", m.name, strings.Join(old.problems, "; "))
+	if !u.retires {
+		old := newStateForm(u.of)
+		if len(old.problems) > 0 {
+			report(site, "the old state of %s: %s", m.name, strings.Join(old.problems, "; "))
+		}
+		u.old = newStoredType(old.newCoder())
 	}
-	u.old = newStoredType(old.newCoder())
 	if err := m.states.add(&u.upgrade, string(m.name)); err != nil {
 		report(site, "%v", err)
 	}

@@ -18,16 +18,16 @@ func (k *Kind) Drops(paths ...string) *Kind {
 
 // Shape implements kind.Declarer.
 func (m *machine) Shape() shape.Kind {
-	values := []shape.Value{{Place: shape.State, Versions: m.states.shapes()}}
+	values := []shape.Value{{Place: shape.State, Versions: m.states.shapes(), Retired: m.states.retired}}
 	for _, c := range m.collections {
-		values = append(values, shape.Value{Place: shape.Collection, Name: c.Name, Key: string(c.KeyType), Versions: c.values.shapes()})
+		values = append(values, shape.Value{Place: shape.Collection, Name: c.Name, Key: string(c.KeyType), Versions: c.values.shapes(), Retired: c.values.retired})
 	}
 	add := func(place shape.Place, name string, v *versions) {
 		types := v.shapes()
 		for _, t := range types {
 			delete(t, shape.MessageName) // it is not stored
 		}
-		values = append(values, shape.Value{Place: place, Name: name, Versions: types})
+		values = append(values, shape.Value{Place: place, Name: name, Versions: types, Retired: v.retired})
 	}
 	var converted []string
 	for _, h := range m.handlers {

@@ -156,7 +156,7 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	c.turn.lock()
 	defer c.turn.unlock()
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
-	if c.effects.deleted && isNil(c.err) {
+	if c.effects.deleted && !c.effects.purged && isNil(c.err) {
 		c.turn.endSubscriptions()
 	}
 }

@@ -252,6 +252,8 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return false, failure.New(failure.InvalidField, "%s changes the grain; call it with GrainService.Write", method)
 	case method == handles.GrainDelete:
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
+	case method == kind.MethodPurge:
+		return s.purge(t)
 	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits:
 		return false, kind.ErrMail
 	default:
@@ -284,6 +286,17 @@ func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed b
 	return s.finish(t, &seen.effects)
 }
 
+// purge purges the grain for an operator, whether or not its state is readable.
+func (s *state) purge(t *kind.Turn) (changed bool, err error) {
+	if caller, _ := t.Info.Grain(); caller != kind.Operator || t.Message || t.ReadOnly {
+		return false, failure.New(failure.Denied, "only quern grain purge may call %s", kind.MethodPurge)
+	}
+	if err := s.sharedState.remember(s); err != nil {
+		return false, err
+	}
+	return s.finish(t, &effects{deleted: true, purged: true})
+}
+
 // deleteGrain is the handler of handles.GrainDelete.
 func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 	if a != nil {
@@ -307,9 +320,9 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	if e.deleted {
 		s.clear()
 		if t.Entries != nil {
-			t.Entries.ClearAll()
+			t.Entries.ClearAll(!e.purged)
 		}
-		t.Sent = append(t.Sent, kind.Message{Cancel: true})
+		t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: e.purged})
 		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due != 0 })
 	}
 	if changed, err = s.sharedState.check(s, t); err != nil {

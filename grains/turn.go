@@ -68,6 +68,7 @@ type AnyTurn interface {
 	Seq() uint64
 	Cancel(name string)
 	Delete()
+	Purge()
 	more() *effects
 }
 
@@ -80,6 +81,7 @@ type effects struct {
 	due      int64
 	seq      uint64
 	deleted  bool
+	purged   bool // implies deleted
 	sent     []kind.Message
 	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
@@ -115,7 +117,8 @@ func (e *effects) begin(t *kind.Turn) {
 	e.identity, e.due, e.seq = t.Identity, t.Due, t.Seq
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
-		e.id, e.deleted, e.wrong = "", false, nil
+		e.id, e.wrong = "", nil
+		e.deleted, e.purged = false, false
 		e.sent, e.bytes = e.sent[:0], 0
 	}
 }
@@ -129,6 +132,17 @@ func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
 	e.deleted = true
+}
+
+// Purge is like Delete, but leaves none of the grain's data. It also drops the entries that subscribers
+// have yet to be sent, and all messages that wait at the grain, whoever has sent them. It erases the
+// results of the grain's idempotency keys, including the result of this call. A retry then fails with
+// PURGED, and is not applied again. Messages that have been sent without [After] or [At] are still
+// delivered, also those of this turn. The bytes stay on disk until "quern store compact" has run.
+func (e *effects) Purge() {
+	e.lock()
+	defer e.unlock()
+	e.deleted, e.purged = true, true
 }
 
 // Cancel cancels the message that the grain has sent under the given name (see [Named]), unless the

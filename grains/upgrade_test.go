@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -227,5 +228,51 @@ func TestNewFieldIsNoRename(t *testing.T) {
 		s.do(func(t *grains.Turn) { take.Send(t, "k", newer{Tip: 1}, grains.After(time.Second)) })
 		pass(time.Minute)
 		s.wantShown("Stall", handles.GrainState, "1")
+	})
+}
+
+// TestVersionsInEveryPlace counts values that no handler can see. A migration must also rewrite a trimmed
+// entry that is kept for a subscriber.
+func TestVersionsInEveryPlace(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "before and after a migration", func(t *testing.T) {
+		s, before := newStall(t), newTollBooth(false, false)
+		wantCounts := func(want string) {
+			t.Helper()
+			page, err := s.rt.CountVersions(t.Context(), &quernv1.MaintenanceServiceCountVersionsRequest{Kind: "Stall"})
+			var got []string
+			for _, c := range page.GetCounts() {
+				got = append(got, fmt.Sprint(c.GetPlace(), "@", c.GetVersion(), "=", c.GetRecords()))
+			}
+			if strings.Join(got, " ") != want || err != nil {
+				t.Errorf("got %v, %v\nwant %s", got, err, want)
+			}
+		}
+		s.deploy(before.at(s).Keeps(netSales), bookkeeping(errBroken))
+		s.do(before.fill)
+		s.code = func(t *grains.Turn) {
+			grains.SubscribeValues(t, netSales, bookValue, "k")
+			netSales.Append(t, 5)
+		}
+		if _, err := atStall.IdempotencyKey("id").Call(t.Context(), s, "k", 0); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		s.pause()
+		s.do(func(t *grains.Turn) {
+			netSales.Append(t, 10)
+			netSales.Trim(t, 0)
+		})
+		s.deploy(before.at(s).Keeps(grossSales(addTax)), bookkeeping(nil))
+		const waiting = "Collect.result@1=1 Collect.task@1=2 Decline.request@1=1 Pay.request@1=3 reply@1=1 "
+		wantCounts(waiting + "sales@1=1 sales.sent@1=1")
+		if _, err := s.rt.Migrate(t.Context(), "Stall"); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Minute)
+		wantCounts(waiting + "sales@2=1 sales.sent@1=1")
+		s.resume()
+		pass(time.Minute)
+		s.wantShown("Books", handles.GrainState, `"Values":[6,12]`)
 	})
 }

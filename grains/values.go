@@ -38,6 +38,11 @@ func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueU
 	return ValueUpgrade[V]{upgrade: u}
 }
 
+// RetireValue is like [Retire], and takes the place of an [UpgradeValue].
+func RetireValue[V any](version int) ValueUpgrade[V] {
+	return ValueUpgrade[V]{upgrade: upgrade{from: version, retires: true}}
+}
+
 // newValueUpgrade returns an upgrade that has no code yet. The argument "none" is true if the user's
 // function is missing.
 func newValueUpgrade(from int, old *coder, none bool) upgrade {

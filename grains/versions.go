@@ -22,6 +22,7 @@ type versions struct {
 	storedType // the current type
 
 	version  uint32
+	retired  uint32 // the highest version that is declared to be no longer stored
 	upgrades map[uint32]*upgrade
 	terms    terms
 }
@@ -39,7 +40,9 @@ var (
 // upgrade converts the values of one earlier version.
 type upgrade struct {
 	from int
-	old  storedType
+	// retires means that no value has the version from or an earlier one. The other fields are then unset.
+	retires bool
+	old     storedType
 	// convert returns the address of the converted value, which the coder describes. Unless the user's
 	// function returns a message, the value is placed in room.
 	convert  func(old, room unsafe.Pointer, to *coder) (unsafe.Pointer, error)
@@ -78,10 +81,14 @@ func (v *versions) add(u *upgrade, of string) error {
 		return fmt.Errorf("an %s of %s converts from version %d, but versions begin at 1 and end at %d", v.terms.declaration, of, u.from, math.MaxInt32-1)
 	}
 	from := uint32(u.from)
-	if v.upgrades[from] != nil {
+	switch {
+	case u.retires:
+		v.retired = max(v.retired, from)
+	case v.upgrades[from] != nil:
 		return fmt.Errorf("%s has two %ss from version %d", of, v.terms.upgrade, from)
+	default:
+		v.upgrades[from] = u
 	}
-	v.upgrades[from] = u
 	v.version = max(v.version, from+1)
 	return nil
 }

@@ -29,9 +29,9 @@ func (m *machine) Versions() string {
 	return strings.Join(all, " ")
 }
 
-// migrated returns the tables that can have entries of earlier versions, in the order of their names.
+// migrated returns the collections that can have entries of earlier versions, in the order of their names.
 func (m *machine) migrated() []*collection {
-	all := slices.DeleteFunc(slices.Clone(m.collections), func(c *collection) bool { return c.values.version == 1 || c.KeyType == "" })
+	all := slices.DeleteFunc(slices.Clone(m.collections), func(c *collection) bool { return c.values.version == 1 })
 	slices.SortFunc(all, func(a, b *collection) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }
@@ -105,7 +105,7 @@ func (v *View) rewriteEntries(collections []*collection, position []byte) (next 
 	entries, size := 0, 0
 	for i := first; i < len(collections) && next == nil; i++ {
 		c := collections[i]
-		v.walk(c, from, kind.AtOrAbove, func(key, record []byte) bool {
+		v.walkStored(c, from, func(key, record []byte) bool {
 			if entries == visitEntries || size >= visitBytes {
 				next = append(kind.AppendKeyUint(nil, uint64(i)), key...)
 				return false
@@ -117,6 +117,25 @@ func (v *View) rewriteEntries(collections []*collection, position []byte) (next 
 		from = nil
 	}
 	return next
+}
+
+// walkStored is like walk, but includes the trimmed entries that a feed keeps for its subscribers.
+func (v *View) walkStored(c *collection, from []byte, visit func(key, record []byte) bool) {
+	if c.KeyType != "" {
+		v.walk(c, from, kind.AtOrAbove, visit)
+		return
+	}
+	feed := v.feed(c, true)
+	if feed == nil {
+		return
+	}
+	first, _, _ := kind.CutKeyUint(from)
+	for seq := max(first, feed.Oldest()); seq <= feed.Last(); seq++ {
+		record, ok, err := feed.Read(seq)
+		if !v.access.check(err) || (ok && !visit(kind.AppendKeyUint(nil, seq), record)) {
+			return
+		}
+	}
 }
 
 // rewriteEntry stores an entry in the current version, unless it has that version. It returns the number of
@@ -131,8 +150,12 @@ func (v *View) rewriteEntry(c *collection, key, record []byte) int {
 		return 0
 	}
 	record, err = c.encode(nil, value, at, nil)
-	if table := v.table(c, true); table != nil && v.access.check(err) {
-		v.access.check(table.Put(key, record))
+	switch seq, _, _ := kind.CutKeyUint(key); { // the walk has opened the collection
+	case !v.access.check(err):
+	case c.KeyType == "":
+		v.access.check(v.feed(c, true).Replace(seq, record))
+	default:
+		v.access.check(v.table(c, true).Put(key, record))
 	}
 	return len(record)
 }

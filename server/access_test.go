@@ -151,6 +151,22 @@ func (*reached) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest)
 	return nil, errReached
 }
 
+func (*reached) Purge(context.Context, *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) CompactStore(context.Context, *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) CountVersions(context.Context, *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return nil, errReached
 }
@@ -170,62 +186,67 @@ func (*reached) SubmitCommands(c *op.Commands, places []uint32) {
 // deliberately duplicates the table in package access. The methods of PeerService are for nodes
 // only.
 var rightsOf = map[string][]string{
-	"CounterService/Add":              {"write counter k", "write lock g"},
-	"CounterService/AddMany":          {"write counter k", "write counter l", "write lock g"},
-	"CounterService/Get":              {"read counter k"},
-	"CounterService/Set":              {"write counter k", "write lock g"},
-	"CounterService/GetAndSet":        {"write counter k", "write lock g"},
-	"CounterService/CompareAndSet":    {"write counter k", "write lock g"},
-	"CounterService/Reset":            {"write counter k", "write lock g"},
-	"CounterService/Expire":           {"write counter k", "write lock g"},
-	"CounterService/Watch":            {"read counter k"},
-	"MapService/Put":                  {"write map k", "write lock g"},
-	"MapService/Get":                  {"read map k"},
-	"MapService/Delete":               {"write map k", "write lock g"},
-	"MapService/CompareAndSwap":       {"write map k", "write lock g"},
-	"MapService/Watch":                {"read map k"},
-	"LockService/Acquire":             {"write lock k", "write lock g"},
-	"LockService/Renew":               {"write lock k", "write lock g"},
-	"LockService/Release":             {"write lock k", "write lock g"},
-	"LockService/ForceRelease":        {"operate", "write lock g"},
-	"LockService/Get":                 {"read lock k"},
-	"LockService/Hold":                {"write lock k", "write lock g"},
-	"LockService/Watch":               {"read lock k"},
-	"TransactionService/Commit":       {"write lock g", "read lock k", "write counter k", "read map l"},
-	"GrainService/Write":              {"write bank.Account k", "write lock g"},
-	"GrainService/WriteSlow":          {"write bank.Account k", "write lock g"},
-	"GrainService/Read":               {"read bank.Account k", "write lock g"},
-	"KeyService/List":                 {"read bank.Account p*"},
-	"KeyService/Get":                  {"read bank.Account k", "read bank.Account l"},
-	"KindService/List":                nil, // the backend is not involved; see TestKindsFollowRights
-	"MessageService/List":             {"read bank.Account p*"},
-	"MessageService/Retry":            {"write bank.Account k", "write bank.Card l"},
-	"MessageService/Drop":             {"write bank.Account k", "write bank.Card l"},
-	"TransferService/Export":          {"read bank.Account p*"},
-	"TransferService/Compare":         {"write bank.Account k", "write map m"},
-	"TransferService/Import":          {"write bank.Account k", "write map m"},
-	"ClusterService/Status":           {"operate"},
-	"ClusterService/Where":            {""},
-	"ClusterService/Routes":           {""},
-	"MaintenanceService/Backup":       {"operate"},
-	"ClusterService/SetNodeState":     {"operate"},
-	"MaintenanceService/PauseGrains":  {"operate"},
-	"MaintenanceService/Diagnose":     {"operate"},
-	"MaintenanceService/Activity":     {"operate"},
-	"MaintenanceService/ResumeGrains": {"operate"},
-	"StoreService/Status":             {"operate"},
-	"StoreService/Change":             {"operate", "write *"},
-	"GrainService/Watch":              {"read bank.Account k"},
-	"GrainService/Follow":             {"read bank.Account k"},
-	"GrainService/Poll":               {"read bank.Account k"},
-	"GrainService/Stream":             nil, // the operations on a stream are tested individually
-	"PeerService/Offer":               nil,
-	"PeerService/Highest":             nil,
-	"PeerService/Deliver":             nil,
-	"PeerService/Describe":            nil,
-	"PeerService/PauseShards":         nil,
-	"PeerService/Read":                nil,
-	"PeerService/Copy":                nil,
+	"CounterService/Add":               {"write counter k", "write lock g"},
+	"CounterService/AddMany":           {"write counter k", "write counter l", "write lock g"},
+	"CounterService/Get":               {"read counter k"},
+	"CounterService/Set":               {"write counter k", "write lock g"},
+	"CounterService/GetAndSet":         {"write counter k", "write lock g"},
+	"CounterService/CompareAndSet":     {"write counter k", "write lock g"},
+	"CounterService/Reset":             {"write counter k", "write lock g"},
+	"CounterService/Expire":            {"write counter k", "write lock g"},
+	"CounterService/Watch":             {"read counter k"},
+	"MapService/Put":                   {"write map k", "write lock g"},
+	"MapService/Get":                   {"read map k"},
+	"MapService/Delete":                {"write map k", "write lock g"},
+	"MapService/CompareAndSwap":        {"write map k", "write lock g"},
+	"MapService/Watch":                 {"read map k"},
+	"LockService/Acquire":              {"write lock k", "write lock g"},
+	"LockService/Renew":                {"write lock k", "write lock g"},
+	"LockService/Release":              {"write lock k", "write lock g"},
+	"LockService/ForceRelease":         {"operate", "write lock g"},
+	"LockService/Get":                  {"read lock k"},
+	"LockService/Hold":                 {"write lock k", "write lock g"},
+	"LockService/Watch":                {"read lock k"},
+	"TransactionService/Commit":        {"write lock g", "read lock k", "write counter k", "read map l"},
+	"GrainService/Write":               {"write bank.Account k", "write lock g"},
+	"GrainService/WriteSlow":           {"write bank.Account k", "write lock g"},
+	"GrainService/Read":                {"read bank.Account k", "write lock g"},
+	"KeyService/List":                  {"read bank.Account p*"},
+	"KeyService/Get":                   {"read bank.Account k", "read bank.Account l"},
+	"KindService/List":                 nil, // the backend is not involved; see TestKindsFollowRights
+	"MessageService/List":              {"read bank.Account p*"},
+	"MessageService/Retry":             {"write bank.Account k", "write bank.Card l"},
+	"MessageService/Drop":              {"write bank.Account k", "write bank.Card l"},
+	"TransferService/Export":           {"read bank.Account p*"},
+	"TransferService/Compare":          {"write bank.Account k", "write map m"},
+	"TransferService/Import":           {"write bank.Account k", "write map m"},
+	"ClusterService/Status":            {"operate"},
+	"ClusterService/Where":             {""},
+	"ClusterService/Routes":            {""},
+	"MaintenanceService/Backup":        {"operate"},
+	"ClusterService/SetNodeState":      {"operate"},
+	"MaintenanceService/PauseGrains":   {"operate"},
+	"MaintenanceService/Diagnose":      {"operate"},
+	"MaintenanceService/Activity":      {"operate"},
+	"MaintenanceService/ResumeGrains":  {"operate"},
+	"MaintenanceService/Purge":         {"operate", "write bank.Account k"},
+	"MaintenanceService/Compact":       {"operate"},
+	"MaintenanceService/Migrate":       {"operate"},
+	"MaintenanceService/CountVersions": {"operate"},
+	"PeerService/Maintain":             nil,
+	"StoreService/Status":              {"operate"},
+	"StoreService/Change":              {"operate", "write *"},
+	"GrainService/Watch":               {"read bank.Account k"},
+	"GrainService/Follow":              {"read bank.Account k"},
+	"GrainService/Poll":                {"read bank.Account k"},
+	"GrainService/Stream":              nil, // the operations on a stream are tested individually
+	"PeerService/Offer":                nil,
+	"PeerService/Highest":              nil,
+	"PeerService/Deliver":              nil,
+	"PeerService/Describe":             nil,
+	"PeerService/PauseShards":          nil,
+	"PeerService/Read":                 nil,
+	"PeerService/Copy":                 nil,
 }
 
 // These records describe one key with messages to other grains.

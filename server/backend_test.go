@@ -187,6 +187,22 @@ func (f *fake) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) 
 	return new(quernv1.StoreServiceChangeResponse), nil
 }
 
+func (f *fake) Purge(context.Context, *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error) {
+	return new(quernv1.MaintenanceServicePurgeResponse), nil
+}
+
+func (f *fake) CompactStore(context.Context, *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
+	return new(quernv1.MaintenanceServiceCompactResponse), nil
+}
+
+func (f *fake) CountVersions(context.Context, *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
+	return new(quernv1.MaintenanceServiceCountVersionsResponse), nil
+}
+
+func (f *fake) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {
+	return new(quernv1.MaintenanceServiceMigrateResponse), nil
+}
+
 func (f *fake) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return new(quernv1.KeyServiceGetResponse), nil
 }

@@ -90,6 +90,10 @@ var services = []service{
 		administered("maintenance", quernv1.MaintenanceService_ResumeGrains_FullMethodName, admin.ResumeGrains),
 		administered("maintenance", quernv1.MaintenanceService_Backup_FullMethodName, admin.BackupStep),
 		administered("maintenance", quernv1.MaintenanceService_Diagnose_FullMethodName, admin.Diagnose),
+		administered("maintenance", quernv1.MaintenanceService_Purge_FullMethodName, admin.Purge),
+		administered("maintenance", quernv1.MaintenanceService_Compact_FullMethodName, admin.CompactStore),
+		administered("maintenance", quernv1.MaintenanceService_CountVersions_FullMethodName, admin.CountVersions),
+		administered("maintenance", quernv1.MaintenanceService_Migrate_FullMethodName, admin.Migrate),
 		answered("maintenance", quernv1.MaintenanceService_Activity_FullMethodName, activity),
 	}},
 	{&quernv1.StoreService_ServiceDesc, []binding{

@@ -49,6 +49,10 @@ func (member) PauseShards(context.Context, *quernv1.PeerServicePauseShardsReques
 	return &quernv1.PeerServicePauseShardsResponse{}, nil
 }
 
+func (member) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*quernv1.PeerServiceMaintainResponse, error) {
+	return &quernv1.PeerServiceMaintainResponse{}, nil
+}
+
 func (member) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	return &quernv1.PeerServiceDescribeResponse{}, nil
 }

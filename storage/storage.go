@@ -94,6 +94,15 @@ type Probe struct {
 	Backward bool
 }
 
+// Compacter is a Store that keeps its data in files of its own.
+type Compacter interface {
+	Store
+
+	// Compact returns once those files hold no key or value that was deleted or overwritten before the
+	// call. Other calls continue meanwhile.
+	Compact(ctx context.Context) error
+}
+
 // Laned is a Store whose shards are on several servers, which are slow or fail independently. Each
 // server is a lane, and the commits of one lane should not wait for those of another.
 type Laned interface {

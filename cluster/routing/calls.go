@@ -135,16 +135,21 @@ func call[R any](ctx context.Context, r *Router, to peerKey, procedure string, i
 // tryCall is like call, but known is false if the node lacks the method. The error cannot tell that,
 // because such a node does not identify itself.
 func tryCall[R any](ctx context.Context, r *Router, to peerKey, procedure string, in proto.Message) (out *R, known bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return longCall[R](ctx, r, to, procedure, in)
+}
+
+// longCall is like tryCall, but only ctx limits its time.
+func longCall[R any](ctx context.Context, r *Router, to peerKey, procedure string, in proto.Message) (out *R, known bool, err error) {
 	conn, done, err := r.conn(to.addr, false)
 	if err != nil {
 		return nil, true, err
 	}
 	defer done()
-	ctx, cancel := context.WithTimeout(r.withTarget(ctx, to), callTimeout)
-	defer cancel()
 	var header metadata.MD
 	out = new(R)
-	err = conn.Invoke(ctx, procedure, in, out, grpc.Header(&header))
+	err = conn.Invoke(r.withTarget(ctx, to), procedure, in, out, grpc.Header(&header))
 	known = status.Code(err) != codes.Unimplemented
 	if err := r.verifyResponder(header, to, err); err != nil {
 		return nil, known, callFailure(to.addr, err)
@@ -220,6 +225,16 @@ func (r *Router) describe(ctx context.Context, to peerKey, in *quernv1.PeerServi
 func (r *Router) PauseShards(ctx context.Context, node, addr string, resume bool) ([]uint32, error) {
 	in := &quernv1.PeerServicePauseShardsRequest{Resume: resume}
 	out, err := call[quernv1.PeerServicePauseShardsResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_PauseShards_FullMethodName, in)
+	return out.GetShards(), err
+}
+
+// Maintain has a node take a step of maintenance, and returns the shards for which it has. It returns the
+// same errors as Offer, and UNKNOWN_METHOD if the node's release lacks the method.
+func (r *Router) Maintain(ctx context.Context, node, addr string, in *quernv1.PeerServiceMaintainRequest) ([]uint32, error) {
+	out, known, err := longCall[quernv1.PeerServiceMaintainResponse](ctx, r, peerKey{node, addr}, quernv1.PeerService_Maintain_FullMethodName, in)
+	if !known {
+		return nil, failure.New(failure.UnknownMethod, "node %s runs a release that cannot compact or migrate: upgrade it", node)
+	}
 	return out.GetShards(), err
 }
 

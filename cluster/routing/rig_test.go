@@ -344,6 +344,11 @@ func (n *node) PauseShards(context.Context, *quernv1.PeerServicePauseShardsReque
 	return &quernv1.PeerServicePauseShardsResponse{}, nil
 }
 
+// Maintain implements server.Peer.
+func (n *node) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*quernv1.PeerServiceMaintainResponse, error) {
+	return &quernv1.PeerServiceMaintainResponse{}, nil
+}
+
 // Describe implements server.Peer.
 func (n *node) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	return &quernv1.PeerServiceDescribeResponse{}, nil

@@ -99,6 +99,20 @@ func (f *fake) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) 
 	return new(quernv1.StoreServiceChangeResponse), f.err
 }
 
+func (f *fake) Purge(context.Context, string, string) error { return f.err }
+
+func (f *fake) CompactStore(context.Context, *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
+	return new(quernv1.MaintenanceServiceCompactResponse), f.err
+}
+
+func (f *fake) CountVersions(context.Context, *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
+	return new(quernv1.MaintenanceServiceCountVersionsResponse), f.err
+}
+
+func (f *fake) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {
+	return new(quernv1.MaintenanceServiceMigrateResponse), f.err
+}
+
 func (f *fake) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	return new(quernv1.TransferServiceExportResponse), f.err
 }

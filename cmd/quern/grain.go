@@ -21,17 +21,20 @@ import (
 )
 
 type grainCommands struct {
-	Call   grainCallCommand   `cmd:"" help:"Call a method of a grain."`
-	Watch  grainWatchCommand  `cmd:"" help:"Print the reply of a read method and every change to it, until interrupted."`
-	Follow grainFollowCommand `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
-	Show   grainShowCommand   `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
-	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections, or list the stuck messages."`
-	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately. With --all, retry many stuck messages."`
-	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder. With --all, delete many stuck messages."`
-	Delete grainDeleteCommand `cmd:"" help:"Delete a grain whose state cannot be read."`
-	Pause  grainPauseCommand  `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
-	Resume grainResumeCommand `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
-	Kinds  grainKindsCommand  `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods."`
+	Call     grainCallCommand     `cmd:"" help:"Call a method of a grain."`
+	Watch    grainWatchCommand    `cmd:"" help:"Print the reply of a read method and every change to it, until interrupted."`
+	Follow   grainFollowCommand   `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
+	Show     grainShowCommand     `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
+	List     grainListCommand     `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections, or list the stuck messages."`
+	Retry    grainRetryCommand    `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately. With --all, retry many stuck messages."`
+	Drop     grainDropCommand     `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder. With --all, delete many stuck messages."`
+	Delete   grainDeleteCommand   `cmd:"" help:"Delete a grain whose state cannot be read."`
+	Purge    grainPurgeCommand    `cmd:"" help:"Erase a grain's state, collections, pending messages and stored replies."`
+	Versions grainVersionsCommand `cmd:"" help:"Count a kind's stored values by place and version."`
+	Migrate  grainMigrateCommand  `cmd:"" help:"Rewrite the states and entries of a kind that have earlier versions."`
+	Pause    grainPauseCommand    `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
+	Resume   grainResumeCommand   `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
+	Kinds    grainKindsCommand    `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods."`
 }
 
 // grainMethod is an argument of the form KIND/METHOD.

@@ -15,8 +15,8 @@ import (
 
 // topics lists the pages of the manual in reading order.
 var topics = []string{
-	"start", "concepts", "grains", "types", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
-	"operations", "observability", "replication", "servers", "upgrade", "backup", "guarantees", "benchmarks", "architecture",
+	"start", "concepts", "grains", "types", "queries", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
+	"operations", "observability", "replication", "servers", "upgrade", "backup", "erasure", "guarantees", "benchmarks", "architecture",
 }
 
 // exitCodes documents the exit codes of all commands except "lock run".

@@ -80,6 +80,10 @@ type connection interface {
 	Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error)
 	StoreStatus(ctx context.Context) (*quernv1.StoreServiceStatusResponse, error)
 	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
+	Purge(ctx context.Context, kind, key string) error
+	CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error)
+	CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error)
+	Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error)
 	Close() error
 }
 

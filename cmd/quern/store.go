@@ -22,6 +22,7 @@ type storeCommands struct {
 	Drain   storeDrainCommand   `cmd:"" help:"Move a server's shards to the other servers."`
 	Remove  storeRemoveCommand  `cmd:"" help:"Remove a drained server, so that you can switch it off."`
 	Accept  storeAcceptCommand  `cmd:"" help:"Continue with a server that may have lost commits in a failover or a restore."`
+	Compact storeCompactCommand `cmd:"" help:"Remove deleted and purged data from the disks of all nodes."`
 }
 
 type (

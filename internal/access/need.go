@@ -104,11 +104,15 @@ var needs = map[string]*Need{
 	quernv1.TransferService_Compare_FullMethodName: {verb: write, items: importItem, imports: true},
 	quernv1.TransferService_Import_FullMethodName:  {verb: write, items: importItem, imports: true},
 
-	quernv1.MaintenanceService_PauseGrains_FullMethodName:  {verb: operate},
-	quernv1.MaintenanceService_ResumeGrains_FullMethodName: {verb: operate},
-	quernv1.MaintenanceService_Backup_FullMethodName:       {verb: operate},
-	quernv1.MaintenanceService_Diagnose_FullMethodName:     {verb: operate},
-	quernv1.MaintenanceService_Activity_FullMethodName:     {verb: operate},
+	quernv1.MaintenanceService_PauseGrains_FullMethodName:   {verb: operate},
+	quernv1.MaintenanceService_ResumeGrains_FullMethodName:  {verb: operate},
+	quernv1.MaintenanceService_Backup_FullMethodName:        {verb: operate},
+	quernv1.MaintenanceService_Diagnose_FullMethodName:      {verb: operate},
+	quernv1.MaintenanceService_Activity_FullMethodName:      {verb: operate},
+	quernv1.MaintenanceService_Purge_FullMethodName:         {verb: operate, items: purgeItem},
+	quernv1.MaintenanceService_Compact_FullMethodName:       {verb: operate},
+	quernv1.MaintenanceService_CountVersions_FullMethodName: {verb: operate},
+	quernv1.MaintenanceService_Migrate_FullMethodName:       {verb: operate},
 
 	quernv1.StoreService_Status_FullMethodName: {verb: operate},
 	quernv1.StoreService_Change_FullMethodName: {verb: operate, items: storeItem},
@@ -119,6 +123,7 @@ var needs = map[string]*Need{
 	quernv1.PeerService_Copy_FullMethodName:        {verb: anything},
 	quernv1.PeerService_Describe_FullMethodName:    {verb: anything},
 	quernv1.PeerService_Read_FullMethodName:        {verb: anything},
+	quernv1.PeerService_Maintain_FullMethodName:    {verb: anything},
 	quernv1.PeerService_PauseShards_FullMethodName: {verb: anything},
 }
 
@@ -176,6 +181,15 @@ func storeItem(request proto.Message, i int) (right, bool) {
 	}
 	q, _ := request.(*quernv1.StoreServiceChangeRequest)
 	return right{verb: write, kind: anyKind, all: true}, i == 1 && q.GetAction() == "add"
+}
+
+// purgeItem returns the rights for purging a grain. A purge bypasses the grain's handlers, so the right to
+// write the grain is not enough.
+func purgeItem(request proto.Message, i int) (right, bool) {
+	if i == 0 {
+		return right{verb: operate}, true
+	}
+	return keyItem(&Need{verb: write}, request), i == 1
 }
 
 // addManyItem returns the rights for adding to many counters.

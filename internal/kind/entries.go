@@ -31,9 +31,9 @@ type Entries interface {
 	// subscribers is only trimmed.
 	Clear(c *Collection)
 	// ClearAll removes the entries of all collections, including those that the kind does not
-	// declare. The feeds that Unsent returns are only trimmed and keep their subscriptions, which
-	// the caller must have ended.
-	ClearAll()
+	// declare. If keepUnsent is set, the feeds that Unsent returns are only trimmed and keep their
+	// subscriptions, which the caller must have ended.
+	ClearAll(keepUnsent bool)
 	// Unsent returns the names of the feeds whose subscribers may have yet to be sent an entry.
 	Unsent() []string
 	// Lost reports whether a restore or an import may have undone a change that was made at the given
@@ -86,4 +86,8 @@ type Feed interface {
 	Need(seq uint64) error
 	// Read returns an entry that has not been trimmed, or that is kept for subscribers.
 	Read(seq uint64) (record []byte, ok bool, err error)
+	// Oldest returns the lowest sequence number that Read accepts.
+	Oldest() uint64
+	// Replace replaces the record of such an entry with an equivalent one. A read in progress may see either.
+	Replace(seq uint64, record []byte) error
 }

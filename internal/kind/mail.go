@@ -34,6 +34,8 @@ type Message struct {
 	// Cancel means that nothing is sent. Instead, the waiting messages with the same Name are
 	// removed, or all reminders if Name is empty.
 	Cancel bool
+	// Purge, which needs Cancel without a Name, removes all waiting messages and erases the stored results.
+	Purge bool
 	// Timeout is nonzero if the message starts a task, and is then the time limit of each attempt in
 	// milliseconds. Attempts limits the failed attempts, or is 0.
 	Timeout  int64
@@ -104,6 +106,12 @@ type Returned struct {
 	Identity Identity
 	Why      *failure.Error
 }
+
+// MethodPurge purges a grain. Its caller must have the kind Operator, which only a node can claim.
+const (
+	MethodPurge = "$purge"
+	Operator    = "$operator"
+)
 
 // ErrMail is returned by Apply for a command that concerns the grain's messages. The runtime,
 // instead of the kind, then handles the command.

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// pauseAgain is the interval between attempts to pause or resume the shards that had no owner.
+// pauseAgain is the interval between attempts to reach the shards that had no owner.
 const pauseAgain = 50 * time.Millisecond
 
 // PauseGrains suspends the delivery of messages and reminders to user-defined grains; see
@@ -20,14 +20,21 @@ func (n *Node) PauseGrains(ctx context.Context) error { return n.setPause(ctx, f
 // ResumeGrains resumes the deliveries that PauseGrains suspended.
 func (n *Node) ResumeGrains(ctx context.Context) error { return n.setPause(ctx, true) }
 
-// setPause calls all nodes repeatedly until every shard has been paused or resumed by an owner.
-// The setting is stored, so it also applies to a shard's later owners.
+// setPause pauses or resumes every shard. The setting is stored, so it also applies to later owners.
 func (n *Node) setPause(ctx context.Context, resume bool) error {
+	return n.onAllShards(ctx, func() ([]uint32, error) { return n.setPauseHere(ctx, resume) }, func(to cluster.Member) ([]uint32, error) {
+		return n.member.router.PauseShards(ctx, to.Name, to.Addr, resume)
+	})
+}
+
+// onAllShards calls all nodes repeatedly, until an owner has done the work for every shard. The functions do
+// the work on this node and on another one, and return the shards for which it is done.
+func (n *Node) onAllShards(ctx context.Context, here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) error {
 	done := make(map[uint32]bool)
 	again := time.NewTicker(pauseAgain)
 	defer again.Stop()
 	for {
-		shards, err := n.setPauseOnce(ctx, resume)
+		shards, err := n.onAllNodes(here, there)
 		for _, shard := range shards {
 			done[shard] = true
 		}
@@ -47,21 +54,21 @@ func (n *Node) setPause(ctx context.Context, resume bool) error {
 	}
 }
 
-// setPauseOnce calls each node once, and returns the shards that were paused or resumed.
-func (n *Node) setPauseOnce(ctx context.Context, resume bool) (shards []uint32, err error) {
+// onAllNodes is one round of onAllShards.
+func (n *Node) onAllNodes(here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) (shards []uint32, err error) {
 	if n.member == nil {
-		return n.setPauseHere(ctx, resume)
+		return here()
 	}
 	type answer struct {
 		shards []uint32
 		err    error
 	}
 	others := askOthers(n.member, func(to cluster.Member) (a answer) {
-		a.shards, a.err = n.member.router.PauseShards(ctx, to.Name, to.Addr, resume)
+		a.shards, a.err = there(to)
 		return a
 	})
 	var own answer
-	own.shards, own.err = n.setPauseHere(ctx, resume)
+	own.shards, own.err = here()
 	for _, a := range append(others(), own) {
 		shards = append(shards, a.shards...)
 		err = errors.Join(err, a.err)

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -155,4 +156,56 @@ func TestTypesOfAnIdleNode(t *testing.T) {
 	}
 	_, err := open(renamedJars)
 	wantTipsGone(t, err)
+}
+
+// TestEntriesThatNoUpgradeConverts leaves an entry at a subscriber. The feed's upgrade excuses the change of
+// the subscriber's method only if the entry has a version, which release 0.3.0 did not store.
+func TestEntriesThatNoUpgradeConverts(t *testing.T) {
+	t.Parallel()
+	for _, versioned := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			store := faultstore.Durable(1)
+			store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				for i, r := range c.Batches[0].Records {
+					var m storev1.MessageRecord
+					var entry storev1.FeedMessage
+					if !versioned && r.Key[0] == 'm' && m.UnmarshalVT(r.Value) == nil && m.GetMethod() == "$entry" && entry.UnmarshalVT(m.GetRequest()) == nil {
+						entry.Version = 0
+						m.Request, _ = entry.MarshalVT()
+						c.Batches[0].Records[i].Value, _ = m.MarshalVT()
+					}
+				}
+				return c.Do()
+			})
+			run := func(k *grains.Kind) error {
+				n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Kinds: []*grains.Kind{k}}, node.Environment{Store: lastingStore{store}})
+				if err != nil {
+					return err
+				}
+				_, err = fillJar.Call(t.Context(), n, "k", 0)
+				synctest.Wait()
+				return errors.Join(err, n.Close(t.Context()))
+			}
+			if err := run(tippedJars[int]()); err != nil {
+				t.Fatal(err)
+			}
+			err := run(tippedJars(grains.UpgradeValue(1, func(int) (string, error) { return "", nil })))
+			if versioned != (err == nil) || (err != nil && !strings.Contains(err.Error(), "Take.request is stored as int64")) {
+				t.Errorf("versioned: %t; the start returned %v", versioned, err)
+			}
+		})
+	}
+}
+
+// tippedJars returns a kind that fails to take the entries of its own feed.
+func tippedJars[V any](upgrades ...grains.ValueUpgrade[V]) *grains.Kind {
+	tips, take := grains.NewFeed("Jar", "tips", upgrades...), grains.Write[V, int]("Jar", "Take")
+	return grains.New("Jar",
+		grains.OnWrite(take, func(*int, *grains.Turn, V) (int, error) { return 0, errors.New("not yet") }),
+		grains.OnWrite(fillJar, func(_ *int, t *grains.Turn, _ int) (int, error) {
+			var tip V
+			grains.SubscribeValues(t, tips, take, "other")
+			tips.Append(t, tip)
+			return 0, nil
+		})).Keeps(tips)
 }

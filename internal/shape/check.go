@@ -11,9 +11,52 @@ import (
 // History holds the shapes that have been deployed, of any kinds, in the order of their first use.
 type History []Kind
 
-// Has reports whether the history has a shape.
+// Has reports whether the history has a shape, and no later shape of its kind has other retired versions.
+// A rollback across a retirement must be recorded, because it can store a retired version again.
 func (h History) Has(k Kind) bool {
-	return slices.ContainsFunc(h, func(old Kind) bool { return old.Name == k.Name && reflect.DeepEqual(old.Values, k.Values) })
+	for _, old := range slices.Backward(h) {
+		switch {
+		case old.Name != k.Name:
+		case reflect.DeepEqual(old.Values, k.Values):
+			return true
+		case len(k.retiredBeyond(&old)) > 0 || len(old.retiredBeyond(&k)) > 0:
+			return false
+		}
+	}
+	return false
+}
+
+// retiredBeyond returns the places in which k has retired a version that another shape has not.
+func (k *Kind) retiredBeyond(other *Kind) (places []*Value) {
+	for i := range k.Values {
+		v := &k.Values[i]
+		if o := other.find(v); v.Retired > 0 && (o == nil || o.Retired < v.Retired) {
+			places = append(places, v)
+		}
+	}
+	return places
+}
+
+// CheckRetired returns an error for each place that still has values of a version that the kind has retired.
+// The function stored reports whether there are any. It is not called for the versions that the latest
+// shape has retired too.
+func (h History) CheckRetired(k Kind, stored func(*Value) bool) (wrong error) {
+	var latest Kind
+	for _, old := range h {
+		if old.Name == k.Name {
+			latest = old
+		}
+	}
+	for _, v := range k.retiredBeyond(&latest) {
+		fix := "keep the upgrade until quern grain versions " + k.Name + " shows none"
+		if v.Place == State || v.Place == Collection {
+			fix = "keep the upgrade, and first run quern grain migrate " + k.Name + " --wait"
+		}
+		if stored(v) {
+			wrong = errors.Join(wrong, fmt.Errorf("%s: %s still has values of version %d or below, which the program has retired; %s", k.Name, v.Label(), v.Retired, fix))
+		}
+	}
+	return wrong
 }
 
 // Check returns an error for each way in which a kind would misread or lose the data of an earlier
@@ -23,10 +66,10 @@ func (h History) Has(k Kind) bool {
 // twice: a place may return to any shape that it has had, and may differ from an earlier shape in the
 // ways in which the latest shape does.
 func (h History) Check(k Kind, stored func(*Value) bool) error {
-	if h.Has(k) {
+	h = slices.DeleteFunc(slices.Clone(h), func(old Kind) bool { return old.Name != k.Name })
+	if slices.ContainsFunc(h, func(old Kind) bool { return reflect.DeepEqual(old.Values, k.Values) }) {
 		return nil
 	}
-	h = slices.DeleteFunc(slices.Clone(h), func(old Kind) bool { return old.Name != k.Name })
 	var wrong []error
 	var checked Kind
 	for _, earlier := range h {
@@ -81,7 +124,7 @@ func (k *Kind) find(v *Value) *Value {
 }
 
 // name returns the name by which users know the conflict's field.
-func (c *conflict) name(of *Value) string { return of.label() + c.path[len(Root):] }
+func (c *conflict) name(of *Value) string { return of.Label() + c.path[len(Root):] }
 
 // describe explains a conflict and its fix.
 func (c *conflict) describe(of *Value) string {
@@ -110,7 +153,7 @@ func (c *conflict) describe(of *Value) string {
 	case c.problem == skipped:
 		return fmt.Sprintf("%s may be stored in version %d, which has no upgrade; %s", name, c.version, convert)
 	case c.problem == outdated:
-		return fmt.Sprintf("%s may be stored in version %d, but the program has only reached version %s; keep the upgrade from version %d", name, c.version, c.is, c.version-1)
+		return fmt.Sprintf("%s may be stored in version %d, but the program has only reached version %s; keep the upgrade from version %d, or replace it with a Retire or a RetireValue", name, c.version, c.is, c.version-1)
 	default:
 		return fmt.Sprintf("%s is stored as %s, but would be read as %s; undo the change, or %s", name, c.was, c.is, convert)
 	}

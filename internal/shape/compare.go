@@ -52,6 +52,7 @@ func compare(old, now *Value) (found []conflict) {
 		c := comparison{old: old.Versions[version], now: now.Versions[version], version: version, seen: make(map[[2]string]bool)}
 		c.upgraded = version < current && c.now != nil
 		switch was, is := c.old[MessageName], c.now[MessageName]; {
+		case version <= now.Retired: // see History.CheckRetired
 		case version > current:
 			c.report(outdated, Root, "", strconv.Itoa(int(current)))
 		case c.now == nil:

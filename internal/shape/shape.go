@@ -7,6 +7,7 @@ package shape
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -37,6 +38,16 @@ type Value struct {
 	Key string `json:"key,omitempty"`
 	// Versions holds the type as which the program reads each version.
 	Versions map[uint32]Type `json:"versions"`
+	// Retired is the highest version that the program has declared to be no longer stored, or 0.
+	Retired uint32 `json:"retired,omitempty"`
+}
+
+// Current returns the version that the kind writes in the place of v, or 0 if it lacks the place.
+func (k *Kind) Current(v *Value) (version uint32) {
+	if own := k.find(v); own != nil {
+		version = slices.Max(slices.Collect(maps.Keys(own.Versions)))
+	}
+	return version
 }
 
 // Place says where values are stored.
@@ -52,8 +63,8 @@ const (
 	Result     Place = "result"
 )
 
-// label returns the name by which users know the place.
-func (v *Value) label() string {
+// Label returns the name by which users know the place.
+func (v *Value) Label() string {
 	switch v.Place {
 	case State:
 		return string(State)

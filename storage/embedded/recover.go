@@ -1,6 +1,11 @@
 package embedded
 
-import "github.com/quern-io/quern/storage/internal/wake"
+import (
+	"errors"
+
+	"github.com/quern-io/quern/storage/internal/states"
+	"github.com/quern-io/quern/storage/internal/wake"
+)
 
 // supervise recovers the store whenever it breaks, until Close.
 func (s *Store) supervise() {
@@ -25,7 +30,9 @@ func (s *Store) failed(g *generation, err error) {
 	}
 	s.mu.cause = err
 	s.change(phaseBroken)
-	s.o.Logger.Error("store is broken, recovering", causeOf(err))
+	if !errors.Is(err, states.ErrCompacted) {
+		s.o.Logger.Error("store is broken, recovering", causeOf(err))
+	}
 	wake.Signal(s.broken)
 }
 
@@ -39,7 +46,9 @@ func (s *Store) recover() {
 	s.write <- struct{}{}
 	defer func() { <-s.write }()
 	s.retire(old)
-	s.metrics.recoveries.Inc()
+	if !errors.Is(old.Failure(), states.ErrCompacted) {
+		s.metrics.recoveries.Inc()
+	}
 	for pause := s.o.RetryMin; ; pause = min(2*pause, s.o.RetryMax) {
 		g, err := s.openGeneration()
 		if err == nil {
@@ -58,7 +67,7 @@ func (s *Store) recover() {
 // install makes g the current generation.
 func (s *Store) install(g *generation) {
 	s.mu.Lock()
-	recovered := s.mu.phase == phaseBroken
+	recovered := s.mu.phase == phaseBroken && !errors.Is(s.mu.cause, states.ErrCompacted)
 	s.mu.gen = g
 	if s.mu.phase != phaseClosed {
 		s.mu.cause = nil

@@ -98,6 +98,8 @@ type dirDisk struct {
 	// semaphore is not a mutex because that wait lasts for a whole checkpoint, and a goroutine blocked
 	// on a mutex stops the clock of a simulation.
 	asking chan struct{}
+	// saving is a semaphore that is held while the log is written.
+	saving chan struct{}
 	// The mutex arriving is held while a snapshot is being received.
 	arriving sync.Mutex
 
@@ -214,7 +216,7 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 	}
 	d := &dirDisk{
 		o: o, lock: lock, space: files.NewSpace(o.fs, o.dir, o.minFreeBytes, o.log),
-		asking: make(chan struct{}, 1),
+		asking: make(chan struct{}, 1), saving: make(chan struct{}, 1),
 		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}), damaged: make(chan error, 1),
 	}
 	if err := d.open(); err != nil {
@@ -311,6 +313,8 @@ func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync boo
 	} else {
 		h = hardOf(hard)
 	}
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
 	return d.log.save(h, entries, sync)
 }
 

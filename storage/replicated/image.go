@@ -227,6 +227,8 @@ func (d *dirDisk) Install(image received) error {
 	if !ok || r.d != d {
 		return errors.New("replicated: cannot install a snapshot that was received into another data directory")
 	}
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
 	d.applying.Lock()
 	defer d.applying.Unlock()
 	if !r.decided {

@@ -47,7 +47,7 @@ type entryLog struct {
 	directory *journal.Directory
 	log       *slog.Logger
 
-	// journal and buf belong to the saving goroutine. journal is nil after a failure.
+	// journal and buf are guarded by dirDisk.saving. journal is nil after a failure.
 	journal *journal.Journal
 	buf     []byte
 
@@ -246,7 +246,7 @@ func (l *entryLog) save(hard hardState, entries []*raftpb.Entry, sync bool) erro
 	if idle {
 		return nil
 	}
-	if err := l.ready(hard, last, entries); err != nil {
+	if err := l.ready(hard, last, entries, false); err != nil {
 		return err
 	}
 	for {
@@ -265,9 +265,9 @@ func (l *entryLog) save(hard hardState, entries []*raftpb.Entry, sync bool) erro
 }
 
 // ready ensures that there is a file to write to. After a failure, the method copies the last file.
-// The method starts a new file if the current file is large enough, or if the new entries replace
-// entries in an earlier file.
-func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry) error {
+// The method starts a new file if it is forced to, if the current file is large enough, or if the new
+// entries replace entries in an earlier file.
+func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry, force bool) error {
 	if l.journal == nil {
 		if err := l.renew(); err != nil {
 			return fmt.Errorf("log: %w", err)
@@ -275,19 +275,19 @@ func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry) 
 	}
 	l.mu.Lock()
 	file := l.files[len(l.files)-1]
-	replaced := len(entries) > 0 && entries[0].GetIndex() <= file.last.index
+	force = force || (len(entries) > 0 && entries[0].GetIndex() <= file.last.index)
 	if len(entries) > 0 && entries[0].GetIndex() <= last.index {
 		last = entryID{entries[0].GetIndex() - 1, l.termOf(entries[0].GetIndex() - 1)}
 	}
 	l.mu.Unlock()
-	if !replaced && l.journal.Offset() < l.o.fileBytes {
+	if !force && l.journal.Offset() < l.o.fileBytes {
 		return nil
 	}
 	err := l.journal.Rotate(appendFileFrame(make([]byte, journal.HeaderSize), hard, last))
 	if err != nil {
 		if errors.Is(err, journal.ErrHalfRotated) {
 			l.fail()
-		} else if !replaced {
+		} else if !force {
 			return nil // keep using the current file
 		}
 		return fmt.Errorf("log: %w", err)

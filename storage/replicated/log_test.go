@@ -282,7 +282,7 @@ func TestCrashBehindANewFile(t *testing.T) {
 	entry := func(index uint64) []*raftpb.Entry {
 		return []*raftpb.Entry{{Type: raftpb.EntryNormal.Enum(), Index: new(index), Term: new(uint64(1)), Data: make([]byte, smallLog.fileBytes)}}
 	}
-	if err := errors.Join(r.log.save(hardState{term: 1}, entry(1), true), r.log.ready(hardState{term: 1, commit: 2}, entryID{1, 1}, entry(2))); err != nil {
+	if err := errors.Join(r.log.save(hardState{term: 1}, entry(1), true), r.log.ready(hardState{term: 1, commit: 2}, entryID{1, 1}, entry(2), false)); err != nil {
 		t.Fatal(err)
 	}
 	l, err := openLog(r.directory(r.disk.CrashClone(vfs.CrashCloneCfg{}), nil), smallLog, slog.New(slog.DiscardHandler), 0)

@@ -70,7 +70,7 @@ func (g *Grain) apply(v *view) (size int) {
 				if len(g.forks) > 0 && !head.IsFeed() {
 					g.preserve(r, key, o.was)
 				}
-				r.write(key, o.change, head.IsFeed())
+				r.write(key, o.change, head.IsFeed() && !o.was.exists)
 				size += g.shard.add(g, r.prefix, key, o.change)
 			}
 			return true

@@ -56,6 +56,14 @@ func (g *Grain) HasUnsent() bool {
 	return slices.ContainsFunc(g.heads, func(h record.Head) bool { return h.HasUnsent() })
 }
 
+// Last returns the highest sequence number that a feed has issued. g may be nil.
+func (g *Grain) Last(feed string) uint64 {
+	if g == nil || g.index(feed) < 0 {
+		return 0
+	}
+	return g.heads[g.index(feed)].Last
+}
+
 // InUse reports whether a handler is reading the collections off the shard. g may be nil.
 func (g *Grain) InUse() bool { return g != nil && len(g.forks) > 0 }
 

@@ -188,7 +188,7 @@ func (w *world) handle(tx *Tx, m *model, seed uint64) (err error) {
 			tx.Clear(aTable)
 			clear(m.table)
 		case op == 79:
-			tx.ClearAll()
+			tx.ClearAll(true)
 			clear(m.table)
 			clear(m.feed)
 		default:

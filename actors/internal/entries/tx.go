@@ -226,7 +226,7 @@ func (tx *Tx) Clear(c *kind.Collection) {
 }
 
 // ClearAll implements kind.Entries.
-func (tx *Tx) ClearAll() {
+func (tx *Tx) ClearAll(keepUnsent bool) {
 	unsent := tx.Unsent()
 	for _, v := range tx.views {
 		feed, subscribers := strings.CutSuffix(v.head.Name, kind.SubscribersSuffix)
@@ -234,7 +234,7 @@ func (tx *Tx) ClearAll() {
 			tx.publishing.Deleted(v.head.Len)
 		}
 		switch {
-		case !slices.Contains(unsent, strings.TrimSuffix(feed, kind.ProgressSuffix)):
+		case !keepUnsent || !slices.Contains(unsent, strings.TrimSuffix(feed, kind.ProgressSuffix)):
 			v.clear()
 		case v.head.IsFeed():
 			v.Trim(0)

@@ -84,8 +84,8 @@ func (v *view) seqKey(buffer int, seq uint64) []byte {
 	return kind.AppendKeyUint(v.scratch[buffer][:0], seq)
 }
 
-// oldest returns the sequence number of the oldest entry that a feed stores.
-func (v *view) oldest() uint64 {
+// Oldest implements kind.Feed.
+func (v *view) Oldest() uint64 {
 	stored := v.head.Stored()
 	return stored.First()
 }
@@ -97,7 +97,7 @@ func (v *view) bounds() (lo, hi []byte) {
 	case v.run == nil || v.cleared:
 		return nil, nil
 	case v.base.IsFeed():
-		return v.seqKey(scratchLo, v.oldest()), v.seqKey(scratchHi, v.base.Last+1)
+		return v.seqKey(scratchLo, v.Oldest()), v.seqKey(scratchHi, v.base.Last+1)
 	default:
 		return nil, kind.KeyEnd
 	}
@@ -222,7 +222,7 @@ func (v *view) Trim(keep uint64) {
 // Need implements kind.Feed.
 func (v *view) Need(seq uint64) error {
 	if seq != 0 {
-		seq = min(max(seq, v.oldest()), v.head.Last+1)
+		seq = min(max(seq, v.Oldest()), v.head.Last+1)
 	}
 	if seq == v.head.Needed {
 		return nil
@@ -239,20 +239,25 @@ func (v *view) Need(seq uint64) error {
 
 // Read implements kind.Feed.
 func (v *view) Read(seq uint64) (record []byte, ok bool, err error) {
-	if seq < v.oldest() || seq > v.head.Last {
+	if seq < v.Oldest() || seq > v.head.Last {
 		return nil, false, nil
 	}
 	return v.Get(v.seqKey(scratchKey, seq))
 }
 
+// Replace implements kind.Feed.
+func (v *view) Replace(seq uint64, record []byte) error {
+	return v.Put(kind.AppendKeyUint(nil, seq), record)
+}
+
 // dropOldest is called when a feed's oldest entries are no longer stored. If none of the run's
 // entries remains, dropOldest ends the generation, and removes those entries from the overlay.
 func (v *view) dropOldest() {
-	if v.oldest() <= v.base.Last {
+	if v.Oldest() <= v.base.Last {
 		return
 	}
 	v.cleared = true
-	for first := v.seqKey(scratchKey, v.oldest()); v.overlay != nil; v.overlay.DeleteMin() {
+	for first := v.seqKey(scratchKey, v.Oldest()); v.overlay != nil; v.overlay.DeleteMin() {
 		if key, _, ok := v.overlay.Min(); !ok || bytes.Compare(key, first) >= 0 {
 			return
 		}

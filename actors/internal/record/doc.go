@@ -25,7 +25,7 @@
 //
 // Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number,
 // a ticket or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer
-// names the table of the record that the timer is for: 's', 'o' or 'm'. The value of an entry in
+// names the table of the record that the timer is for: 's', 'o' or 'm'; see also [PurgeDue]. The value of an entry in
 // table 'q' is name(kind), followed by the key of the task's grain.
 //
 // The record of a grain's heads is the byte 1, followed by name(collection), name(key type), the

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
@@ -46,6 +48,11 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 		return nil, err
 	}
 	for attempt := 1; ; attempt++ {
+		if len(before.answers) > 0 || before.manyAnswers {
+			if err := p.awaitPurge(ctx, shard, key); err != nil {
+				return nil, err
+			}
+		}
 		*r = quernv1.KeyRecord{Key: key}
 		c := &partCursor{Kind: p.name, Key: key}
 		if err := p.readState(ctx, shard, r, c); err != nil {
@@ -76,6 +83,22 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 		}
 		return rest, p.addRelated(r, slices.Concat(after.mail, after.answers))
 	}
+}
+
+// awaitPurge waits for a moment if the results of a purged key are still being erased, and then fails.
+func (p *exporter) awaitPurge(ctx context.Context, shard uint32, key string) error {
+	const pause, pauses = 20 * time.Millisecond, 50
+	for i := 0; p.sends(); i++ {
+		marked := false
+		if err := p.s.Records.Read(ctx, shard, [][]byte{record.PurgeMark(p.name, key)}, func(int, []byte) { marked = true }); err != nil || !marked {
+			return err
+		}
+		if i == pauses {
+			return failure.New(failure.Overloaded, "the results of the purged grain %s/%s are still being erased", p.name, key).After(time.Second)
+		}
+		time.Sleep(pause)
+	}
+	return nil
 }
 
 // readState reads a key's state into r, and the heads of its collections into c. It reads the heads

@@ -48,6 +48,19 @@ func (s *Session) Window(in *handles.Session) *Window {
 	return &s.Default
 }
 
+// Numbers holds a number of each of a session's two windows.
+type Numbers struct{ Default, Waits uint64 }
+
+// Highest returns the numbers above which the session has no results.
+func (s *Session) Highest() Numbers { return Numbers{s.Default.top, s.Waits.top} }
+
+// Erase replaces the results up to the given numbers with record.ErrPurged, and reports whether that has
+// changed any.
+func (s *Session) Erase(upTo Numbers) bool {
+	changed := s.Default.erase(upTo.Default)
+	return s.Waits.erase(upTo.Waits) || changed
+}
+
 // Weight returns the session's extra weight toward the resident limit. About every 128 bytes count
 // as one more grain.
 func (s *Session) Weight() int { return s.Default.Weight() + s.Waits.Weight() }

@@ -101,6 +101,17 @@ func (w *Window) Forget(number uint64) {
 	}
 }
 
+func (w *Window) erase(upTo uint64) (changed bool) {
+	for n := min(upTo, w.top); n > w.settled; n-- {
+		if r := w.Find(n); r != nil && (r.large == nil || r.large.refusal == nil || r.large.refusal.Reason != failure.Purged) {
+			w.drop(r)
+			w.KeepRefusal(n, record.ErrPurged)
+			changed = true
+		}
+	}
+	return changed
+}
+
 func (w *Window) drop(r *Result) {
 	w.bytes -= int(r.size)
 	if r.large != nil {

@@ -20,6 +20,7 @@ type renewable struct {
 var _ interface {
 	storage.Witness
 	storage.Lagging
+	storage.Compacter
 	backup.Store
 	Clock(ctx context.Context) (time.Time, error)
 } = (*renewable)(nil)
@@ -69,6 +70,9 @@ func (r *renewable) CatchUp(ctx context.Context) (context.Context, error) {
 func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	return r.Load().Snapshot(ctx)
 }
+
+// Compact implements storage.Compacter.
+func (r *renewable) Compact(ctx context.Context) error { return r.Load().Compact(ctx) }
 
 // Clock returns the store's time, with which the node compares its own clock.
 func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Load().Clock(ctx) }

@@ -43,7 +43,10 @@
 //
 // Grains also subscribe to the feeds of other grains, and fail or refuse some of the entries. One
 // publisher is deleted again and again. A quarter of the seeds end with a release that cannot upgrade
-// some unsent entries, followed by its fix.
+// some unsent entries, followed by its fix. They then migrate a kind during a crash, and retire its
+// first version, which a node must refuse to do before the migration.
+//
+// One worker purges grains, repeats their calls, and has replicas compact their files.
 //
 // One worker makes messages get stuck, and then lists, drops and retries them.
 //

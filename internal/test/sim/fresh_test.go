@@ -61,7 +61,7 @@ func allGoals() (goals []*goal) {
 		refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer)
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
-	add(func(p plan) bool { return p.faultyRelease }, fixedFault)
+	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
 	add(func(plan) bool { return true }, calmStop)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{

@@ -40,6 +40,7 @@ type load struct {
 	quitter   *quitter
 	ledger    *ledger
 	magazines *magazines
+	patrons   *patrons
 	workloads []workload
 	lastID    atomic.Int64
 	workers   uint64 // the number of workers started so far
@@ -50,12 +51,13 @@ type load struct {
 func newLoad(w *world) *load {
 	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), ledger: newLedger(w)}
 	l.magazines = &magazines{world: w}
+	l.patrons = &patrons{world: w}
 	l.connect()
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
-		&rotas{w}, &lockers{w},
+		&rotas{w}, &lockers{w}, l.patrons,
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}

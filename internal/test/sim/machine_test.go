@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -127,7 +128,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
+	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), patronKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
@@ -175,6 +176,8 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		p.log.Info("started")
 		p.node.Store(n)
 	case ctx.Err() != nil:
+	case w.refuses.Load() && errors.Is(err, node.ErrConfig):
+		w.take(refusedStart)
 	case p.files.hasFailed():
 		p.log.Warn("the start failed on a faulty disk", "err", err)
 		go p.restart()

@@ -36,6 +36,9 @@ const (
 	followedRestore     path = "restore with followers"
 	forgottenNode       path = "restore with a forgotten node"
 	fixedFault          path = "faulty release and its fix"
+	refusedStart        path = "start that is refused because of its types"
+	purgedRetry         path = "retry after a purge"
+	compactedReplica    path = "compaction of a replica"
 )
 
 // A report is the result of a run.

@@ -13,11 +13,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The releases of the magazines. The faulty release adds a version to their feed.
+// The releases of the magazines. The faulty release adds a version to their feed. The last release
+// retires the first version of the patrons.
 const (
 	firstRelease int32 = iota
 	faultyRelease
 	fixedRelease
+	retiredRelease
 )
 
 var errTornIssue = errors.New("the issue is torn")
@@ -29,7 +31,7 @@ func issuesOf(release int32) grains.Feed[issue] {
 	}
 	return grains.NewFeed("Magazine", "issues", grains.UpgradeValue(1, func(old issue) (issue, error) {
 		switch {
-		case release == fixedRelease || !old.Torn:
+		case release >= fixedRelease || !old.Torn:
 			return old, nil
 		case old.Magazine == 0:
 			return old, errTornIssue
@@ -63,7 +65,7 @@ func (l *load) deployFaultyRelease() {
 	fixed := w.eventually("the grains are resumed", c.ResumeGrains) &&
 		w.eventually("the operator sees the fault", func(ctx context.Context) error { return use.showFault(ctx, c) }) &&
 		w.operator.deploy(fixedRelease)
-	if fixed && l.stop() && use.check(c) {
+	if fixed && l.stop() && use.check(c) && l.migrate() {
 		w.take(fixedFault)
 	}
 }

@@ -44,6 +44,7 @@ type world struct {
 	steps      atomic.Int64
 	operations atomic.Int64
 	release    atomic.Int32 // the release of the magazines that new processes run
+	refuses    atomic.Bool  // new processes must refuse to start with that release
 	storming   atomic.Bool
 
 	mu         sync.Mutex // guards the fields below

@@ -21,6 +21,512 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type MaintenanceServicePurgeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServicePurgeRequest) Reset() {
+	*x = MaintenanceServicePurgeRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServicePurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServicePurgeRequest) ProtoMessage() {}
+
+func (x *MaintenanceServicePurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServicePurgeRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServicePurgeRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *MaintenanceServicePurgeRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServicePurgeRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type MaintenanceServicePurgeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServicePurgeResponse) Reset() {
+	*x = MaintenanceServicePurgeResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServicePurgeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServicePurgeResponse) ProtoMessage() {}
+
+func (x *MaintenanceServicePurgeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServicePurgeResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServicePurgeResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{1}
+}
+
+type MaintenanceServiceCompactRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The results that sessions keep at the start are erased after this time. A client that asks
+	// for such a result later gets PURGED.
+	GraceMs       uint32 `protobuf:"varint,1,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceCompactRequest) Reset() {
+	*x = MaintenanceServiceCompactRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceCompactRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceCompactRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceCompactRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceCompactRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceCompactRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MaintenanceServiceCompactRequest) GetGraceMs() uint32 {
+	if x != nil {
+		return x.GraceMs
+	}
+	return 0
+}
+
+type MaintenanceServiceCompactResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of memory, embedded, replicated, postgres. PostgreSQL's own files are not compacted.
+	Store         string   `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceCompactResponse) Reset() {
+	*x = MaintenanceServiceCompactResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceCompactResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceCompactResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceCompactResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceCompactResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceCompactResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MaintenanceServiceCompactResponse) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceCompactResponse) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+type MaintenanceServiceCountVersionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The `next` field of the previous page, or empty for the first page.
+	After         []byte `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceCountVersionsRequest) Reset() {
+	*x = MaintenanceServiceCountVersionsRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceCountVersionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceCountVersionsRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceCountVersionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceCountVersionsRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceCountVersionsRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MaintenanceServiceCountVersionsRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceCountVersionsRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+type MaintenanceServiceCountVersionsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Counts []*VersionCount        `protobuf:"bytes,1,rep,name=counts,proto3" json:"counts,omitempty"`
+	// Empty on the last page.
+	Next          []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceCountVersionsResponse) Reset() {
+	*x = MaintenanceServiceCountVersionsResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceCountVersionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceCountVersionsResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceCountVersionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceCountVersionsResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceCountVersionsResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MaintenanceServiceCountVersionsResponse) GetCounts() []*VersionCount {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+func (x *MaintenanceServiceCountVersionsResponse) GetNext() []byte {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+// VersionCount is the number of values that one place has in one version.
+type VersionCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of `state`, the name of a collection, FEED.sent, METHOD.request, TASK.task, TASK.result, and
+	// `reply` for the stored replies of all methods.
+	Place   string `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
+	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	Records uint64 `protobuf:"varint,3,opt,name=records,proto3" json:"records,omitempty"`
+	// The version that the called node writes in this place, or 0 if it has none.
+	Current uint32 `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
+	// Whether a migration rewrites this place.
+	Migrates      bool `protobuf:"varint,5,opt,name=migrates,proto3" json:"migrates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VersionCount) Reset() {
+	*x = VersionCount{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VersionCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VersionCount) ProtoMessage() {}
+
+func (x *VersionCount) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VersionCount.ProtoReflect.Descriptor instead.
+func (*VersionCount) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *VersionCount) GetPlace() string {
+	if x != nil {
+		return x.Place
+	}
+	return ""
+}
+
+func (x *VersionCount) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *VersionCount) GetRecords() uint64 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *VersionCount) GetCurrent() uint32 {
+	if x != nil {
+		return x.Current
+	}
+	return 0
+}
+
+func (x *VersionCount) GetMigrates() bool {
+	if x != nil {
+		return x.Migrates
+	}
+	return false
+}
+
+type MaintenanceServiceMigrateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// If set, the call starts nothing.
+	ProgressOnly  bool `protobuf:"varint,2,opt,name=progress_only,json=progressOnly,proto3" json:"progress_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceMigrateRequest) Reset() {
+	*x = MaintenanceServiceMigrateRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceMigrateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceMigrateRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceMigrateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceMigrateRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceMigrateRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *MaintenanceServiceMigrateRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceMigrateRequest) GetProgressOnly() bool {
+	if x != nil {
+		return x.ProgressOnly
+	}
+	return false
+}
+
+type MaintenanceServiceMigrateResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Shards uint32                 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The number of shards whose migration has not ended.
+	ShardsLeft uint32 `protobuf:"varint,2,opt,name=shards_left,json=shardsLeft,proto3" json:"shards_left,omitempty"`
+	// The number of grains that those shards have examined.
+	Visited uint64 `protobuf:"varint,3,opt,name=visited,proto3" json:"visited,omitempty"`
+	// A grain that cannot be migrated, and the error. Its shard keeps trying.
+	FailedKey     string `protobuf:"bytes,4,opt,name=failed_key,json=failedKey,proto3" json:"failed_key,omitempty"`
+	Failure       string `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceMigrateResponse) Reset() {
+	*x = MaintenanceServiceMigrateResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceMigrateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceMigrateResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceMigrateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceMigrateResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceMigrateResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *MaintenanceServiceMigrateResponse) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *MaintenanceServiceMigrateResponse) GetShardsLeft() uint32 {
+	if x != nil {
+		return x.ShardsLeft
+	}
+	return 0
+}
+
+func (x *MaintenanceServiceMigrateResponse) GetVisited() uint64 {
+	if x != nil {
+		return x.Visited
+	}
+	return 0
+}
+
+func (x *MaintenanceServiceMigrateResponse) GetFailedKey() string {
+	if x != nil {
+		return x.FailedKey
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceMigrateResponse) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 type MaintenanceServiceDiagnoseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The duration of the CPU profile in seconds, at most 30. If 0, no CPU profile is recorded.
@@ -31,7 +537,7 @@ type MaintenanceServiceDiagnoseRequest struct {
 
 func (x *MaintenanceServiceDiagnoseRequest) Reset() {
 	*x = MaintenanceServiceDiagnoseRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -43,7 +549,7 @@ func (x *MaintenanceServiceDiagnoseRequest) String() string {
 func (*MaintenanceServiceDiagnoseRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -56,7 +562,7 @@ func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceDiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MaintenanceServiceDiagnoseRequest) GetProfileSeconds() uint32 {
@@ -75,7 +581,7 @@ type MaintenanceServiceDiagnoseResponse struct {
 
 func (x *MaintenanceServiceDiagnoseResponse) Reset() {
 	*x = MaintenanceServiceDiagnoseResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -87,7 +593,7 @@ func (x *MaintenanceServiceDiagnoseResponse) String() string {
 func (*MaintenanceServiceDiagnoseResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -100,7 +606,7 @@ func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use MaintenanceServiceDiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MaintenanceServiceDiagnoseResponse) GetFiles() []*DiagnosisFile {
@@ -120,7 +626,7 @@ type DiagnosisFile struct {
 
 func (x *DiagnosisFile) Reset() {
 	*x = DiagnosisFile{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -132,7 +638,7 @@ func (x *DiagnosisFile) String() string {
 func (*DiagnosisFile) ProtoMessage() {}
 
 func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -145,7 +651,7 @@ func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisFile.ProtoReflect.Descriptor instead.
 func (*DiagnosisFile) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DiagnosisFile) GetName() string {
@@ -174,7 +680,7 @@ type MaintenanceServiceBackupRequest struct {
 
 func (x *MaintenanceServiceBackupRequest) Reset() {
 	*x = MaintenanceServiceBackupRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -186,7 +692,7 @@ func (x *MaintenanceServiceBackupRequest) String() string {
 func (*MaintenanceServiceBackupRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -199,7 +705,7 @@ func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MaintenanceServiceBackupRequest) GetFolder() string {
@@ -233,7 +739,7 @@ type MaintenanceServiceBackupResponse struct {
 
 func (x *MaintenanceServiceBackupResponse) Reset() {
 	*x = MaintenanceServiceBackupResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -245,7 +751,7 @@ func (x *MaintenanceServiceBackupResponse) String() string {
 func (*MaintenanceServiceBackupResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -258,7 +764,7 @@ func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MaintenanceServiceBackupResponse) GetId() string {
@@ -311,7 +817,7 @@ type MaintenanceServicePauseGrainsRequest struct {
 
 func (x *MaintenanceServicePauseGrainsRequest) Reset() {
 	*x = MaintenanceServicePauseGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -323,7 +829,7 @@ func (x *MaintenanceServicePauseGrainsRequest) String() string {
 func (*MaintenanceServicePauseGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -336,7 +842,7 @@ func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Messa
 
 // Deprecated: Use MaintenanceServicePauseGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{14}
 }
 
 type MaintenanceServicePauseGrainsResponse struct {
@@ -347,7 +853,7 @@ type MaintenanceServicePauseGrainsResponse struct {
 
 func (x *MaintenanceServicePauseGrainsResponse) Reset() {
 	*x = MaintenanceServicePauseGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +865,7 @@ func (x *MaintenanceServicePauseGrainsResponse) String() string {
 func (*MaintenanceServicePauseGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +878,7 @@ func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServicePauseGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{15}
 }
 
 type MaintenanceServiceResumeGrainsRequest struct {
@@ -383,7 +889,7 @@ type MaintenanceServiceResumeGrainsRequest struct {
 
 func (x *MaintenanceServiceResumeGrainsRequest) Reset() {
 	*x = MaintenanceServiceResumeGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -395,7 +901,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) String() string {
 func (*MaintenanceServiceResumeGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -408,7 +914,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServiceResumeGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{16}
 }
 
 type MaintenanceServiceResumeGrainsResponse struct {
@@ -419,7 +925,7 @@ type MaintenanceServiceResumeGrainsResponse struct {
 
 func (x *MaintenanceServiceResumeGrainsResponse) Reset() {
 	*x = MaintenanceServiceResumeGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +937,7 @@ func (x *MaintenanceServiceResumeGrainsResponse) String() string {
 func (*MaintenanceServiceResumeGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,14 +950,46 @@ func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Mes
 
 // Deprecated: Use MaintenanceServiceResumeGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{17}
 }
 
 var File_quern_v1_maintenance_proto protoreflect.FileDescriptor
 
 const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"\n" +
-	"\x1aquern/v1/maintenance.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\"L\n" +
+	"\x1aquern/v1/maintenance.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\"F\n" +
+	"\x1eMaintenanceServicePurgeRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"!\n" +
+	"\x1fMaintenanceServicePurgeResponse\"=\n" +
+	" MaintenanceServiceCompactRequest\x12\x19\n" +
+	"\bgrace_ms\x18\x01 \x01(\rR\agraceMs\"O\n" +
+	"!MaintenanceServiceCompactResponse\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\tR\x05store\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"R\n" +
+	"&MaintenanceServiceCountVersionsRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\"m\n" +
+	"'MaintenanceServiceCountVersionsResponse\x12.\n" +
+	"\x06counts\x18\x01 \x03(\v2\x16.quern.v1.VersionCountR\x06counts\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\x8e\x01\n" +
+	"\fVersionCount\x12\x14\n" +
+	"\x05place\x18\x01 \x01(\tR\x05place\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
+	"\arecords\x18\x03 \x01(\x04R\arecords\x12\x18\n" +
+	"\acurrent\x18\x04 \x01(\rR\acurrent\x12\x1a\n" +
+	"\bmigrates\x18\x05 \x01(\bR\bmigrates\"[\n" +
+	" MaintenanceServiceMigrateRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12#\n" +
+	"\rprogress_only\x18\x02 \x01(\bR\fprogressOnly\"\xaf\x01\n" +
+	"!MaintenanceServiceMigrateResponse\x12\x16\n" +
+	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1f\n" +
+	"\vshards_left\x18\x02 \x01(\rR\n" +
+	"shardsLeft\x12\x18\n" +
+	"\avisited\x18\x03 \x01(\x04R\avisited\x12\x1d\n" +
+	"\n" +
+	"failed_key\x18\x04 \x01(\tR\tfailedKey\x12\x18\n" +
+	"\afailure\x18\x05 \x01(\tR\afailure\"L\n" +
 	"!MaintenanceServiceDiagnoseRequest\x12'\n" +
 	"\x0fprofile_seconds\x18\x01 \x01(\rR\x0eprofileSeconds\"S\n" +
 	"\"MaintenanceServiceDiagnoseResponse\x12-\n" +
@@ -473,13 +1011,17 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"$MaintenanceServicePauseGrainsRequest\"'\n" +
 	"%MaintenanceServicePauseGrainsResponse\"'\n" +
 	"%MaintenanceServiceResumeGrainsRequest\"(\n" +
-	"&MaintenanceServiceResumeGrainsResponse2\xa6\x04\n" +
+	"&MaintenanceServiceResumeGrainsResponse2\xc2\a\n" +
 	"\x12MaintenanceService\x12n\n" +
 	"\vPauseGrains\x12..quern.v1.MaintenanceServicePauseGrainsRequest\x1a/.quern.v1.MaintenanceServicePauseGrainsResponse\x12q\n" +
 	"\fResumeGrains\x12/.quern.v1.MaintenanceServiceResumeGrainsRequest\x1a0.quern.v1.MaintenanceServiceResumeGrainsResponse\x12_\n" +
 	"\x06Backup\x12).quern.v1.MaintenanceServiceBackupRequest\x1a*.quern.v1.MaintenanceServiceBackupResponse\x12e\n" +
 	"\bDiagnose\x12+.quern.v1.MaintenanceServiceDiagnoseRequest\x1a,.quern.v1.MaintenanceServiceDiagnoseResponse\x12e\n" +
-	"\bActivity\x12+.quern.v1.MaintenanceServiceActivityRequest\x1a,.quern.v1.MaintenanceServiceActivityResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\bActivity\x12+.quern.v1.MaintenanceServiceActivityRequest\x1a,.quern.v1.MaintenanceServiceActivityResponse\x12\\\n" +
+	"\x05Purge\x12(.quern.v1.MaintenanceServicePurgeRequest\x1a).quern.v1.MaintenanceServicePurgeResponse\x12b\n" +
+	"\aCompact\x12*.quern.v1.MaintenanceServiceCompactRequest\x1a+.quern.v1.MaintenanceServiceCompactResponse\x12t\n" +
+	"\rCountVersions\x120.quern.v1.MaintenanceServiceCountVersionsRequest\x1a1.quern.v1.MaintenanceServiceCountVersionsResponse\x12b\n" +
+	"\aMigrate\x12*.quern.v1.MaintenanceServiceMigrateRequest\x1a+.quern.v1.MaintenanceServiceMigrateResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_maintenance_proto_rawDescOnce sync.Once
@@ -493,37 +1035,55 @@ func file_quern_v1_maintenance_proto_rawDescGZIP() []byte {
 	return file_quern_v1_maintenance_proto_rawDescData
 }
 
-var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_quern_v1_maintenance_proto_goTypes = []any{
-	(*MaintenanceServiceDiagnoseRequest)(nil),      // 0: quern.v1.MaintenanceServiceDiagnoseRequest
-	(*MaintenanceServiceDiagnoseResponse)(nil),     // 1: quern.v1.MaintenanceServiceDiagnoseResponse
-	(*DiagnosisFile)(nil),                          // 2: quern.v1.DiagnosisFile
-	(*MaintenanceServiceBackupRequest)(nil),        // 3: quern.v1.MaintenanceServiceBackupRequest
-	(*MaintenanceServiceBackupResponse)(nil),       // 4: quern.v1.MaintenanceServiceBackupResponse
-	(*MaintenanceServicePauseGrainsRequest)(nil),   // 5: quern.v1.MaintenanceServicePauseGrainsRequest
-	(*MaintenanceServicePauseGrainsResponse)(nil),  // 6: quern.v1.MaintenanceServicePauseGrainsResponse
-	(*MaintenanceServiceResumeGrainsRequest)(nil),  // 7: quern.v1.MaintenanceServiceResumeGrainsRequest
-	(*MaintenanceServiceResumeGrainsResponse)(nil), // 8: quern.v1.MaintenanceServiceResumeGrainsResponse
-	(*MaintenanceServiceActivityRequest)(nil),      // 9: quern.v1.MaintenanceServiceActivityRequest
-	(*MaintenanceServiceActivityResponse)(nil),     // 10: quern.v1.MaintenanceServiceActivityResponse
+	(*MaintenanceServicePurgeRequest)(nil),          // 0: quern.v1.MaintenanceServicePurgeRequest
+	(*MaintenanceServicePurgeResponse)(nil),         // 1: quern.v1.MaintenanceServicePurgeResponse
+	(*MaintenanceServiceCompactRequest)(nil),        // 2: quern.v1.MaintenanceServiceCompactRequest
+	(*MaintenanceServiceCompactResponse)(nil),       // 3: quern.v1.MaintenanceServiceCompactResponse
+	(*MaintenanceServiceCountVersionsRequest)(nil),  // 4: quern.v1.MaintenanceServiceCountVersionsRequest
+	(*MaintenanceServiceCountVersionsResponse)(nil), // 5: quern.v1.MaintenanceServiceCountVersionsResponse
+	(*VersionCount)(nil),                            // 6: quern.v1.VersionCount
+	(*MaintenanceServiceMigrateRequest)(nil),        // 7: quern.v1.MaintenanceServiceMigrateRequest
+	(*MaintenanceServiceMigrateResponse)(nil),       // 8: quern.v1.MaintenanceServiceMigrateResponse
+	(*MaintenanceServiceDiagnoseRequest)(nil),       // 9: quern.v1.MaintenanceServiceDiagnoseRequest
+	(*MaintenanceServiceDiagnoseResponse)(nil),      // 10: quern.v1.MaintenanceServiceDiagnoseResponse
+	(*DiagnosisFile)(nil),                           // 11: quern.v1.DiagnosisFile
+	(*MaintenanceServiceBackupRequest)(nil),         // 12: quern.v1.MaintenanceServiceBackupRequest
+	(*MaintenanceServiceBackupResponse)(nil),        // 13: quern.v1.MaintenanceServiceBackupResponse
+	(*MaintenanceServicePauseGrainsRequest)(nil),    // 14: quern.v1.MaintenanceServicePauseGrainsRequest
+	(*MaintenanceServicePauseGrainsResponse)(nil),   // 15: quern.v1.MaintenanceServicePauseGrainsResponse
+	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 16: quern.v1.MaintenanceServiceResumeGrainsRequest
+	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 17: quern.v1.MaintenanceServiceResumeGrainsResponse
+	(*MaintenanceServiceActivityRequest)(nil),       // 18: quern.v1.MaintenanceServiceActivityRequest
+	(*MaintenanceServiceActivityResponse)(nil),      // 19: quern.v1.MaintenanceServiceActivityResponse
 }
 var file_quern_v1_maintenance_proto_depIdxs = []int32{
-	2,  // 0: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
-	5,  // 1: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
-	7,  // 2: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
-	3,  // 3: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
-	0,  // 4: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
-	9,  // 5: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
-	6,  // 6: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
-	8,  // 7: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
-	4,  // 8: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
-	1,  // 9: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
-	10, // 10: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
-	6,  // [6:11] is the sub-list for method output_type
-	1,  // [1:6] is the sub-list for method input_type
-	1,  // [1:1] is the sub-list for extension type_name
-	1,  // [1:1] is the sub-list for extension extendee
-	0,  // [0:1] is the sub-list for field type_name
+	6,  // 0: quern.v1.MaintenanceServiceCountVersionsResponse.counts:type_name -> quern.v1.VersionCount
+	11, // 1: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
+	14, // 2: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
+	16, // 3: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
+	12, // 4: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
+	9,  // 5: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
+	18, // 6: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
+	0,  // 7: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
+	2,  // 8: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
+	4,  // 9: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
+	7,  // 10: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
+	15, // 11: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
+	17, // 12: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
+	13, // 13: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
+	10, // 14: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
+	19, // 15: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
+	1,  // 16: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
+	3,  // 17: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
+	5,  // 18: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
+	8,  // 19: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
+	11, // [11:20] is the sub-list for method output_type
+	2,  // [2:11] is the sub-list for method input_type
+	2,  // [2:2] is the sub-list for extension type_name
+	2,  // [2:2] is the sub-list for extension extendee
+	0,  // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_maintenance_proto_init() }
@@ -538,7 +1098,7 @@ func file_quern_v1_maintenance_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_maintenance_proto_rawDesc), len(file_quern_v1_maintenance_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	MaintenanceService_PauseGrains_FullMethodName  = "/quern.v1.MaintenanceService/PauseGrains"
-	MaintenanceService_ResumeGrains_FullMethodName = "/quern.v1.MaintenanceService/ResumeGrains"
-	MaintenanceService_Backup_FullMethodName       = "/quern.v1.MaintenanceService/Backup"
-	MaintenanceService_Diagnose_FullMethodName     = "/quern.v1.MaintenanceService/Diagnose"
-	MaintenanceService_Activity_FullMethodName     = "/quern.v1.MaintenanceService/Activity"
+	MaintenanceService_PauseGrains_FullMethodName   = "/quern.v1.MaintenanceService/PauseGrains"
+	MaintenanceService_ResumeGrains_FullMethodName  = "/quern.v1.MaintenanceService/ResumeGrains"
+	MaintenanceService_Backup_FullMethodName        = "/quern.v1.MaintenanceService/Backup"
+	MaintenanceService_Diagnose_FullMethodName      = "/quern.v1.MaintenanceService/Diagnose"
+	MaintenanceService_Activity_FullMethodName      = "/quern.v1.MaintenanceService/Activity"
+	MaintenanceService_Purge_FullMethodName         = "/quern.v1.MaintenanceService/Purge"
+	MaintenanceService_Compact_FullMethodName       = "/quern.v1.MaintenanceService/Compact"
+	MaintenanceService_CountVersions_FullMethodName = "/quern.v1.MaintenanceService/CountVersions"
+	MaintenanceService_Migrate_FullMethodName       = "/quern.v1.MaintenanceService/Migrate"
 )
 
 // MaintenanceServiceClient is the client API for MaintenanceService service.
@@ -49,6 +53,18 @@ type MaintenanceServiceClient interface {
 	// Activity reports the load on the nodes and any problems: hot keys, contended locks, failed
 	// messages, and throughput over the last hour. The data may be a few seconds old.
 	Activity(ctx context.Context, in *MaintenanceServiceActivityRequest, opts ...grpc.CallOption) (*MaintenanceServiceActivityResponse, error)
+	// Purge removes the state, the collections, the waiting messages and the contents of the stored
+	// results of a grain of a user-defined kind.
+	Purge(ctx context.Context, in *MaintenanceServicePurgeRequest, opts ...grpc.CallOption) (*MaintenanceServicePurgeResponse, error)
+	// Compact removes everything that was deleted or purged before the call from the disks of all
+	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
+	Compact(ctx context.Context, in *MaintenanceServiceCompactRequest, opts ...grpc.CallOption) (*MaintenanceServiceCompactResponse, error)
+	// CountVersions counts the stored values of a user-defined kind by place and version. Add up the
+	// counts of all pages.
+	CountVersions(ctx context.Context, in *MaintenanceServiceCountVersionsRequest, opts ...grpc.CallOption) (*MaintenanceServiceCountVersionsResponse, error)
+	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
+	// the progress. The migration continues by itself, also after crashes and moves.
+	Migrate(ctx context.Context, in *MaintenanceServiceMigrateRequest, opts ...grpc.CallOption) (*MaintenanceServiceMigrateResponse, error)
 }
 
 type maintenanceServiceClient struct {
@@ -109,6 +125,46 @@ func (c *maintenanceServiceClient) Activity(ctx context.Context, in *Maintenance
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) Purge(ctx context.Context, in *MaintenanceServicePurgeRequest, opts ...grpc.CallOption) (*MaintenanceServicePurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServicePurgeResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Purge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) Compact(ctx context.Context, in *MaintenanceServiceCompactRequest, opts ...grpc.CallOption) (*MaintenanceServiceCompactResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceCompactResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Compact_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) CountVersions(ctx context.Context, in *MaintenanceServiceCountVersionsRequest, opts ...grpc.CallOption) (*MaintenanceServiceCountVersionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceCountVersionsResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_CountVersions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) Migrate(ctx context.Context, in *MaintenanceServiceMigrateRequest, opts ...grpc.CallOption) (*MaintenanceServiceMigrateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceMigrateResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Migrate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MaintenanceServiceServer is the server API for MaintenanceService service.
 // All implementations must embed UnimplementedMaintenanceServiceServer
 // for forward compatibility.
@@ -132,6 +188,18 @@ type MaintenanceServiceServer interface {
 	// Activity reports the load on the nodes and any problems: hot keys, contended locks, failed
 	// messages, and throughput over the last hour. The data may be a few seconds old.
 	Activity(context.Context, *MaintenanceServiceActivityRequest) (*MaintenanceServiceActivityResponse, error)
+	// Purge removes the state, the collections, the waiting messages and the contents of the stored
+	// results of a grain of a user-defined kind.
+	Purge(context.Context, *MaintenanceServicePurgeRequest) (*MaintenanceServicePurgeResponse, error)
+	// Compact removes everything that was deleted or purged before the call from the disks of all
+	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
+	Compact(context.Context, *MaintenanceServiceCompactRequest) (*MaintenanceServiceCompactResponse, error)
+	// CountVersions counts the stored values of a user-defined kind by place and version. Add up the
+	// counts of all pages.
+	CountVersions(context.Context, *MaintenanceServiceCountVersionsRequest) (*MaintenanceServiceCountVersionsResponse, error)
+	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
+	// the progress. The migration continues by itself, also after crashes and moves.
+	Migrate(context.Context, *MaintenanceServiceMigrateRequest) (*MaintenanceServiceMigrateResponse, error)
 	mustEmbedUnimplementedMaintenanceServiceServer()
 }
 
@@ -156,6 +224,18 @@ func (UnimplementedMaintenanceServiceServer) Diagnose(context.Context, *Maintena
 }
 func (UnimplementedMaintenanceServiceServer) Activity(context.Context, *MaintenanceServiceActivityRequest) (*MaintenanceServiceActivityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Activity not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Purge(context.Context, *MaintenanceServicePurgeRequest) (*MaintenanceServicePurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Compact(context.Context, *MaintenanceServiceCompactRequest) (*MaintenanceServiceCompactResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Compact not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) CountVersions(context.Context, *MaintenanceServiceCountVersionsRequest) (*MaintenanceServiceCountVersionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CountVersions not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Migrate(context.Context, *MaintenanceServiceMigrateRequest) (*MaintenanceServiceMigrateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Migrate not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) mustEmbedUnimplementedMaintenanceServiceServer() {}
 func (UnimplementedMaintenanceServiceServer) testEmbeddedByValue()                            {}
@@ -268,6 +348,78 @@ func _MaintenanceService_Activity_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServicePurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Purge(ctx, req.(*MaintenanceServicePurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_Compact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceCompactRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Compact(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Compact_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Compact(ctx, req.(*MaintenanceServiceCompactRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_CountVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceCountVersionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).CountVersions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_CountVersions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).CountVersions(ctx, req.(*MaintenanceServiceCountVersionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_Migrate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceMigrateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Migrate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Migrate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Migrate(ctx, req.(*MaintenanceServiceMigrateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // MaintenanceService_ServiceDesc is the grpc.ServiceDesc for MaintenanceService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -294,6 +446,22 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Activity",
 			Handler:    _MaintenanceService_Activity_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _MaintenanceService_Purge_Handler,
+		},
+		{
+			MethodName: "Compact",
+			Handler:    _MaintenanceService_Compact_Handler,
+		},
+		{
+			MethodName: "CountVersions",
+			Handler:    _MaintenanceService_CountVersions_Handler,
+		},
+		{
+			MethodName: "Migrate",
+			Handler:    _MaintenanceService_Migrate_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

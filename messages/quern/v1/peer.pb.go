@@ -21,6 +21,152 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type PeerServiceMaintainRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Step:
+	//
+	//	*PeerServiceMaintainRequest_EraseSessionsAfterMs
+	//	*PeerServiceMaintainRequest_Compact
+	//	*PeerServiceMaintainRequest_Migrate
+	Step          isPeerServiceMaintainRequest_Step `protobuf_oneof:"step"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceMaintainRequest) Reset() {
+	*x = PeerServiceMaintainRequest{}
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceMaintainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceMaintainRequest) ProtoMessage() {}
+
+func (x *PeerServiceMaintainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceMaintainRequest.ProtoReflect.Descriptor instead.
+func (*PeerServiceMaintainRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *PeerServiceMaintainRequest) GetStep() isPeerServiceMaintainRequest_Step {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+func (x *PeerServiceMaintainRequest) GetEraseSessionsAfterMs() uint32 {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_EraseSessionsAfterMs); ok {
+			return x.EraseSessionsAfterMs
+		}
+	}
+	return 0
+}
+
+func (x *PeerServiceMaintainRequest) GetCompact() bool {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_Compact); ok {
+			return x.Compact
+		}
+	}
+	return false
+}
+
+func (x *PeerServiceMaintainRequest) GetMigrate() string {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_Migrate); ok {
+			return x.Migrate
+		}
+	}
+	return ""
+}
+
+type isPeerServiceMaintainRequest_Step interface {
+	isPeerServiceMaintainRequest_Step()
+}
+
+type PeerServiceMaintainRequest_EraseSessionsAfterMs struct {
+	// Erases the results in the sessions of the receiver's shards, after this time.
+	EraseSessionsAfterMs uint32 `protobuf:"varint,1,opt,name=erase_sessions_after_ms,json=eraseSessionsAfterMs,proto3,oneof"`
+}
+
+type PeerServiceMaintainRequest_Compact struct {
+	// Removes deleted data from the receiver's disk.
+	Compact bool `protobuf:"varint,2,opt,name=compact,proto3,oneof"`
+}
+
+type PeerServiceMaintainRequest_Migrate struct {
+	// Starts the migration of this kind in the receiver's shards.
+	Migrate string `protobuf:"bytes,3,opt,name=migrate,proto3,oneof"`
+}
+
+func (*PeerServiceMaintainRequest_EraseSessionsAfterMs) isPeerServiceMaintainRequest_Step() {}
+
+func (*PeerServiceMaintainRequest_Compact) isPeerServiceMaintainRequest_Step() {}
+
+func (*PeerServiceMaintainRequest_Migrate) isPeerServiceMaintainRequest_Step() {}
+
+type PeerServiceMaintainResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The shards for which the step is done.
+	Shards        []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceMaintainResponse) Reset() {
+	*x = PeerServiceMaintainResponse{}
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceMaintainResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceMaintainResponse) ProtoMessage() {}
+
+func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceMaintainResponse.ProtoReflect.Descriptor instead.
+func (*PeerServiceMaintainResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PeerServiceMaintainResponse) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
 type PeerServiceReadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -40,7 +186,7 @@ type PeerServiceReadRequest struct {
 
 func (x *PeerServiceReadRequest) Reset() {
 	*x = PeerServiceReadRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -52,7 +198,7 @@ func (x *PeerServiceReadRequest) String() string {
 func (*PeerServiceReadRequest) ProtoMessage() {}
 
 func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -65,7 +211,7 @@ func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PeerServiceReadRequest) GetShard() uint32 {
@@ -121,7 +267,7 @@ type PeerServiceReadResponse struct {
 
 func (x *PeerServiceReadResponse) Reset() {
 	*x = PeerServiceReadResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -133,7 +279,7 @@ func (x *PeerServiceReadResponse) String() string {
 func (*PeerServiceReadResponse) ProtoMessage() {}
 
 func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -146,7 +292,7 @@ func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PeerServiceReadResponse) GetRecords() []*CopiedRecord {
@@ -173,7 +319,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -185,7 +331,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -198,7 +344,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -218,7 +364,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -230,7 +376,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -243,7 +389,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -267,7 +413,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -279,7 +425,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -292,7 +438,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -329,7 +475,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -341,7 +487,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -354,7 +500,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -390,7 +536,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +548,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +561,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -445,7 +591,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +603,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +616,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -516,7 +662,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -528,7 +674,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -541,7 +687,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -594,7 +740,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +752,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +765,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 type PeerServiceHighestRequest struct {
@@ -636,7 +782,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -648,7 +794,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -661,7 +807,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -695,7 +841,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +853,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +866,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -754,7 +900,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +912,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +925,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -850,7 +996,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +1008,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +1021,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -907,7 +1053,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1065,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1078,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -949,7 +1095,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1107,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1120,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1013,7 +1159,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1171,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,14 +1184,21 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x98\x01\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x95\x01\n" +
+	"\x1aPeerServiceMaintainRequest\x127\n" +
+	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
+	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
+	"\amigrate\x18\x03 \x01(\tH\x00R\amigrateB\x06\n" +
+	"\x04step\"5\n" +
+	"\x1bPeerServiceMaintainResponse\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"\x98\x01\n" +
 	"\x16PeerServiceReadRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x12\n" +
@@ -1112,7 +1265,7 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"from_shard\x18\x02 \x01(\rR\tfromShard\x12\x18\n" +
 	"\anumbers\x18\x03 \x03(\x04R\anumbers\x12\x1a\n" +
 	"\bmessages\x18\x04 \x03(\fR\bmessages\"\x1c\n" +
-	"\x1aPeerServiceDeliverResponse2\xde\x04\n" +
+	"\x1aPeerServiceDeliverResponse2\xb7\x05\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -1120,7 +1273,8 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\aDeliver\x12#.quern.v1.PeerServiceDeliverRequest\x1a$.quern.v1.PeerServiceDeliverResponse\x12W\n" +
 	"\bDescribe\x12$.quern.v1.PeerServiceDescribeRequest\x1a%.quern.v1.PeerServiceDescribeResponse\x12`\n" +
 	"\vPauseShards\x12'.quern.v1.PeerServicePauseShardsRequest\x1a(.quern.v1.PeerServicePauseShardsResponse\x12K\n" +
-	"\x04Read\x12 .quern.v1.PeerServiceReadRequest\x1a!.quern.v1.PeerServiceReadResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\x04Read\x12 .quern.v1.PeerServiceReadRequest\x1a!.quern.v1.PeerServiceReadResponse\x12W\n" +
+	"\bMaintain\x12$.quern.v1.PeerServiceMaintainRequest\x1a%.quern.v1.PeerServiceMaintainResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_peer_proto_rawDescOnce sync.Once
@@ -1134,51 +1288,55 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_quern_v1_peer_proto_goTypes = []any{
-	(*PeerServiceReadRequest)(nil),         // 0: quern.v1.PeerServiceReadRequest
-	(*PeerServiceReadResponse)(nil),        // 1: quern.v1.PeerServiceReadResponse
-	(*PeerServicePauseShardsRequest)(nil),  // 2: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 3: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 4: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 5: quern.v1.PeerServiceDescribeResponse
-	(*StuckInboxes)(nil),                   // 6: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 7: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 8: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 9: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 10: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 11: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 12: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 13: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 14: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 15: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 16: quern.v1.PeerServiceDeliverResponse
-	(*ClusterNode)(nil),                    // 17: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 18: quern.v1.NodeActivity
+	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
+	(*PeerServiceMaintainResponse)(nil),    // 1: quern.v1.PeerServiceMaintainResponse
+	(*PeerServiceReadRequest)(nil),         // 2: quern.v1.PeerServiceReadRequest
+	(*PeerServiceReadResponse)(nil),        // 3: quern.v1.PeerServiceReadResponse
+	(*PeerServicePauseShardsRequest)(nil),  // 4: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil), // 5: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),     // 6: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),    // 7: quern.v1.PeerServiceDescribeResponse
+	(*StuckInboxes)(nil),                   // 8: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 9: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 10: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 11: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 12: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 13: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 14: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 15: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 16: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 17: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 18: quern.v1.PeerServiceDeliverResponse
+	(*ClusterNode)(nil),                    // 19: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 20: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	13, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	17, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	18, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	6,  // 3: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	8,  // 4: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	13, // 5: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	7,  // 6: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	10, // 7: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	12, // 8: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	15, // 9: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	4,  // 10: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	2,  // 11: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	0,  // 12: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	9,  // 13: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	11, // 14: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	14, // 15: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	16, // 16: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	5,  // 17: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	3,  // 18: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	1,  // 19: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	13, // [13:20] is the sub-list for method output_type
-	6,  // [6:13] is the sub-list for method input_type
+	15, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	19, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	20, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	8,  // 3: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	10, // 4: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	15, // 5: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	9,  // 6: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	12, // 7: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	14, // 8: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	17, // 9: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	6,  // 10: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	4,  // 11: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	2,  // 12: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 13: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	11, // 14: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	13, // 15: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	16, // 16: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	18, // 17: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	7,  // 18: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	5,  // 19: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	3,  // 20: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	1,  // 21: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	14, // [14:22] is the sub-list for method output_type
+	6,  // [6:14] is the sub-list for method input_type
 	6,  // [6:6] is the sub-list for extension type_name
 	6,  // [6:6] is the sub-list for extension extendee
 	0,  // [0:6] is the sub-list for field type_name
@@ -1191,14 +1349,19 @@ func file_quern_v1_peer_proto_init() {
 	}
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
-	file_quern_v1_peer_proto_msgTypes[12].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[0].OneofWrappers = []any{
+		(*PeerServiceMaintainRequest_EraseSessionsAfterMs)(nil),
+		(*PeerServiceMaintainRequest_Compact)(nil),
+		(*PeerServiceMaintainRequest_Migrate)(nil),
+	}
+	file_quern_v1_peer_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

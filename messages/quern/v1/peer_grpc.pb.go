@@ -26,6 +26,7 @@ const (
 	PeerService_Describe_FullMethodName    = "/quern.v1.PeerService/Describe"
 	PeerService_PauseShards_FullMethodName = "/quern.v1.PeerService/PauseShards"
 	PeerService_Read_FullMethodName        = "/quern.v1.PeerService/Read"
+	PeerService_Maintain_FullMethodName    = "/quern.v1.PeerService/Maintain"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -53,6 +54,8 @@ type PeerServiceClient interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(ctx context.Context, in *PeerServiceReadRequest, opts ...grpc.CallOption) (*PeerServiceReadResponse, error)
+	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	Maintain(ctx context.Context, in *PeerServiceMaintainRequest, opts ...grpc.CallOption) (*PeerServiceMaintainResponse, error)
 }
 
 type peerServiceClient struct {
@@ -133,6 +136,16 @@ func (c *peerServiceClient) Read(ctx context.Context, in *PeerServiceReadRequest
 	return out, nil
 }
 
+func (c *peerServiceClient) Maintain(ctx context.Context, in *PeerServiceMaintainRequest, opts ...grpc.CallOption) (*PeerServiceMaintainResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PeerServiceMaintainResponse)
+	err := c.cc.Invoke(ctx, PeerService_Maintain_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -158,6 +171,8 @@ type PeerServiceServer interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error)
+	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	Maintain(context.Context, *PeerServiceMaintainRequest) (*PeerServiceMaintainResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -188,6 +203,9 @@ func (UnimplementedPeerServiceServer) PauseShards(context.Context, *PeerServiceP
 }
 func (UnimplementedPeerServiceServer) Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
+}
+func (UnimplementedPeerServiceServer) Maintain(context.Context, *PeerServiceMaintainRequest) (*PeerServiceMaintainResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Maintain not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -336,6 +354,24 @@ func _PeerService_Read_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_Maintain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PeerServiceMaintainRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).Maintain(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_Maintain_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).Maintain(ctx, req.(*PeerServiceMaintainRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -370,6 +406,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Read",
 			Handler:    _PeerService_Read_Handler,
+		},
+		{
+			MethodName: "Maintain",
+			Handler:    _PeerService_Maintain_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1,11 +1,13 @@
 package journal
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -43,6 +45,8 @@ type Directory struct {
 	Cluster [16]byte
 	// Hooks is nil except in tests.
 	Hooks *Hooks
+	// NoReuse keeps new files from reusing the spare file, which has old frames.
+	NoReuse atomic.Bool
 
 	// spare is the state of the spare file. Only the goroutine that has changed the state to
 	// spareBusy may rename a file to or from spareName.
@@ -209,4 +213,21 @@ func (f *Directory) Clear(paths []string) {
 	for _, path := range append(paths, f.path(spareName)) {
 		_ = f.FS.Remove(path)
 	}
+}
+
+// Erase is like Drop, but also deletes the spare file, and returns an error unless the files are gone for good.
+func (f *Directory) Erase(number uint64) error {
+	f.Drop(number)
+	numbers, err := f.numbers()
+	if err != nil {
+		return err
+	}
+	if len(numbers) > 0 && numbers[0] < number {
+		return fmt.Errorf("cannot delete %s", f.path(FileName(numbers[0])))
+	}
+	for !f.spare.CompareAndSwap(spareReady, spareBusy) && !f.spare.CompareAndSwap(spareNone, spareBusy) {
+		time.Sleep(time.Millisecond) // another goroutine is renaming the file
+	}
+	defer f.spare.Store(spareNone)
+	return errors.Join(files.RemoveIfThere(f.FS, f.path(spareName)), files.SyncDir(f.FS, f.Dir))
 }

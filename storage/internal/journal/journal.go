@@ -80,7 +80,7 @@ func (f *Directory) blank() (vfs.File, int64, error) {
 	if err := files.RemoveIfThere(f.FS, temp); err != nil {
 		return nil, 0, err
 	}
-	reuse := f.spare.CompareAndSwap(spareReady, spareBusy)
+	reuse := !f.NoReuse.Load() && f.spare.CompareAndSwap(spareReady, spareBusy)
 	if reuse {
 		err := f.FS.Rename(f.path(spareName), temp)
 		f.spare.Store(spareNone)

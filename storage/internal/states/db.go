@@ -72,6 +72,8 @@ type DB struct {
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
+	views atomic.Int32 // the number of open Views
+
 	// kick wakes the checkpointer. The channel checkpointed is closed when the checkpointer exits.
 	kick         chan struct{}
 	checkpointed chan struct{}

@@ -34,7 +34,8 @@ func (d *DB) Ask(dir string, position uint64) Snapshot {
 func (d *DB) AskView(position uint64) (*View, Snapshot) {
 	v := &View{}
 	return v, d.ask(position, func() error {
-		v.snapshot = d.pebble.NewSnapshot()
+		v.snapshot, v.open = d.pebble.NewSnapshot(), &d.views
+		d.views.Add(1)
 		return nil
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -16,6 +17,7 @@ import (
 type View struct {
 	snapshot *pebble.Snapshot
 	it       *pebble.Iterator
+	open     *atomic.Int32 // DB.views
 }
 
 // viewBytes is the size of a piece, unless a single record is larger.
@@ -71,6 +73,7 @@ func (v *View) Close() error {
 	}
 	if v.snapshot != nil { // nil if the snapshot was never taken
 		err = errors.Join(err, v.snapshot.Close())
+		v.open.Add(-1)
 	}
 	return err
 }

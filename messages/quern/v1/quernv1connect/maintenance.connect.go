@@ -48,6 +48,18 @@ const (
 	// MaintenanceServiceActivityProcedure is the fully-qualified name of the MaintenanceService's
 	// Activity RPC.
 	MaintenanceServiceActivityProcedure = "/quern.v1.MaintenanceService/Activity"
+	// MaintenanceServicePurgeProcedure is the fully-qualified name of the MaintenanceService's Purge
+	// RPC.
+	MaintenanceServicePurgeProcedure = "/quern.v1.MaintenanceService/Purge"
+	// MaintenanceServiceCompactProcedure is the fully-qualified name of the MaintenanceService's
+	// Compact RPC.
+	MaintenanceServiceCompactProcedure = "/quern.v1.MaintenanceService/Compact"
+	// MaintenanceServiceCountVersionsProcedure is the fully-qualified name of the MaintenanceService's
+	// CountVersions RPC.
+	MaintenanceServiceCountVersionsProcedure = "/quern.v1.MaintenanceService/CountVersions"
+	// MaintenanceServiceMigrateProcedure is the fully-qualified name of the MaintenanceService's
+	// Migrate RPC.
+	MaintenanceServiceMigrateProcedure = "/quern.v1.MaintenanceService/Migrate"
 )
 
 // MaintenanceServiceClient is a client for the quern.v1.MaintenanceService service.
@@ -69,6 +81,18 @@ type MaintenanceServiceClient interface {
 	// Activity reports the load on the nodes and any problems: hot keys, contended locks, failed
 	// messages, and throughput over the last hour. The data may be a few seconds old.
 	Activity(context.Context, *v1.MaintenanceServiceActivityRequest) (*v1.MaintenanceServiceActivityResponse, error)
+	// Purge removes the state, the collections, the waiting messages and the contents of the stored
+	// results of a grain of a user-defined kind.
+	Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error)
+	// Compact removes everything that was deleted or purged before the call from the disks of all
+	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
+	Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error)
+	// CountVersions counts the stored values of a user-defined kind by place and version. Add up the
+	// counts of all pages.
+	CountVersions(context.Context, *v1.MaintenanceServiceCountVersionsRequest) (*v1.MaintenanceServiceCountVersionsResponse, error)
+	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
+	// the progress. The migration continues by itself, also after crashes and moves.
+	Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error)
 }
 
 // NewMaintenanceServiceClient constructs a client for the quern.v1.MaintenanceService service. By
@@ -112,16 +136,44 @@ func NewMaintenanceServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(maintenanceServiceMethods.ByName("Activity")),
 			connect.WithClientOptions(opts...),
 		),
+		purge: connect.NewClient[v1.MaintenanceServicePurgeRequest, v1.MaintenanceServicePurgeResponse](
+			httpClient,
+			baseURL+MaintenanceServicePurgeProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Purge")),
+			connect.WithClientOptions(opts...),
+		),
+		compact: connect.NewClient[v1.MaintenanceServiceCompactRequest, v1.MaintenanceServiceCompactResponse](
+			httpClient,
+			baseURL+MaintenanceServiceCompactProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Compact")),
+			connect.WithClientOptions(opts...),
+		),
+		countVersions: connect.NewClient[v1.MaintenanceServiceCountVersionsRequest, v1.MaintenanceServiceCountVersionsResponse](
+			httpClient,
+			baseURL+MaintenanceServiceCountVersionsProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("CountVersions")),
+			connect.WithClientOptions(opts...),
+		),
+		migrate: connect.NewClient[v1.MaintenanceServiceMigrateRequest, v1.MaintenanceServiceMigrateResponse](
+			httpClient,
+			baseURL+MaintenanceServiceMigrateProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Migrate")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // maintenanceServiceClient implements MaintenanceServiceClient.
 type maintenanceServiceClient struct {
-	pauseGrains  *connect.Client[v1.MaintenanceServicePauseGrainsRequest, v1.MaintenanceServicePauseGrainsResponse]
-	resumeGrains *connect.Client[v1.MaintenanceServiceResumeGrainsRequest, v1.MaintenanceServiceResumeGrainsResponse]
-	backup       *connect.Client[v1.MaintenanceServiceBackupRequest, v1.MaintenanceServiceBackupResponse]
-	diagnose     *connect.Client[v1.MaintenanceServiceDiagnoseRequest, v1.MaintenanceServiceDiagnoseResponse]
-	activity     *connect.Client[v1.MaintenanceServiceActivityRequest, v1.MaintenanceServiceActivityResponse]
+	pauseGrains   *connect.Client[v1.MaintenanceServicePauseGrainsRequest, v1.MaintenanceServicePauseGrainsResponse]
+	resumeGrains  *connect.Client[v1.MaintenanceServiceResumeGrainsRequest, v1.MaintenanceServiceResumeGrainsResponse]
+	backup        *connect.Client[v1.MaintenanceServiceBackupRequest, v1.MaintenanceServiceBackupResponse]
+	diagnose      *connect.Client[v1.MaintenanceServiceDiagnoseRequest, v1.MaintenanceServiceDiagnoseResponse]
+	activity      *connect.Client[v1.MaintenanceServiceActivityRequest, v1.MaintenanceServiceActivityResponse]
+	purge         *connect.Client[v1.MaintenanceServicePurgeRequest, v1.MaintenanceServicePurgeResponse]
+	compact       *connect.Client[v1.MaintenanceServiceCompactRequest, v1.MaintenanceServiceCompactResponse]
+	countVersions *connect.Client[v1.MaintenanceServiceCountVersionsRequest, v1.MaintenanceServiceCountVersionsResponse]
+	migrate       *connect.Client[v1.MaintenanceServiceMigrateRequest, v1.MaintenanceServiceMigrateResponse]
 }
 
 // PauseGrains calls quern.v1.MaintenanceService.PauseGrains.
@@ -169,6 +221,42 @@ func (c *maintenanceServiceClient) Activity(ctx context.Context, req *v1.Mainten
 	return nil, err
 }
 
+// Purge calls quern.v1.MaintenanceService.Purge.
+func (c *maintenanceServiceClient) Purge(ctx context.Context, req *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error) {
+	response, err := c.purge.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Compact calls quern.v1.MaintenanceService.Compact.
+func (c *maintenanceServiceClient) Compact(ctx context.Context, req *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error) {
+	response, err := c.compact.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// CountVersions calls quern.v1.MaintenanceService.CountVersions.
+func (c *maintenanceServiceClient) CountVersions(ctx context.Context, req *v1.MaintenanceServiceCountVersionsRequest) (*v1.MaintenanceServiceCountVersionsResponse, error) {
+	response, err := c.countVersions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Migrate calls quern.v1.MaintenanceService.Migrate.
+func (c *maintenanceServiceClient) Migrate(ctx context.Context, req *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error) {
+	response, err := c.migrate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // MaintenanceServiceHandler is an implementation of the quern.v1.MaintenanceService service.
 type MaintenanceServiceHandler interface {
 	// PauseGrains stops the delivery of messages and reminders on all nodes until ResumeGrains is
@@ -188,6 +276,18 @@ type MaintenanceServiceHandler interface {
 	// Activity reports the load on the nodes and any problems: hot keys, contended locks, failed
 	// messages, and throughput over the last hour. The data may be a few seconds old.
 	Activity(context.Context, *v1.MaintenanceServiceActivityRequest) (*v1.MaintenanceServiceActivityResponse, error)
+	// Purge removes the state, the collections, the waiting messages and the contents of the stored
+	// results of a grain of a user-defined kind.
+	Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error)
+	// Compact removes everything that was deleted or purged before the call from the disks of all
+	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
+	Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error)
+	// CountVersions counts the stored values of a user-defined kind by place and version. Add up the
+	// counts of all pages.
+	CountVersions(context.Context, *v1.MaintenanceServiceCountVersionsRequest) (*v1.MaintenanceServiceCountVersionsResponse, error)
+	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
+	// the progress. The migration continues by itself, also after crashes and moves.
+	Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error)
 }
 
 // NewMaintenanceServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -227,6 +327,30 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 		connect.WithSchema(maintenanceServiceMethods.ByName("Activity")),
 		connect.WithHandlerOptions(opts...),
 	)
+	maintenanceServicePurgeHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServicePurgeProcedure,
+		svc.Purge,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Purge")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceCompactHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceCompactProcedure,
+		svc.Compact,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Compact")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceCountVersionsHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceCountVersionsProcedure,
+		svc.CountVersions,
+		connect.WithSchema(maintenanceServiceMethods.ByName("CountVersions")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceMigrateHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceMigrateProcedure,
+		svc.Migrate,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Migrate")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.MaintenanceService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MaintenanceServicePauseGrainsProcedure:
@@ -239,6 +363,14 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 			maintenanceServiceDiagnoseHandler.ServeHTTP(w, r)
 		case MaintenanceServiceActivityProcedure:
 			maintenanceServiceActivityHandler.ServeHTTP(w, r)
+		case MaintenanceServicePurgeProcedure:
+			maintenanceServicePurgeHandler.ServeHTTP(w, r)
+		case MaintenanceServiceCompactProcedure:
+			maintenanceServiceCompactHandler.ServeHTTP(w, r)
+		case MaintenanceServiceCountVersionsProcedure:
+			maintenanceServiceCountVersionsHandler.ServeHTTP(w, r)
+		case MaintenanceServiceMigrateProcedure:
+			maintenanceServiceMigrateHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -266,4 +398,20 @@ func (UnimplementedMaintenanceServiceHandler) Diagnose(context.Context, *v1.Main
 
 func (UnimplementedMaintenanceServiceHandler) Activity(context.Context, *v1.MaintenanceServiceActivityRequest) (*v1.MaintenanceServiceActivityResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Activity is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Purge is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Compact is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) CountVersions(context.Context, *v1.MaintenanceServiceCountVersionsRequest) (*v1.MaintenanceServiceCountVersionsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.CountVersions is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Migrate is not implemented"))
 }

@@ -47,6 +47,8 @@ const (
 	PeerServicePauseShardsProcedure = "/quern.v1.PeerService/PauseShards"
 	// PeerServiceReadProcedure is the fully-qualified name of the PeerService's Read RPC.
 	PeerServiceReadProcedure = "/quern.v1.PeerService/Read"
+	// PeerServiceMaintainProcedure is the fully-qualified name of the PeerService's Maintain RPC.
+	PeerServiceMaintainProcedure = "/quern.v1.PeerService/Maintain"
 )
 
 // PeerServiceClient is a client for the quern.v1.PeerService service.
@@ -70,6 +72,8 @@ type PeerServiceClient interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
+	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
 }
 
 // NewPeerServiceClient constructs a client for the quern.v1.PeerService service. By default, it
@@ -125,6 +129,12 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("Read")),
 			connect.WithClientOptions(opts...),
 		),
+		maintain: connect.NewClient[v1.PeerServiceMaintainRequest, v1.PeerServiceMaintainResponse](
+			httpClient,
+			baseURL+PeerServiceMaintainProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("Maintain")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -137,6 +147,7 @@ type peerServiceClient struct {
 	describe    *connect.Client[v1.PeerServiceDescribeRequest, v1.PeerServiceDescribeResponse]
 	pauseShards *connect.Client[v1.PeerServicePauseShardsRequest, v1.PeerServicePauseShardsResponse]
 	read        *connect.Client[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse]
+	maintain    *connect.Client[v1.PeerServiceMaintainRequest, v1.PeerServiceMaintainResponse]
 }
 
 // Offer calls quern.v1.PeerService.Offer.
@@ -202,6 +213,15 @@ func (c *peerServiceClient) Read(ctx context.Context, req *v1.PeerServiceReadReq
 	return nil, err
 }
 
+// Maintain calls quern.v1.PeerService.Maintain.
+func (c *peerServiceClient) Maintain(ctx context.Context, req *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error) {
+	response, err := c.maintain.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerServiceHandler is an implementation of the quern.v1.PeerService service.
 type PeerServiceHandler interface {
 	// Offer announces that the sender will release shards to the receiver, which may then acquire
@@ -223,6 +243,8 @@ type PeerServiceHandler interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
+	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
 }
 
 // NewPeerServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -274,6 +296,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("Read")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceMaintainHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceMaintainProcedure,
+		svc.Maintain,
+		connect.WithSchema(peerServiceMethods.ByName("Maintain")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.PeerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerServiceOfferProcedure:
@@ -290,6 +318,8 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServicePauseShardsHandler.ServeHTTP(w, r)
 		case PeerServiceReadProcedure:
 			peerServiceReadHandler.ServeHTTP(w, r)
+		case PeerServiceMaintainProcedure:
+			peerServiceMaintainHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -325,4 +355,8 @@ func (UnimplementedPeerServiceHandler) PauseShards(context.Context, *v1.PeerServ
 
 func (UnimplementedPeerServiceHandler) Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Read is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Maintain is not implemented"))
 }

@@ -1,0 +1,128 @@
+package actors
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
+// therefore stores a mark, and a scan then rewrites the results. The mark is a timer that is always due,
+// so any later activation continues the scan. The commit that ends the scan deletes the mark.
+//
+// Calls with idempotency keys wait while the mark exists. So no retry sees an old result, and the scan
+// need not tell old results from new ones.
+
+// purgePhase is what a resident grain knows about the mark of a purge.
+type purgePhase uint8
+
+const (
+	notPurging purgePhase = iota
+	purgeUnknown
+	purgeLookedUp // the mark is being read
+	purging
+)
+
+// purge begins to erase the results of g, including the result of the running turn.
+func (d *dedup) purge(g *grain) {
+	t := d.table(g)
+	t.markChanged = true
+	d.shard.gate.markDirty(g)
+	d.beginPurge(t)
+}
+
+// beginPurge makes the scan start at the first result.
+func (d *dedup) beginPurge(t *dedupTable) {
+	t.purge = purging
+	if p := t.scan; p != nil {
+		p.cursor, p.reading = "", false
+		p.filter, p.seen = d.newFilter(t), tally{}
+	}
+	d.requestPage(t)
+}
+
+// continuePurge reports whether the grain may have a mark. If so, it starts whatever has to happen next,
+// and the grain's waiting calls are resumed afterwards.
+func (d *dedup) continuePurge(t *dedupTable) bool {
+	switch t.purge {
+	case purgeUnknown:
+		t.purge = purgeLookedUp
+		t.grain.extra.holds++
+		d.shard.residents.wantResult(lookup{entry: &dedupEntry{table: t}})
+	case purging:
+		d.requestPage(t)
+	case notPurging, purgeLookedUp:
+	}
+	return t.purge != notPurging
+}
+
+// markLookedUp takes the result of reading the mark.
+func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
+	t.grain.extra.holds--
+	switch {
+	case t.purge != purgeLookedUp || t.grain.is(dropped): // a purge has overtaken the read
+	case err != nil:
+		t.purge = purgeUnknown
+		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
+	case found:
+		d.beginPurge(t)
+	default:
+		t.purge = notPurging
+	}
+}
+
+// erasePage erases the results in the range of a page. It returns false if the page must be read again,
+// because a lookup in progress could bring back an old result.
+func (d *dedup) erasePage(t *dedupTable, page *resultPage) bool {
+	var inMemory []*dedupEntry
+	for e := range t.entries.All {
+		if !e.known {
+			return false
+		}
+		if e.record != nil && page.covers(e.id) {
+			inMemory = append(inMemory, e)
+		}
+	}
+	for _, e := range inMemory {
+		if erased := record.EraseResult(e.record); erased != nil {
+			at, _ := record.ResultAge(erased)
+			d.store(e, erased, at)
+		}
+	}
+	for _, r := range page.records {
+		if r.erased != nil && t.entries.Get(r.id) == nil && (!r.due || r.kept != nil) { // applyPage deletes the others
+			e := t.newEntry(r.id, true)
+			e.record = r.erased
+			d.store(e, r.erased, r.at)
+		}
+	}
+	return true
+}
+
+// endPurge deletes the mark, once the scan has passed the last result.
+func (d *dedup) endPurge(t *dedupTable) {
+	t.purge, t.markChanged = notPurging, true
+	d.shard.gate.markDirty(t.grain)
+	d.shard.residents.resumeLoaded(t.grain)
+}
+
+// encodeMark adds a changed mark to the commit.
+func (d *dedup) encodeMark(f *pendingCommit, t *dedupTable) {
+	if !t.markChanged {
+		return
+	}
+	t.markChanged = false
+	f.addTimer(t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purging)
+	if t.purge == purging {
+		d.shard.timers.add(record.PurgeDue)
+	}
+}
+
+// failPurging fails the calls that wait for purges, which a stopping node leaves to its next start.
+func (d *dedup) failPurging() {
+	for _, t := range d.pages.waiting {
+		if t.purge == purging {
+			d.shard.failAll(&t.grain.extra.loadWaiters, errStopping)
+		}
+	}
+}

@@ -1,0 +1,78 @@
+package embedded_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded"
+)
+
+// TestCompactLeavesNothing deletes keys and overwrites values, and compacts while another shard commits. The
+// keys sort last, so Pebble's MANIFEST has them too. With few commits, Pebble only moves its tables.
+func TestCompactLeavesNothing(t *testing.T) {
+	t.Parallel()
+	for _, commits := range []int{1, 300} {
+		ctx, o := t.Context(), embedded.Options{Dir: "data", FS: vfs.NewMem(), Shards: 2, TailBytes: 32 << 10, GrowBytes: 4 << 10, MinFreeBytes: -1}
+		s, err := embedded.Open(ctx, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := s.Raise(ctx, []storage.Raise{{Shard: 0, Epoch: 1}, {Shard: 1, Epoch: 1}}); err != nil {
+			t.Fatal(err)
+		}
+		commit := func(shard uint32, records ...storage.Record) {
+			if err := s.Commit(ctx, []storage.Batch{{Shard: shard, Epoch: 1, Records: records}})[0].Err; err != nil {
+				t.Error(err)
+			}
+		}
+		find := func(text string) []string {
+			found, err := faultfs.Find(o.FS, o.Dir, text)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return found
+		}
+		for i := range commits {
+			commit(1, storage.Record{Key: fmt.Append(nil, "z-secret", i)}, storage.Record{Key: fmt.Append(nil, i), Value: []byte(strings.Repeat("secret", 100))})
+		}
+		for i := range commits {
+			commit(1, storage.Record{Key: fmt.Append(nil, "z-secret", i), Delete: true}, storage.Record{Key: fmt.Append(nil, i), Value: []byte("innocent")})
+		}
+		var ended atomic.Bool
+		var writer sync.WaitGroup
+		written := 0
+		writer.Go(func() {
+			for ; commits > 1 && !ended.Load(); written++ {
+				commit(0, storage.Record{Key: fmt.Append(nil, written), Value: make([]byte, 100)})
+			}
+		})
+		before := find("secret")
+		err = s.Compact(ctx)
+		ended.Store(true)
+		if writer.Wait(); err != nil || len(before) == 0 || len(find("secret")) > 0 || len(find("innocent")) == 0 {
+			t.Errorf("%d commits: %v; the text was in %v, and is in %v", commits, err, before, find("secret"))
+		}
+		if err := s.Close(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = embedded.Open(ctx, o); err != nil {
+			t.Fatal(err)
+		}
+		left := written + commits
+		count := func(_, _ []byte) bool {
+			left--
+			return true
+		}
+		if err := errors.Join(s.Scan(ctx, 0, nil, nil, count), s.Scan(ctx, 1, nil, nil, count), s.Close(ctx)); err != nil || left != 0 {
+			t.Errorf("%d records are missing: %v", left, err)
+		}
+	}
+}
