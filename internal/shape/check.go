@@ -128,7 +128,8 @@ func (c *conflict) name(of *Value) string { return of.Label() + c.path[len(Root)
 
 // describe explains a conflict and its fix.
 func (c *conflict) describe(of *Value) string {
-	name, convert := c.name(of), ""
+	name := c.name(of)
+	var convert string
 	switch {
 	case c.upgraded:
 		convert = fmt.Sprintf("give the upgrade from version %d the type that was stored", c.version)

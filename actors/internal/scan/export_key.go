@@ -88,17 +88,23 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 // awaitPurge waits for a moment if the results of a purged key are still being erased, and then fails.
 func (p *exporter) awaitPurge(ctx context.Context, shard uint32, key string) error {
 	const pause, pauses = 20 * time.Millisecond, 50
-	for i := 0; p.sends(); i++ {
+	if !p.sends() {
+		return nil
+	}
+	again := time.NewTicker(pause)
+	defer again.Stop()
+	for range pauses {
 		marked := false
 		if err := p.s.Records.Read(ctx, shard, [][]byte{record.PurgeMark(p.name, key)}, func(int, []byte) { marked = true }); err != nil || !marked {
 			return err
 		}
-		if i == pauses {
-			return failure.New(failure.Overloaded, "the results of the purged grain %s/%s are still being erased", p.name, key).After(time.Second)
+		select {
+		case <-again.C:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		time.Sleep(pause)
 	}
-	return nil
+	return failure.New(failure.Overloaded, "the results of the purged grain %s/%s are still being erased", p.name, key).After(time.Second)
 }
 
 // readState reads a key's state into r, and the heads of its collections into c. It reads the heads

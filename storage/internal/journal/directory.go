@@ -225,8 +225,10 @@ func (f *Directory) Erase(number uint64) error {
 	if len(numbers) > 0 && numbers[0] < number {
 		return fmt.Errorf("cannot delete %s", f.path(FileName(numbers[0])))
 	}
+	again := time.NewTicker(time.Millisecond)
+	defer again.Stop()
 	for !f.spare.CompareAndSwap(spareReady, spareBusy) && !f.spare.CompareAndSwap(spareNone, spareBusy) {
-		time.Sleep(time.Millisecond) // another goroutine is renaming the file
+		<-again.C // another goroutine is renaming the file
 	}
 	defer f.spare.Store(spareNone)
 	return errors.Join(files.RemoveIfThere(f.FS, f.path(spareName)), files.SyncDir(f.FS, f.Dir))
