@@ -25,6 +25,7 @@ type activation struct {
 	dedup         dedup
 	guards        guards
 	transactions  transactions
+	holds         holds
 	outbox        outbox
 	mail          mail
 	tasks         tasks
@@ -54,6 +55,7 @@ func (s *shard) replaceActivation() {
 	a.dedup.init(s)
 	a.guards.init(s)
 	a.transactions.init(s)
+	a.holds.init(s)
 	a.outbox.init(s)
 	a.mail.init(s)
 	a.tasks.init(s)

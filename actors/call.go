@@ -102,6 +102,9 @@ type rare struct {
 	parking        *parking         // set from the turn that parked the call until its next turn
 	broken         map[string]error // load errors of the steps, by key
 	steps          []Step           // set if the kind is a Composer
+	txn            *transaction     // set if the steps take effect together
+	hold           *holdCall        // set for a callHold
+	waitUntil      int64            // when the call stops waiting for a held grain, or 0; see moment
 	opening        *opening         // set if the call opens a session
 	due            int64            // due time of the timer that caused the call
 	dueClass       byte             // class of the timer that caused the call
@@ -137,6 +140,7 @@ const (
 	callDeliver           // receives messages from another shard
 	callPause             // pauses or resumes the grains
 	callAttempt           // claims an attempt of a grain's task, or stores the attempt's result
+	callHold              // carries a step of a transaction from another shard
 )
 
 // callPool recycles the calls of one runtime. Runtimes do not share a pool, because a channel that

@@ -6,6 +6,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // collections is the part of a shard that keeps the tables and feeds of grains; see package
@@ -92,16 +93,36 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 }
 
 // begin gives a new turn access to the grain's collections. If the turn applies the result of a
-// handler that ran off the shard, it takes over that handler's changes. The grain must have the
-// flag keeps.
+// handler that ran off the shard, it takes over that handler's changes. The steps of a transaction on
+// one grain share their changes. The grain must have the flag keeps.
 func (cs *collections) begin(g *grain, c *call) {
 	if c.finished {
 		cs.current = c.slow.entries
-	} else {
+	} else if cs.current == nil || cs.shard.transactions.running == nil {
 		cs.current = cs.own
 		cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
 	}
 	cs.shard.turnArg.Entries = cs.current
+}
+
+// capture takes the changes of the running turn, or returns nil if there are none.
+func (cs *collections) capture() (changes *storev1.CollectionChanges) {
+	if cs.current != nil {
+		changes = cs.current.Changes()
+	}
+	cs.undo()
+	return changes
+}
+
+// adopt makes the result of capture, which may be nil, the changes of the running turn.
+func (cs *collections) adopt(g *grain, changes *storev1.CollectionChanges) {
+	if cs.current = nil; changes == nil {
+		return
+	}
+	g.set(keeps)
+	cs.current = cs.own
+	cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
+	cs.own.Restore(changes)
 }
 
 // fork returns the Tx for a handler that runs off the shard, or nil if the grain cannot have

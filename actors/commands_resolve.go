@@ -106,6 +106,6 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 		return false
 	}
 	var err error
-	c.hash, err = m.of.rt.hash(&Operation{Method: m.of.Procedure, Command: m.messages.request.Message}, m.kind)
+	c.hash, err = m.of.rt.hash(&Operation{Method: m.of.Procedure, Command: m.messages.request.Message}, m.kind, nil)
 	return err == nil
 }

@@ -217,6 +217,9 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	if err := proto.Unmarshal(reply, c.reply); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 	}
+	if c.txn != nil {
+		return d.shard.rt.replayCalls(c)
+	}
 	if replayer := d.shard.rt.kinds[c.kindIndex].replayer; replayer != nil {
 		return replayer.Replay(c.command, c.reply, version)
 	}

@@ -47,7 +47,7 @@ func (d *dedup) continuePurge(t *dedupTable) bool {
 	switch t.purge {
 	case purgeUnknown:
 		t.purge = purgeLookedUp
-		t.grain.extra.holds++
+		t.grain.extra.pins++
 		d.shard.residents.wantResult(lookup{entry: &dedupEntry{table: t}})
 	case purging:
 		d.requestPage(t)
@@ -58,7 +58,7 @@ func (d *dedup) continuePurge(t *dedupTable) bool {
 
 // markLookedUp takes the result of reading the mark.
 func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
-	t.grain.extra.holds--
+	t.grain.extra.pins--
 	switch {
 	case t.purge != purgeLookedUp || t.grain.is(dropped): // a purge has overtaken the read
 	case err != nil:

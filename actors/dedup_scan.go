@@ -89,7 +89,7 @@ func (d *dedup) requestPage(t *dedupTable) {
 	}
 	if !t.scan.queued {
 		t.scan.queued = true
-		t.grain.extra.holds++
+		t.grain.extra.pins++
 		d.pages.waiting = append(d.pages.waiting, t)
 		d.shard.needsFlush = true
 	}
@@ -218,7 +218,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 	s, t := d.shard, page.table
 	p, held, usable := t.scan, t.scan.held, page.read && t.scan.reading
 	p.queued, p.reading, p.held = false, false, nil
-	t.grain.extra.holds--
+	t.grain.extra.pins--
 	switch {
 	case t.grain.is(dropped):
 		d.abandonScan(t)

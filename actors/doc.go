@@ -27,8 +27,8 @@
 //	        only on private copies of stored states.
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
-//	finish  shard.finishTurn applies the handler's effects. A transaction marks its grains dirty only
-//	        after its last step, in acceptSteps.
+//	finish  shard.finishTurn applies the handler's effects. A transaction encodes them first, and
+//	        applies them in transactions.adopt.
 //
 // # Activations and parts
 //
@@ -47,6 +47,7 @@
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls and slow handlers
 //	transactions*.go  calls on several grains, and imports
+//	holds*.go         grains that the transactions of other shards have reserved
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
 //	guard*.go         fencing tokens
@@ -236,10 +237,11 @@
 //
 // # Transactions
 //
-// A transaction is one call on several grains of a shard. Its steps run in one turn, once all those
-// grains are resident, and a step that fails undoes the steps before it. A commit starts between
-// turns and takes all dirty states, so a commit contains either all or none of a transaction's
-// changes. If a state cannot be encoded, all dirty states are rolled back. See transactions.go.
+// A transaction is one call on several grains. Its steps run on copies of the states, and their effects
+// are adopted only if all succeed. The grains of the call's own shard do both in one turn
+// (transactions_turn.go). Any other grain stores its effects as a hold (holds.go), until that turn's
+// decision is durable. docs/adr/0051-transactions.md has the protocol. If a state cannot be encoded, all
+// dirty states are rolled back.
 //
 // # Messages
 //

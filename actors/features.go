@@ -36,6 +36,9 @@ func (r *Runtime) mayStore(version uint32) error {
 // featureIndexes covers the entries of indexes, and the envelopes in the states that list them.
 const featureIndexes = "indexes"
 
+// featureTransactions covers holds and decisions, and the requests that concern them.
+const featureTransactions = "transactions"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
@@ -43,6 +46,6 @@ const featureIndexes = "indexes"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges,
+		featurePurges, featureTransactions,
 	}
 }

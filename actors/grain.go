@@ -55,8 +55,10 @@ const (
 	// can open local values.
 	mayHaveLocals
 	// listed means that the grain's kind declares indexes or tracks its changes, or that the grain has
-	// stored index entries.
+	// a stored envelope.
 	listed
+	// held means that a transaction has reserved the grain, so even reads have to wait; see extra.hold.
+	held
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
@@ -65,11 +67,11 @@ const readyFlags = dirty | committing | touched | watched | mailOnly | awaited |
 
 // extra holds the fields that few grains use.
 type extra struct {
-	// loadWaiters are the calls that wait for the grain to be loaded. The field "holds" counts the
+	// loadWaiters are the calls that wait for the grain to be loaded. The field "pins" counts the
 	// other calls that keep the grain resident: calls that were resumed but have not run yet, and
 	// calls that wait elsewhere.
 	loadWaiters callList
-	holds       int
+	pins        int
 	// dedup is nil until a call with an idempotency key, or a timer of kept results, needs the
 	// table.
 	dedup *dedupTable
@@ -95,6 +97,8 @@ type extra struct {
 	// Invariant: slow is set if and only if the grain is busy. Otherwise no call waits.
 	slow      *slowCall
 	busyCalls callList
+	// Invariant: hold is set if and only if the grain is held. A held grain is not busy.
+	hold *hold
 }
 
 func (g *grain) is(f grainFlags) bool { return g.flags&f != 0 }

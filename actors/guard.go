@@ -38,8 +38,8 @@ type guards struct{ part }
 
 // guardTable holds the highest fencing tokens that one grain has seen.
 type guardTable struct {
-	// The slice marks is replaced on each change and never modified in place, because the undo log
-	// refers to the previous slice.
+	// The slice marks is replaced on each change and never modified in place, because a capture
+	// shares it.
 	marks   []record.Mark
 	changed bool // the slice marks has changed since the last commit started
 }
@@ -80,9 +80,10 @@ func (t *guardTable) oldest() (index int) {
 
 // check rejects a token that is lower than its lock's highest token. It also rejects a new
 // lock if the table is full.
-func (gs *guards) check(g *grain, guard *handles.Guard) error {
+func (gs *guards) check(g *grain, guard *handles.Guard) error { return gs.checkIn(g.guards(), guard) }
+
+func (gs *guards) checkIn(t *guardTable, guard *handles.Guard) error {
 	s := gs.shard
-	t := g.guards()
 	if i := t.find(guard.Lock); i >= 0 {
 		if guard.Token < t.marks[i].Token {
 			return failure.New(failure.FencedToken, "stale fencing token for lock %q: the key was written with token %d, got %d", guard.Lock, t.marks[i].Token, guard.Token)
@@ -99,12 +100,19 @@ func (gs *guards) check(g *grain, guard *handles.Guard) error {
 // note records a guard that guards.check has accepted, and reports whether the guard table has
 // changed.
 func (gs *guards) note(g *grain, guard *handles.Guard) bool {
-	s := gs.shard
-	t := g.guards()
+	marks := gs.with(g.guards(), guard)
+	if marks != nil {
+		gs.set(g, marks)
+	}
+	return marks != nil
+}
+
+// with returns the marks of a table after an accepted guard, or nil if they are unchanged.
+func (gs *guards) with(t *guardTable, guard *handles.Guard) []record.Mark {
 	i := t.find(guard.Lock)
-	mark := record.Mark{Lock: guard.Lock, Token: guard.Token, Used: s.now() / guardStep * guardStep}
+	mark := record.Mark{Lock: guard.Lock, Token: guard.Token, Used: gs.shard.now() / guardStep * guardStep}
 	if i >= 0 && t.marks[i] == mark {
-		return false
+		return nil
 	}
 	marks := append(make([]record.Mark, 0, len(t.marks)+1), t.marks...)
 	switch {
@@ -115,11 +123,37 @@ func (gs *guards) note(g *grain, guard *handles.Guard) bool {
 	default:
 		marks[t.oldest()] = mark
 	}
-	gs.set(g, marks)
-	for _, m := range marks {
-		s.gate.charge(guardOverhead + len(m.Lock))
+	return marks
+}
+
+// capture checks the guards of some steps, and returns the grain's new record, or nil if it is unchanged.
+// If a guard is rejected, capture returns the index of its step.
+func (gs *guards) capture(g *grain, steps []*Step) (stored []byte, rejected int, err error) {
+	var t guardTable
+	if loaded := g.guards(); loaded != nil {
+		t.marks = loaded.marks
 	}
-	return true
+	for i, st := range steps {
+		if st.Guard == nil {
+			continue
+		}
+		if err := gs.checkIn(&t, st.Guard); err != nil {
+			return nil, i, err
+		}
+		if marks := gs.with(&t, st.Guard); marks != nil {
+			t.marks, t.changed = marks, true
+		}
+	}
+	if t.changed {
+		stored = record.AppendMarks(nil, t.marks)
+	}
+	return stored, 0, nil
+}
+
+// adopt gives a grain the record that capture has returned.
+func (gs *guards) adopt(g *grain, stored []byte) {
+	marks, _ := record.DecodeMarks(stored) // capture has encoded it
+	gs.set(g, marks)
 }
 
 // guardOverhead estimates the size of a mark's record without its lock's key.
@@ -130,6 +164,9 @@ func (gs *guards) set(g *grain, marks []record.Mark) {
 	t := g.guards()
 	gs.shard.residents.charge(len(marks) - len(t.marks))
 	t.marks, t.changed = marks, true
+	for _, m := range marks {
+		gs.shard.gate.charge(guardOverhead + len(m.Lock))
+	}
 }
 
 // encode appends the record of a grain's guards to the commit.
@@ -169,9 +206,6 @@ func (gs *guards) importMarks(g *grain, imported []*storev1.GuardMark) {
 		return
 	}
 	gs.set(g, marks)
-	for _, m := range marks {
-		s.gate.charge(guardOverhead + len(m.Lock))
-	}
 	s.gate.markDirty(g)
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // indexes is the part that maintains the indexes and the changes of kinds. This file keeps the entries
@@ -74,7 +75,7 @@ func (l *listing) bytes() int {
 	if l == nil {
 		return 0
 	}
-	return fixed + len(l.wanted.Entries)
+	return fixed + len(l.wanted.Entries) + 2*len(l.wanted.Hold)
 }
 
 // expires returns the time at which a deleted grain stops being tracked, or 0. l may be nil.
@@ -87,16 +88,23 @@ func (l *listing) expires() int64 {
 
 // install gives a grain that has just been loaded its stored envelope.
 func (ix *indexes) install(g *grain, stored record.Envelope) {
-	if !g.kind.detaches {
-		return
-	}
 	if !stored.IsZero() {
-		stored.Entries = bytes.Clone(stored.Entries) // frees the rest of the record
+		stored = stored.Clone() // frees the rest of the record
 		g.extras().listing = &listing{stored: stored, wanted: stored}
 		g.set(listed)
-	} else if k, ok := g.kind.kind.(kind.Indexer); ok && len(k.Indexes()) > 0 {
+	} else if g.kind.detaches && declaresIndexes(g) {
 		g.set(listed)
 	}
+}
+
+func declaresIndexes(g *grain) bool {
+	k, ok := g.kind.kind.(kind.Indexer)
+	return ok && len(k.Indexes()) > 0
+}
+
+// maintains reports whether the turns of a grain compute its entries.
+func (ix *indexes) maintains(g *grain) bool {
+	return g.is(listed) && (ix.enabled || g.listing() != nil)
 }
 
 // compute runs the index functions after a handler has succeeded, if the handler has changed the state or
@@ -104,7 +112,7 @@ func (ix *indexes) install(g *grain, stored record.Envelope) {
 func (ix *indexes) compute(g *grain, command proto.Message, changed bool) error {
 	_, visit := command.(*kind.Visit)
 	state, ok := g.state.(kind.Indexed)
-	if !ok || !(changed || visit) || (!ix.enabled && g.listing() == nil) {
+	if !ok || !(changed || visit) || !ix.maintains(g) {
 		return nil
 	}
 	found, err := state.List(&ix.shard.turnArg, ix.pending.Entries[:0])
@@ -117,6 +125,41 @@ func (ix *indexes) compute(g *grain, command proto.Message, changed bool) error 
 
 // undo discards the result of compute.
 func (ix *indexes) undo() { ix.pending.grain = nil }
+
+// capture takes the result of compute, or returns nil if there is none.
+func (ix *indexes) capture() *storev1.Listing {
+	if ix.pending.grain == nil {
+		return nil
+	}
+	ix.pending.grain = nil
+	return storedListing(ix.pending.Listing)
+}
+
+func storedListing(l kind.Listing) *storev1.Listing {
+	return &storev1.Listing{Entries: bytes.Clone(l.Entries), Empty: l.Empty, Tracked: l.Tracked}
+}
+
+// adopt makes the result of capture, which may be nil, the result of the running turn.
+func (ix *indexes) adopt(g *grain, l *storev1.Listing) {
+	if l == nil {
+		return
+	}
+	found := kind.Listing{Entries: append(ix.pending.Entries[:0], l.GetEntries()...), Empty: l.GetEmpty(), Tracked: l.GetTracked()}
+	ix.pending = pendingListing{Listing: found, grain: g, changed: true}
+	g.set(listed)
+}
+
+// setHold makes the next commit store a grain's hold and the entries that it promises, or remove them.
+func (ix *indexes) setHold(g *grain, hold []byte, promised kind.IndexEntries) {
+	var e record.Envelope
+	if l := g.listing(); l != nil {
+		e = l.wanted
+	}
+	e.Hold, e.Promised = hold, promised
+	g.set(listed)
+	ix.want(g, e)
+	ix.shard.gate.charge(g.size() + len(hold) + 4*len(promised))
+}
 
 // finish adopts the result of compute, when the turn can no longer be undone.
 func (ix *indexes) finish(g *grain) {
@@ -188,7 +231,7 @@ func (ix *indexes) seal(g *grain) *record.Envelope {
 // ones, so that a reader who sees only a part of the commit does not miss the grain.
 func (ix *indexes) encodeEntries(f *pendingCommit, g *grain) {
 	l, name := g.listing(), g.kind.kind.Name()
-	relisted := !bytes.Equal(l.wanted.Entries, l.stored.Entries)
+	relisted := !bytes.Equal(l.wanted.Entries, l.stored.Entries) || !bytes.Equal(l.wanted.Promised, l.stored.Promised)
 	difference := func(one, other *record.Envelope, remove bool) {
 		if one.Change != 0 && one.Change != other.Change {
 			start := len(f.arena)
@@ -198,15 +241,28 @@ func (ix *indexes) encodeEntries(f *pendingCommit, g *grain) {
 		if !relisted {
 			return
 		}
-		for entry := range one.Entries.All() {
-			if !other.Entries.Has(entry) {
+		add := func(entry []byte) {
+			if !other.Entries.Has(entry) && !other.Promised.Has(entry) {
 				start := len(f.arena)
 				f.arena = record.AppendIndexKey(f.arena, name, entry, g.key)
 				f.add(start, len(f.arena), remove)
+			}
+		}
+		for entry := range one.Entries.All() {
+			add(entry)
+		}
+		for entry := range one.Promised.All() {
+			if !one.Entries.Has(entry) {
+				add(entry)
 			}
 		}
 	}
 	difference(&l.wanted, &l.stored, false)
 	difference(&l.stored, &l.wanted, true)
 	l.stored = l.wanted
+	if l.stored.IsZero() && !declaresIndexes(g) { // the grain's turns need no longer look at its listing
+		g.extra.listing = nil
+		g.clear(listed)
+		g.tidy()
+	}
 }

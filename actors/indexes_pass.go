@@ -134,6 +134,9 @@ func (r *Runtime) readStep(ctx context.Context, shard uint32, step *passStep) er
 		var state, entries bool
 		if step.pass.GetMigratesTo() != "" {
 			state, entries = k.Outdated(record.WithoutEnvelope(value))
+			if record.HasHold(value) { // its effects may be outdated
+				state, entries = true, true
+			}
 		}
 		if step.pass.GetReindexes() || state || entries {
 			v := &passVisit{step: step, key: string(key[len(prefix):])}

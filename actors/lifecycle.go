@@ -17,6 +17,7 @@ func (s *shard) beginActivation() {
 	s.collections.start()
 	s.shapes.start()
 	s.indexes.start()
+	s.transactions.start()
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
@@ -93,6 +94,8 @@ func (s *shard) nodeStopping() {
 	s.waits.failParked(errStopping)
 	s.waits.endSlow()
 	s.tasks.stop()
+	s.holds.stop()
+	s.transactions.stop()
 }
 
 // tick posts the periodic work that is due. It runs on the sweeper's goroutine.
@@ -124,6 +127,12 @@ func (s *shard) tick(now time.Time) {
 	if a.indexes.retryDue() {
 		a.post(a.indexes.retry)
 	}
+	if a.holds.any() {
+		a.post(a.holds.sweep)
+	}
+	if a.transactions.retryDue() {
+		a.post(a.transactions.retry)
+	}
 	if a.outbox.retryDue(elapsed) {
 		a.post(a.outbox.retry)
 	}
@@ -138,7 +147,7 @@ func (s *shard) quiet() bool {
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy() || s.indexes.busy()
+		s.tasks.busy() || s.collections.busy() || s.indexes.busy() || s.transactions.busy() || s.holds.any()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
@@ -160,6 +169,8 @@ func (s *shard) endActivation(err error) {
 	s.subscriptions.reset()
 	s.shapes.reset()
 	s.indexes.reset()
+	s.transactions.reset()
+	s.holds.reset()
 	s.waits.reset()
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

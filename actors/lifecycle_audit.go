@@ -44,6 +44,7 @@ func (s *shard) audit() string {
 	s.sessions.audit(a)
 	s.dedup.audit(a)
 	s.transactions.audit(a)
+	s.holds.audit(a)
 	s.outbox.audit(a)
 	s.tasks.audit(a)
 	s.collections.audit(a)
@@ -70,9 +71,10 @@ func (g *grain) audit(a *audit) {
 	}
 	x := g.extra
 	a.require("extra.slow", g.is(busy) == (x != nil && x.slow != nil))
+	a.require("extra.hold", g.is(held) == (x != nil && x.hold != nil) && !(g.is(held) && g.is(busy)))
 	if x != nil {
 		a.waiting += x.loadWaiters.n
-		a.require("extra.holds", x.holds >= 0)
+		a.require("extra.pins", x.pins >= 0)
 		a.require("extra.busyCalls", x.busyCalls.n == 0 || g.is(busy))
 	}
 }

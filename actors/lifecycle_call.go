@@ -24,6 +24,9 @@ func (c *call) complete(err error) {
 		if len(c.pins) > 0 {
 			c.unpin()
 		}
+		if c.txn != nil {
+			c.txn.abort()
+		}
 		if c.parking != nil {
 			c.leaveGroup()
 		}

@@ -13,7 +13,7 @@ import (
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
-	return s.mail.changed() || s.collections.changed() || s.indexes.changed()
+	return s.mail.changed() || s.collections.changed() || s.indexes.changed() || s.transactions.changed()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -56,6 +56,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
 	s.tasks.encode()        // after the states, for the same reason
 	s.shapes.encode(f)
+	s.transactions.encode(f)
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 
@@ -119,6 +120,7 @@ func (s *shard) committed() {
 	s.tasks.committed()
 	s.shapes.committed()
 	s.indexes.committed()
+	s.transactions.committed()
 	s.outbox.committed()
 	s.watches.committed()
 	s.gate.answerCommitted()
@@ -136,6 +138,7 @@ func (s *shard) rollback(err error) {
 	s.tasks.rollback()
 	s.shapes.rollback()
 	s.indexes.rollback()
+	s.transactions.rollback()
 	s.subscriptions.rollback()
 	s.timers.rollback()
 	s.sessions.rollback()

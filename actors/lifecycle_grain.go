@@ -23,6 +23,23 @@ func (s *shard) grainCommitted(g *grain) { s.mail.rest(g) }
 func (s *shard) grainDropped(g *grain) {
 	g.collections().Close()
 	s.locals.evict(g)
+	s.holds.dropped(g)
+}
+
+// grainHeld follows the turn in which a transaction has reserved a grain. From then on, no cached reply
+// may stand for its state.
+func (s *shard) grainHeld(g *grain) {
+	if g.kind.detaches && s.polls.InUse() {
+		s.polls.Changed(g.kind.kind.Name(), g.key)
+	}
+}
+
+// grainFreed resumes the work that was skipped while a grain was held.
+func (s *shard) grainFreed(g *grain, kindIndex int) {
+	if due := g.due(); due != 0 && due <= s.now() {
+		s.timers.sweepAt(due)
+	}
+	s.mail.resumeInbox(g, kindIndex)
 }
 
 // rollbackGrain evicts a grain whose changes are rolled back because of err. Calls that wait for the
@@ -46,7 +63,7 @@ func (s *shard) rollbackGrain(g *grain, err error) {
 // for the grain. A session must also have been idle for sessionPinned. A grain that is costly to load
 // is evicted only to free memory.
 func (g *grain) evictable(now int64, forMemory bool) bool {
-	if g.is(loading | dirty | committing | quarantined | busy) {
+	if g.is(loading | dirty | committing | quarantined | busy | held) {
 		return false
 	}
 	if x := g.extra; x != nil && (x.awaited() || x.collections.InUse()) {
@@ -66,13 +83,13 @@ func (g *grain) evictable(now int64, forMemory bool) bool {
 
 // awaited reports whether a call or a load refers to the grain.
 func (x *extra) awaited() bool {
-	return x.loadWaiters.n > 0 || x.holds > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
+	return x.loadWaiters.n > 0 || x.pins > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
 }
 
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
-		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
+		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 && x.hold == nil {
 		g.extra = nil
 	}
 }

@@ -85,7 +85,7 @@ func (r *Runtime) readGrains(ctx context.Context, shard uint32, items []wanted) 
 
 // readRest splits the record of a state, and reads the records that depend on it.
 func (r *Runtime) readRest(ctx context.Context, shard uint32, w *wanted) (err error) {
-	if w.grain.kind.detaches {
+	if k := w.grain.kind; mayBeHeld(k.kind, k.detaches) {
 		if w.envelope, w.state, err = record.CutEnvelope(w.state); err != nil {
 			return undecodable(w.grain, err)
 		}
@@ -112,6 +112,9 @@ func (s *shard) installGrain(w *wanted) error {
 			}
 		}
 		if err := s.collections.install(g, w.heads); err != nil {
+			return err
+		}
+		if err := s.holds.install(g, w.envelope.Hold); err != nil {
 			return err
 		}
 		s.indexes.install(g, w.envelope)

@@ -96,7 +96,7 @@ func (r *Runtime) newScanner(shards int) *scan.Scanner {
 	_, shared := r.store.(storage.Witness)
 	s := &scan.Scanner{
 		Records: r.store, Shards: shards, Store: r.store.Info().ClusterID, Remote: shared,
-		FindKind: r.scanKind, Now: r.cfg.Now, DecodeTimeout: lostAfter, Log: r.log,
+		FindKind: r.scanKind, Load: r.loadGrain, Now: r.cfg.Now, DecodeTimeout: lostAfter, Log: r.log,
 	}
 	if r.scattered() {
 		s.Records, s.Remote = atOwners{r}, true

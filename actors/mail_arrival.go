@@ -43,7 +43,7 @@ func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 	first := ml.newCall(c.kindIndex, g.key)
 	first.arrival, ib.called, ib.caller = c.arrival, true, first
 	c.arrival.passed, c.client, c.grain = msg.number, nil, g
-	g.extra.holds++
+	g.extra.pins++
 	var both callList
 	both.push(first)
 	both.push(c)

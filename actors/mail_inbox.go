@@ -205,7 +205,7 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 		return true
 	}
 	n += len(ib.agenda.slots) - ib.scheduled.n // tasks and refused messages are part of a backlog
-	if (n < backlog && bytes < mailBytes) || g.is(busy) {
+	if (n < backlog && bytes < mailBytes) || g.is(busy|held) {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })

@@ -61,7 +61,7 @@ func (ml *mail) forgetResting() {
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
-		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
+		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
 			ml.rest(g)
 			continue
 		}

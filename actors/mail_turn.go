@@ -63,7 +63,7 @@ func (ml *mail) turn(g *grain, c *call) {
 		}
 		return
 	case ml.suspended():
-	case g.is(busy): // leaveSlow schedules another turn when the slow handler ends
+	case g.is(busy | held): // see resumeInbox
 	case msg == nil:
 		if ib.timerPassed(s.now()) {
 			s.gate.markDirty(g) // the commit reschedules the timer
@@ -87,6 +87,13 @@ func (ml *mail) turn(g *grain, c *call) {
 		}
 	}
 	c.complete(nil)
+}
+
+// resumeInbox schedules the turn that a grain has skipped while it was busy or held.
+func (ml *mail) resumeInbox(g *grain, kindIndex int) {
+	if ib, now := g.inbox(), ml.shard.now(); ib != nil && (ib.next(now) != nil || ib.timerPassed(now)) {
+		ml.scheduleTurn(kindIndex, g)
+	}
 }
 
 // scheduleResidents queues a call for each resident grain that has a message ready. The timers would

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // MaxIdempotencyKeyBytes is the maximum length of an idempotency key.
@@ -148,6 +150,9 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 
 // fillRare continues newCall for a call that is not plain.
 func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
+	if in, ok := op.Command.(*quernv1.HoldRequest); ok {
+		return r.fillHold(op, in, index)
+	}
 	var (
 		hash  kind.Hash
 		steps []Step
@@ -161,6 +166,10 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c := r.pools.calls.get()
 	c.userCode, c.kindIndex = r.kinds[index].userCode, index
 	c.hash, c.steps, c.readOnly = hash, steps, op.ReadOnly
+	if steps != nil && !r.gathers(index) {
+		c.txn = r.newTransaction(op.Key, op.Command, steps)
+		c.userCode = c.txn.calls
+	}
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
 	}
@@ -187,27 +196,34 @@ func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Ste
 			err = failure.New(failure.HandlerFailed, "panic while inspecting the request of %s; nothing was done", methodName(op.Method, op.Command))
 		}
 	}()
-	if op.IdempotencyKey != "" {
-		// A stored result is returned without a turn, in which the kind would refuse the caller.
-		if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
-			if err = k.RefuseClient(op.Command); err != nil {
-				return hash, nil, err
-			}
+	if composer := r.kinds[index].composer; composer != nil {
+		if steps, err = r.compose(composer, op.Key, op.Command, op.Reply); err != nil {
+			return hash, nil, err
 		}
-		if hash, err = r.hash(op, index); err != nil {
+		if err = r.refuseSteps(op.Info, steps); err != nil {
 			return hash, nil, err
 		}
 	}
-	if composer := r.kinds[index].composer; composer != nil {
-		steps, err = r.compose(composer, op.Key, op.Command, op.Reply)
+	if op.IdempotencyKey == "" {
+		return hash, steps, nil
 	}
+	// A stored result is returned without a turn, in which the kind would refuse the caller.
+	if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
+		if err = k.RefuseClient(op.Command); err != nil {
+			return hash, nil, err
+		}
+	}
+	hash, err = r.hash(op, index, steps)
 	return hash, steps, err
 }
 
 // hash returns the hash of an operation's request.
-func (r *Runtime) hash(op *Operation, index int) (kind.Hash, error) {
+func (r *Runtime) hash(op *Operation, index int, steps []Step) (kind.Hash, error) {
 	if hasher := r.kinds[index].hasher; hasher != nil {
 		return hasher.Hash(op.Command)
+	}
+	if slices.ContainsFunc(steps, isCall) {
+		return r.hashSteps(steps)
 	}
 	return hashRequest(op.Method, op.Command)
 }

@@ -134,7 +134,7 @@ func (r *residents) resumeLoaded(g *grain) {
 	if x == nil {
 		return
 	}
-	x.holds += x.loadWaiters.n
+	x.pins += x.loadWaiters.n
 	for c := x.loadWaiters.first; c != nil; c = c.next {
 		c.grain = g
 	}

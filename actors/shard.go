@@ -64,6 +64,7 @@ type shardCounts struct {
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
 	subscribed, subscriptionsEnded, entriesDelivered       atomic.Uint64 // subscriptions to feeds
 	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
+	transactions, decided, retried                         atomic.Uint64 // committed, committed with holds, and further attempts
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
 	watchers                                               atomic.Int64
@@ -210,7 +211,7 @@ func (s *shard) fastPath(c *call) *grain {
 func (c *call) release() {
 	if g := c.grain; g != nil {
 		c.grain = nil
-		g.extra.holds--
+		g.extra.pins--
 		g.tidy()
 	}
 	if len(c.pins) > 0 {
@@ -233,6 +234,9 @@ func (s *shard) admit(c *call) {
 	case c.purpose == callPause:
 		s.outbox.pauseTurn(c)
 		return
+	case c.purpose == callHold:
+		s.holds.admit(c)
+		return
 	case c.session.ID != "":
 		if handled := s.sessions.admit(c); handled {
 			return
@@ -253,8 +257,8 @@ func (s *shard) admit(c *call) {
 	s.dispatch(s.residents.find(c.kindIndex, c.key), c)
 }
 
-// dispatch runs the call's turn. If the grain must be loaded first or is busy, dispatch queues the
-// call.
+// dispatch runs the call's turn. If the grain must be loaded first, or is held or busy, dispatch
+// queues the call.
 func (s *shard) dispatch(g *grain, c *call) {
 	if g.is(quarantined) {
 		mail := c.purpose == callMail
@@ -269,6 +273,10 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if s.residents.needsLoad(g, c.guard != nil, c.needsInbox()) || looksUp {
 		c.noteWait()
 		s.wait(&g.extras().loadWaiters, c)
+		return
+	}
+	if g.is(held) && c.needsGrain() {
+		s.holds.await(g, c)
 		return
 	}
 	if g.is(busy) && c.purpose == callOperation && !c.readOnly && !c.finished {

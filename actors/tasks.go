@@ -218,7 +218,7 @@ func (ts *tasks) checkCallers(g *grain, c *call) error {
 		return nil
 	}
 	for _, by := range c.callers() {
-		if by.GetAttempt() == 0 || by.GetKey() != g.key || ts.shard.rt.kindOf(by.GetKind()) != c.kindIndex {
+		if by.GetAttempt() == 0 || !ts.shard.rt.runsAt(by, g) {
 			continue
 		}
 		a := ts.attempts[by.GetTask()]

@@ -87,8 +87,11 @@ func TestTransactions(t *testing.T) {
 				x.CounterAdd("{x}n", 1)
 				x.MapPut("{x}m", make([]byte, 64<<10+1), handles.PutOptions{})
 			}, failure.Limit, "operations[1]"},
-			{func(x *handles.Txn) { x.CounterAdd("{x}n", 1); x.CounterAdd("{y}n", 1) }, failure.CrossShard, "operations[1]"},
-			{func(x *handles.Txn) { x.IfCounter("{y}n", handles.Equal, 0) }, failure.CrossShard, "conditions[0]"},
+			{func(x *handles.Txn) {
+				x.CounterAdd("{x}n", 1)
+				x.CounterAddBounded("{y}n", 1, handles.AddOptions{Max: new(int64)})
+			}, failure.Limit, "operations[1]"},
+			{func(x *handles.Txn) { x.IfCounter("{y}n", handles.Equal, 1) }, failure.ConditionFailed, "conditions[0]"},
 			{func(x *handles.Txn) { x.CounterAdd("{x}n", 1); x.CounterAdd("", 1) }, failure.InvalidKey, "operations[1]"},
 			{func(x *handles.Txn) { x.CounterAdd("{x}n", 1); x.Guarded(under("l", 0)) }, failure.InvalidField, ""},
 			{func(*handles.Txn) {}, failure.InvalidField, "empty"},

@@ -2,25 +2,17 @@ package actors
 
 import (
 	"fmt"
-	"runtime/debug"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/keyspace"
 )
 
-// Transactions. A Composer is a kind whose commands consist of steps on other grains of the shard.
-// The shard waits until all those grains are resident, expires the grains that are due, and runs
-// the steps in one turn. If a step fails, the earlier steps are undone. A commit starts between
-// turns and takes all dirty states, so a commit contains either all or none of a transaction's
-// changes. The reply is sent once every state that the steps read or changed is durable.
-
-// maxReplyBytes limits the encoded reply of a transaction, because clients accept only messages of
-// a limited size, and a session stores the reply.
-const maxReplyBytes = 1 << 20
+// A Composer is a kind whose commands consist of steps on other grains. This file admits such a call, once
+// the grains of its shard are resident, and runs the steps of a Gatherer, which are independent. The steps
+// of any other Composer are a transaction; see transactions_turn.go.
 
 // grainOf returns the grain that transactions.admit last found for a step, or nil if no grain was
 // found.
@@ -30,38 +22,29 @@ func grainOf(st *Step) *grain {
 }
 
 // transactions is the part that runs calls on several grains: transactions, independent steps and
-// imports. This part stores nothing itself; its changes are committed with the grains.
+// imports. It stores only decisions; all other changes are committed with the grains.
 type transactions struct {
 	part
 	items []*grain // the grains of the running call
-	// Invariant: empty between turns.
-	undone undoLog
+	// running is the capture whose handler is running, and step is the index of that handler's step.
+	// Invariant: running is nil between turns.
+	running *capture
+	step    int
+	// attempts holds the running attempts, by their numbers.
+	attempts  map[uint64]*transaction
+	decisions decisions
 	// stateChunks holds the chunks received so far of each state that is imported in several
 	// chunks.
 	stateChunks map[*grain][]byte
 }
 
-func (tx *transactions) audit(a *audit) { a.require("transactions.undone", len(tx.undone.steps) == 0) }
-
-// undoLog records how to undo the steps of the running transaction.
-type undoLog struct {
-	steps  []undoStep
-	weight int // the size of the next commit before the steps
+func (tx *transactions) audit(a *audit) {
+	a.require("transactions.running", tx.running == nil)
+	a.require("decisions.waiting", !tx.decisions.loaded || tx.decisions.waiting.n == 0)
+	a.waiting += tx.decisions.waiting.n
 }
 
-// undoStep is one grain as it was before a step.
-type undoStep struct {
-	grain *grain
-	state State // nil if only the guards changed
-	size  int
-	// guarded is set if the step changed the grain's fencing tokens. In that case, the fields named
-	// marks and changed hold the earlier values of the guardTable fields with the same names.
-	guarded, changed bool
-	marks            []record.Mark
-}
-
-// compose splits the command of a Composer into steps, and validates the steps. The keys of all
-// steps must be in the same shard as the call's own key.
+// compose splits the command of a Composer into steps, and validates the steps.
 func (r *Runtime) compose(of Composer, key string, command, reply proto.Message) ([]Step, error) {
 	steps, err := of.Compose(command, reply)
 	if err != nil {
@@ -85,10 +68,10 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		case err != nil:
 		case each && keyspace.Shard(st.Key, count) != shard:
 			return nil, failure.New(failure.InvalidField, "keys %q and %q are in different shards", st.Key, key)
-		case keyspace.Shard(st.Key, count) != shard:
-			err = failure.New(failure.CrossShard, "keys %q and %q are in different shards; give them the same tag in braces", st.Key, key)
-		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil):
+		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil) || (st.Call != nil && !r.kinds[st.KindIndex].userCode):
 			err = r.unknownKind(st.Kind)
+		case keyspace.Shard(st.Key, count) != shard && !r.mayPrepare(command, st.KindIndex):
+			err = failure.New(failure.CrossShard, "the %s %q is not in the shard of %q; give them the same tag in braces, or use a guard", st.Kind, st.Key, key)
 		}
 		if err != nil {
 			return nil, blame(steps, i, err)
@@ -125,7 +108,7 @@ func (tx *transactions) admit(c *call) {
 		return
 	}
 	for i := range c.steps {
-		if s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
+		if !c.txn.prepares(i) && s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
 			s.refuse(c, errMemoryFull)
 			return
 		}
@@ -144,10 +127,13 @@ func (tx *transactions) admit(c *call) {
 		if broken := c.broken[st.Key]; broken != nil {
 			st.Err = broken
 		}
-		if st.Err != nil {
+		if st.Grain = nil; st.Err != nil || c.txn.prepares(i) {
 			continue
 		}
 		g := s.residents.find(st.KindIndex, st.Key)
+		if c.txn != nil && g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
+			return
+		}
 		st.Grain, tx.items = g, append(tx.items, g)
 		in := st.Imported
 		looksUp := s.dedup.needsLookups(g, c, in.GetAnswers())
@@ -158,12 +144,21 @@ func (tx *transactions) admit(c *call) {
 	switch of, each := s.rt.kinds[c.kindIndex].composer.(Gatherer); {
 	case last != nil:
 		tx.waitPinned(c, last)
-	case each:
+	case !each:
+		tx.turn(own, c)
+	case !tx.awaitsHold(c):
 		tx.eachTurn(c, of)
-	default:
-		tx.stepsTurn(own, c)
 	}
 	clear(tx.items)
+}
+
+// awaitsHold reports whether a call with independent steps has to wait, because one of its grains is held.
+func (tx *transactions) awaitsHold(c *call) bool {
+	at := slices.IndexFunc(tx.items, func(g *grain) bool { return g.is(held) })
+	if at >= 0 {
+		tx.shard.holds.await(tx.items[at], c)
+	}
+	return at >= 0
 }
 
 // waitPinned makes a call wait for the load of one of its grains, and keeps the call's other grains
@@ -171,7 +166,7 @@ func (tx *transactions) admit(c *call) {
 func (tx *transactions) waitPinned(c *call, on *grain) {
 	for _, g := range tx.items {
 		if g != nil {
-			g.extras().holds++
+			g.extras().pins++
 			c.pins = append(c.pins, g)
 		}
 	}
@@ -181,7 +176,7 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 // unpin releases the grains that waitPinned kept resident.
 func (c *call) unpin() {
 	for i, g := range c.pins {
-		g.extra.holds--
+		g.extra.pins--
 		g.tidy()
 		c.pins[i] = nil
 	}
@@ -207,7 +202,7 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	if c.client != nil {
 		_, err = s.sessions.keepResult(nil, c, false, nil)
 	}
-	s.gate.answer(nil, tx.acceptSteps(c), c, err)
+	s.gate.answer(nil, tx.stepFlags(c), c, err)
 }
 
 // stepAlone runs one independent step.
@@ -239,128 +234,10 @@ func (s *shard) applyStep(g *grain, c *call, st *Step) (changed bool, err error)
 	return s.apply(g, c, st.Command, st.Reply)
 }
 
-// stepsTurn runs the turn of a transaction. The argument "own" is the grain that stores the call's
-// result under its idempotency key, or nil if the call has no such key.
-func (tx *transactions) stepsTurn(own *grain, c *call) {
+// stepFlags returns the combined flags of all grains that the steps have read or changed, and of the
+// call's session.
+func (tx *transactions) stepFlags(c *call) (flags grainFlags) {
 	s := tx.shard
-	c.epoch = s.ownership.epoch()
-	if own != nil && s.dedup.answerRepeat(own, c) {
-		return
-	}
-	tx.undone.weight = s.gate.size()
-	for i := range c.steps {
-		if err := s.expire(grainOf(&c.steps[i]), c); err != nil {
-			c.complete(blame(c.steps, i, err))
-			return
-		}
-	}
-	err := tx.runSteps(c)
-	_, err = s.keepResult(own, c, false, err)
-	c.wrote = c.idempotencyKey != "" || c.client != nil || len(tx.undone.steps) > 0
-	flags := tx.acceptSteps(c)
-	s.gate.answer(own, flags, c, err)
-}
-
-// runSteps applies either all steps or none.
-func (tx *transactions) runSteps(c *call) error {
-	s := tx.shard
-	tx.undone.weight = s.gate.size()
-	for i := range c.steps {
-		if err := tx.step(c, &c.steps[i]); err != nil {
-			tx.undo()
-			return blame(c.steps, i, err)
-		}
-	}
-	s.counts.turns.Add(uint64(len(c.steps)))
-	if n := proto.Size(c.reply); n > maxReplyBytes {
-		tx.undo()
-		return failure.New(failure.Limit, "reply too large: %d bytes, limit %d; nothing was done", n, maxReplyBytes)
-	}
-	return nil
-}
-
-// step runs one step and records how to undo it.
-func (tx *transactions) step(c *call, st *Step) error {
-	s := tx.shard
-	g := grainOf(st)
-	if st.Reply == nil {
-		return tx.check(g, c, st.Command)
-	}
-	if _, large := g.state.(Undoer); large {
-		return failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", st.Kind)
-	}
-	size := g.size()
-	changed, err := s.applyStep(g, c, st)
-	if err != nil {
-		return err
-	}
-	s.waits.wakeUp(g) // harmless if a later step fails: a woken call checks the state again
-	u := undoStep{grain: g, size: size}
-	if changed {
-		u.state = g.kind.kind.New()
-		u.state.Assign(g.kind.undo)
-	}
-	if st.Guard != nil {
-		t := g.guards()
-		u.marks, u.changed = t.marks, t.changed
-		u.guarded = s.guards.note(g, st.Guard)
-	}
-	if changed || u.guarded {
-		tx.undone.steps = append(tx.undone.steps, u)
-	}
-	return nil
-}
-
-// check runs a condition against a grain's state.
-func (tx *transactions) check(g *grain, c *call, condition proto.Message) (err error) {
-	s := tx.shard
-	state, ok := g.state.(Checker)
-	if !ok {
-		return failure.New(failure.UnknownMethod, "a %s cannot be used in a condition", g.kind.kind.Name())
-	}
-	returned := false
-	defer func() {
-		if !returned {
-			err = s.panicked(g, c, recover(), debug.Stack())
-		}
-	}()
-	s.turnArg.Enter(g.key)
-	err = state.Check(&s.turnArg, condition)
-	returned = true
-	return err
-}
-
-// undo undoes the changes of the steps, the last one first.
-func (tx *transactions) undo() {
-	s := tx.shard
-	for i := range slices.Backward(tx.undone.steps) {
-		u := &tx.undone.steps[i]
-		if u.state != nil {
-			u.grain.state.Assign(u.state)
-		}
-		if u.guarded {
-			s.guards.set(u.grain, u.marks)
-			u.grain.guards().changed = u.changed
-		}
-	}
-	s.gate.charge(tx.undone.weight - s.gate.size())
-	tx.forgetUndo()
-}
-
-func (tx *transactions) forgetUndo() {
-	clear(tx.undone.steps)
-	tx.undone.steps = tx.undone.steps[:0]
-}
-
-// acceptSteps marks as dirty the grains that the steps changed. It returns the combined flags of
-// all grains that the steps read or changed.
-func (tx *transactions) acceptSteps(c *call) (flags grainFlags) {
-	s := tx.shard
-	for i := range tx.undone.steps {
-		u := &tx.undone.steps[i]
-		s.gate.markChanged(u.grain, u.size)
-	}
-	tx.forgetUndo()
 	for i := range c.steps {
 		if g := grainOf(&c.steps[i]); g != nil {
 			flags |= g.flags

@@ -151,7 +151,7 @@ func (s *shard) otherTurn(g *grain, c *call) {
 		s.watches.turn(g, c)
 	case callPolled:
 		s.polledTurn(g, c)
-	case callOperation, callOpen, callDeliver, callPause: // these are handled elsewhere
+	case callOperation, callOpen, callDeliver, callPause, callHold: // these are handled elsewhere
 	}
 }
 
@@ -178,7 +178,7 @@ func (s *shard) dueTurn(g *grain, c *call) {
 	if c.dueClass == record.TableDedup {
 		s.dedup.timerFired(g, c.due)
 	}
-	if g.is(listed) {
+	if g.is(listed) && !g.is(held) {
 		s.indexes.expire(g)
 	}
 	c.complete(nil)
@@ -189,6 +189,9 @@ func (s *shard) dueTurn(g *grain, c *call) {
 // own turn. In a batch, c stands for the whole slice, its runner holds the command and the reply,
 // and admitCommand has described the caller.
 func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
+	if g.is(held) && !c.finished { // a finished call is a read from before the hold
+		return s.holds.apply(g, c)
+	}
 	g.begin()
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
@@ -288,12 +291,12 @@ func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 // the state. If expire fails, the call must not run, because the call would see an expired state.
 func (s *shard) expire(g *grain, c *call) error {
 	due := g.state.Due()
-	if due == 0 || due > s.now() {
+	if due == 0 || due > s.now() || g.is(held) {
 		return nil
 	}
 	if ses := g.session(); ses != nil {
 		waits := c.parking != nil && c.session.ID == g.key
-		if waits || (g.extra != nil && g.extra.holds > 0) { // the session has calls that are waiting or were just resumed
+		if waits || (g.extra != nil && g.extra.pins > 0) { // the session has calls that are waiting or were just resumed
 			ses.Expires = s.now() + sessionKept
 			s.gate.markDirty(g)
 			return nil
@@ -317,18 +320,25 @@ func (s *shard) introduce(c *call) {
 	if c.finished {
 		s.turnArg.Ended = c.slow.handler
 	}
+	s.transactions.introduce(&s.turnArg)
 }
 
-// aboutGrain handles a query about the grain's messages or waiting calls, which the kind has
+// aboutGrain handles a query about the grain's messages, waiting calls or hold, which the kind has
 // passed on to the runtime.
 func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
 	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
 	reply, _ := c.reply.ProtoReflect().Interface().(*quernv1.GrainReply)
-	if reply == nil || command.GetMethod() != kind.MethodWaits {
+	var answer any
+	switch {
+	case reply != nil && command.GetMethod() == kind.MethodWaits:
+		answer = s.waits.waitsOf(g)
+	case reply != nil && command.GetMethod() == kind.MethodHold:
+		answer = s.holds.describe(g)
+	default:
 		return s.mail.query(g, c)
 	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
-	reply.Reply, err = json.Marshal(s.waits.waitsOf(g))
+	reply.Reply, err = json.Marshal(answer)
 	return false, err
 }
 
@@ -346,11 +356,9 @@ func (s *shard) dropWoken() {
 	s.woken = s.woken[:0]
 }
 
-// undoTurn undoes the changes of a call's handler.
+// undoTurn undoes the changes of a call's handler. A transaction has made none yet when its result is stored.
 func (s *shard) undoTurn(g *grain, c *call) {
-	if c.steps != nil {
-		s.transactions.undo()
-	} else {
+	if c.steps == nil {
 		s.undo(g)
 	}
 }
@@ -359,7 +367,7 @@ func (s *shard) undoTurn(g *grain, c *call) {
 // the handler ended its goroutine instead; in that case this function also completes the call.
 func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	s.counts.panics.Add(1)
-	method := c.runningMethod()
+	method := s.runningMethod(c)
 	s.rt.log.Error("handler panicked",
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
@@ -379,9 +387,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		c.complete(broken)
 		s.ownership.reload(broken) // discards all changes that are not durable
 	default:
-		if c.steps != nil {
-			s.transactions.undo()
-		}
+		s.transactions.running = nil
 		s.current = nil
 		c.complete(err)
 	}

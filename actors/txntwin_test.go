@@ -359,20 +359,19 @@ func checkSerial(all []noted) error {
 	return nil
 }
 
-// leaky is a broken counter kind, which ignores every tenth Assign and so sometimes misses an
-// undo.
+// leaky is a broken counter kind, whose states are not copied every third time.
 type leaky struct{ counter.Kind }
 
 func (leaky) New() actors.State { return &leakyState{State: counter.Kind{}.New()} }
 
 type leakyState struct {
 	actors.State
-	assigned int
+	copied int
 }
 
 func (s *leakyState) Assign(from actors.State) {
-	if s.assigned++; s.assigned%10 != 0 {
-		if other, ok := from.(*leakyState); ok {
+	if other, ok := from.(*leakyState); ok {
+		if other.copied++; other.copied%3 != 0 {
 			s.State.Assign(other.State)
 		}
 	}
@@ -386,9 +385,9 @@ func (s *leakyState) Check(t *actors.Turn, condition proto.Message) error {
 	return c.Check(t, condition)
 }
 
-// TestBrokenUndoIsNoticed checks that the comparison with the twin detects transactions that are
-// only partly undone.
-func TestBrokenUndoIsNoticed(t *testing.T) {
+// TestBrokenCopyIsNoticed checks that the comparison with the twin detects transactions that run on
+// a wrong state.
+func TestBrokenCopyIsNoticed(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, tier.Size(6, 20)) {
 		err := againstTwin(t, seed, 300, func(c *actors.Config) {

@@ -9,12 +9,14 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -129,17 +131,25 @@ func (c *versionCount) page(ctx context.Context, cursor []byte) (next []byte, er
 	return nil, nil
 }
 
+func (c *versionCount) addState(state []byte) {
+	kind.EachField(state, func(field protowire.Number, version uint64, _ []byte) bool {
+		if field == 1 { // GrainState.version
+			c.counts[storedIn{place: shape.State, version: uint32(version)}]++
+		}
+		return field != 1
+	})
+}
+
 // add counts the values in a record. The key lacks the table and the kind. A malformed record has none.
 func (c *versionCount) add(ctx context.Context, shard uint32, table byte, key, value []byte) error {
 	switch table {
 	case record.TableState:
 		state, _ := kind.CutMark(record.WithoutEnvelope(value))
-		kind.EachField(state, func(field protowire.Number, version uint64, _ []byte) bool {
-			if field == 1 { // GrainState.version
-				c.counts[storedIn{place: shape.State, version: uint32(version)}]++
-			}
-			return field != 1
-		})
+		c.addState(state)
+		var h storev1.Hold
+		if e, _, _ := record.CutEnvelope(value); e.Hold != nil && proto.Unmarshal(e.Hold, &h) == nil {
+			c.addState(h.GetEffects().GetState())
+		}
 	case record.TableEntry:
 		return c.addEntry(ctx, shard, key, value)
 	case record.TableDedup:

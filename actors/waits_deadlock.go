@@ -69,11 +69,17 @@ func (c *call) caller() string {
 	return ""
 }
 
+// runsAt reports whether a caller is a handler or a task of the grain g.
+func (r *Runtime) runsAt(by *quernv1.GrainCaller, g *grain) bool {
+	index := r.kindOf(by.GetKind())
+	return by.GetKey() == g.key && index >= 0 && r.kinds[index].kind.Name() == g.kind.kind.Name()
+}
+
 // deadlock returns an error if the grain's running handler is among the callers of c.
 func (wt *waits) deadlock(g *grain, c *call) error {
 	callers := c.callers()
 	for i, by := range callers {
-		if by.GetKey() != g.key || wt.shard.rt.kindOf(by.GetKind()) != c.kindIndex || by.GetAttempt() != 0 { // a task does not keep its grain busy
+		if !wt.shard.rt.runsAt(by, g) || by.GetAttempt() != 0 { // a task does not keep its grain busy
 			continue
 		}
 		var keys []string

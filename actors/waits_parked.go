@@ -159,7 +159,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	wt.parked.note(g)
 	c.parking = p
 	if c.client != nil {
-		c.client.extras().holds++ // keep the session resident
+		c.client.extras().pins++ // keep the session resident
 	}
 	w.add(p)
 	w.n++
@@ -201,7 +201,7 @@ func (wt *waits) unpark(c *call) {
 		c.ticket.parked = nil
 	}
 	if g := c.client; g != nil {
-		g.extra.holds--
+		g.extra.pins--
 		g.tidy()
 	}
 	if p.heapIndex >= 0 {
@@ -241,7 +241,7 @@ func (wt *waits) wakeUp(g *grain) {
 			c := w.first.call
 			wt.unpark(c)
 			c.grain = g
-			g.extra.holds++
+			g.extra.pins++
 			s.box.ready.push(c)
 		}
 	}

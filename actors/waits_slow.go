@@ -370,9 +370,7 @@ func (wt *waits) leaveSlow(r *slowCall) {
 	}
 	g.extra.slow = nil
 	g.clear(busy)
-	if ib := g.inbox(); ib != nil && (ib.next(s.now()) != nil || ib.timerPassed(s.now())) {
-		s.mail.scheduleTurn(r.call.kindIndex, g)
-	}
+	s.mail.resumeInbox(g, r.call.kindIndex)
 	wt.resumeBusy(g)
 }
 
@@ -382,7 +380,7 @@ func (wt *waits) resumeBusy(g *grain) {
 	x := g.extra
 	if l := &x.busyCalls; l.n > 0 {
 		s.rt.parked.Add(-int64(l.n))
-		x.holds += l.n
+		x.pins += l.n
 		for c := l.first; c != nil; c = c.next {
 			c.grain = g
 		}
@@ -460,6 +458,13 @@ func (wt *waits) endOverdueBusy(g *grain, now time.Time) {
 		}
 		return nil
 	})
+	if g.extra != nil { // the calls of transactions decide for themselves what to do next
+		impatient := g.extra.busyCalls.extract(func(c *call) bool {
+			return c.waitUntil != 0 && c.waitUntil <= passed && (c.txn != nil || c.hold != nil)
+		})
+		wt.shard.rt.parked.Add(-int64(impatient.n))
+		wt.shard.box.ready.append(&impatient)
+	}
 }
 
 // failBusy passes each call that waits for a busy grain to the given function, and fails the call

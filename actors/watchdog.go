@@ -79,7 +79,15 @@ func (wd *watchdog) running() (method, key string) {
 	if c == nil {
 		return "", s.turnArg.Key()
 	}
-	return c.runningMethod(), s.turnArg.Key()
+	return s.runningMethod(c), s.turnArg.Key()
+}
+
+// runningMethod is like call.runningMethod, but also knows the steps of transactions.
+func (s *shard) runningMethod(c *call) string {
+	if st := s.transactions.runningStep(); st != nil && st.Call != nil {
+		return methodName(c.method, st.Command)
+	}
+	return c.runningMethod()
 }
 
 // runningMethod returns the name of the method whose handler runs for the call.
@@ -109,8 +117,12 @@ func (wd *watchdog) loseHandler() {
 		if c.runner != nil {
 			g = c.runner.grain
 		}
-		if g != nil {
-			wd.detach(g, method)
+		if copied, of := s.transactions.abandon(); copied != nil {
+			wd.detach(copied)
+			wd.quarantine(of, method)
+		} else if g != nil {
+			wd.detach(g)
+			wd.quarantine(g, method)
 		}
 		why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, lostAfter, key)
 		s.meter.end(why)
@@ -123,13 +135,17 @@ func (wd *watchdog) loseHandler() {
 	s.box.takeOver()
 }
 
-// detach restores a grain's state from before the turn, and quarantines the grain.
-func (wd *watchdog) detach(g *grain, method string) {
-	s := wd.shard
+// detach restores a grain's state from before the turn.
+func (*watchdog) detach(g *grain) {
 	if d, ok := g.state.(kind.Detacher); ok {
 		g.state = d.Detach()
 		g.kind.undo = g.kind.kind.New()
 	}
+}
+
+// quarantine makes a grain reject calls for a while.
+func (wd *watchdog) quarantine(g *grain, method string) {
+	s := wd.shard
 	x := g.extras()
 	if x.lost == nil {
 		x.lost = &lostHandler{quarantine: firstQuarantine / 2}

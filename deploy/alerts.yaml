@@ -137,6 +137,14 @@ groups:
             "quern grain list --stuck" lists the messages and their errors. Then run "quern grain retry" or
             "quern grain drop".
 
+      - alert: QuernGrainHeld
+        expr: quern_shard_oldest_hold_seconds > 20
+        labels: {severity: page}
+        annotations:
+          summary: "a transaction has held a grain on {{ $labels.instance }} for more than 20 s"
+          description: >-
+            "quern top" names the grain and the transaction's home. Bring back the home's node or its store.
+
       - alert: QuernGrainsPaused
         expr: quern_shard_paused > 0
         for: 1h

@@ -32,8 +32,8 @@ const (
 	// the lock protects. A task gets FencedToken from its own grain if the task was canceled, or if the
 	// attempt was superseded.
 	FencedToken
-	// CrossShard means that the keys of a transaction are in different shards. Give the keys a
-	// common tag, such as {user42}.
+	// CrossShard means that a transaction has a condition on a lock outside its home shard. Use the
+	// lock's key as the transaction's key.
 	CrossShard
 	// IDReused means that the idempotency key was already used for a different request, or by another
 	// user. Use a new idempotency key for each write.

@@ -168,6 +168,11 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 		q.Callers, q.IdempotencyKey = path, op.IdempotencyKey
 		return func() { q.Callers, q.IdempotencyKey = nil, was }
 	}
+	if q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest); ok && slices.ContainsFunc(q.GetOperations(), isCall) {
+		was := q.GetIdempotencyKey()
+		q.Callers, q.IdempotencyKey = path, op.IdempotencyKey
+		return func() { q.Callers, q.IdempotencyKey = nil, was }
+	}
 	if named {
 		return func() {}
 	}
@@ -179,6 +184,8 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 	m.Set(field, protoreflect.ValueOfString(op.IdempotencyKey))
 	return func() { m.Clear(field) }
 }
+
+func isCall(o *quernv1.TransactionOperation) bool { return o.GetCall() != nil }
 
 // unsigned returns a copy of a request without the fields that sign sets. A failed write keeps those
 // fields, and must still be recognized if it is retried.

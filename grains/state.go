@@ -254,7 +254,8 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
 	case method == kind.MethodPurge:
 		return s.purge(t)
-	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits:
+	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits,
+		method == kind.MethodHold:
 		return false, kind.ErrMail
 	default:
 		return false, s.sharedState.unknownMethod(request)

@@ -30,8 +30,9 @@ var TransactionCommit = &Method{
 //	err := txn.Commit(ctx)
 //	n, err := remaining.Value()
 //
-// All keys must be in the same shard. Keys with the same tag (the part in braces) are always in
-// the same shard. Without a common tag, Commit usually fails with CROSS_SHARD.
+// The methods of user-defined kinds join a transaction with their In method. The keys may be in any
+// shards. A transaction is fastest if they are all in the shard of its own key, its home. Keys with the
+// same tag (the part in braces) are always in the same shard.
 //
 // The conditions are checked before the first operation, and each operation sees the effects of
 // the earlier operations. A transaction that only reads gets a consistent snapshot. A transaction
@@ -45,11 +46,12 @@ type Txn struct {
 	request quernv1.TransactionServiceCommitRequest
 	reply   quernv1.TransactionServiceCommitResponse
 	answers []*Operation
+	invalid error // the error of the first call that could not be added
 	sent    bool
 }
 
-// NewTxn returns an empty transaction on a node, a client or another [Invoker]. The key argument
-// can be any key in the transaction's shard, such as the tag that the transaction's keys share.
+// NewTxn returns an empty transaction on a node, a client or another [Invoker]. The key selects
+// the transaction's home. Pass the key of its busiest grain, or the tag that its keys share.
 func NewTxn(to Invoker, key string) *Txn {
 	t := &Txn{to: to}
 	t.request.Key = key
@@ -115,7 +117,7 @@ func (t *Txn) entry(q *quernv1.MapCondition) *Txn {
 }
 
 // IfHeld adds the condition that g's lock is currently held with g's token. The lock must be in
-// the transaction's shard. For a lock in another shard, use [Txn.Guarded].
+// the transaction's home. For a lock in another shard, use [Txn.Guarded].
 func (t *Txn) IfHeld(g Guard) *Txn {
 	return t.condition(&quernv1.TransactionCondition{Condition: &quernv1.TransactionCondition_Lock{
 		Lock: &quernv1.LockCondition{Key: g.Lock, Token: g.Token},
@@ -184,6 +186,15 @@ func (t *Txn) MapDelete(key string) MapAnswer {
 	return MapAnswer{t.put(&quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_MapDelete{MapDelete: q}})}
 }
 
+// Call adds a call of a user-defined kind, and returns the operation that receives its result. If err is
+// not nil, Commit fails with it. Programs use the In method of the kind's method instead.
+func (t *Txn) Call(q *quernv1.TransactionCall, err error) *Operation {
+	if t.invalid == nil {
+		t.invalid = err
+	}
+	return t.put(&quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_Call{Call: q}})
+}
+
 // errNotCommitted is the error that an operation reports until Commit is called.
 var errNotCommitted = failure.New(failure.InvalidField, "the transaction was not committed")
 
@@ -194,10 +205,9 @@ func (t *Txn) put(q *quernv1.TransactionOperation) *Operation {
 	return answer
 }
 
-// Commit executes the transaction. It fails with CONDITION_FAILED if a condition does not hold,
-// and with CROSS_SHARD if the keys are in different shards. If an operation is rejected, Commit
-// fails with that operation's reason, and the error message begins with the operation's index,
-// such as operations[2]. In all of these cases nothing is changed.
+// Commit executes the transaction. It fails with CONDITION_FAILED if a condition does not hold.
+// If an operation is rejected, Commit fails with that operation's reason or refusal, and the error
+// message begins with the operation's index, such as operations[2]. In both cases nothing is changed.
 func (t *Txn) Commit(ctx context.Context) error {
 	if t.sent {
 		return failure.New(failure.InvalidField, "Commit was already called on this transaction; create a new one")
@@ -207,7 +217,10 @@ func (t *Txn) Commit(ctx context.Context) error {
 		Method: TransactionCommit, Key: t.request.GetKey(), IdempotencyKey: t.request.GetIdempotencyKey(),
 		Request: &t.request, Reply: &t.reply,
 	}
-	err := t.to.Invoke(ctx, &t.op)
+	err := t.invalid
+	if err == nil {
+		err = t.to.Invoke(ctx, &t.op)
+	}
 	if err == nil && len(t.reply.GetResults()) != len(t.answers) {
 		err = failure.New(failure.OutcomeUnknown, "the reply has %d results for %d operations", len(t.reply.GetResults()), len(t.answers))
 	}
@@ -237,6 +250,8 @@ func resultOf(r *quernv1.TransactionResult) proto.Message {
 		return a.MapGet
 	case *quernv1.TransactionResult_MapDelete:
 		return a.MapDelete
+	case *quernv1.TransactionResult_Call:
+		return a.Call
 	default:
 		return nil
 	}

@@ -15,7 +15,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -31,6 +33,7 @@ func (c *core) newStreams() *stream.Service {
 			}
 		}
 	}
+	methods[op.Hold.Procedure] = stream.NewMethod[quernv1.HoldRequest, quernv1.HoldResponse](op.Hold, c.cfg.Metrics)
 	return stream.New(stream.Config{
 		Backend: c.cfg.Backend, Peer: c.peers, Control: c.control, Methods: methods,
 		MaxFrame: c.cfg.MaxMessageBytes, WriteTimeout: c.cfg.WriteTimeout,

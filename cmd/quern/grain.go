@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -105,6 +106,9 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("--after, --limit and --reverse need the name of a collection")
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
+		if err := k.refuseHeld(ctx, c); err != nil {
+			return err
+		}
 		state, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainState})
 		if errors.Is(err, failure.UnknownKind) { // messages may wait for the kind; if none does, listing them fails too
 			state = json.RawMessage("null")
@@ -145,6 +149,16 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 		}
 		return nil
 	})
+}
+
+// refuseHeld describes a hold that has lasted too long to wait for it. The state is unknown until it ends.
+func (k *grainShowCommand) refuseHeld(ctx context.Context, c connection) error {
+	reply, _ := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: kind.MethodHold}) // earlier releases lack the method
+	var h kind.Hold
+	if json.Unmarshal(reply, &h) != nil || h.Seconds < 1 {
+		return nil //nolint:nilerr // the calls that follow report the error
+	}
+	return failure.New(failure.Overloaded, "a transaction has held %s for %.0f s, and waits for its home, %q in shard %d", printable(h.Kind+"/"+h.Key), h.Seconds, h.Home, h.Shard)
 }
 
 // noteIfAbsent says so if the grain is not stored. Every key has a grain, so a mistyped key is no error.

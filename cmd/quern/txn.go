@@ -34,7 +34,8 @@ type txnCommand struct {
 // Help implements kong.HelpProvider.
 func (k *txnCommand) Help() string {
 	return `FILE contains one command per line, without the leading "quern". You can use the counter commands add, get, set,
-cas, reset and expire, and the map commands put, get and delete. A line that starts with "if" is a condition:
+cas, reset and expire, the map commands put, get and delete, and "grain call". A line that starts with "if" is a
+condition:
 
     # if at least 3 items are in stock, take 3 and record the order
     if counter {sku7}stock >= 3
@@ -42,8 +43,8 @@ cas, reset and expire, and the map commands put, get and delete. A line that sta
     map put {sku7}order:1 'three, for Ann' --if-absent
 
 The other conditions are "if map KEY present", "if map KEY absent", "if map KEY VERSION" and "if lock KEY TOKEN".
-Quote words as in a shell, or write the line as a JSON array of strings. All keys must belong to the same shard,
-which is always true for keys with the same tag (the part in braces).
+Quote words as in a shell, or write the line as a JSON array of strings. The key of the first command selects the
+transaction's home shard. A lock in a condition must be in that shard.
 
 Each command prints its normal output. If a command is refused or a condition does not hold, nothing is changed and
 the exit code is 1.`
@@ -182,9 +183,21 @@ func (l txnLine) lineError(err error) error { return cli.Usagef("line %d: %w", l
 // transactionFlags lists the flags that apply only to the transaction as a whole.
 var transactionFlags = []string{"--addr", "--timeout", "--json", "--id"}
 
+// mayJoin reports whether the line's command can be part of a transaction.
+func (l txnLine) mayJoin() bool {
+	switch {
+	case len(l.words) < 2:
+		return false
+	case l.words[0] == "counter", l.words[0] == "map":
+		return !slices.Contains([]string{"watch", "list", "clear"}, l.words[1])
+	default:
+		return l.words[0] == "grain" && l.words[1] == "call"
+	}
+}
+
 // record returns the operations that the line's command would send.
 func (l txnLine) record(ctx context.Context, a *app) ([]*quernv1.TransactionOperation, error) {
-	if len(l.words) < 2 || (l.words[0] != "counter" && l.words[0] != "map") || slices.Contains([]string{"watch", "list", "clear"}, l.words[1]) {
+	if !l.mayJoin() {
 		return nil, fmt.Errorf("%q cannot be part of a transaction; see quern txn --help", strings.Join(l.words[:min(2, len(l.words))], " "))
 	}
 	for _, word := range l.words {
@@ -230,7 +243,14 @@ func (n *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	}
 	one := new(quernv1.TransactionOperation)
 	request := proto.Clone(op.Request).ProtoReflect() // the handle reuses its request
-	if f := fieldOf(one, request.Descriptor()); f != nil {
+	if q, ok := op.Request.(*quernv1.GrainCommand); ok {
+		one.Operation = &quernv1.TransactionOperation_Call{Call: &quernv1.TransactionCall{
+			Kind: q.GetKind(), Key: q.GetKey(), Method: q.GetMethod(), Json: string(q.GetRequest()), Strict: q.GetStrict(), Guard: q.GetGuard(),
+		}}
+		if q.GetIdempotencyKey() != "" {
+			n.err = errors.New("an idempotency key applies to the whole transaction; use quern txn --id")
+		}
+	} else if f := fieldOf(one, request.Descriptor()); f != nil {
 		one.ProtoReflect().Set(f, protoreflect.ValueOfMessage(request))
 	} else {
 		n.err = fmt.Errorf("%s cannot be part of a transaction", op.Method.Procedure)
@@ -256,6 +276,9 @@ func (r *replayer) Invoke(_ context.Context, op *handles.Operation) error {
 		return nil
 	}
 	answer := r.results[0]
+	if reply, ok := op.Reply.(*quernv1.GrainReply); ok {
+		reply.Reply = []byte(answer.GetCall().GetJson())
+	}
 	if f := fieldOf(answer, op.Reply.ProtoReflect().Descriptor()); f != nil {
 		proto.Merge(op.Reply, answer.ProtoReflect().Get(f).Message().Interface())
 	}

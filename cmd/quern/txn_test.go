@@ -101,7 +101,7 @@ func TestInvalidTransactions(t *testing.T) {
 		strings.Repeat("counter add a\n", 1000): "line 129: too many operations: limit 128",
 		strings.Repeat("counter add a --ttl 1h\n", 65): "line 65: too many operations: limit 128",
 		strings.Repeat("if map a absent\n", 129):       "line 129: too many conditions: limit 128",
-		"counter add x 1\ncounter add yy 1":            "CROSS_SHARD",
+		"counter add x 1\nif lock yy 1":                "CROSS_SHARD",
 	} {
 		if r := try(text, "txn"); r.code == 0 || !strings.Contains(r.stderr, says) {
 			t.Errorf("%.60q: %+v, want %q", text, r, says)

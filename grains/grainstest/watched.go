@@ -167,7 +167,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
-	t.Cold = true
+	t.Cold = t.Outside != nil // a transaction that has missed runs again off the shard, where it must not miss
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
 	if first, ok := err.(failing); ok {
 		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())

@@ -1,9 +1,11 @@
-// Package transaction implements the built-in kind that changes several counters and map entries
-// of one shard atomically. It is part of Quern's engine; programs do not import it.
+// Package transaction implements the built-in kind that changes several grains atomically.
+// It is part of Quern's engine; programs do not import it.
 package transaction
 
 import (
 	"cmp"
+	"errors"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -46,7 +48,12 @@ func (Kind) Compose(command, reply proto.Message) ([]kind.Step, error) {
 	a.Results = make([]*quernv1.TransactionResult, len(q.GetOperations()))
 	for i, operation := range q.GetOperations() {
 		r := &quernv1.TransactionResult{}
-		if a.Results[i] = r; !c.counter(operation, r) && !c.entry(operation, r) {
+		a.Results[i] = r
+		if call := operation.GetCall(); call != nil {
+			if err := c.call(call, r); err != nil {
+				return nil, failure.New(failure.InvalidField, "operations[%d] %v", i, err)
+			}
+		} else if !c.counter(operation, r) && !c.entry(operation, r) {
 			return nil, failure.New(failure.InvalidField, "operations[%d] is empty or has a type that this node does not support", i)
 		}
 		if c.once {
@@ -125,6 +132,30 @@ func (c *composition) write(kindName string, q write, reply proto.Message) {
 // read adds a read-only step.
 func (c *composition) read(kindName string, q command, reply proto.Message) {
 	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), Command: q, Reply: reply})
+}
+
+// call adds a call of a user-defined kind, and links its result into r.
+func (c *composition) call(q *quernv1.TransactionCall, r *quernv1.TransactionResult) error {
+	switch {
+	case strings.HasPrefix(q.GetMethod(), "$"):
+		return errors.New("calls a built-in method, which cannot be part of a transaction")
+	case q.Request != nil && q.GetJson() != "":
+		return errors.New("has both json and request; set only one")
+	}
+	command := &quernv1.GrainCommand{Kind: q.GetKind(), Key: q.GetKey(), Method: q.GetMethod(), Request: q.GetRequest(), Strict: q.GetStrict()}
+	if q.Request == nil {
+		command.Request, command.Encoding = []byte(q.GetJson()), quernv1.Encoding_ENCODING_JSON
+	}
+	step := kind.Step{
+		Kind: q.GetKind(), Key: q.GetKey(), ReadOnly: q.GetReadOnly(),
+		Command: command, Reply: new(quernv1.GrainReply), Call: new(quernv1.TransactionCallResult),
+	}
+	if !q.GetReadOnly() {
+		step.Guard = cmp.Or(guardOf(q.GetGuard()), c.guard)
+	}
+	r.Result = &quernv1.TransactionResult_Call{Call: step.Call}
+	c.steps = append(c.steps, step)
+	return nil
 }
 
 // counter adds a counter operation and links its reply into r. It returns false if the argument is

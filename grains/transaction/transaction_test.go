@@ -44,6 +44,12 @@ func TestComposeTakesEveryOperation(t *testing.T) {
 	}
 	kinds := map[string]kind.Kind{"counter": counter.Kind{}, "map": mapentry.Kind{}}
 	for i, s := range steps {
+		if s.Call != nil {
+			if s.Call != a.GetResults()[i].GetCall() || s.Guard == nil {
+				t.Errorf("operation %d: the call is %+v", i, s)
+			}
+			continue
+		}
 		turn := kind.TestTurn{Key: s.Key, Now: 1, Next: func() uint64 { return 7 }}.Turn()
 		if _, err := kinds[s.Kind].New().Apply(turn, s.Command, s.Reply); err != nil {
 			t.Errorf("operation %d: %T with %T: %v", i, s.Command, s.Reply, err)

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -31,6 +32,8 @@ var (
 	writeMap     = &Need{verb: write, kind: handles.KindMap, built: 2}
 	readLock     = &Need{verb: read, kind: handles.KindLock, built: 3}
 	writeLock    = &Need{verb: write, kind: handles.KindLock, built: 3}
+	readGrain    = &Need{verb: read}
+	writeGrain   = &Need{verb: write}
 )
 
 // builtIn lists Quern's built-in kinds.
@@ -128,7 +131,12 @@ var needs = map[string]*Need{
 }
 
 // NeedOf returns the Need of a method of the protocol, or nil if none is declared.
-func NeedOf(procedure string) *Need { return needs[procedure] }
+func NeedOf(procedure string) *Need {
+	if procedure == op.Hold.Procedure { // it belongs to no service, and streams accept it only from nodes
+		return &Need{verb: anything}
+	}
+	return needs[procedure]
+}
 
 // at returns the right that the i-th item of a request requires, and whether that item
 // exists. An item may require no right.
@@ -329,6 +337,11 @@ func operationOf(o *quernv1.TransactionOperation) (*Need, proto.Message) {
 		return writeMap, o.MapDelete
 	case *quernv1.TransactionOperation_MapCompareAndSwap:
 		return writeMap, o.MapCompareAndSwap
+	case *quernv1.TransactionOperation_Call:
+		if o.Call.GetReadOnly() {
+			return readGrain, o.Call
+		}
+		return writeGrain, o.Call
 	case nil: // an empty operation is rejected later as invalid
 		return &Need{verb: anything}, nil
 	default:

@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Composer is a Kind whose commands run on other grains of the same shard, atomically. A
+// Composer is a Kind whose commands run on other grains, atomically. A
 // Composer's own grains have no state; they only hold the results that are kept under idempotency
 // keys.
 type Composer interface {
@@ -37,6 +37,11 @@ type Step struct {
 	// Command is passed to the grain's Apply. If Reply is nil, Command is a condition and is
 	// passed to [Checker.Check] instead. Conditions come before all other steps.
 	Command, Reply proto.Message
+	// Call is set if the step calls a user-defined kind, with a GrainCommand and a GrainReply. It is
+	// the step's part of the command's reply; see [Step.SetResult].
+	Call *quernv1.TransactionCallResult
+	// ReadOnly forbids the call to change its grain.
+	ReadOnly bool
 	// Imported is the record that the step imports, or nil if the step is not an import.
 	Imported *quernv1.KeyRecord
 	// Err is the error of a [Gatherer]'s step that failed.
@@ -47,6 +52,21 @@ type Step struct {
 	// command.
 	KindIndex int
 	Grain     any
+}
+
+// SetResult copies the reply of a call into Call. The reply's type has the given version.
+func (st *Step) SetResult(version uint32) {
+	command, _ := st.Command.(*quernv1.GrainCommand)
+	reply, _ := st.Reply.(*quernv1.GrainReply)
+	st.Call.Reset()
+	if command.GetEncoding() == quernv1.Encoding_ENCODING_JSON {
+		st.Call.Json = string(reply.GetReply())
+	} else {
+		st.Call.Reply = reply.GetReply()
+	}
+	if version > 1 {
+		st.Call.Version = version
+	}
 }
 
 // Checker is a State that can evaluate the conditions of a transaction.

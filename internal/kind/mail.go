@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // MaxDue is the latest time for which a message can be scheduled, in Unix milliseconds. MaxDue is
@@ -63,6 +64,30 @@ const (
 // Background reports whether the message is a task or a periodic reminder. Such a message has a
 // nonzero Due and an encoded Request, and is addressed to its sender.
 func (m *Message) Background() bool { return m.Timeout != 0 || m.Schedule != "" }
+
+// Encode returns the form in which a hold stores the message.
+func (m *Message) Encode() (stored *storev1.SentMessage, err error) {
+	stored = &storev1.SentMessage{
+		Kind: m.Kind, Key: m.Key, Method: m.Method, Request: m.Request,
+		DueAtMs: m.Due, Name: m.Name, Cancel: m.Cancel, Purge: m.Purge,
+		TimeoutMs: m.Timeout, MaxAttempts: m.Attempts, FirstRetryMs: m.FirstRetry, LastRetryMs: m.LastRetry,
+		Schedule: m.Schedule, Start: uint32(m.Start),
+	}
+	if m.Value != nil {
+		stored.Request, err = m.Value.Encode()
+	}
+	return stored, err
+}
+
+// DecodeMessage reverses [Message.Encode].
+func DecodeMessage(m *storev1.SentMessage) Message {
+	return Message{
+		Kind: m.GetKind(), Key: m.GetKey(), Method: m.GetMethod(), Request: m.GetRequest(),
+		Due: m.GetDueAtMs(), Name: m.GetName(), Cancel: m.GetCancel(), Purge: m.GetPurge(),
+		Timeout: m.GetTimeoutMs(), Attempts: m.GetMaxAttempts(), FirstRetry: m.GetFirstRetryMs(), LastRetry: m.GetLastRetryMs(),
+		Schedule: m.GetSchedule(), Start: Start(m.GetStart()),
+	}
+}
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {

@@ -19,6 +19,21 @@ const SlowLimit = 30 * time.Second
 // [Slow] handler is waiting for. The runtime implements the method; see [ErrMail].
 const MethodWaits = "$waits"
 
+// MethodHold is a read method that every kind has, and that does not wait for a transaction. Its reply is a
+// [Hold] in JSON, or null if the grain is not held.
+const MethodHold = "$hold"
+
+// Hold describes a grain that a transaction holds.
+type Hold struct {
+	Kind string `json:"kind"`
+	Key  string `json:"key"`
+	// Home is the transaction's key, and Shard is the shard of that key.
+	Home  string `json:"home"`
+	Shard uint32 `json:"shard"`
+	// Seconds is the age of the hold.
+	Seconds float64 `json:"seconds"`
+}
+
 // Slow is a slow handler, that is, a handler that may block. Apply returns a Slow in place of an
 // error, without changing the state. The runtime runs the handler on a separate goroutine, and the
 // grain accepts no other write in the meantime. The runtime then calls Apply again with the

@@ -23,7 +23,10 @@ func (n *Node) interceptor(chain []grains.Interceptor) server.Interceptor {
 		return nil
 	}
 	return func(ctx context.Context, to server.Target, next func(context.Context) error) (err error) {
-		i := &interception{chain: chain, call: n.describe(to), log: n.cfg.Logger, work: next}
+		i := &interception{chain: chain, calls: []grains.Call{n.describe(to)}, log: n.cfg.Logger, work: next}
+		for _, call := range to.Calls {
+			i.calls = append(i.calls, n.describe(call))
+		}
 		defer func() { err = i.verdict(err) }() // also if an interceptor ends its goroutine, so that next cannot run later
 		return i.from(context.WithValue(ctx, interceptionKey{}, i), 0)
 	}
@@ -61,7 +64,9 @@ func (n *Node) describe(to server.Target) grains.Call {
 // it runs the call at most once, and never reports a write that may have been applied as refused.
 type interception struct {
 	chain []grains.Interceptor
-	call  grains.Call // without the caller and the metadata, which each interceptor may change
+	// calls has the call, followed by the calls in it if it is a transaction. Each passes through the whole
+	// chain, inside the previous one. They lack the caller and the metadata, which each interceptor may change.
+	calls []grains.Call
 	log   *slog.Logger
 	work  func(context.Context) error
 
@@ -82,24 +87,24 @@ var (
 	errUnfinished = failure.New(failure.Internal, "internal error; see the node's log for details")
 )
 
-// from runs the interceptor with the given index, whose next function runs the rest of the chain.
+// from runs one interceptor for one call. Its next function runs those with higher indexes.
 func (i *interception) from(ctx context.Context, index int) (err error) {
-	if index == len(i.chain) {
+	if index == len(i.calls)*len(i.chain) {
 		return i.start(ctx)
 	}
+	call, info := i.calls[index/len(i.chain)], callinfo.From(ctx).Copy()
 	defer func() {
 		if reason := recover(); reason != nil {
-			i.log.ErrorContext(ctx, "interceptor panicked", slog.String("kind", string(i.call.Kind)), slog.String("method", i.call.Method),
+			i.log.ErrorContext(ctx, "interceptor panicked", slog.String("kind", string(call.Kind)), slog.String("method", call.Method),
 				slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
 			err = failure.New(failure.HandlerFailed, "an interceptor panicked; the node's log has the stack")
 		}
 	}()
-	call, info := i.call, callinfo.From(ctx).Copy()
 	call.Caller.Kind, call.Caller.Key = info.Grain()
 	if call.Caller.User = info.User; info.Meta != "" {
 		call.Meta = maps.Collect(info.Meta.All())
 	}
-	err = i.chain[index](ctx, call, func(ctx context.Context) error {
+	err = i.chain[index%len(i.chain)](ctx, call, func(ctx context.Context) error {
 		if ctx.Value(interceptionKey{}) != i {
 			return errNotDerived
 		}
@@ -151,7 +156,7 @@ func (i *interception) verdict(returned error) error {
 		return refusal(returned)
 	case returned == nil, errors.Is(returned, i.result):
 		return i.result
-	case i.call.ReadOnly:
+	case i.calls[0].ReadOnly:
 		return refusal(returned)
 	case i.result == nil:
 		return failure.New(failure.Internal, "the call was applied, but then an interceptor failed: %s", refusal(returned).Message)

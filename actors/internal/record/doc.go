@@ -9,6 +9,7 @@
 //	't' due class name(kind) key    a timer
 //	'm' name(kind) name(key) number a message in a grain's inbox
 //	'c' name(kind) key              the heads of a grain's collections
+//	'd'                             the open decisions of transactions
 //	'e' name(kind) name(key) generation key
 //	                                an entry of a collection
 //	'i' name(kind) name(index) value key
@@ -35,7 +36,8 @@
 // internal/kind defines the keys and the values of entries. All other values are defined in
 // proto/quern/store/v1.
 //
-// The state of a grain that has index entries starts with an [Envelope]. In the index "$changes", the
+// The state of a grain that has index entries or a hold starts with an [Envelope].
+// In the index "$changes", the
 // value is the number of the grain's latest change.
 //
 // Keys and values are a stored format that released versions read, so their encodings must not

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 
@@ -48,32 +49,58 @@ type Envelope struct {
 	// Expires is set if a tracked grain's state is empty, and is the time at which the grain stops being
 	// tracked, in Unix milliseconds.
 	Expires int64
+	// Hold is the grain's encoded storev1.Hold, or nil. Promised lists the entries that the grain has if
+	// that hold commits. The index has them in advance, because the transaction may be acknowledged first.
+	Hold     []byte
+	Promised kind.IndexEntries
 }
 
 const (
-	envelopeEntries = 1
-	envelopeChange  = 2
-	envelopeExpires = 3
+	envelopeEntries  = 1
+	envelopeChange   = 2
+	envelopeExpires  = 3
+	envelopeHold     = 4
+	envelopePromised = 5
 )
 
 // IsZero reports whether the envelope is empty. An empty envelope is not stored.
-func (e *Envelope) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 }
+func (e *Envelope) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 && e.Hold == nil }
+
+// Clone returns a copy that shares no memory with e.
+func (e *Envelope) Clone() Envelope {
+	c := *e
+	c.Entries, c.Hold, c.Promised = bytes.Clone(e.Entries), bytes.Clone(e.Hold), bytes.Clone(e.Promised)
+	return c
+}
 
 // Append appends the envelope, unless it is empty.
 func (e *Envelope) Append(b []byte) []byte {
 	if e.IsZero() {
 		return b
 	}
-	size := sizeUint(e.Change) + sizeUint(uint64(e.Expires))
-	if len(e.Entries) > 0 {
-		size += tagBytes + protowire.SizeBytes(len(e.Entries))
-	}
+	size := sizeBytes(e.Entries) + sizeUint(e.Change) + sizeUint(uint64(e.Expires)) + sizeBytes(e.Hold) + sizeBytes(e.Promised)
 	b = binary.AppendUvarint(append(b, 0), uint64(size))
-	if len(e.Entries) > 0 {
-		b = protowire.AppendBytes(protowire.AppendTag(b, envelopeEntries, protowire.BytesType), e.Entries)
-	}
+	b = appendBytes(b, envelopeEntries, e.Entries)
 	b = kind.AppendUint(b, envelopeChange, e.Change)
-	return kind.AppendUint(b, envelopeExpires, uint64(e.Expires))
+	b = kind.AppendUint(b, envelopeExpires, uint64(e.Expires))
+	b = appendBytes(b, envelopeHold, e.Hold)
+	return appendBytes(b, envelopePromised, e.Promised)
+}
+
+// appendBytes appends a field, unless it is empty.
+func appendBytes(b []byte, field protowire.Number, v []byte) []byte {
+	if len(v) == 0 {
+		return b
+	}
+	return protowire.AppendBytes(protowire.AppendTag(b, field, protowire.BytesType), v)
+}
+
+// sizeBytes returns the number of bytes that appendBytes appends.
+func sizeBytes(v []byte) int {
+	if len(v) == 0 {
+		return 0
+	}
+	return tagBytes + protowire.SizeBytes(len(v))
 }
 
 // sizeUint returns the number of bytes that kind.AppendUint appends.
@@ -104,6 +131,10 @@ func CutEnvelope(record []byte) (e Envelope, rest []byte, err error) {
 			e.Change = v
 		case envelopeExpires:
 			e.Expires = int64(v)
+		case envelopeHold:
+			e.Hold = b
+		case envelopePromised:
+			e.Promised = b
 		default:
 			err = errEnvelopeTooNew
 		}
@@ -124,10 +155,16 @@ func WithoutEnvelope(record []byte) []byte {
 	return record
 }
 
-// HasState reports whether a record of TableState holds more than an envelope and a [kind.Mark].
+// HasHold reports whether a record of TableState has a hold.
+func HasHold(record []byte) bool {
+	e, _, _ := CutEnvelope(record)
+	return e.Hold != nil
+}
+
+// HasState reports whether a record of TableState has a state, or a hold that may give it one.
 func HasState(record []byte) bool {
 	state, _ := kind.CutMark(WithoutEnvelope(record))
-	return len(state) > 0
+	return len(state) > 0 || HasHold(record)
 }
 
 // Marks reports whether an element of a marker describes an index.

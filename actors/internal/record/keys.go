@@ -13,6 +13,8 @@ const (
 	TableTimer = 't'
 	TableGuard = 'g'
 	TableMail  = 'm'
+	// TableDecisions has one record, whose key is only this byte.
+	TableDecisions = 'd'
 
 	// TableOutbox, TableTaken and TablePause are adjacent so that one scan reads all three tables.
 	TableOutbox = 'x'

@@ -111,6 +111,13 @@ const entryPageBytes = 1 << 20
 // collection.
 func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.EntryQuery) (*quernv1.EntryPage, error) {
 	shard := keyspace.Shard(key, uint32(s.Shards))
+	state, err := s.readRecord(ctx, shard, record.AppendStateKey(nil, k.Name(), key))
+	if err == nil {
+		_, err = s.readUnheld(ctx, shard, k.Name(), key, state)
+	}
+	if err != nil {
+		return nil, err
+	}
 	h, err := s.findHead(ctx, k, shard, key, q.GetCollection())
 	if err != nil {
 		return nil, err

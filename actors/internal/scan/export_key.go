@@ -118,9 +118,19 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 	}
 	values := make([][]byte, len(keys))
 	err := p.s.Records.Read(ctx, shard, keys, func(i int, value []byte) { values[i] = bytes.Clone(value) })
-	if r.State = values[0]; p.sends() {
-		r.State, _ = kind.CutMark(record.WithoutEnvelope(values[1]))
+	if err != nil {
+		return err
+	}
+	stored := values[len(values)/2]
+	if p.sends() {
 		c.Heads, c.Changed = values[2], !bytes.Equal(values[0], values[2])
+	}
+	if record.HasHold(stored) { // the transaction may also change the collections and the messages
+		c.Changed = true
+		stored, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
+	}
+	if r.State = record.WithoutEnvelope(stored); p.sends() {
+		r.State, _ = kind.CutMark(r.State)
 	}
 	return err
 }

@@ -83,16 +83,36 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	most, mostBytes := recordsPerShard(q.Most, s.Shards), pageBytes/s.Shards
 	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+typicalSuffix))
 	p.states, p.ends, p.truncated = p.states[:0], slices.Grow(p.ends[:0], most), false
+	var held []*heldKey
 	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
 		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {
 			return false
 		}
+		held = noteHold(held, shard, key[named:], value)
 		keys, p.states = append(keys, key[named:]...), append(p.states, record.WithoutEnvelope(value)...)
 		p.ends = append(p.ends, recordEnd{uint32(len(keys)), uint32(len(p.states))})
 		return true
 	})
 	p.keys, p.buffer = string(keys), keys
+	if err == nil && held != nil {
+		err = s.awaitHolds(ctx, name, held)
+		p.replaceStates(held)
+	}
 	return err
+}
+
+// replaceStates gives some keys, which are in order, the states that they have after their holds.
+func (p *chunk) replaceStates(held []*heldKey) {
+	states, ends := make([]byte, 0, len(p.states)), slices.Clone(p.ends)
+	for i := range ends {
+		e := p.at(i)
+		if len(held) > 0 && held[0].key == e.key {
+			e.state, held = record.WithoutEnvelope(held[0].record), held[1:]
+		}
+		states = append(states, e.state...)
+		ends[i].state = uint32(len(states))
+	}
+	p.states, p.ends = states, ends
 }
 
 // recordsPerShard returns how many records to read from each shard to fill a page with the given

@@ -42,6 +42,8 @@ type Scanner struct {
 	// FindKind returns the kind that has the given name or alias. If this node does not serve the
 	// kind, FindKind returns an UNKNOWN_KIND error.
 	FindKind func(name string) (Kind, error)
+	// Load makes the owner of a grain load it, so that its hold is resolved.
+	Load func(ctx context.Context, kind, key string)
 	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.
 	Now func() time.Time
 	// DecodeTimeout is how long List waits for a program's code to decode one state.

@@ -89,13 +89,26 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 			probes[i].From = keys.Keys[len(keys.Keys)-1]
 		}
 	}
-	err := s.survey(ctx, probes, func(i int, _, value []byte) {
+	var held []*heldKey
+	found := func(i int, _, value []byte) {
 		if h := reads[i].hit; h != nil {
 			h.state = bytes.Clone(value)
 		} else {
 			marker(reads[i].shard, value)
 		}
-	})
+	}
+	err := s.survey(ctx, probes, found)
+	for _, h := range hits {
+		held = noteHold(held, h.shard, h.key, h.state)
+	}
+	if err == nil && held != nil {
+		if err = s.awaitHolds(ctx, name, held); err == nil {
+			for _, h := range hits {
+				h.state = nil
+			}
+			err = s.survey(ctx, probes, found) // the markers must be read after the states
+		}
+	}
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -30,6 +31,7 @@ const (
 	slowCommit     = 0.1 // p99 commit latency in seconds
 	manyEvictions  = 1000
 	farClock       = 5.0
+	longHold       = 20.0 // seconds; more than a takeover
 	soon           = 7 * 24 * time.Hour
 	failuresSecond = 1.0
 )
@@ -54,6 +56,7 @@ type Facts struct {
 	StoreWarnings []string         // the checks that the store cannot make
 	PausedShards  int
 	Runaways      []actors.Runaway
+	OldestHold    kind.Hold
 }
 
 // Findings returns the problems of the node.
@@ -105,6 +108,10 @@ func (f *Facts) Findings() []*quernv1.Finding {
 	}
 	if f.PausedShards > 0 {
 		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", f.PausedShards)
+	}
+	if h := f.OldestHold; h.Seconds > longHold {
+		found.add(true, "QuernGrainHeld", `Find the node of the home with "quern cluster where", and bring back that node or its store. The hold then ends by itself.`,
+			"a transaction has held %s/%s for %.0f s; its home is %q in shard %d", h.Kind, h.Key, h.Seconds, h.Home, h.Shard)
 	}
 	for _, r := range f.Runaways {
 		found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,

@@ -134,7 +134,6 @@ func transactionRefusals(held uint64) map[string]refusal {
 		Map: &quernv1.MapCondition{Key: "{k}absent", Expected: &quernv1.MapCondition_Version{Version: 7}},
 	}}}
 	return map[string]refusal{
-		"over two shards":            commit(failure.CrossShard, nil, addOf("elsewhere")),
 		"a thousand operations":      commit(failure.InvalidField, nil, times(1000, addOf("{k}n"))...),
 		"one operation too many":     commit(failure.InvalidField, nil, times(128, addOf("{k}n"))...),
 		"a thousand conditions":      commit(failure.InvalidField, slicesOf(1000, version[0])),

@@ -42,7 +42,7 @@ func TestTransactionsOnEveryWay(t *testing.T) {
 			"condition":  {func(x *handles.Txn) { x.IfAbsent("{sku}note") }, failure.ConditionFailed, "conditions[0]: "},
 			"operation":  {func(x *handles.Txn) { x.CounterAdd("{sku}big", 1<<62); x.CounterAdd("{sku}big", 1<<62) }, failure.Overflow, "operations[2]: "},
 			"guard":      {func(x *handles.Txn) { x.Guarded(handles.Guard{Lock: "l", Token: 1}) }, failure.FencedToken, "operations[0]: "},
-			"two shards": {func(x *handles.Txn) { x.CounterAdd("elsewhere", 1) }, failure.CrossShard, "operations[1]: "},
+			"two shards": {func(x *handles.Txn) { x.IfHeld(handles.Guard{Lock: "elsewhere", Token: 1}) }, failure.CrossShard, "conditions[0]: "},
 			"lock":       {func(x *handles.Txn) { x.IfHeld(handles.Guard{Lock: "{sku}lock", Token: 1}) }, failure.ConditionFailed, "conditions[0]: "},
 		} {
 			if _, err := handles.NewCounter(to, "{sku}stock").Guarded(handles.Guard{Lock: "l", Token: 2}).Add(t.Context(), 0); err != nil {
@@ -89,7 +89,7 @@ func TestTransactionsOverHTTP(t *testing.T) {
 	}{
 		{`{"key":"x","conditions":[{"counter":{"key":"{x}a","comparison":"COMPARISON_EQUAL","value":"0"}}],"operations":[{"counterAdd":{"key":"{x}a","delta":"5"}},{"mapPut":{"key":"{x}m","value":"dg=="}},{"counterGet":{"key":"{x}a"}}]}`, http.StatusOK, "", `"counterGet":{"value":"5"`},
 		{`{"key":"x","conditions":[{"counter":{"key":"{x}a","comparison":"COMPARISON_NOT_EQUAL","value":"5"}}],"operations":[{"counterAdd":{"key":"{x}a"}}]}`, http.StatusBadRequest, "CONDITION_FAILED", "conditions[0]: the counter is 5, not != 5"},
-		{`{"key":"x","operations":[{"counterAdd":{"key":"{x}a"}},{"counterAdd":{"key":"b"}}]}`, http.StatusBadRequest, "CROSS_SHARD", "operations[1]"},
+		{`{"key":"x","conditions":[{"lock":{"key":"b","token":"1"}}]}`, http.StatusBadRequest, "CROSS_SHARD", "conditions[0]"},
 		{`{"key":"x","operations":[` + thousand + `]}`, http.StatusBadRequest, "INVALID_FIELD", "too many operations: 1000"},
 		{`{"key":"x"}`, http.StatusBadRequest, "INVALID_FIELD", "empty"},
 		{`{"operations":[{"counterAdd":{"key":"a"}}]}`, http.StatusBadRequest, "INVALID_KEY", ""},

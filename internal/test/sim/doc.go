@@ -25,6 +25,9 @@
 // in their batches.
 // Every third seed gives the nodes ample memory, because a batch only uses resident grains.
 //
+// Tellers move money among vaults in transactions, which also change tables and send messages. A
+// transaction that only reads audits the total, also after a restore or an import.
+//
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,

@@ -62,7 +62,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
 	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
-	add(func(plan) bool { return true }, calmStop)
+	add(func(plan) bool { return true }, calmStop, movedMoney)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{
 			name:    name + " in a batch",

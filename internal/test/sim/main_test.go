@@ -33,6 +33,7 @@ const (
 	timedTakeover       path = "timed takeover"
 	fewPolls            path = "polls of a few peers"
 	exportedMessages    path = "export with messages"
+	movedMoney          path = "transaction across shards"
 	followedRestore     path = "restore with followers"
 	forgottenNode       path = "restore with a forgotten node"
 	fixedFault          path = "faulty release and its fix"

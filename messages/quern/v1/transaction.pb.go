@@ -87,7 +87,8 @@ func (Comparison) EnumDescriptor() ([]byte, []int) {
 
 type TransactionServiceCommitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Any key in the shard, such as the tag by itself. The idempotency key is scoped to this key.
+	// Any key. Its shard is the transaction's home, so use the key of the busiest grain. The
+	// idempotency key is scoped to this key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// At most 128 bytes of UTF-8. If empty, a retry is applied again.
 	IdempotencyKey string `protobuf:"bytes,2,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
@@ -97,7 +98,9 @@ type TransactionServiceCommitRequest struct {
 	Conditions []*TransactionCondition `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// At most 128 operations, and at least one if there are no conditions. A key may appear more
 	// than once.
-	Operations    []*TransactionOperation `protobuf:"bytes,5,rep,name=operations,proto3" json:"operations,omitempty"`
+	Operations []*TransactionOperation `protobuf:"bytes,5,rep,name=operations,proto3" json:"operations,omitempty"`
+	// As in GrainCommand.
+	Callers       []*GrainCaller `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -163,6 +166,13 @@ func (x *TransactionServiceCommitRequest) GetConditions() []*TransactionConditio
 func (x *TransactionServiceCommitRequest) GetOperations() []*TransactionOperation {
 	if x != nil {
 		return x.Operations
+	}
+	return nil
+}
+
+func (x *TransactionServiceCommitRequest) GetCallers() []*GrainCaller {
+	if x != nil {
+		return x.Callers
 	}
 	return nil
 }
@@ -535,6 +545,7 @@ type TransactionOperation struct {
 	//	*TransactionOperation_MapGet
 	//	*TransactionOperation_MapDelete
 	//	*TransactionOperation_MapCompareAndSwap
+	//	*TransactionOperation_Call
 	Operation     isTransactionOperation_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -676,6 +687,15 @@ func (x *TransactionOperation) GetMapCompareAndSwap() *MapServiceCompareAndSwapR
 	return nil
 }
 
+func (x *TransactionOperation) GetCall() *TransactionCall {
+	if x != nil {
+		if x, ok := x.Operation.(*TransactionOperation_Call); ok {
+			return x.Call
+		}
+	}
+	return nil
+}
+
 type isTransactionOperation_Operation interface {
 	isTransactionOperation_Operation()
 }
@@ -726,6 +746,10 @@ type TransactionOperation_MapCompareAndSwap struct {
 	MapCompareAndSwap *MapServiceCompareAndSwapRequest `protobuf:"bytes,11,opt,name=map_compare_and_swap,json=mapCompareAndSwap,proto3,oneof"`
 }
 
+type TransactionOperation_Call struct {
+	Call *TransactionCall `protobuf:"bytes,12,opt,name=call,proto3,oneof"`
+}
+
 func (*TransactionOperation_CounterAdd) isTransactionOperation_Operation() {}
 
 func (*TransactionOperation_CounterGet) isTransactionOperation_Operation() {}
@@ -748,6 +772,180 @@ func (*TransactionOperation_MapDelete) isTransactionOperation_Operation() {}
 
 func (*TransactionOperation_MapCompareAndSwap) isTransactionOperation_Operation() {}
 
+func (*TransactionOperation_Call) isTransactionOperation_Operation() {}
+
+// TransactionCall calls a method of a user-defined kind. The method must not have a slow handler.
+type TransactionCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the kind, such as Account.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key  string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The name of the method, such as Deposit.
+	Method string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	// The method's request as JSON text. Empty means the zero value.
+	Json string `protobuf:"bytes,4,opt,name=json,proto3" json:"json,omitempty"`
+	// Replaces `json` with the request in the kind's native format.
+	Request []byte `protobuf:"bytes,5,opt,name=request,proto3,oneof" json:"request,omitempty"`
+	// The call must not change its grain, and needs only the right to read it.
+	ReadOnly bool `protobuf:"varint,6,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// The lock that protects this write; see Guard.
+	Guard *Guard `protobuf:"bytes,7,opt,name=guard,proto3" json:"guard,omitempty"`
+	// As in GrainCommand.
+	Strict        bool `protobuf:"varint,8,opt,name=strict,proto3" json:"strict,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionCall) Reset() {
+	*x = TransactionCall{}
+	mi := &file_quern_v1_transaction_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionCall) ProtoMessage() {}
+
+func (x *TransactionCall) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_transaction_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionCall.ProtoReflect.Descriptor instead.
+func (*TransactionCall) Descriptor() ([]byte, []int) {
+	return file_quern_v1_transaction_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TransactionCall) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *TransactionCall) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *TransactionCall) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *TransactionCall) GetJson() string {
+	if x != nil {
+		return x.Json
+	}
+	return ""
+}
+
+func (x *TransactionCall) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *TransactionCall) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *TransactionCall) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
+func (x *TransactionCall) GetStrict() bool {
+	if x != nil {
+		return x.Strict
+	}
+	return false
+}
+
+// TransactionCallResult is the reply to a TransactionCall.
+type TransactionCallResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The reply as JSON text, unless the call has set `request`.
+	Json string `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
+	// Otherwise, the reply in the kind's native format.
+	Reply []byte `protobuf:"bytes,2,opt,name=reply,proto3" json:"reply,omitempty"`
+	// The version of the reply's type, if it is above 1.
+	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionCallResult) Reset() {
+	*x = TransactionCallResult{}
+	mi := &file_quern_v1_transaction_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionCallResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionCallResult) ProtoMessage() {}
+
+func (x *TransactionCallResult) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_transaction_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionCallResult.ProtoReflect.Descriptor instead.
+func (*TransactionCallResult) Descriptor() ([]byte, []int) {
+	return file_quern_v1_transaction_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TransactionCallResult) GetJson() string {
+	if x != nil {
+		return x.Json
+	}
+	return ""
+}
+
+func (x *TransactionCallResult) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *TransactionCallResult) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 // TransactionResult is the response to one operation.
 type TransactionResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -764,6 +962,7 @@ type TransactionResult struct {
 	//	*TransactionResult_MapGet
 	//	*TransactionResult_MapDelete
 	//	*TransactionResult_MapCompareAndSwap
+	//	*TransactionResult_Call
 	Result        isTransactionResult_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -771,7 +970,7 @@ type TransactionResult struct {
 
 func (x *TransactionResult) Reset() {
 	*x = TransactionResult{}
-	mi := &file_quern_v1_transaction_proto_msgTypes[7]
+	mi := &file_quern_v1_transaction_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +982,7 @@ func (x *TransactionResult) String() string {
 func (*TransactionResult) ProtoMessage() {}
 
 func (x *TransactionResult) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transaction_proto_msgTypes[7]
+	mi := &file_quern_v1_transaction_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +995,7 @@ func (x *TransactionResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionResult.ProtoReflect.Descriptor instead.
 func (*TransactionResult) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transaction_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_transaction_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TransactionResult) GetResult() isTransactionResult_Result {
@@ -905,6 +1104,15 @@ func (x *TransactionResult) GetMapCompareAndSwap() *MapServiceCompareAndSwapResp
 	return nil
 }
 
+func (x *TransactionResult) GetCall() *TransactionCallResult {
+	if x != nil {
+		if x, ok := x.Result.(*TransactionResult_Call); ok {
+			return x.Call
+		}
+	}
+	return nil
+}
+
 type isTransactionResult_Result interface {
 	isTransactionResult_Result()
 }
@@ -953,6 +1161,10 @@ type TransactionResult_MapCompareAndSwap struct {
 	MapCompareAndSwap *MapServiceCompareAndSwapResponse `protobuf:"bytes,11,opt,name=map_compare_and_swap,json=mapCompareAndSwap,proto3,oneof"`
 }
 
+type TransactionResult_Call struct {
+	Call *TransactionCallResult `protobuf:"bytes,12,opt,name=call,proto3,oneof"`
+}
+
 func (*TransactionResult_CounterAdd) isTransactionResult_Result() {}
 
 func (*TransactionResult_CounterGet) isTransactionResult_Result() {}
@@ -975,11 +1187,13 @@ func (*TransactionResult_MapDelete) isTransactionResult_Result() {}
 
 func (*TransactionResult_MapCompareAndSwap) isTransactionResult_Result() {}
 
+func (*TransactionResult_Call) isTransactionResult_Result() {}
+
 var File_quern_v1_transaction_proto protoreflect.FileDescriptor
 
 const file_quern_v1_transaction_proto_rawDesc = "" +
 	"\n" +
-	"\x1aquern/v1/transaction.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x14quern/v1/guard.proto\x1a\x12quern/v1/map.proto\"\x83\x02\n" +
+	"\x1aquern/v1/transaction.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x14quern/v1/grain.proto\x1a\x14quern/v1/guard.proto\x1a\x12quern/v1/map.proto\"\xb4\x02\n" +
 	"\x1fTransactionServiceCommitRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12%\n" +
@@ -989,7 +1203,8 @@ const file_quern_v1_transaction_proto_rawDesc = "" +
 	"conditions\x12>\n" +
 	"\n" +
 	"operations\x18\x05 \x03(\v2\x1e.quern.v1.TransactionOperationR\n" +
-	"operations\"Y\n" +
+	"operations\x12/\n" +
+	"\acallers\x18\x06 \x03(\v2\x15.quern.v1.GrainCallerR\acallers\"Y\n" +
 	" TransactionServiceCommitResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.quern.v1.TransactionResultR\aresults\"\xb6\x01\n" +
 	"\x14TransactionCondition\x126\n" +
@@ -1011,7 +1226,7 @@ const file_quern_v1_transaction_proto_rawDesc = "" +
 	"\bexpected\"7\n" +
 	"\rLockCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xef\x06\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xa0\a\n" +
 	"\x14TransactionOperation\x12E\n" +
 	"\vcounter_add\x18\x01 \x01(\v2\".quern.v1.CounterServiceAddRequestH\x00R\n" +
 	"counterAdd\x12E\n" +
@@ -1028,8 +1243,24 @@ const file_quern_v1_transaction_proto_rawDesc = "" +
 	"\n" +
 	"map_delete\x18\n" +
 	" \x01(\v2!.quern.v1.MapServiceDeleteRequestH\x00R\tmapDelete\x12\\\n" +
-	"\x14map_compare_and_swap\x18\v \x01(\v2).quern.v1.MapServiceCompareAndSwapRequestH\x00R\x11mapCompareAndSwapB\v\n" +
-	"\toperation\"\xf4\x06\n" +
+	"\x14map_compare_and_swap\x18\v \x01(\v2).quern.v1.MapServiceCompareAndSwapRequestH\x00R\x11mapCompareAndSwap\x12/\n" +
+	"\x04call\x18\f \x01(\v2\x19.quern.v1.TransactionCallH\x00R\x04callB\v\n" +
+	"\toperation\"\xea\x01\n" +
+	"\x0fTransactionCall\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x12\n" +
+	"\x04json\x18\x04 \x01(\tR\x04json\x12\x1d\n" +
+	"\arequest\x18\x05 \x01(\fH\x00R\arequest\x88\x01\x01\x12\x1b\n" +
+	"\tread_only\x18\x06 \x01(\bR\breadOnly\x12%\n" +
+	"\x05guard\x18\a \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x16\n" +
+	"\x06strict\x18\b \x01(\bR\x06strictB\n" +
+	"\n" +
+	"\b_request\"[\n" +
+	"\x15TransactionCallResult\x12\x12\n" +
+	"\x04json\x18\x01 \x01(\tR\x04json\x12\x14\n" +
+	"\x05reply\x18\x02 \x01(\fR\x05reply\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\xab\a\n" +
 	"\x11TransactionResult\x12F\n" +
 	"\vcounter_add\x18\x01 \x01(\v2#.quern.v1.CounterServiceAddResponseH\x00R\n" +
 	"counterAdd\x12F\n" +
@@ -1046,7 +1277,8 @@ const file_quern_v1_transaction_proto_rawDesc = "" +
 	"\n" +
 	"map_delete\x18\n" +
 	" \x01(\v2\".quern.v1.MapServiceDeleteResponseH\x00R\tmapDelete\x12]\n" +
-	"\x14map_compare_and_swap\x18\v \x01(\v2*.quern.v1.MapServiceCompareAndSwapResponseH\x00R\x11mapCompareAndSwapB\b\n" +
+	"\x14map_compare_and_swap\x18\v \x01(\v2*.quern.v1.MapServiceCompareAndSwapResponseH\x00R\x11mapCompareAndSwap\x125\n" +
+	"\x04call\x18\f \x01(\v2\x1f.quern.v1.TransactionCallResultH\x00R\x04callB\b\n" +
 	"\x06result*\xc4\x01\n" +
 	"\n" +
 	"Comparison\x12\x1a\n" +
@@ -1073,7 +1305,7 @@ func file_quern_v1_transaction_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_transaction_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_transaction_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_quern_v1_transaction_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_quern_v1_transaction_proto_goTypes = []any{
 	(Comparison)(0),                             // 0: quern.v1.Comparison
 	(*TransactionServiceCommitRequest)(nil),     // 1: quern.v1.TransactionServiceCommitRequest
@@ -1083,69 +1315,76 @@ var file_quern_v1_transaction_proto_goTypes = []any{
 	(*MapCondition)(nil),                        // 5: quern.v1.MapCondition
 	(*LockCondition)(nil),                       // 6: quern.v1.LockCondition
 	(*TransactionOperation)(nil),                // 7: quern.v1.TransactionOperation
-	(*TransactionResult)(nil),                   // 8: quern.v1.TransactionResult
-	(*Guard)(nil),                               // 9: quern.v1.Guard
-	(*CounterServiceAddRequest)(nil),            // 10: quern.v1.CounterServiceAddRequest
-	(*CounterServiceGetRequest)(nil),            // 11: quern.v1.CounterServiceGetRequest
-	(*CounterServiceSetRequest)(nil),            // 12: quern.v1.CounterServiceSetRequest
-	(*CounterServiceGetAndSetRequest)(nil),      // 13: quern.v1.CounterServiceGetAndSetRequest
-	(*CounterServiceCompareAndSetRequest)(nil),  // 14: quern.v1.CounterServiceCompareAndSetRequest
-	(*CounterServiceResetRequest)(nil),          // 15: quern.v1.CounterServiceResetRequest
-	(*CounterServiceExpireRequest)(nil),         // 16: quern.v1.CounterServiceExpireRequest
-	(*MapServicePutRequest)(nil),                // 17: quern.v1.MapServicePutRequest
-	(*MapServiceGetRequest)(nil),                // 18: quern.v1.MapServiceGetRequest
-	(*MapServiceDeleteRequest)(nil),             // 19: quern.v1.MapServiceDeleteRequest
-	(*MapServiceCompareAndSwapRequest)(nil),     // 20: quern.v1.MapServiceCompareAndSwapRequest
-	(*CounterServiceAddResponse)(nil),           // 21: quern.v1.CounterServiceAddResponse
-	(*CounterServiceGetResponse)(nil),           // 22: quern.v1.CounterServiceGetResponse
-	(*CounterServiceSetResponse)(nil),           // 23: quern.v1.CounterServiceSetResponse
-	(*CounterServiceGetAndSetResponse)(nil),     // 24: quern.v1.CounterServiceGetAndSetResponse
-	(*CounterServiceCompareAndSetResponse)(nil), // 25: quern.v1.CounterServiceCompareAndSetResponse
-	(*CounterServiceResetResponse)(nil),         // 26: quern.v1.CounterServiceResetResponse
-	(*CounterServiceExpireResponse)(nil),        // 27: quern.v1.CounterServiceExpireResponse
-	(*MapServicePutResponse)(nil),               // 28: quern.v1.MapServicePutResponse
-	(*MapServiceGetResponse)(nil),               // 29: quern.v1.MapServiceGetResponse
-	(*MapServiceDeleteResponse)(nil),            // 30: quern.v1.MapServiceDeleteResponse
-	(*MapServiceCompareAndSwapResponse)(nil),    // 31: quern.v1.MapServiceCompareAndSwapResponse
+	(*TransactionCall)(nil),                     // 8: quern.v1.TransactionCall
+	(*TransactionCallResult)(nil),               // 9: quern.v1.TransactionCallResult
+	(*TransactionResult)(nil),                   // 10: quern.v1.TransactionResult
+	(*Guard)(nil),                               // 11: quern.v1.Guard
+	(*GrainCaller)(nil),                         // 12: quern.v1.GrainCaller
+	(*CounterServiceAddRequest)(nil),            // 13: quern.v1.CounterServiceAddRequest
+	(*CounterServiceGetRequest)(nil),            // 14: quern.v1.CounterServiceGetRequest
+	(*CounterServiceSetRequest)(nil),            // 15: quern.v1.CounterServiceSetRequest
+	(*CounterServiceGetAndSetRequest)(nil),      // 16: quern.v1.CounterServiceGetAndSetRequest
+	(*CounterServiceCompareAndSetRequest)(nil),  // 17: quern.v1.CounterServiceCompareAndSetRequest
+	(*CounterServiceResetRequest)(nil),          // 18: quern.v1.CounterServiceResetRequest
+	(*CounterServiceExpireRequest)(nil),         // 19: quern.v1.CounterServiceExpireRequest
+	(*MapServicePutRequest)(nil),                // 20: quern.v1.MapServicePutRequest
+	(*MapServiceGetRequest)(nil),                // 21: quern.v1.MapServiceGetRequest
+	(*MapServiceDeleteRequest)(nil),             // 22: quern.v1.MapServiceDeleteRequest
+	(*MapServiceCompareAndSwapRequest)(nil),     // 23: quern.v1.MapServiceCompareAndSwapRequest
+	(*CounterServiceAddResponse)(nil),           // 24: quern.v1.CounterServiceAddResponse
+	(*CounterServiceGetResponse)(nil),           // 25: quern.v1.CounterServiceGetResponse
+	(*CounterServiceSetResponse)(nil),           // 26: quern.v1.CounterServiceSetResponse
+	(*CounterServiceGetAndSetResponse)(nil),     // 27: quern.v1.CounterServiceGetAndSetResponse
+	(*CounterServiceCompareAndSetResponse)(nil), // 28: quern.v1.CounterServiceCompareAndSetResponse
+	(*CounterServiceResetResponse)(nil),         // 29: quern.v1.CounterServiceResetResponse
+	(*CounterServiceExpireResponse)(nil),        // 30: quern.v1.CounterServiceExpireResponse
+	(*MapServicePutResponse)(nil),               // 31: quern.v1.MapServicePutResponse
+	(*MapServiceGetResponse)(nil),               // 32: quern.v1.MapServiceGetResponse
+	(*MapServiceDeleteResponse)(nil),            // 33: quern.v1.MapServiceDeleteResponse
+	(*MapServiceCompareAndSwapResponse)(nil),    // 34: quern.v1.MapServiceCompareAndSwapResponse
 }
 var file_quern_v1_transaction_proto_depIdxs = []int32{
-	9,  // 0: quern.v1.TransactionServiceCommitRequest.guard:type_name -> quern.v1.Guard
+	11, // 0: quern.v1.TransactionServiceCommitRequest.guard:type_name -> quern.v1.Guard
 	3,  // 1: quern.v1.TransactionServiceCommitRequest.conditions:type_name -> quern.v1.TransactionCondition
 	7,  // 2: quern.v1.TransactionServiceCommitRequest.operations:type_name -> quern.v1.TransactionOperation
-	8,  // 3: quern.v1.TransactionServiceCommitResponse.results:type_name -> quern.v1.TransactionResult
-	4,  // 4: quern.v1.TransactionCondition.counter:type_name -> quern.v1.CounterCondition
-	5,  // 5: quern.v1.TransactionCondition.map:type_name -> quern.v1.MapCondition
-	6,  // 6: quern.v1.TransactionCondition.lock:type_name -> quern.v1.LockCondition
-	0,  // 7: quern.v1.CounterCondition.comparison:type_name -> quern.v1.Comparison
-	10, // 8: quern.v1.TransactionOperation.counter_add:type_name -> quern.v1.CounterServiceAddRequest
-	11, // 9: quern.v1.TransactionOperation.counter_get:type_name -> quern.v1.CounterServiceGetRequest
-	12, // 10: quern.v1.TransactionOperation.counter_set:type_name -> quern.v1.CounterServiceSetRequest
-	13, // 11: quern.v1.TransactionOperation.counter_get_and_set:type_name -> quern.v1.CounterServiceGetAndSetRequest
-	14, // 12: quern.v1.TransactionOperation.counter_compare_and_set:type_name -> quern.v1.CounterServiceCompareAndSetRequest
-	15, // 13: quern.v1.TransactionOperation.counter_reset:type_name -> quern.v1.CounterServiceResetRequest
-	16, // 14: quern.v1.TransactionOperation.counter_expire:type_name -> quern.v1.CounterServiceExpireRequest
-	17, // 15: quern.v1.TransactionOperation.map_put:type_name -> quern.v1.MapServicePutRequest
-	18, // 16: quern.v1.TransactionOperation.map_get:type_name -> quern.v1.MapServiceGetRequest
-	19, // 17: quern.v1.TransactionOperation.map_delete:type_name -> quern.v1.MapServiceDeleteRequest
-	20, // 18: quern.v1.TransactionOperation.map_compare_and_swap:type_name -> quern.v1.MapServiceCompareAndSwapRequest
-	21, // 19: quern.v1.TransactionResult.counter_add:type_name -> quern.v1.CounterServiceAddResponse
-	22, // 20: quern.v1.TransactionResult.counter_get:type_name -> quern.v1.CounterServiceGetResponse
-	23, // 21: quern.v1.TransactionResult.counter_set:type_name -> quern.v1.CounterServiceSetResponse
-	24, // 22: quern.v1.TransactionResult.counter_get_and_set:type_name -> quern.v1.CounterServiceGetAndSetResponse
-	25, // 23: quern.v1.TransactionResult.counter_compare_and_set:type_name -> quern.v1.CounterServiceCompareAndSetResponse
-	26, // 24: quern.v1.TransactionResult.counter_reset:type_name -> quern.v1.CounterServiceResetResponse
-	27, // 25: quern.v1.TransactionResult.counter_expire:type_name -> quern.v1.CounterServiceExpireResponse
-	28, // 26: quern.v1.TransactionResult.map_put:type_name -> quern.v1.MapServicePutResponse
-	29, // 27: quern.v1.TransactionResult.map_get:type_name -> quern.v1.MapServiceGetResponse
-	30, // 28: quern.v1.TransactionResult.map_delete:type_name -> quern.v1.MapServiceDeleteResponse
-	31, // 29: quern.v1.TransactionResult.map_compare_and_swap:type_name -> quern.v1.MapServiceCompareAndSwapResponse
-	1,  // 30: quern.v1.TransactionService.Commit:input_type -> quern.v1.TransactionServiceCommitRequest
-	2,  // 31: quern.v1.TransactionService.Commit:output_type -> quern.v1.TransactionServiceCommitResponse
-	31, // [31:32] is the sub-list for method output_type
-	30, // [30:31] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	12, // 3: quern.v1.TransactionServiceCommitRequest.callers:type_name -> quern.v1.GrainCaller
+	10, // 4: quern.v1.TransactionServiceCommitResponse.results:type_name -> quern.v1.TransactionResult
+	4,  // 5: quern.v1.TransactionCondition.counter:type_name -> quern.v1.CounterCondition
+	5,  // 6: quern.v1.TransactionCondition.map:type_name -> quern.v1.MapCondition
+	6,  // 7: quern.v1.TransactionCondition.lock:type_name -> quern.v1.LockCondition
+	0,  // 8: quern.v1.CounterCondition.comparison:type_name -> quern.v1.Comparison
+	13, // 9: quern.v1.TransactionOperation.counter_add:type_name -> quern.v1.CounterServiceAddRequest
+	14, // 10: quern.v1.TransactionOperation.counter_get:type_name -> quern.v1.CounterServiceGetRequest
+	15, // 11: quern.v1.TransactionOperation.counter_set:type_name -> quern.v1.CounterServiceSetRequest
+	16, // 12: quern.v1.TransactionOperation.counter_get_and_set:type_name -> quern.v1.CounterServiceGetAndSetRequest
+	17, // 13: quern.v1.TransactionOperation.counter_compare_and_set:type_name -> quern.v1.CounterServiceCompareAndSetRequest
+	18, // 14: quern.v1.TransactionOperation.counter_reset:type_name -> quern.v1.CounterServiceResetRequest
+	19, // 15: quern.v1.TransactionOperation.counter_expire:type_name -> quern.v1.CounterServiceExpireRequest
+	20, // 16: quern.v1.TransactionOperation.map_put:type_name -> quern.v1.MapServicePutRequest
+	21, // 17: quern.v1.TransactionOperation.map_get:type_name -> quern.v1.MapServiceGetRequest
+	22, // 18: quern.v1.TransactionOperation.map_delete:type_name -> quern.v1.MapServiceDeleteRequest
+	23, // 19: quern.v1.TransactionOperation.map_compare_and_swap:type_name -> quern.v1.MapServiceCompareAndSwapRequest
+	8,  // 20: quern.v1.TransactionOperation.call:type_name -> quern.v1.TransactionCall
+	11, // 21: quern.v1.TransactionCall.guard:type_name -> quern.v1.Guard
+	24, // 22: quern.v1.TransactionResult.counter_add:type_name -> quern.v1.CounterServiceAddResponse
+	25, // 23: quern.v1.TransactionResult.counter_get:type_name -> quern.v1.CounterServiceGetResponse
+	26, // 24: quern.v1.TransactionResult.counter_set:type_name -> quern.v1.CounterServiceSetResponse
+	27, // 25: quern.v1.TransactionResult.counter_get_and_set:type_name -> quern.v1.CounterServiceGetAndSetResponse
+	28, // 26: quern.v1.TransactionResult.counter_compare_and_set:type_name -> quern.v1.CounterServiceCompareAndSetResponse
+	29, // 27: quern.v1.TransactionResult.counter_reset:type_name -> quern.v1.CounterServiceResetResponse
+	30, // 28: quern.v1.TransactionResult.counter_expire:type_name -> quern.v1.CounterServiceExpireResponse
+	31, // 29: quern.v1.TransactionResult.map_put:type_name -> quern.v1.MapServicePutResponse
+	32, // 30: quern.v1.TransactionResult.map_get:type_name -> quern.v1.MapServiceGetResponse
+	33, // 31: quern.v1.TransactionResult.map_delete:type_name -> quern.v1.MapServiceDeleteResponse
+	34, // 32: quern.v1.TransactionResult.map_compare_and_swap:type_name -> quern.v1.MapServiceCompareAndSwapResponse
+	9,  // 33: quern.v1.TransactionResult.call:type_name -> quern.v1.TransactionCallResult
+	1,  // 34: quern.v1.TransactionService.Commit:input_type -> quern.v1.TransactionServiceCommitRequest
+	2,  // 35: quern.v1.TransactionService.Commit:output_type -> quern.v1.TransactionServiceCommitResponse
+	35, // [35:36] is the sub-list for method output_type
+	34, // [34:35] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_transaction_proto_init() }
@@ -1154,6 +1393,7 @@ func file_quern_v1_transaction_proto_init() {
 		return
 	}
 	file_quern_v1_counter_proto_init()
+	file_quern_v1_grain_proto_init()
 	file_quern_v1_guard_proto_init()
 	file_quern_v1_map_proto_init()
 	file_quern_v1_transaction_proto_msgTypes[2].OneofWrappers = []any{
@@ -1177,8 +1417,10 @@ func file_quern_v1_transaction_proto_init() {
 		(*TransactionOperation_MapGet)(nil),
 		(*TransactionOperation_MapDelete)(nil),
 		(*TransactionOperation_MapCompareAndSwap)(nil),
+		(*TransactionOperation_Call)(nil),
 	}
-	file_quern_v1_transaction_proto_msgTypes[7].OneofWrappers = []any{
+	file_quern_v1_transaction_proto_msgTypes[7].OneofWrappers = []any{}
+	file_quern_v1_transaction_proto_msgTypes[9].OneofWrappers = []any{
 		(*TransactionResult_CounterAdd)(nil),
 		(*TransactionResult_CounterGet)(nil),
 		(*TransactionResult_CounterSet)(nil),
@@ -1190,6 +1432,7 @@ func file_quern_v1_transaction_proto_init() {
 		(*TransactionResult_MapGet)(nil),
 		(*TransactionResult_MapDelete)(nil),
 		(*TransactionResult_MapCompareAndSwap)(nil),
+		(*TransactionResult_Call)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1197,7 +1440,7 @@ func file_quern_v1_transaction_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_transaction_proto_rawDesc), len(file_quern_v1_transaction_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

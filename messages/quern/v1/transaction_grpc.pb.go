@@ -26,15 +26,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// TransactionService changes several keys atomically. The keys must be in the same shard. Keys
-// with the same tag (the part in braces) always are, regardless of their kinds.
+// TransactionService changes several grains atomically: counters, map entries and the grains of
+// user-defined kinds, in any shards.
 type TransactionServiceClient interface {
 	// Commit checks the conditions and then runs the operations atomically, in order. Each
 	// operation sees the effects of the earlier ones. No reader sees a partial transaction, and
 	// all changes become durable together. Commit fails with CONDITION_FAILED if a condition does
 	// not hold, and with an operation's own reason if that operation is rejected. In both cases
 	// nothing is changed, and the message begins with the position of the culprit, such as
-	// `operations[2]`. Commit fails with CROSS_SHARD if the keys are in different shards.
+	// `operations[2]`. Commit fails with CROSS_SHARD if a condition names a lock outside the
+	// transaction's home.
 	Commit(ctx context.Context, in *TransactionServiceCommitRequest, opts ...grpc.CallOption) (*TransactionServiceCommitResponse, error)
 }
 
@@ -60,15 +61,16 @@ func (c *transactionServiceClient) Commit(ctx context.Context, in *TransactionSe
 // All implementations must embed UnimplementedTransactionServiceServer
 // for forward compatibility.
 //
-// TransactionService changes several keys atomically. The keys must be in the same shard. Keys
-// with the same tag (the part in braces) always are, regardless of their kinds.
+// TransactionService changes several grains atomically: counters, map entries and the grains of
+// user-defined kinds, in any shards.
 type TransactionServiceServer interface {
 	// Commit checks the conditions and then runs the operations atomically, in order. Each
 	// operation sees the effects of the earlier ones. No reader sees a partial transaction, and
 	// all changes become durable together. Commit fails with CONDITION_FAILED if a condition does
 	// not hold, and with an operation's own reason if that operation is rejected. In both cases
 	// nothing is changed, and the message begins with the position of the culprit, such as
-	// `operations[2]`. Commit fails with CROSS_SHARD if the keys are in different shards.
+	// `operations[2]`. Commit fails with CROSS_SHARD if a condition names a lock outside the
+	// transaction's home.
 	Commit(context.Context, *TransactionServiceCommitRequest) (*TransactionServiceCommitResponse, error)
 	mustEmbedUnimplementedTransactionServiceServer()
 }

@@ -28,6 +28,8 @@ type Target struct {
 	ReadOnly bool
 	// Watch is true if the request waits for changes.
 	Watch bool
+	// Calls holds the calls of user-defined kinds in a transaction.
+	Calls []Target
 }
 
 // TargetOf returns the target of an operation.
@@ -35,6 +37,13 @@ func TargetOf(o *handles.Operation) Target {
 	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == handles.GrainPoll}
 	if o.Method.Kind == handles.KindGrain {
 		to.setMethod(o.Request)
+	}
+	if q, ok := o.Request.(*quernv1.TransactionServiceCommitRequest); ok {
+		for _, one := range q.GetOperations() {
+			if c := one.GetCall(); c != nil {
+				to.Calls = append(to.Calls, Target{Kind: c.GetKind(), Key: c.GetKey(), Method: c.GetMethod(), ReadOnly: c.GetReadOnly()})
+			}
+		}
 	}
 	return to
 }

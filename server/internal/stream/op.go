@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -196,6 +197,9 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 
 // decode decodes the request and returns the operation's shard.
 func (o *operation) decode(request []byte) (shard uint32, refused *failure.Error) {
+	if o.spec.method == op.Hold && o.passage.Hops == 0 { // only a node may claim hops
+		return 0, failure.New(failure.Denied, "only nodes may send the steps of a transaction")
+	}
 	if err := unmarshal(request, o.op.Request); err != nil {
 		return 0, errUndecodable(err)
 	}

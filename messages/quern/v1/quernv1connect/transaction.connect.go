@@ -45,7 +45,8 @@ type TransactionServiceClient interface {
 	// all changes become durable together. Commit fails with CONDITION_FAILED if a condition does
 	// not hold, and with an operation's own reason if that operation is rejected. In both cases
 	// nothing is changed, and the message begins with the position of the culprit, such as
-	// `operations[2]`. Commit fails with CROSS_SHARD if the keys are in different shards.
+	// `operations[2]`. Commit fails with CROSS_SHARD if a condition names a lock outside the
+	// transaction's home.
 	Commit(context.Context, *v1.TransactionServiceCommitRequest) (*v1.TransactionServiceCommitResponse, error)
 }
 
@@ -90,7 +91,8 @@ type TransactionServiceHandler interface {
 	// all changes become durable together. Commit fails with CONDITION_FAILED if a condition does
 	// not hold, and with an operation's own reason if that operation is rejected. In both cases
 	// nothing is changed, and the message begins with the position of the culprit, such as
-	// `operations[2]`. Commit fails with CROSS_SHARD if the keys are in different shards.
+	// `operations[2]`. Commit fails with CROSS_SHARD if a condition names a lock outside the
+	// transaction's home.
 	Commit(context.Context, *v1.TransactionServiceCommitRequest) (*v1.TransactionServiceCommitResponse, error)
 }
 

@@ -1,0 +1,274 @@
+package actors
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// holds is the part that keeps grains for the transactions of other shards. A hold is a captured turn whose
+// effects are stored in the envelope of the old state. Until the hold ends, no handler runs on the grain,
+// not even a read, because the transaction may already have been acknowledged.
+type holds struct {
+	part
+	// Invariant: a resident grain is listed, at the index of its hold, if and only if it has the flag held.
+	grains []*grain
+	// n is the length of grains, and oldest is the oldest hold at the last sweep, or nil. Other goroutines
+	// read these fields.
+	n      atomic.Int32
+	oldest atomic.Pointer[kind.Hold]
+}
+
+func (hs *holds) audit(a *audit) {
+	for i, g := range hs.grains[:min(len(hs.grains), auditLimit)] {
+		a.require("holds.grains", g.is(held) && !g.is(dropped) && g.extra.hold.index == i)
+	}
+}
+
+// hold is the hold of a resident grain, which is not evicted meanwhile.
+type hold struct {
+	*storev1.Hold
+
+	index int
+	// askAt is when to ask the home about the outcome; see moment.
+	askAt  int64
+	asking bool
+	calls  callList // they count toward Config.ParkLimit
+}
+
+const (
+	// askAfter is the age at which a hold asks for its outcome, and the interval of later questions.
+	askAfter = 200 * time.Millisecond
+	// An attempt that has other holds waits attemptPatience for a grain. Other calls wait callPatience,
+	// which exceeds the time in which a lost node is replaced.
+	attemptPatience = time.Second
+	callPatience    = 10 * time.Second
+)
+
+// mayBeHeld reports whether the records of a kind may have an envelope, and therefore a hold. A lock may
+// not, because its waiters and its lease would not wait for the hold.
+func mayBeHeld(k Kind, userCode bool) bool {
+	return userCode || k.Name() == handles.KindCounter || k.Name() == handles.KindMap
+}
+
+// install gives a grain that has just been loaded its stored hold, which asks for its outcome at once.
+func (hs *holds) install(g *grain, stored []byte) error {
+	if stored == nil {
+		return nil
+	}
+	h := new(storev1.Hold)
+	err := proto.Unmarshal(stored, h)
+	if err == nil {
+		_, err = newState(g, h.GetEffects()) // a later version of the kind may have written it
+	}
+	if err != nil {
+		return undecodable(g, err)
+	}
+	hs.add(g, &hold{Hold: h, askAt: int64(time.Since(clockOrigin))})
+	return nil
+}
+
+func (hs *holds) add(g *grain, h *hold) {
+	h.index = len(hs.grains)
+	hs.grains = append(hs.grains, g)
+	hs.n.Store(int32(len(hs.grains)))
+	g.extras().hold = h
+	g.set(held)
+}
+
+// release ends a hold in memory. The calls that have waited for it run before any others.
+func (hs *holds) release(g *grain) {
+	s, h := hs.shard, g.extra.hold
+	last := len(hs.grains) - 1
+	moved := hs.grains[last]
+	hs.grains[h.index], moved.extra.hold.index = moved, h.index
+	hs.grains = slices.Delete(hs.grains, last, last+1)
+	hs.n.Store(int32(last))
+	if last == 0 {
+		hs.oldest.Store(nil)
+	}
+	g.extra.hold = nil
+	g.clear(held)
+	s.rt.parked.Add(-int64(h.calls.n))
+	s.box.ready.prepend(&h.calls)
+}
+
+// dropped is called when a grain leaves memory. Only a rollback drops a held grain.
+func (hs *holds) dropped(g *grain) {
+	if g.is(held) {
+		hs.release(g)
+	}
+}
+
+// attemptOf returns the attempt that holds a grain.
+func (*holds) attemptOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
+
+// needsGrain reports whether a call would run a handler on its grain, or reveal the state.
+func (c *call) needsGrain() bool {
+	return !c.finished && !c.asksRuntime() && (c.purpose == callOperation || c.purpose == callWatch || c.purpose == callPolled)
+}
+
+// asksRuntime reports whether a call only asks what its grain is waiting for.
+func (c *call) asksRuntime() bool {
+	q, ok := c.command.(*quernv1.GrainCommand)
+	return ok && c.purpose == callOperation && c.readOnly && (q.GetMethod() == kind.MethodHold || q.GetMethod() == kind.MethodWaits)
+}
+
+// apply replaces shard.apply for a held grain. Every path that runs a handler must have waited for the hold.
+func (hs *holds) apply(g *grain, c *call) (changed bool, err error) {
+	s := hs.shard
+	if c.asksRuntime() && g.kind.detaches {
+		s.collections.undo()
+		return s.aboutGrain(g, c)
+	}
+	if invariants.Enabled {
+		invariants.Fail(fmt.Sprintf("a turn of the held grain %s in shard %d", g.key, s.id))
+	}
+	s.rt.log.Error("bug: a turn has begun on a grain that a transaction holds", slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("stack", string(debug.Stack())))
+	return false, failure.New(failure.Overloaded, "%s is held by a transaction; nothing was done", g.key).After(askAfter)
+}
+
+// await queues a call until its grain is neither held nor busy, or fails the call.
+func (hs *holds) await(g *grain, c *call) {
+	s := hs.shard
+	if hs.wait(g, c, callPatience) {
+		return
+	}
+	why := "is busy with a slow handler"
+	if h := hs.describe(g); h != nil {
+		why = fmt.Sprintf("is held by a transaction whose home, %q in shard %d, does not respond or is overloaded", h.Home, h.Shard)
+	}
+	s.refuse(c, failure.New(failure.Overloaded, "%s/%s %s; nothing was done", g.kind.kind.Name(), g.key, why).After(time.Second))
+}
+
+// wait is like await, but returns false and leaves the call alone if the call has waited for the given time.
+func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
+	s, now := hs.shard, int64(time.Since(clockOrigin))
+	if c.waitUntil != 0 && c.waitUntil <= now {
+		return false
+	}
+	c.plain, c.client, c.admitted = false, nil, true
+	c.waitUntil = earlier(c.waitUntil, now+int64(patience))
+	c.noteWait()
+	switch {
+	case !g.is(held):
+		s.waits.awaitSlow(g, c)
+	case s.ownership.stopping(), s.rt.life.noWaits.Load():
+		c.complete(errStopping)
+	case g.extra.hold.calls.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
+		s.refuse(c, failure.New(failure.Overloaded, "%s is held by a transaction, and %d calls are waiting for it", g.key, g.extra.hold.calls.n).After(fullRetryAfter))
+	default:
+		s.rt.parked.Add(1)
+		g.extra.hold.calls.push(c)
+	}
+	return true
+}
+
+// any reports whether a grain is held. Any goroutine may call it.
+func (hs *holds) any() bool { return hs.n.Load() > 0 }
+
+// heldGrains returns the number of held grains on this node.
+func (r *Runtime) heldGrains() (n int) {
+	for _, s := range r.shards {
+		n += int(s.published.Load().holds.n.Load())
+	}
+	return n
+}
+
+// OldestHold returns the hold that has lasted longest on this node, or the zero value.
+func (r *Runtime) OldestHold() (oldest kind.Hold) {
+	for _, s := range r.shards {
+		if h := s.published.Load().holds.oldest.Load(); h != nil && h.Seconds > oldest.Seconds {
+			oldest = *h
+		}
+	}
+	return oldest
+}
+
+// describe returns nil if the grain, which may be nil, is not held.
+func (hs *holds) describe(g *grain) *kind.Hold {
+	if g == nil || !g.is(held) {
+		return nil
+	}
+	s, home := hs.shard, hs.attemptOf(g).GetHome()
+	return &kind.Hold{
+		Kind: s.rt.currentName(g.kind.kind.Name()), Key: g.key,
+		Home: home, Shard: keyspace.Shard(home, uint32(len(s.rt.shards))),
+		Seconds: float64(s.now()-g.extra.hold.GetAtMs()) / 1000,
+	}
+}
+
+// sweep asks about the old holds, and gives a turn to the calls that should stop waiting.
+func (hs *holds) sweep() {
+	s, now := hs.shard, int64(time.Since(clockOrigin))
+	var oldest *grain
+	var asking []*grain
+	for _, g := range hs.grains {
+		h := g.extra.hold
+		if oldest == nil || h.GetAtMs() < oldest.extra.hold.GetAtMs() {
+			oldest = g
+		}
+		ended := h.calls.extract(func(c *call) bool { return c.waitUntil <= now || c.abandoned() || s.deadlinePassed(c) })
+		s.rt.parked.Add(-int64(ended.n))
+		s.box.ready.append(&ended)
+		if !h.asking && h.askAt <= now && s.ownership.is(serving) && !s.ownership.stopping() {
+			asking = append(asking, g)
+		}
+	}
+	hs.oldest.Store(hs.describe(oldest))
+	for _, g := range asking {
+		hs.ask(g)
+	}
+}
+
+// ask asks the home of a hold for its outcome, and finishes the hold if there is one.
+func (hs *holds) ask(g *grain) {
+	s, h := hs.shard, g.extra.hold
+	h.asking = true
+	name := &storev1.DecidedHold{Kind: g.kind.kind.Name(), Key: g.key, Number: h.GetNumber()}
+	step := &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
+	question := holdOperation(&quernv1.HoldRequest{Key: h.GetAttempt().GetHome(), Step: step})
+	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
+		s.rt.sendHolds(ctx, []*handles.Operation{question})
+		if status := holdReply(question).GetStatus(); status != quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
+			s.rt.sendHolds(ctx, []*handles.Operation{finishOperation(name, status == quernv1.HoldStatus_HOLD_STATUS_COMMIT)})
+		}
+		return func() { h.asking, h.askAt = false, int64(time.Since(clockOrigin)+askAfter) }
+	})
+}
+
+// loadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
+func (r *Runtime) loadGrain(ctx context.Context, kind, key string) {
+	r.sendHolds(ctx, []*handles.Operation{finishOperation(&storev1.DecidedHold{Kind: kind, Key: key}, false)})
+}
+
+// takeCalls passes each call that waits for a hold to a function.
+func (hs *holds) takeCalls(each func(*call)) {
+	for _, g := range hs.grains {
+		calls := g.extra.hold.calls.take()
+		hs.shard.rt.parked.Add(-int64(calls.n))
+		for c := calls.pop(); c != nil; c = calls.pop() {
+			each(c)
+		}
+	}
+}
+
+// stop fails the waiting calls, because the node is stopping.
+func (hs *holds) stop() { hs.takeCalls(func(c *call) { c.complete(errStopping) }) }
+
+// reset passes the waiting calls to the next activation.
+func (hs *holds) reset() { hs.takeCalls(hs.shard.ownership.hold) }

@@ -1,0 +1,213 @@
+package actors
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// This file runs the requests that the shards of a transaction send each other.
+
+// holdCall is a call that carries a HoldRequest. The command of a Prepare is the grain's part of the
+// transaction.
+type holdCall struct {
+	request *quernv1.HoldRequest
+	// steps and results belong to the latest capture.
+	steps   []Step
+	results *quernv1.TransactionServiceCommitResponse
+}
+
+// fillHold continues newCall for a HoldRequest.
+func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*call, error) {
+	if _, ok := op.Reply.(*quernv1.HoldResponse); !ok || in.GetStep() == nil || op.Session.ID != "" {
+		return nil, failure.New(failure.InvalidField, "the step of the transaction is malformed")
+	}
+	if in.GetOutcome() == nil {
+		if index = r.kindOf(in.GetKind()); index < 0 {
+			return nil, r.unknownKind(in.GetKind())
+		}
+		if k := &r.kinds[index]; !mayBeHeld(k.kind, k.userCode) {
+			return nil, failure.New(failure.InvalidField, "a %s cannot be held", in.GetKind())
+		}
+	}
+	command := op.Command
+	if p := in.GetPrepare(); p != nil {
+		command = new(quernv1.TransactionServiceCommitRequest)
+		if err := proto.Unmarshal(p.GetTransaction(), command); err != nil {
+			return nil, failure.Wrap(err, failure.InvalidField, "cannot decode the transaction")
+		}
+	}
+	c := r.pools.calls.get()
+	c.purpose, c.hold = callHold, &holdCall{request: in}
+	c.kindIndex, c.key = index, op.Key
+	c.userCode = in.GetPrepare() != nil && r.kinds[index].userCode
+	c.method, c.info = handles.TransactionCommit.Procedure, op.Info
+	c.command, c.reply = command, op.Reply
+	return c, nil
+}
+
+// admit runs the turn of a HoldRequest, or queues the call.
+func (hs *holds) admit(c *call) {
+	s, in := hs.shard, c.hold.request
+	out, _ := c.reply.(*quernv1.HoldResponse)
+	c.epoch = s.ownership.epoch()
+	switch {
+	case in.GetOutcome() != nil:
+		s.transactions.outcomeTurn(c, in.GetOutcome(), out)
+	case in.GetFinish() != nil:
+		hs.finish(c, in.GetFinish())
+	case s.residents.memoryFull(c.kindIndex, c.key):
+		s.refuse(c, errMemoryFull)
+	default:
+		hs.prepare(s.residents.find(c.kindIndex, c.key), c, out)
+	}
+}
+
+// awaitLoad reports whether a call has to wait until its grain, or the given tables, have been loaded.
+func (hs *holds) awaitLoad(g *grain, c *call, guards, inbox bool) bool {
+	s := hs.shard
+	if !s.residents.needsLoad(g, guards, inbox) {
+		return false
+	}
+	s.wait(&g.extras().loadWaiters, c)
+	return true
+}
+
+// prepare captures a grain's part of a transaction, and holds the grain. The reply waits until the hold is
+// durable. Even a grain that is only read is held, or it could change before the decision.
+func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
+	s, in := hs.shard, c.hold.request.GetPrepare()
+	if c.finished {
+		if !hs.awaitLoad(g, c, false, true) {
+			hs.captured(g, c, s.transactions.finishOffShard(g, c), out)
+		}
+		return
+	}
+	k, guarded, err := hs.compose(c)
+	if err != nil {
+		c.complete(err)
+		return
+	}
+	if (g.is(quarantined) && s.watchdog.refuseQuarantined(g, c)) || hs.awaitLoad(g, c, guarded, false) {
+		return
+	}
+	if g.is(held | busy) {
+		patience := attemptPatience
+		if in.GetAlone() {
+			patience = callPatience
+		}
+		switch {
+		case g.is(held) && !hs.mayAwait(g, in):
+			out.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT
+			c.complete(nil)
+		case !hs.wait(g, c, patience):
+			c.complete(errWaitTimeout)
+		}
+		return
+	}
+	if s.transactions.capture(g, c, k); k.missed() {
+		k, _, _ = hs.compose(c)
+		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k))
+		return
+	}
+	hs.captured(g, c, k, out)
+}
+
+// mayAwait reports whether a Prepare may wait for a held grain. One that has arrived twice would wait for
+// itself.
+func (hs *holds) mayAwait(g *grain, in *quernv1.HoldPrepare) bool {
+	holder := hs.attemptOf(g)
+	if in.GetAlone() {
+		return holder.GetNumber() != in.GetAttempt().GetNumber() || holder.GetHome() != in.GetAttempt().GetHome()
+	}
+	return hs.shard.rt.older(in.GetAttempt(), holder)
+}
+
+// compose returns a new capture for the steps of a Prepare, and reports whether any step has a guard.
+func (hs *holds) compose(c *call) (k *capture, guarded bool, err error) {
+	rt, h, in := hs.shard.rt, c.hold, c.hold.request.GetPrepare()
+	h.results = new(quernv1.TransactionServiceCommitResponse)
+	if h.steps, err = rt.compose(rt.kinds[rt.kindOf(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
+		return nil, false, err
+	}
+	k = &capture{id: in.GetId(), places: in.GetSteps(), steps: make([]*Step, len(h.steps))}
+	for i := range h.steps {
+		st := &h.steps[i]
+		if st.KindIndex != c.kindIndex || st.Key != c.key || len(k.places) != len(h.steps) {
+			return nil, false, failure.New(failure.InvalidField, "the steps do not belong to %s", c.key)
+		}
+		k.steps[i], guarded = st, guarded || st.Guard != nil
+	}
+	return k, guarded, nil
+}
+
+// captured turns a capture into a hold, or into a refusal.
+func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldResponse) {
+	s := hs.shard
+	if k.err == errInboxUnread { //nolint:errorlint // refuseSend returns it bare
+		s.mail.awaitInbox(g, c)
+		return
+	}
+	if c.finished {
+		s.waits.leaveSlow(c.slow)
+	}
+	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: c.hold.request.GetPrepare().GetAttempt(), Effects: &k.effects}
+	var encoded []byte
+	err := k.err
+	if err == nil {
+		err = checkSizes(proto.Size(h.GetEffects()), c.hold.results)
+	}
+	if err == nil {
+		if encoded, err = proto.Marshal(h); err != nil {
+			err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the effects: %v", err)
+		}
+	}
+	switch refusal, _ := err.(*failure.Error); {
+	case err == nil:
+		hs.add(g, &hold{Hold: h, askAt: int64(time.Since(clockOrigin) + askAfter)})
+		s.indexes.setHold(g, encoded, h.GetEffects().GetListing().GetEntries())
+		c.wrote = true
+		out.Status, out.Number, out.Results = quernv1.HoldStatus_HOLD_STATUS_HELD, h.GetNumber(), c.hold.results
+		s.grainHeld(g)
+	case isNoAnswer(err) || k.unkept:
+		s.gate.answer(g, 0, c, err)
+		return
+	default:
+		out.Status, out.Refusal, out.Step = quernv1.HoldStatus_HOLD_STATUS_REFUSED, storedRefusal(refusal), k.places[k.failed]
+	}
+	s.gate.answer(g, 0, c, nil)
+}
+
+// finish ends the hold that a request names, if the grain still has it. The reply waits at the gate, because
+// the home then forgets its decision.
+func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
+	s := hs.shard
+	if s.ownership.epoch() < in.GetNumber()>>epochShift { // a former owner, which would not find the hold
+		c.complete(errNotOwner)
+		return
+	}
+	g := s.residents.find(c.kindIndex, c.key)
+	found := g.is(held) && g.extra.hold.GetNumber() == in.GetNumber()
+	var e *storev1.Effects
+	if found && in.GetCommit() {
+		e = g.extra.hold.GetEffects()
+	}
+	if hs.awaitLoad(g, c, len(e.GetGuards()) > 0, len(e.GetMessages()) > 0) {
+		return
+	}
+	if found {
+		hs.release(g)
+		s.indexes.setHold(g, nil, nil)
+		if e != nil {
+			s.transactions.adopt(g, e)
+		}
+		s.grainFreed(g, c.kindIndex)
+		c.wrote = true
+	}
+	s.gate.answer(g, 0, c, nil)
+}

@@ -1,0 +1,144 @@
+package actors
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// A transaction is decided in one turn of its home. That turn captures the steps on the home's own grains,
+// and adopts them only if all have succeeded. A commit starts between turns and takes all dirty states, so
+// it contains either all or none of those changes, with the stored result and the decision. The reply is
+// sent once every state that the steps have read or changed is durable.
+
+// turn lets a transaction advance. own is the grain that stores the result under the call's idempotency key,
+// or nil. Each turn looks for a stored result again, because a retry may have overtaken the call.
+func (tx *transactions) turn(own *grain, c *call) {
+	s, t := tx.shard, c.txn
+	c.epoch = s.ownership.epoch()
+	if own != nil && s.dedup.answerRepeat(own, c) {
+		t.abort()
+		return
+	}
+	if t.call == nil {
+		tx.begin(c)
+	}
+	if t.refusal == nil {
+		if tx.blocked(c) {
+			return
+		}
+		if parties := t.unasked(); len(parties) > 0 {
+			if s.rt.cfg.Now != nil { // in a test, the same transaction must always take the same commits
+				parties = parties[:1]
+			}
+			tx.prepare(c, parties)
+			return
+		}
+	}
+	tx.decidingTurn(own, c)
+}
+
+// begin gives a transaction its age, its deadline and its ID.
+func (tx *transactions) begin(c *call) {
+	s, t := tx.shard, c.txn
+	t.call, t.began = c, s.now()
+	t.deadline = earlier(c.deadline, int64(time.Since(clockOrigin)+transactionLimit))
+	if t.calls {
+		of := c.identify()
+		if of.Of == "" {
+			of = s.numbers.newIdentity()
+		}
+		t.id = of.ID(s.turnArg.Cluster(), handles.KindTransaction, c.key)
+	}
+}
+
+// decidingTurn commits or refuses a transaction. All parties that prepare have holds, unless one has refused.
+func (tx *transactions) decidingTurn(own *grain, c *call) {
+	s, t := tx.shard, c.txn
+	captures := make([]capture, len(t.parties))
+	first := capture{err: t.refusal, places: []uint32{t.refusedStep}} // the earliest step that has failed
+	effectBytes := 0
+	for i := range t.parties {
+		p, k := &t.parties[i], &captures[i]
+		g := grainOf(&c.steps[p.steps[0]])
+		if p.prepares || (first.err != nil && (p.steps[0] > first.failedStep() || g.is(held|busy))) {
+			continue
+		}
+		k.id, k.places, k.steps = t.id, p.steps, make([]*Step, len(p.steps))
+		for j, step := range p.steps {
+			k.steps[j] = &c.steps[step]
+		}
+		switch tx.capture(g, c, k); {
+		case k.err == nil:
+			effectBytes += proto.Size(&k.effects)
+		case first.err != nil && (k.missed() || k.failedStep() > first.failedStep()):
+		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
+			s.mail.awaitInbox(g, c)
+			return
+		case k.missed(): // the entries are read while the grain prepares
+			p.prepares = true
+			c.rewind(s.rt)
+			s.box.ready.push(c)
+			return
+		default:
+			first.err, first.places[0], first.unkept = k.err, k.failedStep(), k.unkept
+		}
+	}
+	s.counts.turns.Add(uint64(len(c.steps)))
+	var err error
+	if first.err != nil {
+		err = blame(c.steps, int(first.failedStep()), first.err)
+	} else {
+		t.gatherResults(c)
+		err = checkSizes(effectBytes, c.reply)
+	}
+	if !first.unkept {
+		_, err = s.keepResult(own, c, false, err)
+	}
+	c.wrote = c.idempotencyKey != "" || c.client != nil
+	var flags grainFlags
+	if err == nil {
+		flags = tx.commit(c, captures)
+	}
+	t.abort()
+	s.gate.answer(own, flags|tx.stepFlags(c), c, err)
+}
+
+// failedStep returns the index, among all steps of the transaction, of the step that has failed.
+func (k *capture) failedStep() uint32 { return k.places[k.failed] }
+
+// gatherResults puts the results of the holds into the call's reply.
+func (t *transaction) gatherResults(c *call) {
+	reply, _ := c.reply.(*quernv1.TransactionServiceCommitResponse)
+	conditions := len(c.steps) - len(reply.GetResults())
+	for _, p := range t.parties {
+		operations := p.steps[len(p.steps)-len(p.results):]
+		for i, result := range p.results {
+			reply.Results[int(operations[i])-conditions] = result
+		}
+	}
+}
+
+// commit adopts the captures of the home's grains, and decides the holds. It returns the flag dirty if the
+// reply must wait for a decision.
+func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
+	s, t := tx.shard, c.txn
+	for i := range captures {
+		if k := &captures[i]; writes(&k.effects) {
+			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects)
+			c.wrote = true
+		}
+	}
+	s.counts.transactions.Add(1)
+	if !t.holdsAny() {
+		return 0
+	}
+	s.counts.decided.Add(1)
+	s.gate.requireAll()
+	tx.decide(t)
+	c.wrote = true
+	return dirty
+}
