@@ -79,7 +79,8 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 
 // Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
 // the same paths as the HTTP listener, and their OpenAPI document at /openapi.json. It serves nothing
-// else: no other kind, no built-in method such as $state, no console and no maintenance.
+// else: no other kind, no built-in method such as $state, no console and no maintenance. It serves the
+// queries of a kind only if the kind has [grains.Kind.PublicQueries].
 //
 // The handler does not use Config.Access or Config.AllowOrigins. Mount it behind your own login, which
 // names the user by calling [grains.WithUser] on the request's context:

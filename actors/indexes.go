@@ -26,6 +26,10 @@ type indexes struct {
 
 	// markers has an element for each user-defined kind. It is nil until the markers have been read.
 	markers []*marker
+	// lineage is the state of the record storage.LineageKey, which is stored with the marker of a tracked kind.
+	lineage lineageState
+	// stuck describes a grain at which a pass keeps failing, or is nil. Any goroutine may read this field.
+	stuck atomic.Pointer[string]
 	// commitDue asks for a commit of the markers that have changed.
 	commitDue bool
 	// retryAt is the time on the shard's clock at which to call retry, or 0. The sweeper reads this field.
@@ -112,7 +116,7 @@ func (ix *indexes) maintains(g *grain) bool {
 func (ix *indexes) compute(g *grain, command proto.Message, changed bool) error {
 	_, visit := command.(*kind.Visit)
 	state, ok := g.state.(kind.Indexed)
-	if !ok || !(changed || visit) || !ix.maintains(g) {
+	if !ok || (!changed && !visit) || !ix.maintains(g) {
 		return nil
 	}
 	found, err := state.List(&ix.shard.turnArg, ix.pending.Entries[:0])

@@ -2,6 +2,8 @@ package actors
 
 import (
 	"context"
+	"crypto/rand"
+	"fmt"
 	"slices"
 	"time"
 
@@ -34,9 +36,23 @@ type marker struct {
 	delay    time.Duration
 }
 
+// tracks reports whether the marker lists the changes of its kind.
+func (m *marker) tracks() bool {
+	return slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool { return index.GetName() == kind.Changes })
+}
+
+type lineageState uint8
+
+const (
+	lineageMissing lineageState = iota
+	lineageCommitting
+	lineageStored
+)
+
 // markerLoad is a request to read the markers, and its result.
 type markerLoad struct {
 	markers []*marker
+	lineage lineageState
 	err     error
 }
 
@@ -73,12 +89,14 @@ func (r *Runtime) readMarkers(ctx context.Context, shard uint32, l *markerLoad) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	keys := make([][]byte, len(l.markers))
+	keys := make([][]byte, len(l.markers), len(l.markers)+1)
 	for i, m := range l.markers {
 		keys[i] = record.MarkerKey(m.kind.Name())
 	}
-	err := r.store.Read(ctx, shard, keys, func(i int, value []byte) {
-		if m := l.markers[i]; proto.Unmarshal(value, m.Marker) != nil {
+	err := r.store.Read(ctx, shard, append(keys, []byte{record.TableLineage}), func(i int, value []byte) {
+		if i == len(keys) {
+			l.lineage = lineageStored
+		} else if m := l.markers[i]; proto.Unmarshal(value, m.Marker) != nil {
 			m.Marker, m.unstored = &storev1.Marker{Pass: &storev1.Pass{Reindexes: true}}, true // everything is built again
 		}
 	})
@@ -97,7 +115,10 @@ func (ix *indexes) loaded(l *markerLoad) {
 		ix.retryAfter(indexRetry)
 		return
 	}
-	ix.markers = l.markers
+	ix.markers, ix.lineage = l.markers, l.lineage
+	for _, m := range ix.markers {
+		m.unstored = m.unstored || (ix.lineage == lineageMissing && m.tracks())
+	}
 	ix.enabled = slices.ContainsFunc(ix.markers, func(m *marker) bool { return len(m.GetIndexes()) > 0 })
 	ix.advance()
 	for _, work := range ix.waiting {
@@ -113,6 +134,7 @@ func (ix *indexes) advance() {
 			ix.enabled = ix.shard.rt.cfg.UseFeature(featureIndexes) == nil
 		}
 	}
+	var stuck *string
 	for _, m := range ix.markers {
 		declared := m.kind.Indexes()
 		if len(declared) > 0 && !ix.enabled { // writes continue without entries, which the pass adds later
@@ -122,7 +144,21 @@ func (ix *indexes) advance() {
 		m.declare(declared)
 		ix.commitDue = ix.commitDue || m.unstored
 		ix.continuePass(m)
+		if p := m.GetPass(); p.GetFailedKey() != "" {
+			stuck = new(fmt.Sprintf("%s/%s cannot be indexed or migrated: %s", m.kind.Name(), p.GetFailedKey(), p.GetFailure()))
+		}
 	}
+	ix.stuck.Store(stuck)
+}
+
+// StuckPass describes one of this node's grains at which a pass keeps failing. It returns "" if there is none.
+func (r *Runtime) StuckPass() string {
+	for _, s := range r.shards {
+		if text := s.published.Load().indexes.stuck.Load(); text != nil {
+			return *text
+		}
+	}
+	return ""
 }
 
 // declare replaces the marker's indexes, and starts the pass again if they differ.
@@ -164,6 +200,10 @@ func (ix *indexes) changed() bool { return ix.commitDue }
 func (ix *indexes) encode(f *pendingCommit) {
 	ix.commitDue = false
 	for _, m := range ix.markers {
+		if m.unstored && ix.lineage == lineageMissing && m.tracks() {
+			ix.lineage = lineageCommitting
+			f.batch.Records = append(f.batch.Records, storage.Record{Key: []byte{record.TableLineage}, Value: []byte(rand.Text())})
+		}
 		if m.unstored {
 			m.unstored, m.committing = false, true
 			value, _ := proto.Marshal(m.Marker) // its strings are valid UTF-8
@@ -174,6 +214,9 @@ func (ix *indexes) encode(f *pendingCommit) {
 
 // committed continues the passes whose progress is now durable.
 func (ix *indexes) committed() {
+	if ix.lineage == lineageCommitting {
+		ix.lineage = lineageStored
+	}
 	for _, m := range ix.markers {
 		if m.committing {
 			m.committing = false
@@ -185,6 +228,9 @@ func (ix *indexes) committed() {
 // rollback leaves the markers to the next commit. It asks for that commit only after a pause, or a store
 // that refuses commits would make the shard spin.
 func (ix *indexes) rollback() {
+	if ix.lineage == lineageCommitting {
+		ix.lineage = lineageMissing
+	}
 	for _, m := range ix.markers {
 		if m.committing {
 			m.unstored, m.committing = true, false

@@ -64,10 +64,8 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 			return fmt.Errorf("actors: shard %d has epoch %d, expected %d: a node is using the store", i, r.Epoch, epoch)
 		}
 		began := max(r.Time, now.UnixMilli())
-		records := []storage.Record{paused, record.LostPeriod(r.Time, began)}
-		if i == 0 { // invalidates the cursors of changes
-			records = append(records, storage.Record{Key: []byte{record.TableRestore}, Value: incarnation[:]})
-		}
+		lineage := storage.Record{Key: []byte{record.TableLineage}, Delete: true} // invalidates the cursors of changes
+		records := []storage.Record{paused, record.LostPeriod(r.Time, began), lineage}
 		// The next restore uses this time to compute how far the epoch was ahead of the clock.
 		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: began, Records: records}
 	}

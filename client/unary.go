@@ -30,7 +30,11 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 		ctx = metadata.AppendToOutgoingContext(ctx, wire.HeaderInfo, string(info.Append(nil)))
 	}
 	f := feedbacks.Get().(*feedback) //nolint:errcheck // the pool holds nothing else
-	err := c.conn.Invoke(ctx, op.Method.Procedure, op.Request, op.Reply, f.options[:]...)
+	options := f.options[:]
+	if op.Method.Kind == handles.KindKey { // the JSON of a page can be much larger than its stored states
+		options = append(options, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	}
+	err := c.conn.Invoke(ctx, op.Method.Procedure, op.Request, op.Reply, options...)
 	header, sent := f.header, f.node.Addr != nil
 	f.header, f.node = nil, peer.Peer{}
 	feedbacks.Put(f)

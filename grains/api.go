@@ -1,10 +1,17 @@
 package grains
 
-import "github.com/quern-io/quern/internal/kind"
+import (
+	"reflect"
+
+	"github.com/quern-io/quern/internal/kind"
+)
 
 // API implements kind.Declarer.
 func (m *machine) API() kind.API {
-	api := kind.API{Name: string(m.name)}
+	api := kind.API{Name: string(m.name), State: m.form.goType, Indexes: m.declared, PublicQueries: m.publicQueries}
+	if m.form.message {
+		api.State = reflect.PointerTo(api.State)
+	}
 	for _, h := range m.handlers {
 		api.Methods = append(api.Methods, kind.Signature{
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,

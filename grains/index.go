@@ -92,6 +92,13 @@ func (k *Kind) TrackChanges() *Kind {
 	return k
 }
 
+// PublicQueries lets the handlers of quern.Node.Handler serve KeyService.Find and KeyService.Changes for the
+// kind. These return the whole state of any grain, so restrict them with an [Interceptor]. It returns k.
+func (k *Kind) PublicQueries() *Kind {
+	k.publicQueries = true
+	return k
+}
+
 func (m *machine) addIndex(b *boundIndex, site string, report func(site, format string, args ...any)) {
 	if b.index == nil {
 		report(site, "an index of %s is uninitialized; create indexes with NewIndex", m.name)
@@ -187,7 +194,7 @@ func (b *boundIndex) run(t *kind.Turn, s *state) (first unsafe.Pointer, n int, e
 		first, n = b.compute(s.value())
 		return nil
 	})
-	if p, ok := err.(*panicError); ok { //nolint:errorlint // catchPanic returns it bare
+	if p, ok := err.(*panicError); ok {
 		t.Log().Error("index function panicked", slog.String("index", b.String()), slog.String("key", t.Key()),
 			slog.Any("panic", p.reason), slog.String("stack", p.stack))
 		return nil, 0, failure.New(failure.HandlerFailed, "its function panicked")

@@ -19,12 +19,13 @@ import (
 // Kind is a type of grain: a state type and the handlers of its methods. Declare a kind with
 // [New], and serve it by passing it to quern.Config.Kinds or serve.Main.
 type Kind struct {
-	name, stored Name
-	site         string
-	kept         []kept
-	dropped      []string
-	tracked      bool
-	build        func(k *Kind, program []*Kind) (kind.Kind, error)
+	name, stored  Name
+	site          string
+	kept          []kept
+	dropped       []string
+	tracked       bool
+	publicQueries bool
+	build         func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
@@ -126,27 +127,28 @@ type stateUpgrade struct {
 
 // machine is the runtime form of a kind.
 type machine struct {
-	name, stored Name
-	handlers     []*handler
-	pages        *handler // the handler of handles.GrainFollow
-	refusals     []*refusal
-	tasks        []*boundTask
-	collections  []*collection
-	indexes      []*boundIndex
-	tracked      bool         // see Kind.TrackChanges
-	declared     []kind.Index // the result of Indexes
-	program      []*Kind      // all kinds of the node
-	dropped      []string     // see Kind.Drops
-	states       versions
-	form         stateForm
-	shared       sharedState // used by states that have not had a turn yet
-	snapshots    sync.Pool   // holds *plan.Snapshot; see sharedState
+	name, stored  Name
+	handlers      []*handler
+	pages         *handler // the handler of handles.GrainFollow
+	refusals      []*refusal
+	tasks         []*boundTask
+	collections   []*collection
+	indexes       []*boundIndex
+	tracked       bool // see Kind.TrackChanges
+	publicQueries bool
+	declared      []kind.Index // the result of Indexes
+	program       []*Kind      // all kinds of the node
+	dropped       []string     // see Kind.Drops
+	states        versions
+	form          stateForm
+	shared        sharedState // used by states that have not had a turn yet
+	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
 }
 
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
-	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, tracked: k.tracked, program: slices.Clone(program), form: newStateForm(of)}
+	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, tracked: k.tracked, publicQueries: k.publicQueries, program: slices.Clone(program), form: newStateForm(of)}
 	m.states = newVersions(m.form.newCoder(), stateTerms)
 	var wrong []error
 	report := func(site, format string, args ...any) {

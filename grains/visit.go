@@ -69,16 +69,21 @@ func (s *state) visit(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, err
 // visitEntries rewrites some entries like an ordinary handler, which runs again if it misses.
 func (s *state) visitEntries(t *kind.Turn, v *kind.Visit, a *answer) error {
 	h, q := s.sharedState, &command{Method: "a migration", Request: v.Position}
-	handle := func(_ *state, t *Turn, q *command, a *answer) error {
+	rewrite := func(t *Turn, q *command, a *answer) {
 		t.begin()
 		a.Reply = t.rewriteEntries(h.migrated(), q.GetRequest())
 		t.end()
-		return nil
 	}
 	seen, own := h.face(t), new(answer) // a handler that hangs must not keep the reply
-	err := seen.attempt(func() error { return handle(s, seen, q, own) })
+	err := seen.attempt(func() error {
+		rewrite(seen, q, own)
+		return nil
+	})
 	if errors.Is(err, kind.ErrMiss) {
-		return s.runAgain(t, q, true, handle)
+		return s.runAgain(t, q, true, func(_ *state, t *Turn, q *command, a *answer) error {
+			rewrite(t, q, a)
+			return nil
+		})
 	}
 	a.Reply = own.GetReply()
 	return err

@@ -212,6 +212,8 @@ var rightsOf = map[string][]string{
 	"GrainService/WriteSlow":           {"write bank.Account k", "write lock g"},
 	"GrainService/Read":                {"read bank.Account k", "write lock g"},
 	"KeyService/List":                  {"read bank.Account p*"},
+	"KeyService/Find":                  {"read bank.Account *"},
+	"KeyService/Changes":               {"read bank.Account *"},
 	"KeyService/Get":                   {"read bank.Account k", "read bank.Account l"},
 	"KindService/List":                 nil, // the backend is not involved; see TestKindsFollowRights
 	"MessageService/List":              {"read bank.Account p*"},

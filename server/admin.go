@@ -2,7 +2,10 @@ package server
 
 import (
 	"context"
+	"strings"
+	"time"
 
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/openapi"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -91,10 +94,30 @@ func activity(ctx context.Context, c *core, in *quernv1.MaintenanceServiceActivi
 	return c.cfg.Backend.Activity(ctx, in)
 }
 
+// progressTimeout keeps a store that is away from delaying the list of kinds.
+const progressTimeout = 2 * time.Second
+
+func (c *core) listIndexes(ctx context.Context, api kind.API) (all []*quernv1.ListedIndex) {
+	if len(api.Indexes) == 0 || c.cfg.Incomplete == nil {
+		return nil
+	}
+	incomplete, err := c.cfg.Incomplete(ctx, api.Name)
+	for _, index := range api.Indexes {
+		listed := &quernv1.ListedIndex{Name: index.Name, ValueType: string(index.Type), Incomplete: incomplete[index.Name]}
+		if err != nil {
+			listed.Incomplete = "the progress cannot be read: " + strings.ToValidUTF8(err.Error(), "")
+		}
+		all = append(all, listed)
+	}
+	return all
+}
+
 func listKinds(ctx context.Context, c *core, _ *quernv1.KindServiceListRequest) (*quernv1.KindServiceListResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
+	defer cancel()
 	out := new(quernv1.KindServiceListResponse)
 	for _, api := range c.control.VisibleAPIs(ctx, c.cfg.APIs) {
-		listed := &quernv1.ListedKind{Name: api.Name}
+		listed := &quernv1.ListedKind{Name: api.Name, Indexes: c.listIndexes(ctx, api)}
 		for _, m := range api.Methods {
 			listed.Methods = append(listed.Methods, &quernv1.ListedMethod{
 				Name: m.Name, Write: m.Write, Slow: m.Slow, Internal: m.Internal,

@@ -86,6 +86,8 @@ type Config struct {
 	Kinds []string
 	// APIs describes the user-defined kinds, for KindService and the OpenAPI document.
 	APIs []kind.API
+	// Incomplete describes the progress of each index of a kind that is not complete. It may be nil.
+	Incomplete func(ctx context.Context, kind string) (map[string]string, error)
 	// Names lists host names by which clients reach the node, in addition to the names in the
 	// listeners' addresses. A browser request for a host in any other domain is rejected, unless
 	// the request uses TLS or carries a token.

@@ -92,7 +92,7 @@ func (h *Handlers) Stop() { h.watches.Close() }
 
 // New returns an HTTP handler that a program mounts in its own server. The handler serves the
 // calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
-// OpenAPI document of those kinds, and nothing else.
+// public queries and the OpenAPI document of those kinds, and nothing else.
 //
 // The program authenticates the requests, so the handler takes the user from a request's context. It
 // ignores the settings in cfg that concern listeners, TLS, origins, access control and the number of
@@ -100,13 +100,23 @@ func (h *Handlers) Stop() { h.watches.Close() }
 func (h *Handlers) New(cfg Config) http.Handler {
 	cfg.Access, cfg.TLS = nil, nil
 	cfg.APIs = slices.DeleteFunc(slices.Clone(cfg.APIs), func(api kind.API) bool { return !slices.Contains(cfg.Kinds, api.Name) })
+	var queried []string
+	for i, api := range cfg.APIs {
+		if api.PublicQueries {
+			queried = append(queried, api.Name)
+		} else {
+			cfg.APIs[i].Indexes = nil
+		}
+	}
 	c := newCore(cfg)
 	c.control.Watches = h.watches
 	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {
 		case !slices.Contains(cfg.Kinds, to.Kind):
 			return failure.New(failure.UnknownKind, "this handler does not serve the kind %.200q", to.Kind)
-		case strings.HasPrefix(to.Method, "$"):
+		case to.Query && !slices.Contains(queried, to.Kind):
+			return failure.New(failure.UnknownMethod, "this handler does not serve the queries of %s, which is not declared with PublicQueries", to.Kind)
+		case !to.Query && strings.HasPrefix(to.Method, "$"):
 			return failure.New(failure.UnknownMethod, "this handler does not serve built-in methods such as %.200q", to.Method)
 		case cfg.Intercept != nil:
 			return cfg.Intercept(ctx, to, next)
@@ -114,5 +124,10 @@ func (h *Handlers) New(cfg Config) http.Handler {
 			return next(ctx)
 		}
 	}
-	return c.newRoutes().Mounted()
+	routes := c.newRoutes()
+	if len(queried) > 0 {
+		findGrains.http(c, routes)
+		listChanges.http(c, routes)
+	}
+	return routes.Mounted()
 }

@@ -63,8 +63,8 @@ var services = []service{
 	{&quernv1.KeyService_ServiceDesc, []binding{
 		administered("key", quernv1.KeyService_List_FullMethodName, admin.ListKeys),
 		administered("key", quernv1.KeyService_Get_FullMethodName, admin.GetKeys),
-		unary(handles.KeyFind, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse]),
-		unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse]),
+		findGrains,
+		listChanges,
 	}},
 	{&quernv1.KindService_ServiceDesc, []binding{
 		answered("kind", quernv1.KindService_List_FullMethodName, listKinds),
@@ -101,6 +101,12 @@ var services = []service{
 		administered("store", quernv1.StoreService_Change_FullMethodName, admin.ChangeStore),
 	}},
 }
+
+// A program's own HTTP handler may also serve the queries.
+var (
+	findGrains  = unary(handles.KeyFind, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	listChanges = unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
+)
 
 // grainMethods are the unary methods of GrainService, which are served only over gRPC. Over HTTP,
 // user-defined kinds are called through their own paths; see package web.

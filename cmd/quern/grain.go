@@ -27,6 +27,8 @@ type grainCommands struct {
 	Follow   grainFollowCommand   `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
 	Show     grainShowCommand     `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
 	List     grainListCommand     `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections, or list the stuck messages."`
+	Find     grainFindCommand     `cmd:"" help:"Print the grains that have a value in an index, or a value in a range, as JSON lines."`
+	Changes  grainChangesCommand  `cmd:"" help:"Print all grains of a kind and then each grain that changes, as JSON lines, until interrupted."`
 	Retry    grainRetryCommand    `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately. With --all, retry many stuck messages."`
 	Drop     grainDropCommand     `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder. With --all, delete many stuck messages."`
 	Delete   grainDeleteCommand   `cmd:"" help:"Delete a grain whose state cannot be read."`
@@ -35,7 +37,7 @@ type grainCommands struct {
 	Migrate  grainMigrateCommand  `cmd:"" help:"Rewrite the states and entries of a kind that have earlier versions."`
 	Pause    grainPauseCommand    `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
 	Resume   grainResumeCommand   `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
-	Kinds    grainKindsCommand    `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods."`
+	Kinds    grainKindsCommand    `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods and indexes."`
 }
 
 // grainMethod is an argument of the form KIND/METHOD.
@@ -320,7 +322,7 @@ func (k *grainKindsCommand) Run(ctx context.Context, a *app) error {
 				kinds = append(kinds, servedKind{Kind: d.GetName(), Nodes: []string{}})
 			}
 			if at := slices.IndexFunc(kinds, func(k servedKind) bool { return k.Kind == d.GetName() }); at >= 0 {
-				kinds[at].Methods = methodsOf(d)
+				kinds[at].Methods, kinds[at].Indexes = methodsOf(d), indexesOf(d)
 			}
 		}
 		if k.JSON {
@@ -347,6 +349,7 @@ func printKinds(a *app, kinds []servedKind) {
 			header = ""
 		}
 	}
+	printIndexes(a, t, kinds)
 	_ = t.Flush() // a.out records the error
 }
 
@@ -354,6 +357,7 @@ type servedKind struct {
 	Kind    string         `json:"kind"`
 	Nodes   []string       `json:"nodes"`
 	Methods []servedMethod `json:"methods,omitempty"`
+	Indexes []servedIndex  `json:"indexes,omitempty"`
 }
 
 type servedMethod struct {

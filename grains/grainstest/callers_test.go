@@ -306,8 +306,8 @@ func TestInterceptorsSeeTheCall(t *testing.T) {
 	}
 	_, _ = handles.NewCounter(client, "c").Add(t.Context(), 1)
 	want := []string{
-		"{Witness a Relay  false false {bob  } map[lang:de]}", "{Witness a Look  true false {bob  } map[lang:de]}",
-		"{Witness b  log true true {bob  } map[lang:de]}", "{counter c Add  false false {bob  } map[]}",
+		"{Witness a Relay   false false {bob  } map[lang:de]}", "{Witness a Look   true false {bob  } map[lang:de]}",
+		"{Witness b  log  true true {bob  } map[lang:de]}", "{counter c Add   false false {bob  } map[]}",
 	}
 	if !slices.Equal(seen, want) {
 		t.Errorf("the interceptor has seen\n%q, want\n%q", seen, want)

@@ -26,6 +26,9 @@ func (c *Control) Visible(who *Caller, apis []kind.API) (visible []kind.API) {
 		}
 		writes := len(id.user.writes.within(api.Name)) > 0
 		api.Methods = slices.DeleteFunc(slices.Clone(api.Methods), func(m kind.Signature) bool { return m.Internal || (m.Write && !writes) })
+		if !id.user.reads.cover(api.Name, "", true) {
+			api.Indexes = nil
+		}
 		visible = append(visible, api)
 	}
 	return visible

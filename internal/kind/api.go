@@ -28,6 +28,11 @@ type API struct {
 	Name    string
 	Methods []Signature // in the order of their declaration
 	Feeds   []PublicFeed
+	// State is like Signature.Reply. Indexes includes [Changes] if the kind tracks them.
+	State   reflect.Type
+	Indexes []Index
+	// PublicQueries is true if a program's own HTTP handler may serve the kind's queries.
+	PublicQueries bool
 }
 
 // Signature describes a method.

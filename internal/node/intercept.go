@@ -51,7 +51,7 @@ func (n *Node) describe(to server.Target) grains.Call {
 		}
 	}
 	call := grains.Call{
-		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed,
+		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed, Index: to.Index,
 		ReadOnly: to.ReadOnly || n.reads(to.Kind, to.Method), Watch: to.Watch,
 	}
 	if to.Method == handles.GrainFollow {

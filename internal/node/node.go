@@ -225,7 +225,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
-		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(),
+		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
 	})
 	return n.server.Start(ctx)
 }
@@ -238,6 +238,15 @@ func (n *Node) apis() (all []kind.API) {
 		}
 	}
 	return all
+}
+
+// incomplete implements server.Config.Incomplete.
+func (n *Node) incomplete(ctx context.Context, kindName string) (map[string]string, error) {
+	p, err := n.runtime.Passes(ctx, kindName)
+	if err != nil {
+		return nil, err
+	}
+	return p.Incomplete, nil
 }
 
 // reads reports whether a method of a user-defined kind is known to be read-only.

@@ -48,7 +48,8 @@ func (m *simulatedMachine) open(ctx context.Context, cfg Config) (*Simulated, er
 	s := &Simulated{Node: n, simulatedMachine: m}
 	m.disk.crash = s.Crash
 	_ = n.runtime.AwaitCommits(ctx) // so that CrashAt does not count them; fails only if ctx has ended
-	if n.runtime.HasIndexes() {     // for the same reason
+
+	if n.runtime.HasIndexes() { // for the same reason
 		_, _ = s.settle(ctx)
 	}
 	return s, nil

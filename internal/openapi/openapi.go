@@ -33,6 +33,7 @@ func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
 			b.addFeed(api.Name, f)
 		}
 	}
+	b.addQueries(apis)
 	components["schemas"] = b.set.Named
 	document := object{
 		"openapi":    "3.1.0",

@@ -75,7 +75,8 @@
 // At most two read round trips are in flight, not counting slow round trips. Reads that arrive in
 // the meantime are batched into the next round trip, up to 1,024 records. That round trip has one
 // query for all keys, one query for each page of a scan, and one query for the rows of the shards.
-// If the server cannot read a record, only the caller that asked for that record gets an error.
+// If the server cannot read a record, only the caller that asked for that record gets an error. A survey of
+// many shards is one query, in a round trip of its own.
 //
 // # Server checks
 //
@@ -99,7 +100,8 @@
 //     its lease and finds its last commit. Calls are retried while the owners record their findings in the row.
 //
 // A loss is recorded in the row, and calls fail with ErrBackwards. [Spread.Accept], or the start of a single
-// node, begins a new era of beats, and each process that sees the era reloads its shards.
+// node, begins a new era of beats, and each process that sees the era reloads its shards. Before that, the
+// server's shards lose their records [storage.LineageKey].
 //
 // # Logins
 //

@@ -291,6 +291,11 @@ func (t *trial) record(ctx context.Context, lost string) error {
 	case lost == "" && old.name != "" && next.timeline == old.timeline && !s.inMemory(t.table):
 		return nil
 	}
+	if accepted {
+		if err := s.endLineages(ctx, t.conn); err != nil {
+			return err
+		}
+	}
 	if err := s.writeRow(ctx, t.conn, t.table, old, next); err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ const (
 // errSlow means that a shared round trip timed out.
 var errSlow = errors.New("postgres: batched reads timed out")
 
-// lookup is one caller's read of a shard: either the values of some keys, or one page of records.
+// lookup is one caller's read: the values of some keys of a shard, one page of its records, or a survey.
 // The reader goroutine fills in the result and then closes the channel done, even if the caller
 // has stopped waiting.
 type lookup struct {
@@ -41,6 +41,8 @@ type lookup struct {
 	// If limit is not 0, the lookup requests the first records of span, at most limit of them.
 	span  span
 	limit int
+	// If survey is not nil, the fields above are unused.
+	survey *survey
 
 	values []indexed
 	page   []record
@@ -232,9 +234,14 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 		b.Queue("begin isolation level repeatable read read only")
 	}
 	s.queueKeys(&b, group)
-	shards := make([]int32, len(group))
-	for i, l := range group {
-		shards[i] = int32(l.shard)
+	shards := make([]int32, 0, len(group))
+	for _, l := range group {
+		if l.survey != nil {
+			s.queueSurvey(&b, l)
+			shards = append(shards, slices.Compact(slices.Clone(l.survey.shards))...)
+			continue
+		}
+		shards = append(shards, int32(l.shard))
 		if l.limit > 0 {
 			s.queuePage(&b, l)
 		}
@@ -248,11 +255,19 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 		return err
 	}
 	timeline := timelineOf(conn)
+	verdict := func(shard uint32) error {
+		if epoch, found := epochs[shard]; found {
+			return s.checkClaim(shard, epoch, 0, timeline)
+		}
+		return s.noRow(shard)
+	}
 	for _, l := range group {
-		if epoch, found := epochs[l.shard]; found {
-			l.err = s.checkClaim(l.shard, epoch, 0, timeline)
-		} else {
-			l.err = s.noRow(l.shard)
+		if l.survey == nil {
+			l.err = verdict(l.shard)
+			continue
+		}
+		for shard := range l.survey.errs {
+			l.survey.errs[shard] = verdict(shard)
 		}
 	}
 	return nil

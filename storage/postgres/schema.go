@@ -48,7 +48,7 @@ type statements struct {
 	appendTimes, writeHot    string
 	markHot                  string
 	rows, raise              string
-	read, epochs             string
+	read, epochs, survey     string
 	ascending, descending    scans
 	witness, witnessFree     string
 }
@@ -74,6 +74,7 @@ func newStatements(schema, rowLock string) statements {
 		witness:     witness,
 		writeHot:    tableNames.ReplaceAllString(writeHot, quoted+".$1"),
 		markHot:     tableNames.ReplaceAllString(markHot, quoted+".$1"),
+		survey:      tableNames.ReplaceAllString(surveyQuery, quoted+".$1"),
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,

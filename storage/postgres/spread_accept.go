@@ -49,6 +49,9 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 		if incomplete, err = v.reconcile(ctx, store, tx, newest); err != nil {
 			return err
 		}
+		if err := store.endLineages(ctx, tx.Conn()); err != nil {
+			return err
+		}
 		beat := nextEra(max(r.beat, v.known.Load()))
 		const statement = `UPDATE $server SET beat = $1, timeline = $2, lost = '', synchronous = ` + synchronous
 		_, err = tx.Exec(ctx, store.expand(statement), beat, timelineOf(tx.Conn()))

@@ -56,6 +56,7 @@ func Run(t *testing.T, target Target) {
 		{"ScanEndsAtEmptyKey", testScanEndsAtEmptyKey},
 		{"ScanManyAgain", testScanManyAgain},
 		{"ScanDuringCommit", testScanDuringCommit},
+		{"Survey", testSurvey},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

@@ -18,7 +18,7 @@
 //	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind
 //	'l' time                        the end of a period that a restore or an import has undone
 //	'q' ticket                      a task that is waiting for a slot or running
-//	'r'                             a random text that each restore replaces; only in shard 0
+//	'r'                             a random text that is replaced if the shard loses commits
 //	'w' number                      a range of entries that waits for the sweep
 //	'x' shard number                a message in the outbox, addressed to that shard
 //	'y' shard                       the highest message number accepted from that shard

@@ -10,13 +10,14 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // The tables of indexes.
 const (
 	TableIndex   = 'i'
 	TableMarker  = 'j'
-	TableRestore = 'r'
+	TableLineage = storage.LineageKey
 )
 
 // MarkerKey returns the key of a kind's marker.

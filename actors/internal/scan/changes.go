@@ -77,6 +77,9 @@ func decodePlace(b []byte) (p place, ok bool) {
 
 // shardChanges is what one shard contributes to a page of changes.
 type shardChanges struct {
+	// lineage changes if the shard loses commits; see storage.LineageKey. It is empty until an owner
+	// that tracks changes has stored it.
+	lineage string
 	// head is the shard's highest number before the entries were read.
 	head uint64
 	hits []hit
@@ -85,7 +88,7 @@ type shardChanges struct {
 }
 
 var errOtherStore = failure.New(failure.CursorAhead,
-	"the cursor belongs to another store, or the store has been restored since; discard the copy of the grains, and start again with an empty cursor")
+	"the cursor belongs to another store, or the store has been restored or has lost commits since; discard the copy of the grains, and start again with an empty cursor")
 
 // Changes returns a page of the changes of a kind. The limit of the request must be positive.
 //
@@ -103,12 +106,11 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 		return nil, err
 	}
 	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
-	shards, restored, err := s.findChanges(ctx, k.Name(), at, limit, marked)
+	shards, err := s.findChanges(ctx, k.Name(), at, limit, marked)
 	if err != nil {
 		return nil, err
 	}
-	c.store = fingerprint(string(s.Store[:]), restored)
-	if in.GetAfter() != "" && store != c.store {
+	if in.GetAfter() != "" && store != s.storeAt(at, shards) {
 		return nil, errOtherStore
 	}
 	if now.Sub(time.UnixMilli(at.since)) > cursorLife {
@@ -127,9 +129,22 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if complete {
 		at.since = now.UnixMilli()
 	}
+	c.store = s.storeAt(at, shards)
 	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && unbuilt == nil}
 	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
 	return out, err
+}
+
+// storeAt returns a fingerprint of the store, and of the lineages of the shards from which a follower has seen
+// changes.
+func (s *Scanner) storeAt(at place, shards []shardChanges) uint32 {
+	parts := append(make([]string, 0, 1+len(shards)), string(s.Store[:]))
+	for i, number := range at.numbers {
+		if number != 0 {
+			parts = append(parts, shards[i].lineage)
+		}
+	}
+	return fingerprint(parts...)
 }
 
 // placeOf decodes a cursor, and also returns the fingerprint of its store.
@@ -152,27 +167,29 @@ func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, st
 	}
 }
 
-// findChanges reads from each shard its marker, its highest number, and up to limit entries that follow the
-// place, in that order. It also returns the text that identifies the store's latest restore.
-func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) (shards []shardChanges, restored string, err error) {
+// findChanges reads from each shard its marker, its lineage, its highest number, and up to limit entries that
+// follow the place, in that order.
+func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) ([]shardChanges, error) {
 	prefix, markerKey := record.AppendIndexPrefix(nil, name, kind.Changes), record.MarkerKey(name)
-	end := record.PrefixEnd(prefix)
-	probes := append(make([]storage.Probe, 0, 1+3*s.Shards), storage.Probe{From: []byte{record.TableRestore}})
+	end, lineageKey := record.PrefixEnd(prefix), []byte{record.TableLineage}
+	probes := make([]storage.Probe, 0, 4*s.Shards)
 	for shard, number := range at.numbers {
-		from := record.AppendChangeKey(nil, name, number+1, "")
+		from := binary.BigEndian.AppendUint64(slices.Clip(prefix), number+1)
 		probes = append(probes,
 			storage.Probe{Shard: uint32(shard), From: markerKey},
+			storage.Probe{Shard: uint32(shard), From: lineageKey},
 			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: 1, Backward: true},
 			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: limit})
 	}
-	shards = make([]shardChanges, s.Shards)
-	err = s.survey(ctx, probes, func(i int, key, value []byte) {
+	shards, memo := make([]shardChanges, s.Shards), s.memoOf(name)
+	err := s.survey(ctx, probes, func(i int, key, value []byte) {
 		p := &probes[i]
 		switch of := &shards[p.Shard]; {
-		case i == 0:
-			restored = string(value)
+		case p.From[0] == record.TableLineage:
+			of.lineage = string(value)
 		case p.Limit == 0:
-			marked.set(p.Shard, value)
+			marked[p.Shard] = memo.marker(p.Shard, value)
+		case of.lineage == "": // a loss of the entry could go unnoticed
 		case len(key) <= len(prefix)+8: // malformed
 		case p.Backward:
 			of.head = binary.BigEndian.Uint64(key[len(prefix):])
@@ -181,7 +198,7 @@ func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit 
 			of.hits = append(of.hits, hit{shard: p.Shard, position: position, key: string(position[8:])})
 		}
 	})
-	return shards, restored, err
+	return shards, err
 }
 
 // interleave returns up to limit hits, one from each shard in turn. The order of the shards is random, so that
@@ -212,12 +229,16 @@ func (p *place) advance(shards []shardChanges, hits []*hit, limit int) (complete
 	for i := range shards {
 		of := &shards[i]
 		reached := of.head
+		complete = complete && of.lineage != ""
 		if of.delivered < len(of.hits) || len(of.hits) == limit {
 			complete = false
 			reached = 0
 			if of.delivered > 0 {
 				reached = min(of.head, binary.BigEndian.Uint64(of.hits[of.delivered-1].position))
 			}
+		}
+		if of.delivered > 0 {
+			reached = max(reached, 1) // makes the cursor depend on the shard's lineage
 		}
 		p.numbers[i] = max(p.numbers[i], reached)
 	}

@@ -19,7 +19,7 @@ type cursors struct{ store, query uint32 }
 const cursorOverhead = 3 * 4
 
 func fingerprint(parts ...string) uint32 {
-	var b []byte
+	b := make([]byte, 0, 32*len(parts))
 	for _, part := range parts {
 		b = append(binary.AppendUvarint(b, uint64(len(part))), part...)
 	}
@@ -27,12 +27,12 @@ func fingerprint(parts ...string) uint32 {
 }
 
 func (c cursors) encode(position []byte) string {
-	b := make([]byte, 0, 64)
+	b := make([]byte, 0, 3*(cursorOverhead+len(position))) // also has room for the text
 	b = binary.BigEndian.AppendUint32(b, c.store)
 	b = binary.BigEndian.AppendUint32(b, c.query)
 	b = append(b, position...)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
-	return base64.RawURLEncoding.EncodeToString(b)
+	return string(base64.RawURLEncoding.AppendEncode(b[len(b):], b))
 }
 
 var (

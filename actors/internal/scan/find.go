@@ -53,7 +53,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	if q.GetTag() != "" {
 		page = slices.DeleteFunc(slices.Clone(hits), func(h *hit) bool { return keyspace.Tag(h.key) != q.GetTag() })
 	}
-	read, err := s.readHits(ctx, k.Name(), page[:min(len(page), int(q.GetLimit()))], marked, after.set)
+	read, err := s.readHits(ctx, k.Name(), page[:min(len(page), int(q.GetLimit()))], marked, after)
 	switch {
 	case err != nil:
 		return nil, false, err
@@ -130,14 +130,14 @@ func (q *query) setBounds() error {
 	}
 	q.from, q.to = q.prefix, record.PrefixEnd(q.prefix)
 	if q.GetFrom() != "" {
-		value, err := parse([]byte(q.GetFrom()))
+		value, err := parse(boundJSON(q.index.Type, q.GetFrom()))
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid lower bound: %v", err)
 		}
 		q.from = slices.Concat(q.prefix, value)
 	}
 	if q.GetTo() != "" {
-		value, err := parse([]byte(q.GetTo()))
+		value, err := parse(boundJSON(q.index.Type, q.GetTo()))
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid upper bound: %v", err)
 		}
@@ -179,10 +179,10 @@ func (s *Scanner) findHits(ctx context.Context, q *query, marked markers) (hits 
 		}
 		probes = append(probes, storage.Probe{Shard: shard, From: q.from, To: q.to, Limit: limit, Backward: q.GetBackward()})
 	}
-	found := make([][]hit, len(probes))
+	found, memo := make([][]hit, len(probes)), s.memoOf(q.kind.Name())
 	err = s.survey(ctx, probes, func(i int, key, value []byte) {
 		if probes[i].Limit == 0 {
-			marked.set(probes[i].Shard, value)
+			marked[probes[i].Shard] = memo.marker(probes[i].Shard, value)
 		} else {
 			found[i] = append(found[i], hit{shard: probes[i].Shard, position: bytes.Clone(key[len(q.prefix):])})
 		}

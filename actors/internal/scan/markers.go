@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -20,8 +18,8 @@ type Progress struct {
 	Shards, Unfinished, Migrating int
 	// Visited is the number of grains that the unfinished passes have visited.
 	Visited uint64
-	// Unbuilt has, for each declared index, the number of shards in which it is not complete.
-	Unbuilt map[string]int
+	// Incomplete describes the progress of each declared index that is not complete in every shard.
+	Incomplete map[string]string
 	// FailedKey is a grain whose visit fails, or empty, and Failure is the error.
 	FailedKey, Failure string
 }
@@ -32,16 +30,14 @@ func (s *Scanner) Progress(ctx context.Context, k kind.Indexer) (*Progress, erro
 	for shard := range probes {
 		probes[shard] = storage.Probe{Shard: uint32(shard), From: record.MarkerKey(k.Name())}
 	}
-	if err := s.survey(ctx, probes, func(shard int, _, value []byte) { markers.set(uint32(shard), value) }); err != nil {
+	memo := s.memoOf(k.Name())
+	if err := s.survey(ctx, probes, func(shard int, _, value []byte) { markers[shard] = memo.marker(uint32(shard), value) }); err != nil {
 		return nil, err
 	}
-	p := &Progress{Shards: s.Shards, Unbuilt: make(map[string]int)}
+	p := &Progress{Shards: s.Shards, Incomplete: make(map[string]string)}
 	for _, index := range k.Indexes() {
-		p.Unbuilt[index.Name] = 0
-		for shard := range markers {
-			if markers.built(uint32(shard), index) == 0 {
-				p.Unbuilt[index.Name]++
-			}
+		if _, e := markers.check(k.Name(), index, s.allShards()); e != nil {
+			p.Incomplete[index.Name] = e.Message
 		}
 	}
 	for _, m := range markers {
@@ -64,14 +60,6 @@ func (s *Scanner) Progress(ctx context.Context, k kind.Indexer) (*Progress, erro
 // markers holds the marker of one kind in each shard. An element is nil if the shard has no marker.
 type markers []*storev1.Marker
 
-// set decodes a marker. It may be called concurrently for different shards.
-func (ms markers) set(shard uint32, value []byte) {
-	m := new(storev1.Marker)
-	if proto.Unmarshal(value, m) == nil {
-		ms[shard] = m
-	}
-}
-
 // built returns the number at which an index was completed in a shard, or 0 if it is not complete. An
 // index of another version of the state type does not count, because an upgrade may change the values.
 func (ms markers) built(shard uint32, index kind.Index) uint64 {
@@ -88,7 +76,7 @@ const readyRetryAfter = time.Second
 
 // check returns INDEX_NOT_READY unless an index is complete in the given shards. It also reports whether
 // the cause is a grain that cannot be indexed, so that waiting does not help.
-func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck bool, err error) {
+func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck bool, _ *failure.Error) {
 	unbuilt, undeclared, visited := 0, 0, uint64(0)
 	for _, shard := range shards {
 		if ms.built(shard, index) != 0 {

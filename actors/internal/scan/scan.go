@@ -51,6 +51,7 @@ type Scanner struct {
 	Log           *slog.Logger
 
 	pages sync.Pool // holds *page
+	memos sync.Map  // holds a *memo for the name of each kind
 }
 
 // remoteReaders is the number of shards that are read concurrently over the network.

@@ -33,80 +33,107 @@ type hit struct {
 const (
 	// hitBytes is the size of the states at which a page ends.
 	hitBytes = 2 << 20
-	// firstHits is the number of states that are read before their typical size is known.
+	// firstHits is the number of states that are read first, unless the kind's states have been large.
 	firstHits = 128
+	// groupBytes limits the states that are kept from one read, if they are much larger than the previous ones.
+	groupBytes = 16 * hitBytes
+	// remoteHits limits the states of one read over the network, which arrive before their size is known.
+	remoteHits = 1024
 )
 
-// readHits reads the records of the first hits, until they exceed hitBytes, and returns those hits.
-// Together with the last of them, it reads the markers of the given shards, and passes those to a function.
-func (s *Scanner) readHits(ctx context.Context, name string, hits []*hit, shards []uint32, marker func(shard uint32, value []byte)) ([]*hit, error) {
-	read, size := 0, 0
-	for next := firstHits; ; {
+var errGroupTooLarge = errors.New("scan: the states of a group are too large")
+
+// readHits reads the records of the first hits, until they exceed hitBytes, and returns those hits. After
+// them, it reads the markers of the given shards into marked.
+func (s *Scanner) readHits(ctx context.Context, name string, hits []*hit, shards []uint32, marked markers) ([]*hit, error) {
+	memo := s.memoOf(name)
+	read, size, next := 0, 0, int(memo.firstHits.Load())
+	for read < len(hits) && size < hitBytes {
 		group := hits[read:min(read+next, len(hits))]
-		var markers []uint32
+		var withGroup []uint32
 		if read+len(group) == len(hits) {
-			markers, shards = shards, nil
+			withGroup = shards
 		}
-		if err := s.readGroup(ctx, name, group, markers, marker); err != nil {
+		if err := s.readGroup(ctx, name, group, withGroup, marked); errors.Is(err, errGroupTooLarge) {
+			next = (len(group) + 7) / 8
+			continue
+		} else if err != nil {
 			return nil, err
 		}
+		shards = shards[len(withGroup):]
 		for _, h := range group {
 			if size < hitBytes {
 				read++
 				size += len(h.position) + len(h.state)
 			}
 		}
-		if read == len(hits) || size >= hitBytes {
-			return hits[:read], s.readGroup(ctx, name, nil, shards, marker)
+		typical := size/read + 1
+		memo.firstHits.Store(int64(min(hitBytes/typical+1, firstHits)))
+		if next = (hitBytes-size)/typical + 1; s.Remote {
+			next = min(next, remoteHits)
 		}
-		next = min((hitBytes-size)*read/size+1, 32*firstHits)
 	}
+	return hits[:read], s.readGroup(ctx, name, nil, shards, marked)
 }
 
 // readGroup reads the records of some hits, and then the markers of some shards.
-func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shards []uint32, marker func(shard uint32, value []byte)) error {
+func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shards []uint32, marked markers) error {
 	if len(hits)+len(shards) == 0 {
 		return nil
 	}
 	type read struct {
-		shard uint32
-		hit   *hit // nil for a marker
+		order uint64 // twice the shard, plus 1 for its marker
+		hit   *hit   // nil for a marker
 	}
 	reads := make([]read, 0, len(hits)+len(shards))
 	for _, h := range hits {
-		reads = append(reads, read{h.shard, h})
+		reads = append(reads, read{2 * uint64(h.shard), h})
 	}
 	for _, shard := range shards {
-		reads = append(reads, read{shard, nil})
+		reads = append(reads, read{2*uint64(shard) + 1, nil})
 	}
-	slices.SortFunc(reads, func(a, b read) int { return cmp.Compare(a.shard, b.shard) })
+	slices.SortFunc(reads, func(a, b read) int { // a store reads ascending keys faster
+		if a.order != b.order || a.hit == nil {
+			return cmp.Compare(a.order, b.order)
+		}
+		return cmp.Compare(a.hit.key, b.hit.key)
+	})
 	keys, markerKey := record.NewStateKeys(len(hits)), record.MarkerKey(name)
 	probes := make([]storage.Probe, len(reads))
 	for i, r := range reads {
-		probes[i] = storage.Probe{Shard: r.shard, From: markerKey}
+		probes[i] = storage.Probe{Shard: uint32(r.order / 2), From: markerKey}
 		if r.hit != nil {
 			keys.Add(name, r.hit.key)
 			probes[i].From = keys.Keys[len(keys.Keys)-1]
 		}
 	}
-	var held []*heldKey
-	found := func(i int, _, value []byte) {
-		if h := reads[i].hit; h != nil {
-			h.state = bytes.Clone(value)
-		} else {
-			marker(reads[i].shard, value)
+	memo := s.memoOf(name)
+	survey := func() error {
+		var size atomic.Int64
+		clear(marked)
+		for _, h := range hits {
+			h.state = nil
 		}
+		err := s.survey(ctx, probes, func(i int, _, value []byte) {
+			if h := reads[i].hit; h == nil {
+				marked[probes[i].Shard] = memo.marker(probes[i].Shard, value)
+			} else if size.Add(int64(len(value))) <= groupBytes || len(hits) == 1 {
+				h.state = bytes.Clone(value)
+			}
+		})
+		if err == nil && size.Load() > groupBytes && len(hits) > 1 {
+			return errGroupTooLarge
+		}
+		return err
 	}
-	err := s.survey(ctx, probes, found)
+	err := survey()
+	var held []*heldKey
 	for _, h := range hits {
 		held = noteHold(held, h.shard, h.key, h.state)
 	}
 	if err == nil && held != nil {
 		if err = s.awaitHolds(ctx, name, held); err == nil {
-			for _, h := range hits {
-				h.state = nil
-			}
-			err = s.survey(ctx, probes, found) // the markers must be read after the states
+			err = survey() // the markers must be read after the states
 		}
 	}
 	if err != nil {

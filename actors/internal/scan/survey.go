@@ -32,12 +32,13 @@ func (s *Scanner) survey(ctx context.Context, probes []storage.Probe, found func
 	})
 }
 
-// probe runs the first of a shard's probes, or as many as one Read can answer, and returns their number.
+// probe runs the first of a shard's probes, or as many as one Read of ascending keys can answer, and returns
+// their number.
 func (s *Scanner) probe(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) (int, error) {
 	p := &probes[0]
 	if p.Limit == 0 {
 		keys := make([][]byte, 0, len(probes))
-		for i := 0; i < len(probes) && probes[i].Limit == 0; i++ {
+		for i := 0; i < len(probes) && probes[i].Limit == 0 && (i == 0 || bytes.Compare(keys[i-1], probes[i].From) <= 0); i++ {
 			keys = append(keys, probes[i].From)
 		}
 		return len(keys), s.Records.Read(ctx, p.Shard, keys, func(i int, value []byte) { found(i, keys[i], value) })

@@ -57,6 +57,7 @@ type Facts struct {
 	PausedShards  int
 	Runaways      []actors.Runaway
 	OldestHold    kind.Hold
+	StuckPass     string // see actors.Runtime.StuckPass
 }
 
 // Findings returns the problems of the node.
@@ -112,6 +113,9 @@ func (f *Facts) Findings() []*quernv1.Finding {
 	if h := f.OldestHold; h.Seconds > longHold {
 		found.add(true, "QuernGrainHeld", `Find the node of the home with "quern cluster where", and bring back that node or its store. The hold then ends by itself.`,
 			"a transaction has held %s/%s for %.0f s; its home is %q in shard %d", h.Kind, h.Key, h.Seconds, h.Home, h.Shard)
+	}
+	if f.StuckPass != "" {
+		found.add(false, "", `Correct the grain or the program. The node tries again every minute, and "quern grain kinds" shows which indexes cannot be queried until then.`, "%s", f.StuckPass)
 	}
 	for _, r := range f.Runaways {
 		found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,

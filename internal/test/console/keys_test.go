@@ -181,3 +181,39 @@ users:
 		t.Errorf("another site's page has made the counter %d, %v", value, err)
 	}
 }
+
+// TestIndexPage finds grains by a value and by a range, and turns a page.
+func TestIndexPage(t *testing.T) {
+	t.Parallel()
+	type guest struct{ Town string }
+	move := grains.Write[string, int]("Guest", "Move")
+	b := newPage(t)
+	n := openNodes(t, quern.Config{Shards: 4, Kinds: []*grains.Kind{grains.New("Guest",
+		grains.OnWrite(move, func(g *guest, _ *grains.Turn, town string) (int, error) {
+			g.Town = town
+			return 0, nil
+		}),
+		grains.OnIndex(grains.NewIndex[guest, string]("Guest", "byTown"), func(g *guest) []string { return []string{g.Town} }),
+		grains.OnIndex(grains.NewIndex[guest, int]("Guest", "byLength"), func(g *guest) []int { return []int{len(g.Town)} }),
+	)}})[0]
+	_, err := move.Call(t.Context(), n, odd, odd)
+	must(t, err)
+	for i := range 60 {
+		_, err := move.Call(t.Context(), n, fmt.Sprint(i), "Oslo")
+		must(t, err)
+	}
+
+	b.Open("http://" + n.HTTPAddr() + "/console/#/keys")
+	b.Shows("main", "Find grains by value")
+	b.Fill("[name=value]", odd)
+	b.Use("Find grains")
+	b.Shows("#matches tbody", `^`+oddText+`\s+"x<img src=x>`)
+	b.audit("grains by value")
+	b.Run(`() => { location.hash = "#/index?index=Guest/byLength&from=3&to=4"; }`)
+	b.Shows("main", "50 grains on this page")
+	b.Use("Next page")
+	b.Shows("main", "10 grains on this page")
+	b.Fill("[name=value]", "<b>")
+	b.Use("Find grains")
+	b.Shows("main", "<b> is not a valid int")
+}

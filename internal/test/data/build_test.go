@@ -115,7 +115,7 @@ func TestNoWriteBeforeTheMarkersAreRead(t *testing.T) {
 		r.store.OnRead(nil)
 		pass(2 * time.Second)
 		if markers := r.records('j'); len(markers) > 0 {
-			t.Errorf("the markers were not read again: %q", markers)
+			t.Errorf("the markers were not read again: %v", markers)
 		}
 	})
 }

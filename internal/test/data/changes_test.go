@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/memory"
 )
 
 func changesOf(ctx context.Context, to handles.Invoker, after string, limit uint32) (*quernv1.KeyServiceChangesResponse, error) {
@@ -267,7 +268,26 @@ func TestRestoreEndsTheCursors(t *testing.T) {
 			_, err := r.changes(cursor, 0)
 			wantError(t, err, failure.CursorAhead, "restored")
 			r.wantIn("Oslo", "a")
+			pass(time.Second)
 		}
+	})
+}
+
+// TestLostShardEndsTheCursors empties one shard, as the crash of a node does to a cluster on the memory store.
+func TestLostShardEndsTheCursors(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders().TrackChanges())
+		unused := wantChanges(t, r, "", "")
+		r.set("lost", order{City: "Oslo"})
+		cursor := wantChanges(t, r, "", "lost")
+		r.stop()
+		r.env.Store = memory.NewIn(r.store.Info().ClusterID, 1)
+		r.deploy(orders().TrackChanges())
+		r.set("new", order{City: "Oslo"})
+		_, err := r.changes(cursor, 0)
+		wantError(t, err, failure.CursorAhead, "lost commits")
+		wantChanges(t, r, unused, "new")
 	})
 }
 
@@ -315,6 +335,24 @@ func TestIdleFollower(t *testing.T) {
 		}
 		if pages != 3 || scans.Load() > 160 {
 			t.Errorf("%d pages and %d requests", pages, scans.Load())
+		}
+	})
+}
+
+func TestPurgeReachesQueriesAndFollowers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities).TrackChanges())
+		r.set("a", order{City: "Oslo"})
+		cursor := wantChanges(t, r, "", "a")
+		if _, err := r.Purge(t.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Order", Key: "a"}); err != nil {
+			t.Fatal(err)
+		}
+		wantChanges(t, r, cursor, "-a")
+		for _, record := range append(r.records('i'), r.records('s')...) {
+			if bytes.Contains(append(record.Key, record.Value...), []byte("Oslo")) {
+				t.Errorf("the store still has %q", record.Key)
+			}
 		}
 	})
 }

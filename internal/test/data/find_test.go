@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -240,6 +242,25 @@ func TestPages(t *testing.T) {
 	})
 }
 
+// TestLargeStatesAreNotReadInVain counts the records that are read for pages of three states each.
+func TestLargeStatesAreNotReadInVain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		for i := range 40 {
+			r.set(strconv.Itoa(i), order{City: "Oslo", Labels: []string{strings.Repeat("x", 900_000)}})
+		}
+		var reads atomic.Int64
+		r.store.OnRead(func(read faultstore.Read) error {
+			reads.Add(int64(len(read.Keys)))
+			return read.Do()
+		})
+		if keys, err := keysOf(byCity.Find(t.Context(), r, "Oslo")); len(strings.Fields(keys)) != 40 || err != nil || reads.Load() > 150 {
+			t.Errorf("got %s, %v, after reading %d records", keys, err, reads.Load())
+		}
+	})
+}
+
 func TestProtobufKind(t *testing.T) {
 	t.Parallel()
 	deposit := grains.Write[*bankv1.DepositRequest, *bankv1.DepositRequest]("Account", "Deposit")
@@ -302,7 +323,7 @@ func TestFailingIndexFunctionChangesNothing(t *testing.T) {
 			}
 		}
 		if o, err := get.Call(t.Context(), r, "a", struct{}{}); o.City != "Oslo" || err != nil || !reflect.DeepEqual(r.records('i'), before) {
-			t.Errorf("got %+v, %v, and the entries %q", o, err, r.records('i'))
+			t.Errorf("got %+v, %v, and the entries %v", o, err, r.records('i'))
 		}
 	})
 }
@@ -332,7 +353,7 @@ func TestBadQueries(t *testing.T) {
 			{&quernv1.KeyServiceFindRequest{Index: "byTown"}, failure.UnknownMethod, "Order has no index byTown; it has byCity, byDebt"},
 			{&quernv1.KeyServiceFindRequest{Index: "$changes"}, failure.UnknownMethod, "no index"},
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", ValueType: "int"}, failure.InvalidField, "(string), not (int)"},
-			{&quernv1.KeyServiceFindRequest{Index: "byCity", From: "Oslo"}, failure.InvalidField, "lower bound: the value field Oslo is not a valid string"},
+			{&quernv1.KeyServiceFindRequest{Index: "byDebt", From: "no,2030-01-01"}, failure.InvalidField, "lower bound: the value [no,"},
 			{&quernv1.KeyServiceFindRequest{Index: "byDebt", To: `[true,"noon"]`}, failure.InvalidField, "is not a valid time"},
 			{&quernv1.KeyServiceFindRequest{Index: "byDebt", To: `true`}, failure.InvalidField, "not an array of 2 fields (bool,time)"},
 			{&quernv1.KeyServiceFindRequest{Tag: "{x}"}, failure.InvalidField, "is not a tag"},

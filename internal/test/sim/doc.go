@@ -51,6 +51,10 @@
 //
 // One worker purges grains, repeats their calls, and has replicas compact their files.
 //
+// Two workers write grains that have indexes, and compare each query with what they have written. The two
+// programs have different indexes, so each change of the program builds one and removes another. A follower
+// of the changes must end up equal to the grains, and must be told of a restore or an import.
+//
 // One worker makes messages get stuck, and then lists, drops and retries them.
 //
 // Some calls belong to sampled traces. Every span must end, and the metrics and the spans of a method

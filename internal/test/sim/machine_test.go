@@ -128,7 +128,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), patronKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
+	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), advertKind(m.upgraded.Load(), w.seed), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), patronKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.

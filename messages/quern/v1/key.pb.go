@@ -28,7 +28,8 @@ type KeyServiceFindRequest struct {
 	// The name of the index. If it is empty, the value of each grain is its key.
 	Index string `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`
 	// The lowest and the highest value to include, as JSON: a number, a string, a boolean, a time in
-	// RFC 3339 form, or an array of them. Empty means no bound.
+	// RFC 3339 form, or an array of them. The quotes and the brackets may be omitted, and a date stands
+	// for its start in UTC. Empty means no bound.
 	From string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To   string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	// Whether to start at the highest value.

@@ -106,7 +106,10 @@ type ListedKind struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The methods, in the order of their declaration.
-	Methods       []*ListedMethod `protobuf:"bytes,2,rep,name=methods,proto3" json:"methods,omitempty"`
+	Methods []*ListedMethod `protobuf:"bytes,2,rep,name=methods,proto3" json:"methods,omitempty"`
+	// The indexes, if the caller may read all keys of the kind or has the right `operate`. The changes
+	// of a kind that tracks them are listed as the index `$changes`.
+	Indexes       []*ListedIndex `protobuf:"bytes,3,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -155,6 +158,75 @@ func (x *ListedKind) GetMethods() []*ListedMethod {
 	return nil
 }
 
+func (x *ListedKind) GetIndexes() []*ListedIndex {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+type ListedIndex struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The fields of the values, such as string,time.
+	ValueType string `protobuf:"bytes,2,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
+	// Empty if the index is complete. Otherwise a text for people that describes the progress.
+	Incomplete    string `protobuf:"bytes,3,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedIndex) Reset() {
+	*x = ListedIndex{}
+	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedIndex) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedIndex) ProtoMessage() {}
+
+func (x *ListedIndex) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedIndex.ProtoReflect.Descriptor instead.
+func (*ListedIndex) Descriptor() ([]byte, []int) {
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ListedIndex) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ListedIndex) GetValueType() string {
+	if x != nil {
+		return x.ValueType
+	}
+	return ""
+}
+
+func (x *ListedIndex) GetIncomplete() string {
+	if x != nil {
+		return x.Incomplete
+	}
+	return ""
+}
+
 type ListedMethod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -175,7 +247,7 @@ type ListedMethod struct {
 
 func (x *ListedMethod) Reset() {
 	*x = ListedMethod{}
-	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	mi := &file_quern_v1_kind_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -187,7 +259,7 @@ func (x *ListedMethod) String() string {
 func (*ListedMethod) ProtoMessage() {}
 
 func (x *ListedMethod) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	mi := &file_quern_v1_kind_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -200,7 +272,7 @@ func (x *ListedMethod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedMethod.ProtoReflect.Descriptor instead.
 func (*ListedMethod) Descriptor() ([]byte, []int) {
-	return file_quern_v1_kind_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListedMethod) GetName() string {
@@ -259,11 +331,19 @@ const file_quern_v1_kind_proto_rawDesc = "" +
 	"\x13quern/v1/kind.proto\x12\bquern.v1\"\x18\n" +
 	"\x16KindServiceListRequest\"E\n" +
 	"\x17KindServiceListResponse\x12*\n" +
-	"\x05kinds\x18\x01 \x03(\v2\x14.quern.v1.ListedKindR\x05kinds\"R\n" +
+	"\x05kinds\x18\x01 \x03(\v2\x14.quern.v1.ListedKindR\x05kinds\"\x83\x01\n" +
 	"\n" +
 	"ListedKind\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
-	"\amethods\x18\x02 \x03(\v2\x16.quern.v1.ListedMethodR\amethods\"\xd1\x01\n" +
+	"\amethods\x18\x02 \x03(\v2\x16.quern.v1.ListedMethodR\amethods\x12/\n" +
+	"\aindexes\x18\x03 \x03(\v2\x15.quern.v1.ListedIndexR\aindexes\"`\n" +
+	"\vListedIndex\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"value_type\x18\x02 \x01(\tR\tvalueType\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x03 \x01(\tR\n" +
+	"incomplete\"\xd1\x01\n" +
 	"\fListedMethod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05write\x18\x02 \x01(\bR\x05write\x12\x12\n" +
@@ -288,23 +368,25 @@ func file_quern_v1_kind_proto_rawDescGZIP() []byte {
 	return file_quern_v1_kind_proto_rawDescData
 }
 
-var file_quern_v1_kind_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_quern_v1_kind_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_quern_v1_kind_proto_goTypes = []any{
 	(*KindServiceListRequest)(nil),  // 0: quern.v1.KindServiceListRequest
 	(*KindServiceListResponse)(nil), // 1: quern.v1.KindServiceListResponse
 	(*ListedKind)(nil),              // 2: quern.v1.ListedKind
-	(*ListedMethod)(nil),            // 3: quern.v1.ListedMethod
+	(*ListedIndex)(nil),             // 3: quern.v1.ListedIndex
+	(*ListedMethod)(nil),            // 4: quern.v1.ListedMethod
 }
 var file_quern_v1_kind_proto_depIdxs = []int32{
 	2, // 0: quern.v1.KindServiceListResponse.kinds:type_name -> quern.v1.ListedKind
-	3, // 1: quern.v1.ListedKind.methods:type_name -> quern.v1.ListedMethod
-	0, // 2: quern.v1.KindService.List:input_type -> quern.v1.KindServiceListRequest
-	1, // 3: quern.v1.KindService.List:output_type -> quern.v1.KindServiceListResponse
-	3, // [3:4] is the sub-list for method output_type
-	2, // [2:3] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	4, // 1: quern.v1.ListedKind.methods:type_name -> quern.v1.ListedMethod
+	3, // 2: quern.v1.ListedKind.indexes:type_name -> quern.v1.ListedIndex
+	0, // 3: quern.v1.KindService.List:input_type -> quern.v1.KindServiceListRequest
+	1, // 4: quern.v1.KindService.List:output_type -> quern.v1.KindServiceListResponse
+	4, // [4:5] is the sub-list for method output_type
+	3, // [3:4] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_kind_proto_init() }
@@ -318,7 +400,7 @@ func file_quern_v1_kind_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_kind_proto_rawDesc), len(file_quern_v1_kind_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

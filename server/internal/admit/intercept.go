@@ -2,6 +2,7 @@ package admit
 
 import (
 	"context"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -24,6 +25,9 @@ type Target struct {
 	Method string
 	// Feed is set if the request reads a feed.
 	Feed string
+	// Query is true for a request that reads all grains of the kind. Index is the index that it uses, if any.
+	Query bool
+	Index string
 	// ReadOnly is true if the request's form rules out any change.
 	ReadOnly bool
 	// Watch is true if the request waits for changes.
@@ -35,8 +39,12 @@ type Target struct {
 // TargetOf returns the target of an operation.
 func TargetOf(o *handles.Operation) Target {
 	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == handles.GrainPoll}
-	if o.Method.Kind == handles.KindGrain {
+	switch o.Method.Kind {
+	case handles.KindGrain:
 		to.setMethod(o.Request)
+	case handles.KindKey: // no user-defined method has such a name
+		find, _ := o.Request.(*quernv1.KeyServiceFindRequest)
+		to.Query, to.Method, to.Index = true, "$"+strings.ToLower(to.Method), find.GetIndex()
 	}
 	if q, ok := o.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		for _, one := range q.GetOperations() {

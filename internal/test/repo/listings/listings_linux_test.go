@@ -97,7 +97,7 @@ func enter(m *testing.M) int {
 
 func TestListings(t *testing.T) {
 	needNetwork(t)
-	for _, doc := range []string{"README.md", "docs/go.md", "docs/grains.md", "docs/patterns.md", "docs/background.md", "docs/cli.md", "docs/http.md", "docs/configuration.md", "docs/operations.md", "docs/backup.md", "docs/errors.md", "docs/access.md", "docs/live.md", "docs/embedding.md"} {
+	for _, doc := range []string{"README.md", "docs/go.md", "docs/grains.md", "docs/patterns.md", "docs/background.md", "docs/cli.md", "docs/http.md", "docs/configuration.md", "docs/operations.md", "docs/backup.md", "docs/errors.md", "docs/access.md", "docs/live.md", "docs/embedding.md", "docs/queries.md"} {
 		t.Run(doc, func(t *testing.T) {
 			database := sync.OnceValue(func() *pgx.Conn { return administrator(t) })
 			node := &sharedNode{t: t}

@@ -3,6 +3,7 @@ import { Refusal, activity, call, signIn, signedIn } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
 import { clock, name } from "./format.js";
+import * as indexes from "./indexes.js";
 import * as keys from "./keys.js";
 import { kinds } from "./kinds.js";
 import * as messages from "./messages.js";
@@ -16,8 +17,8 @@ const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
 // methods, denied an authorization error, read the key being viewed, found the latest search results,
-// stuck a page of stuck messages, and said the result of the latest action.
-const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, stuck: undefined, said: undefined };
+// page a page of stuck messages or of grains found by an index, and said the result of the latest action.
+const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, said: undefined };
 const known = { ...unknown };
 
 const route = () => {
@@ -27,15 +28,18 @@ const route = () => {
 
 function show() {
   const { path, of } = route();
-  const { answer, declared = [], denied, read, found, stuck, said } = known;
+  const { answer, declared = [], denied, read, found, page, said } = known;
+  const loaded = page?.query === String(of) ? page : undefined;
   const parts = [h("p", { role: "status", class: said?.bad ? "said bad" : "said" }, said?.text && name(said.text))];
   if (path === "/key") {
     const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
     parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act));
   } else if (path === "/keys") {
-    parts.push(keys.search(found?.text === (of.get("text") ?? "") ? found : { text: of.get("text") ?? "" }));
+    parts.push(keys.search(found?.text === (of.get("text") ?? "") ? found : { text: of.get("text") ?? "" }), indexes.search(declared));
+  } else if (path === "/index") {
+    parts.push(indexes.matches(of, loaded, declared, reload));
   } else if (path === "/messages") {
-    parts.push(messages.messages(of, stuck?.query === String(of) ? stuck : undefined, declared, { act, reload, show }));
+    parts.push(messages.messages(of, loaded, declared, { act, reload, show }));
   } else if (denied) {
     parts.push(h("section", {}, h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
       h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")));
@@ -52,7 +56,7 @@ function show() {
 // frame updates the header and the title of the page.
 function frame(path) {
   for (const link of document.querySelectorAll("nav a")) {
-    const here = link.hash === `#${path}` || (link.hash === "#/keys" && path === "/key");
+    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/index"].includes(path));
     if (here) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -81,17 +85,17 @@ async function act(change, done) {
 async function refresh() {
   const { path, of } = route();
   try {
-    if (["/key", "/keys", "/kinds", "/messages"].includes(path)) known.declared ??= await declaredKinds();
+    if (["/key", "/keys", "/index", "/kinds", "/messages"].includes(path)) known.declared ??= await declaredKinds();
     if (path === "/key") {
       known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of));
     } else if (path === "/keys") {
       const text = of.get("text") ?? "";
       known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
       if (known.found?.text !== text) known.found = await keys.find(text, keys.kindsOf(known.answer, known.declared ?? []));
-    } else if (path === "/messages") {
-      if (known.stuck?.query !== String(of)) {
-        const page = await messages.read(of);
-        if (page.query === String(route().of)) known.stuck = page; // a slow response must not replace the results of a later search
+    } else if (path === "/messages" || path === "/index") {
+      if (known.page?.query !== String(of)) {
+        const page = await (path === "/index" ? indexes : messages).read(of);
+        if (page.query === String(route().of)) known.page = page; // a slow response must not replace the results of a later search
       }
     } else {
       known.answer = { ...(await activity()), asked: Date.now() };
@@ -121,9 +125,9 @@ async function declaredKinds() {
   }
 }
 
-// reload reads the page of stuck messages again.
+// reload reads the page of messages or grains again.
 function reload() {
-  known.stuck = undefined;
+  known.page = undefined;
   show();
   return refresh();
 }
@@ -137,7 +141,7 @@ async function follow() {
 }
 
 addEventListener("hashchange", () => {
-  Object.assign(known, { said: undefined, stuck: undefined });
+  Object.assign(known, { said: undefined, page: undefined });
   keys.forgetDraft();
   show();
   view.focus();

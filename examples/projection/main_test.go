@@ -1,0 +1,173 @@
+//go:build system
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/freeport"
+	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+)
+
+// asProgram is the environment variable that makes the test binary run the example.
+const asProgram = "PROJECTION_AS_PROGRAM"
+
+const patience = 3 * time.Minute
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asProgram) != "" {
+		main()
+		return
+	}
+	m.Run()
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// start runs the example as a process.
+func start(t *testing.T, data string, args ...string) *nodeproc.Process {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], args...)
+	cmd.Env = append(os.Environ(), asProgram+"=1")
+	p, err := nodeproc.Run(cmd, data)
+	must(t, err)
+	t.Cleanup(p.Kill)
+	return p
+}
+
+// audit records each update of a row.
+const audit = `CREATE TABLE updates (old numeric, new numeric);
+CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO updates VALUES (OLD.version, NEW.version); RETURN NEW; END';
+CREATE TRIGGER note AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION note()`
+
+// TestKills runs two projectors during writes, and kills them and the node again and again. Then it replaces
+// the node's store.
+func TestKills(t *testing.T) {
+	url, addr, data := testservice.Postgres(t).URL(), freeport.Addr(t), t.TempDir()
+	db, err := pgx.Connect(t.Context(), url)
+	must(t, err)
+	defer db.Close(t.Context())
+	_, err = db.Exec(t.Context(), tables+";"+audit)
+	must(t, err)
+	count := func(rows string) (n int) {
+		must(t, db.QueryRow(t.Context(), `SELECT count(*) FROM `+rows).Scan(&n))
+		return n
+	}
+	startNode := func() *nodeproc.Process {
+		p := start(t, data, "--data", data, "--listen", addr, "--http", "127.0.0.1:0", "--shards", "16")
+		_, err := p.Ready(t.Context())
+		must(t, err)
+		return p
+	}
+	node := startNode()
+	projectors := []*nodeproc.Process{start(t, "", "project", addr, url), start(t, "", "project", addr, url)}
+	c, err := client.Dial(t.Context(), addr)
+	must(t, err)
+	defer c.Close()
+
+	ctx, stop := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer stop()
+	for range 4 {
+		writers.Go(func() { write(ctx, c) })
+	}
+	for round := range 6 {
+		before := count("updates")
+		poll.Within(t, patience, "rows are updated", func() bool { return count("updates") > before+50 })
+		if round%3 == 2 {
+			node.Kill()
+			node = startNode()
+		}
+		projectors[round%2].Kill()
+		projectors[round%2] = start(t, "", "project", addr, url)
+	}
+	stop()
+	writers.Wait()
+	awaitEqual(t, addr, db)
+	if n := count("updates WHERE new < old"); n > 0 {
+		t.Errorf("%d rows went back to an earlier state", n)
+	}
+
+	node.Kill()
+	data = t.TempDir()
+	startNode()
+	for _, p := range projectors { // a client does not switch to another store
+		p.Kill()
+	}
+	fresh, err := client.Dial(t.Context(), addr)
+	must(t, err)
+	defer fresh.Close()
+	_, err = Place.Call(t.Context(), fresh, "only", Purchase{"alice", 1})
+	must(t, err)
+	start(t, "", "project", addr, url)
+	awaitEqual(t, addr, db)
+}
+
+// write changes random orders until ctx ends. Its errors do not matter, because the test reads the orders.
+func write(ctx context.Context, c *client.Client) {
+	for ctx.Err() == nil {
+		switch key := fmt.Sprint("o", rand.N(200)); rand.N(5) {
+		case 0:
+			_, _ = Cancel.Call(ctx, c, key, struct{}{})
+		case 1:
+			_, _ = Pay.Call(ctx, c, key, struct{}{})
+		default:
+			_, _ = Place.Call(ctx, c, key, Purchase{fmt.Sprint("c", rand.N(9)), rand.Int64()})
+		}
+	}
+}
+
+// awaitEqual waits until the table has exactly the node's orders.
+func awaitEqual(t *testing.T, addr string, db *pgx.Conn) {
+	t.Helper()
+	c, err := client.Dial(t.Context(), addr)
+	must(t, err)
+	defer c.Close()
+	poll.Within(t, patience, "the table equals the orders", func() bool {
+		var want, got string
+		for m, err := range grains.All[Order](t.Context(), c, "Order", grains.Range[string]{}) {
+			must(t, err)
+			want += fmt.Sprintf("%s %s %d %t %d;", m.Key, m.State.Customer, m.State.Cents, m.State.Paid, m.State.Placed.UnixMilli())
+		}
+		must(t, db.QueryRow(t.Context(), `SELECT coalesce(string_agg(concat_ws(' ', key, customer, cents, paid::text,
+			(extract(epoch FROM placed) * 1000)::bigint) || ';', '' ORDER BY key COLLATE "C"), '') FROM orders`).Scan(&got))
+		return got == want && want != ""
+	})
+}
+
+// TestOvertakenProjectorChangesNothing commits a page whose cursor another projector has already moved.
+func TestOvertakenProjectorChangesNothing(t *testing.T) {
+	db, err := pgx.Connect(t.Context(), testservice.Postgres(t).URL())
+	must(t, err)
+	defer db.Close(t.Context())
+	_, err = db.Exec(t.Context(), tables)
+	must(t, err)
+	var first, second pgx.Batch
+	first.Queue(`INSERT INTO orders (key) VALUES ('a')`)
+	second.Queue(`DELETE FROM orders`)
+	must(t, commit(t.Context(), db, &first, "", "later"))
+	if err := commit(t.Context(), db, &second, "", "earlier"); !errors.Is(err, errOvertaken) {
+		t.Errorf("got %v", err)
+	}
+	must(t, db.QueryRow(t.Context(), `SELECT FROM orders, projections WHERE cursor = 'later'`).Scan())
+}

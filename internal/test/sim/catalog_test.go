@@ -1,0 +1,253 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// catalog is the workload for indexes and changes. Each seller owns some adverts, and repeats every write
+// until it is acknowledged. It therefore knows what each of its queries must find among those adverts. A
+// follower keeps a copy of all adverts.
+//
+// Both programs have the index byTown, and each has one that the other lacks. In half of the seeds, only
+// the newer program tracks changes.
+type catalog struct {
+	world *world
+	// roles holds the steps that no worker is running.
+	roles chan func(*worker)
+
+	// The fields below belong to the follower, and to check.
+	copied    map[string]advert
+	versions  map[string]uint64
+	cursor    grains.Cursor
+	mayBeVoid bool // the store may have been replaced since the cursor was issued
+}
+
+const (
+	sellers          = 2
+	advertsPerSeller = 12
+)
+
+// An advert is the state of the kind Advert.
+type advert struct {
+	ID     int      `json:",omitempty"`
+	Town   string   `json:",omitempty"`
+	Labels []string `json:",omitempty"`
+}
+
+// An advertIndex is an index with its function.
+type advertIndex struct {
+	grains.Index[advert, string]
+
+	values func(*advert) []string
+}
+
+var (
+	putAdvert  = grains.Write[advert, none]("Advert", "Put")
+	showAdvert = grains.Read[none, advert]("Advert", "Show")
+
+	byTown       = advertIndex{grains.NewIndex[advert, string]("Advert", "byTown"), func(a *advert) []string { return []string{a.Town} }}
+	byLabel      = advertIndex{grains.NewIndex[advert, string]("Advert", "byLabel"), func(a *advert) []string { return a.Labels }}
+	byFirstLabel = advertIndex{grains.NewIndex[advert, string]("Advert", "byFirstLabel"), func(a *advert) []string { return a.Labels[:min(1, len(a.Labels))] }}
+
+	advertWords = []string{"a", "ab", "b", "c"}
+)
+
+func advertKind(upgraded bool, seed uint64) *grains.Kind {
+	own := byFirstLabel
+	if upgraded {
+		own = byLabel
+	}
+	k := grains.New("Advert",
+		grains.OnWrite(putAdvert, func(a *advert, t *grains.Turn, in advert) (none, error) {
+			switch *a = in; {
+			case in.ID%7 == 0:
+				return none{}, declined
+			case in.Town == "":
+				t.Delete()
+			}
+			return none{}, nil
+		}),
+		grains.OnRead(showAdvert, func(a *advert, _ *grains.View, _ none) (advert, error) { return *a, nil }),
+		grains.OnIndex(byTown.Index, byTown.values), grains.OnIndex(own.Index, own.values))
+	if upgraded || seed%2 == 0 {
+		k.TrackChanges()
+	}
+	return k
+}
+
+func (c *catalog) begin() int {
+	c.roles = make(chan func(*worker), sellers+1)
+	for i := range sellers {
+		s := &seller{prefix: fmt.Sprintf("advert%d-", i)}
+		c.roles <- s.step
+	}
+	c.roles <- func(k *worker) { k.attempt(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
+	return sellers + 1
+}
+
+func (c *catalog) step(k *worker) {
+	step := <-c.roles
+	step(k)
+	c.roles <- step
+	pass(k.upTo(400 * time.Millisecond))
+}
+
+// A seller writes and queries the adverts whose keys have its prefix.
+type seller struct {
+	prefix  string
+	adverts map[string]advert // nil until they have been read
+}
+
+// readAdverts calls the grains of one seller, and returns the states that are not empty.
+func readAdverts(ctx context.Context, c *client.Client, prefix string) (map[string]advert, error) {
+	all := make(map[string]advert)
+	for i := range advertsPerSeller {
+		key := fmt.Sprint(prefix, i)
+		a, err := showAdvert.Call(ctx, c, key, none{})
+		if err != nil {
+			return nil, err
+		}
+		if a.ID != 0 {
+			all[key] = a
+		}
+	}
+	return all, nil
+}
+
+func (s *seller) step(k *worker) {
+	if s.adverts == nil {
+		k.attempt(func(ctx context.Context) (err error) {
+			s.adverts, err = readAdverts(ctx, k.client, s.prefix)
+			return err
+		})
+		return
+	}
+	key, a := fmt.Sprint(s.prefix, k.IntN(advertsPerSeller)), advert{ID: k.newID()}
+	if !k.oneIn(4) {
+		a.Town = oneOf(k.dice, advertWords...)
+		for _, i := range k.Perm(len(advertWords))[:k.IntN(3)] {
+			a.Labels = append(a.Labels, advertWords[i])
+		}
+	}
+	written := k.insist(fmt.Sprint("advert-", a.ID), func(ctx context.Context, id string) error {
+		_, err := putAdvert.IdempotencyKey(id).Call(ctx, k.client, key, a)
+		return err
+	})
+	if written.outcome == done {
+		if s.adverts[key] = a; a.Town == "" {
+			delete(s.adverts, key)
+		}
+	}
+	r := grains.Range[string]{From: new(oneOf(k.dice, advertWords...)), Backward: k.oneIn(2)}
+	if k.oneIn(2) {
+		r.To = r.From
+	}
+	ix := oneOf(k.dice, byTown, byTown, byLabel, byFirstLabel)
+	k.attempt(func(ctx context.Context) error {
+		return ix.compare(ctx, k.load.world, k.client, r, s.prefix, s.adverts)
+	})
+}
+
+// compare runs a query. Its matches with the given prefix must be those of the states, in order.
+func (ix advertIndex) compare(ctx context.Context, w *world, c *client.Client, r grains.Range[string], prefix string, states map[string]advert) error {
+	var want []string
+	for key, a := range states {
+		for _, v := range ix.values(&a) {
+			if (r.From == nil || *r.From <= v) && (r.To == nil || v <= *r.To) {
+				want = append(want, fmt.Sprint(v, " ", key, " ", a))
+			}
+		}
+	}
+	if slices.Sort(want); r.Backward {
+		slices.Reverse(want)
+	}
+	return compareMatches(w, ix.Scan(ctx, c, r), prefix, want)
+}
+
+func compareMatches(w *world, matches iter.Seq2[grains.Match[advert, string], error], prefix string, want []string) error {
+	var got []string
+	for m, err := range matches {
+		if err != nil {
+			return err
+		}
+		if strings.HasPrefix(m.Key, prefix) {
+			got = append(got, fmt.Sprint(m.Value, " ", m.Key, " ", *m.State))
+		}
+	}
+	if !slices.Equal(got, want) {
+		w.violate("a query of adverts found %q, want %q", got, want)
+	}
+	return nil
+}
+
+// follow updates the copy until it has caught up.
+func (c *catalog) follow(ctx context.Context, to *client.Client) error {
+	if c.cursor == "" {
+		c.copied, c.versions = make(map[string]advert), make(map[string]uint64)
+	}
+	for page, err := range grains.Changes[advert](ctx, to, "Advert", c.cursor) {
+		switch {
+		case errors.Is(err, failure.CursorAhead) && c.mayBeVoid:
+			c.cursor, c.mayBeVoid = "", false
+		case errors.Is(err, failure.CursorAhead), errors.Is(err, failure.CursorTrimmed), errors.Is(err, failure.InvalidCursor):
+			c.world.violate("the follower of the adverts ended with %v", err)
+		}
+		if err != nil {
+			return err
+		}
+		for _, change := range page.Changes {
+			if before := c.copied[change.Key]; change.Version < c.versions[change.Key] || (change.State != nil && change.State.ID < before.ID) {
+				c.world.violate("%s went from %v, version %d, back to %v, version %d", change.Key, before, c.versions[change.Key], change.State, change.Version)
+			}
+			c.versions[change.Key] = change.Version
+			if delete(c.copied, change.Key); change.State != nil {
+				c.copied[change.Key] = *change.State
+			}
+		}
+		if c.cursor = page.Cursor; page.CaughtUp {
+			break
+		}
+	}
+	return nil
+}
+
+// check runs when all nodes have the newer program, and no write is in progress.
+func (c *catalog) check(to *client.Client) bool {
+	defer func() { c.mayBeVoid = true }() // a restore or an import may follow
+	w := c.world
+	return w.eventually("the queries and the copy equal the adverts", func(ctx context.Context) error {
+		states := make(map[string]advert)
+		for i := range sellers {
+			some, err := readAdverts(ctx, to, fmt.Sprintf("advert%d-", i))
+			if err != nil {
+				return err
+			}
+			maps.Copy(states, some)
+		}
+		if err := c.follow(ctx, to); err != nil {
+			return err
+		}
+		if !reflect.DeepEqual(c.copied, states) {
+			w.violate("the follower has caught up with the adverts %v, want %v", c.copied, states)
+		}
+		var all []string
+		for _, key := range slices.Sorted(maps.Keys(states)) {
+			all = append(all, fmt.Sprint(key, " ", key, " ", states[key]))
+		}
+		everything := grains.Range[string]{}
+		return errors.Join(compareMatches(w, grains.All[advert](ctx, to, "Advert", everything), "", all),
+			byTown.compare(ctx, w, to, everything, "", states), byLabel.compare(ctx, w, to, everything, "", states))
+	})
+}

@@ -1,0 +1,4 @@
+package postgres
+
+// SurveyQuery is the statement of a survey.
+const SurveyQuery = surveyQuery
