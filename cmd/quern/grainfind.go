@@ -109,7 +109,7 @@ func (k *grainChangesCommand) Run(ctx context.Context, a *app) error {
 			for _, change := range page.GetChanges() {
 				a.printJSON(struct {
 					Key     string          `json:"key"`
-					Version uint64          `json:"version"`
+					Version uint64          `json:"version,string"` // a string, because the number exceeds 2^53
 					State   json.RawMessage `json:"state"`
 				}{change.GetKey(), change.GetVersion(), json.RawMessage(cmp.Or(change.GetState(), "null"))})
 			}

@@ -78,7 +78,7 @@ func TestGrainFindAndChanges(t *testing.T) {
 		{`find Guest/byAge 7`, 1, `.*it has byTown, byVisit.*\n`},
 		{`find Guest/byTown Oslo --from A`, 2, `(?s).*cannot be combined.*`},
 		{"find Guest/byTown \xff", 2, `(?s).*UTF-8.*`},
-		{`changes Guest --no-follow`, 0, `({"key":"\w+","version":\d+,"state":{"Town":"\w+"}}\n){3}{"key":"dan","version":\d+,"state":null}\n{"cursor":"\S+","caught_up":true}\n`},
+		{`changes Guest --no-follow`, 0, `({"key":"\w+","version":"\d+","state":{"Town":"\w+"}}\n){3}{"key":"dan","version":"\d+","state":null}\n{"cursor":"\S+","caught_up":true}\n`},
 		{`changes Guest --no-follow --after CURSOR`, 0, `{"cursor":"\S+","caught_up":true}\n`},
 		{`changes Guest --after x`, 1, `.*malformed.*\n`},
 	} {

@@ -3,7 +3,8 @@ package main
 import (
 	"context"
 	"errors"
-	"log/slog"
+	"fmt"
+	"os"
 
 	"github.com/jackc/pgx/v5"
 
@@ -56,7 +57,7 @@ func follow(ctx context.Context, to *client.Client, db *pgx.Conn) error {
 	for page, err := range grains.Changes[Order](ctx, to, "Order", saved) {
 		var rows pgx.Batch
 		if errors.Is(err, failure.CursorAhead) || errors.Is(err, failure.CursorTrimmed) {
-			slog.Default().WarnContext(ctx, "rebuilding the table", slog.Any("err", err))
+			fmt.Fprintln(os.Stderr, "rebuilding the table:", err)
 			rows.Queue(`DELETE FROM orders`)
 			return commit(ctx, db, &rows, saved, "")
 		} else if err != nil {

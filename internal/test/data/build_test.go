@@ -277,3 +277,21 @@ func TestUnchangedValueCostsNoRecord(t *testing.T) {
 		}
 	})
 }
+
+// TestQueryReadsTheMarkersLast checks the order of the reads. Only a marker that is read after the states
+// proves that no other program had removed their entries.
+func TestQueryReadsTheMarkersLast(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 4, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.fill(100)
+		var last [4]byte // the table of the last key that was read from each shard
+		r.store.OnRead(func(read faultstore.Read) error {
+			last[read.Shard] = read.Keys[len(read.Keys)-1][0]
+			return read.Do()
+		})
+		if keys, err := keysOf(byCity.Scan(t.Context(), r, grains.Range[string]{})); keys == "" || err != nil || string(last[:]) != "jjjj" {
+			t.Errorf("got %q, %v, and the tables %s", keys, err, last[:])
+		}
+	})
+}
