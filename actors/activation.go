@@ -95,13 +95,19 @@ func (a *activation) readStore(read func(context.Context) (event func())) {
 }
 
 // inBackground is like readStore, but is meant for calls to other grains. It runs the given
-// function on a new goroutine, with a context that ends after the timeout or when the runtime
+// function on its own goroutine, with a context that ends after the timeout or when the runtime
 // stops.
 func (a *activation) inBackground(timeout time.Duration, ask func(context.Context) (event func())) {
-	rt := a.owner.rt
-	rt.life.background.Go(func() {
-		ctx, cancel := context.WithTimeout(rt.life.ctx, timeout)
+	a.owner.rt.inBackground(timeout, func(ctx context.Context) { a.post(ask(ctx)) })
+}
+
+// inBackground is like activation.inBackground, but posts no event.
+func (r *Runtime) inBackground(timeout time.Duration, work func(context.Context)) {
+	r.life.background.Add(1)
+	r.workers.run(jobFunc(func() {
+		defer r.life.background.Done()
+		ctx, cancel := context.WithTimeout(r.life.ctx, timeout)
 		defer cancel()
-		a.post(ask(ctx))
-	})
+		work(ctx)
+	}))
 }

@@ -98,7 +98,7 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 func (cs *collections) begin(g *grain, c *call) {
 	if c.finished {
 		cs.current = c.slow.entries
-	} else if cs.current == nil || cs.shard.transactions.running == nil {
+	} else if cs.current == nil || cs.shard.transactions.runningStep() == nil {
 		cs.current = cs.own
 		cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
 	}

@@ -24,7 +24,7 @@
 //	        grain flag or request field that is not on its lists.
 //	apply   shard.apply runs the handler, recovers from its panic, and undoes it if it fails. No other
 //	        function of this package starts a handler. Lists and exports do, in internal/scan, but
-//	        only on private copies of stored states.
+//	        only on private copies of states, and so does a transaction that runs again after a miss.
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
 //	finish  shard.finishTurn applies the handler's effects. A transaction encodes them first, and

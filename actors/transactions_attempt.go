@@ -385,11 +385,7 @@ func (t *transaction) abort() {
 		ops[i] = finishOperation(h, false)
 	}
 	rt := t.home.shard.rt
-	rt.life.background.Go(func() {
-		ctx, cancel := context.WithTimeout(rt.life.ctx, readTimeout)
-		defer cancel()
-		rt.sendHolds(ctx, ops)
-	})
+	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
 }
 
 // endAttempts aborts all attempts, and passes the calls that are in no list to a function.

@@ -387,7 +387,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		c.complete(broken)
 		s.ownership.reload(broken) // discards all changes that are not durable
 	default:
-		s.transactions.running = nil
+		s.transactions.abandon()
 		s.current = nil
 		c.complete(err)
 	}

@@ -15,7 +15,7 @@ import (
 
 // topics lists the pages of the manual in reading order.
 var topics = []string{
-	"start", "concepts", "grains", "types", "queries", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
+	"start", "concepts", "grains", "types", "transactions", "queries", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
 	"operations", "observability", "replication", "servers", "upgrade", "backup", "erasure", "guarantees", "benchmarks", "architecture",
 }
 

@@ -4,7 +4,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -46,6 +45,8 @@ var (
 	// Known is required for requests that cost the node some work but reveal no data. Any right
 	// satisfies this Need.
 	Known = &Need{verb: known}
+	// Forwarded is for requests that package server accepts only from nodes.
+	Forwarded = &Need{verb: anything}
 )
 
 // needs has an entry for each method of the protocol, keyed by the method's full name. Only nodes
@@ -131,12 +132,7 @@ var needs = map[string]*Need{
 }
 
 // NeedOf returns the Need of a method of the protocol, or nil if none is declared.
-func NeedOf(procedure string) *Need {
-	if procedure == op.Hold.Procedure { // it belongs to no service, and streams accept it only from nodes
-		return &Need{verb: anything}
-	}
-	return needs[procedure]
-}
+func NeedOf(procedure string) *Need { return needs[procedure] }
 
 // at returns the right that the i-th item of a request requires, and whether that item
 // exists. An item may require no right.

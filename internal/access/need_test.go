@@ -35,6 +35,17 @@ func TestEveryMethodSaysWhatItNeeds(t *testing.T) {
 	}
 }
 
+func TestEachCallOfATransactionNeedsItsRight(t *testing.T) {
+	t.Parallel()
+	for readOnly, want := range map[bool]verb{true: read, false: write} {
+		call := &quernv1.TransactionCall{Kind: "Account", Key: "ann", ReadOnly: readOnly}
+		q := &quernv1.TransactionServiceCommitRequest{Operations: []*quernv1.TransactionOperation{{Operation: &quernv1.TransactionOperation_Call{Call: call}}}}
+		if got, _ := transactionItem(q, 2); got != (right{verb: want, kind: "Account", key: "ann"}) {
+			t.Errorf("%v needs %+v", call, got)
+		}
+	}
+}
+
 // TestEveryKeyIsLookedAt sets each request field that holds a key or names a lock, one field at a
 // time. The test checks that the request then requires a right for that key or lock.
 func TestEveryKeyIsLookedAt(t *testing.T) {

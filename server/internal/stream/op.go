@@ -70,6 +70,9 @@ type Message[M any] interface {
 // NewMethod returns the Method for m, with request type Q and reply type R.
 func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *metrics.Set) *Method {
 	spec := &Method{method: m, need: access.NeedOf(m.Procedure), metrics: admit.NewMetrics(set, "stream", m)}
+	if m == op.Hold { // see operation.decode
+		spec.need = access.Forwarded
+	}
 	spec.newRequest = func() proto.Message { return PQ(new(Q)) }
 	switch any(PR(new(R))).(type) {
 	case interface{ GetValue() []byte }, interface{ GetHolders() []*quernv1.LockHolder }, interface{ GetReply() []byte }:

@@ -30,7 +30,7 @@ func TestParts(t *testing.T) {
 
 // checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
 // looks for calls of any method named Apply that takes at least three arguments. A kind.Bound may pass
-// its call on to the state.
+// its call on to the state, and the kind.Rerun of a transaction runs its steps off the shard.
 func checkApply(t *testing.T, p *actorsPackage) {
 	t.Helper()
 	var sites []string
@@ -49,8 +49,8 @@ func checkApply(t *testing.T, p *actorsPackage) {
 			}
 		}
 	}
-	if slices.Sort(sites); !slices.Equal(sites, []string{"Apply", "apply", "apply"}) {
-		t.Errorf("Apply is called in %v; want one call in messageMethod.Apply, and two in shard.apply", sites)
+	if slices.Sort(sites); !slices.Equal(sites, []string{"Apply", "Run", "apply", "apply"}) {
+		t.Errorf("Apply is called in %v; want one call in messageMethod.Apply, one in offShard.Run, and two in shard.apply", sites)
 	}
 }
 
