@@ -71,7 +71,7 @@ func (g *grain) audit(a *audit) {
 	}
 	x := g.extra
 	a.require("extra.slow", g.is(busy) == (x != nil && x.slow != nil))
-	a.require("extra.hold", g.is(held) == (x != nil && x.hold != nil) && !(g.is(held) && g.is(busy)))
+	a.require("extra.hold", g.is(held) == (x != nil && x.hold != nil) && g.flags&(held|busy) != held|busy)
 	if x != nil {
 		a.waiting += x.loadWaiters.n
 		a.require("extra.pins", x.pins >= 0)

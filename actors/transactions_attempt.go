@@ -145,7 +145,7 @@ func (tx *transactions) blocked(c *call) bool {
 		s.box.ready.push(c)
 	case t.holdsAny() && g.is(held) && s.rt.older(t.describe(), s.holds.attemptOf(g)):
 		if !s.holds.wait(g, c, attemptPatience) {
-			tx.pauseAttempts(c, errWaitTimeout)
+			tx.pauseAttempts(c, p)
 		}
 	default:
 		t.abort()
@@ -286,7 +286,8 @@ func (tx *transactions) prepared(t *transaction, attempt uint64, parties []*part
 	}
 	c := t.call
 	t.away, t.first = false, nil
-	var failed, hindered error
+	var failed error
+	hindered := false
 	for i, p := range parties {
 		switch out, err := holdReply(ops[i]), ops[i].Err; {
 		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_HELD:
@@ -296,7 +297,7 @@ func (tx *transactions) prepared(t *transaction, attempt uint64, parties []*part
 		case err == nil:
 			t.first = cmp.Or(t.first, p)
 		case hinders(err):
-			t.first, hindered = p, err
+			t.first, hindered = p, true
 		case failed == nil:
 			failed = blame(c.steps, int(p.steps[0]), err)
 		}
@@ -307,8 +308,8 @@ func (tx *transactions) prepared(t *transaction, attempt uint64, parties []*part
 		s.box.ready.push(c)
 	case failed != nil:
 		c.complete(failed)
-	case hindered != nil:
-		tx.pauseAttempts(c, hindered)
+	case hindered:
+		tx.pauseAttempts(c, t.first)
 	default:
 		if t.first != nil {
 			s.counts.retried.Add(1)
@@ -338,13 +339,13 @@ func hinders(err error) bool {
 
 // pauseAttempts ends the attempt, and gives the call another turn after a pause. The pause lets a slow
 // handler get a grain that the attempt held while it waited for that handler.
-func (tx *transactions) pauseAttempts(c *call, why error) {
+func (tx *transactions) pauseAttempts(c *call, awaited *party) {
 	s, t := tx.shard, c.txn
 	t.abort()
 	s.counts.retried.Add(1)
 	t.pause = min(max(2*t.pause, firstAttemptPause), attemptPatience)
 	if int64(time.Since(clockOrigin)+t.pause) >= t.deadline {
-		c.complete(failure.Wrap(nil, failure.Overloaded, "the transaction could not get its grains in time; nothing was done (%v)", why).After(time.Second))
+		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", s.rt.kinds[awaited.kindIndex].kind.Name(), awaited.key).After(time.Second))
 		return
 	}
 	tx.beginAttempt(t)

@@ -56,7 +56,7 @@ func (k *capture) fail(i int, err error) {
 
 // missed reports whether a handler needs entries that are not in memory.
 func (k *capture) missed() bool {
-	_, again := k.err.(kind.Rerun) //nolint:errorlint // kinds return it bare
+	_, again := k.err.(kind.Rerun)
 	return again
 }
 
@@ -64,8 +64,8 @@ var errSlowStep = failure.New(failure.InvalidField, "the method has a slow handl
 
 // stepError returns the error of a step whose handler has returned err.
 func stepError(err error) error {
-	_, slow := err.(kind.Slow)   //nolint:errorlint // kinds return it bare
-	_, again := err.(kind.Rerun) //nolint:errorlint // as above
+	_, slow := err.(kind.Slow)
+	_, again := err.(kind.Rerun)
 	if slow && !again {
 		return errSlowStep
 	}

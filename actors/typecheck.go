@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
@@ -121,7 +122,11 @@ func (r *Runtime) searchPlace(ctx context.Context, k *shape.Kind, v *shape.Value
 	case shape.Collection:
 		return inTable(record.TableHeads, func(_, heads []byte) bool { return record.NamesCollection(heads, v.Name) })
 	case shape.Reply: // a result does not name its method
-		return inTable(record.TableDedup, func(_, _ []byte) bool { return true })
+		if err := inTable(record.TableDedup, func(_, _ []byte) bool { return true }); err != nil {
+			return err
+		}
+		called := func(_, value []byte) bool { return r.storedCalls(value, r.kindOf(k.Name)) != nil }
+		return r.search(ctx, record.AppendKindPrefix(nil, record.TableDedup, handles.KindTransaction), called)
 	default:
 	}
 	isTask := v.Place != shape.Request

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
@@ -22,11 +23,12 @@ import (
 
 // countedTables lists the tables that hold values with versions. A count reads one table in all shards
 // before it reads the next. Its cursor is an index in this list, a shard and the next key.
-var countedTables = []byte{record.TableState, record.TableEntry, record.TableDedup, record.TableMail, record.TableOutbox}
+var countedTables = []byte{record.TableState, record.TableEntry, record.TableDedup, record.TableDedup, record.TableMail, record.TableOutbox}
 
 const (
-	// countedMail is the index of record.TableMail in countedTables.
-	countedMail = 3
+	// The indexes in countedTables of the results of transactions, and of record.TableMail.
+	countedTransactions = 3
+	countedMail         = 4
 	// A page of a count reads about countedRecords records. Each scan costs as much as scanCost records.
 	countedRecords = 100_000
 	scanCost       = 500
@@ -106,7 +108,9 @@ func (c *versionCount) page(ctx context.Context, cursor []byte) (next []byte, er
 	}
 	for room := countedRecords; table < len(countedTables); table, shard = table+1, 0 {
 		prefix := []byte{countedTables[table]}
-		if table < countedMail { // messages wait at grains of any kind
+		if table == countedTransactions {
+			prefix = record.AppendKindPrefix(nil, prefix[0], handles.KindTransaction)
+		} else if table < countedMail { // messages wait at grains of any kind
 			prefix = record.AppendKindPrefix(nil, prefix[0], r.kinds[c.kind].kind.Name())
 		}
 		for ; shard < uint32(len(r.shards)); shard, from = shard+1, nil {
@@ -120,7 +124,7 @@ func (c *versionCount) page(ctx context.Context, cursor []byte) (next []byte, er
 					next = append(here, key[len(prefix):]...)
 					return false
 				}
-				failed = c.add(ctx, shard, key[0], key[len(prefix):], value)
+				failed = c.add(ctx, shard, table, key[len(prefix):], value)
 				return failed == nil
 			})
 			if room -= scanCost; next != nil || err != nil || failed != nil {
@@ -131,25 +135,44 @@ func (c *versionCount) page(ctx context.Context, cursor []byte) (next []byte, er
 	return nil, nil
 }
 
-func (c *versionCount) addState(state []byte) {
-	kind.EachField(state, func(field protowire.Number, version uint64, _ []byte) bool {
+// stateVersion returns the version of an encoded state, or 0 if it is empty.
+func stateVersion(state []byte) (version uint32) {
+	kind.EachField(state, func(field protowire.Number, v uint64, _ []byte) bool {
 		if field == 1 { // GrainState.version
-			c.counts[storedIn{place: shape.State, version: uint32(version)}]++
+			version = uint32(v)
 		}
 		return field != 1
 	})
+	return version
 }
 
-// add counts the values in a record. The key lacks the table and the kind. A malformed record has none.
-func (c *versionCount) add(ctx context.Context, shard uint32, table byte, key, value []byte) error {
-	switch table {
-	case record.TableState:
-		state, _ := kind.CutMark(record.WithoutEnvelope(value))
-		c.addState(state)
-		var h storev1.Hold
-		if e, _, _ := record.CutEnvelope(value); e.Hold != nil && proto.Unmarshal(e.Hold, &h) == nil {
-			c.addState(h.GetEffects().GetState())
+// addState counts the record of a state. It counts twice if it has a hold with another version.
+func (c *versionCount) addState(value []byte) {
+	state, _ := kind.CutMark(record.WithoutEnvelope(value))
+	e, _, _ := record.CutEnvelope(value)
+	versions := []uint32{stateVersion(state)}
+	if h := new(storev1.Hold); e.Hold != nil && proto.Unmarshal(e.Hold, h) == nil {
+		versions = slices.Compact(append(versions, stateVersion(h.GetEffects().GetState())))
+	}
+	for _, version := range versions {
+		if version != 0 {
+			c.counts[storedIn{place: shape.State, version: version}]++
 		}
+	}
+}
+
+// add counts the values in a record of the table with the given index. The key lacks the table and the kind. A
+// malformed record has no values.
+func (c *versionCount) add(ctx context.Context, shard uint32, table int, key, value []byte) error {
+	if table == countedTransactions {
+		for _, call := range c.rt.storedCalls(value, c.kind) {
+			c.counts[storedIn{place: shape.Reply, version: max(1, call.GetVersion())}]++
+		}
+		return nil
+	}
+	switch countedTables[table] {
+	case record.TableState:
+		c.addState(value)
 	case record.TableEntry:
 		return c.addEntry(ctx, shard, key, value)
 	case record.TableDedup:

@@ -124,7 +124,10 @@ func (k *grainMigrateCommand) await(ctx context.Context, a *app, c connection) e
 	defer again.Stop()
 	for last := ""; ; {
 		p, err := c.Migrate(ctx, &quernv1.MaintenanceServiceMigrateRequest{Kind: k.Kind, ProgressOnly: true})
-		progress := fmt.Sprintf("shards left to migrate: %d of %d, in which %d grains are done", p.GetShardsLeft(), p.GetShards(), p.GetVisited())
+		progress := fmt.Sprintf("shards left to migrate: %d of %d", p.GetShardsLeft(), p.GetShards())
+		if p.GetVisited() > 0 { // a small shard is done in one step
+			progress += fmt.Sprintf(", in which %d grains are done", p.GetVisited())
+		}
 		switch f, _ := errors.AsType[*failure.Error](err); {
 		case ctx.Err() != nil:
 			return failure.Wrap(ctx.Err(), failure.DeadlineExceeded, "gave up waiting, but the migration continues: %s", last)

@@ -59,6 +59,7 @@ func (st *Step) SetResult(version uint32) {
 	command, _ := st.Command.(*quernv1.GrainCommand)
 	reply, _ := st.Reply.(*quernv1.GrainReply)
 	st.Call.Reset()
+	st.Call.Kind = st.Kind
 	if command.GetEncoding() == quernv1.Encoding_ENCODING_JSON {
 		st.Call.Json = string(reply.GetReply())
 	} else {

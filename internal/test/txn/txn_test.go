@@ -21,15 +21,16 @@ import (
 )
 
 // atHomeAndAway runs a test for a grain in the home's shard, and for one in another.
-func atHomeAndAway(t *testing.T, test func(t *testing.T, r *rig, key string), kinds ...*grains.Kind) {
+func atHomeAndAway(t *testing.T, test func(r *rig, key string), kinds ...*grains.Kind) {
 	t.Helper()
 	for name, key := range map[string]string{"home": amy, "away": bob} {
-		t.Run(name, func(t *testing.T) { inBubble(t, func(t *testing.T, r *rig) { test(t, r, key) }, kinds...) })
+		t.Run(name, func(t *testing.T) { inBubble(t, func(_ *testing.T, r *rig) { test(r, key) }, kinds...) })
 	}
 }
 
 func TestCallsSeeEarlierCallsAndRetriesGetTheirReplies(t *testing.T) {
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		r.add(ann, 10)
 		for range 2 {
 			txn := handles.NewTxn(r, ann).IdempotencyKey("order").IfCounter(key, handles.Less, 1)
@@ -52,7 +53,8 @@ func TestCallsSeeEarlierCallsAndRetriesGetTheirReplies(t *testing.T) {
 }
 
 func TestARefusalChangesNothingAndIsStored(t *testing.T) {
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		for range 2 {
 			txn := handles.NewTxn(r, ann).IdempotencyKey("order")
 			add.In(txn, ann, 1)
@@ -119,7 +121,8 @@ func bookkeeping() *grains.Kind {
 }
 
 func TestAllEffectsHappenTogether(t *testing.T) {
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		for round := range 2 { // the second round misses its entry
 			refused := handles.NewTxn(r, ann)
 			book.In(refused, key, "rent")
@@ -149,8 +152,8 @@ func TestAllEffectsHappenTogether(t *testing.T) {
 	}, bookkeeping())
 }
 
-func TestAHoldIsAdoptedByAnotherProgram(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestAHoldIsAdoptedAfterARestart(t *testing.T) {
+	inBubble(t, func(_ *testing.T, r *rig) {
 		r.refuseShard(1, 1)
 		txn := r.transfer(ann, bob, 0)
 		add.In(txn, bob, 4)
@@ -254,7 +257,8 @@ func TestAnAbortedHoldLeavesNoIndexEntry(t *testing.T) {
 }
 
 func TestGuardsAreCheckedAndRecorded(t *testing.T) {
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		r.commit(r.transfer(cat, key, 0).Guarded(handles.Guard{Lock: "l", Token: 5}))
 		r.deploy()
 		_, err := add.Guarded(handles.Guard{Lock: "l", Token: 4}).Call(t.Context(), r, key, 1)
@@ -270,7 +274,8 @@ func TestGuardsAreCheckedAndRecorded(t *testing.T) {
 func TestEachCallHasItsOwnID(t *testing.T) {
 	id := grains.Write[none, string]("Account", "ID")
 	kind := accounts(grains.OnWrite(id, func(_ *account, t *grains.Turn, _ none) (string, error) { return t.ID(), nil }))
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		var ids []string
 		for _, home := range []string{ann, amy} {
 			txn := handles.NewTxn(r, home).IdempotencyKey("same")
@@ -331,7 +336,8 @@ func TestWhatCannotBePartOfATransaction(t *testing.T) {
 			}
 		}, failure.Limit, ""},
 	}
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		for _, c := range cases {
 			txn := handles.NewTxn(r, ann)
 			for _, other := range []string{ann, cat, key} {
@@ -351,7 +357,8 @@ func TestAHandlerThatDoesNotReturn(t *testing.T) {
 		a.Balance = 99
 		return none{}, nil
 	}))
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		txn := handles.NewTxn(r, ann)
 		add.In(txn, cat, 1)
 		add.In(txn, key, 1)
@@ -378,7 +385,8 @@ func TestTransactionsOfSlowHandlers(t *testing.T) {
 		}
 		return none{}, nil
 	}))
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		r.add(cat, 5)
 		call := func(id, to string) error {
 			_, err := pay.IdempotencyKey(id).Call(t.Context(), r, key, [2]string{cat, to})
@@ -402,7 +410,8 @@ func TestACycleThroughASlowHandlerEnds(t *testing.T) {
 		_, err := add.Call(t, t, cat, 1)
 		return none{}, err
 	}))
-	atHomeAndAway(t, func(t *testing.T, r *rig, key string) {
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
 		r.add(cat, 5)
 		tipping := start(func() error { _, err := tip.Call(t.Context(), r, key, none{}); return err })
 		r.commit(r.transfer(cat, key, 2))
@@ -462,6 +471,39 @@ func TestCrashAtReachesEveryStep(t *testing.T) {
 	want := []string{"false 0 0", "false 0 0", "false 1 1", "true 1 1", "true 1 1"} // two holds, the decision, and the rest
 	if !slices.Equal(outcomes, want) {
 		t.Errorf("the outcomes are %q, want %q", outcomes, want)
+	}
+}
+
+func TestStoredRepliesFollowTheirTypes(t *testing.T) {
+	type ticket struct{ Number int }
+	issue := func(upgrades ...grains.ValueUpgrade[ticket]) grains.WriteMethod[none, ticket] {
+		return grains.Write[none, ticket]("Desk", "Issue").UpgradeReply(upgrades...)
+	}
+	desk := func(m grains.WriteMethod[none, ticket]) *grains.Kind {
+		return grains.New("Desk", grains.OnWrite(m, func(*account, *grains.Turn, none) (ticket, error) { return ticket{}, nil }))
+	}
+	first := grains.Write[none, int]("Desk", "Issue")
+	w := grainstest.New(t, grains.New("Desk", grains.OnWrite(first, func(*account, *grains.Turn, none) (int, error) { return 7, nil })))
+	txn := handles.NewTxn(w, "home").IdempotencyKey("once")
+	first.In(txn, "desk", none{})
+	if err := txn.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if w.Deploy(desk(issue())) == nil {
+		t.Fatal("a node has accepted another reply type")
+	}
+	upgraded := issue(grains.UpgradeValue(1, func(n int) (ticket, error) { return ticket{n}, nil }))
+	if err := w.Deploy(desk(upgraded)); err != nil {
+		t.Fatal(err)
+	}
+	txn = handles.NewTxn(w, "home").IdempotencyKey("once")
+	reply := upgraded.In(txn, "desk", none{})
+	_ = txn.Commit(t.Context()) // Value returns the error
+	if got, err := reply.Value(); got.Number != 7 || err != nil {
+		t.Errorf("the retry gets %v, %v", got, err)
+	}
+	if w.Deploy(desk(issue(grains.RetireValue[ticket](1)))) == nil {
+		t.Error("a node has retired a version that is still stored")
 	}
 }
 

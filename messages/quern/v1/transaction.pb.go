@@ -890,7 +890,9 @@ type TransactionCallResult struct {
 	// Otherwise, the reply in the kind's native format.
 	Reply []byte `protobuf:"bytes,2,opt,name=reply,proto3" json:"reply,omitempty"`
 	// The version of the reply's type, if it is above 1.
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The kind, as the call has named it.
+	Kind          string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -944,6 +946,13 @@ func (x *TransactionCallResult) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *TransactionCallResult) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
 }
 
 // TransactionResult is the response to one operation.
@@ -1256,11 +1265,12 @@ const file_quern_v1_transaction_proto_rawDesc = "" +
 	"\x05guard\x18\a \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x16\n" +
 	"\x06strict\x18\b \x01(\bR\x06strictB\n" +
 	"\n" +
-	"\b_request\"[\n" +
+	"\b_request\"o\n" +
 	"\x15TransactionCallResult\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x14\n" +
 	"\x05reply\x18\x02 \x01(\fR\x05reply\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"\xab\a\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x12\n" +
+	"\x04kind\x18\x04 \x01(\tR\x04kind\"\xab\a\n" +
 	"\x11TransactionResult\x12F\n" +
 	"\vcounter_add\x18\x01 \x01(\v2#.quern.v1.CounterServiceAddResponseH\x00R\n" +
 	"counterAdd\x12F\n" +
