@@ -16,6 +16,7 @@ type Page[S any] struct {
 	Cursor  Cursor
 	// CaughtUp is true if the pages so far have had every change that was acknowledged before this page
 	// was requested.
+	// A grain that a transaction holds is reported once its hold has ended.
 	CaughtUp bool
 }
 

@@ -359,8 +359,8 @@ type KeyServiceChangesResponse struct {
 	Changes []*ChangedGrain `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The value to pass as `after` to get the next page. It is never empty.
 	Cursor string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	// Whether the pages so far have had every change that was acknowledged before this call. If so,
-	// wait a moment before the next call.
+	// Whether the pages so far have had every change that was acknowledged before this call, apart
+	// from those of grains that a transaction still holds. If so, wait a moment before the next call.
 	CaughtUp      bool `protobuf:"varint,3,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
