@@ -172,6 +172,7 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 	case g.extra.hold.calls.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
 		s.refuse(c, failure.New(failure.Overloaded, "%s is held by a transaction, and %d calls are waiting for it", g.key, g.extra.hold.calls.n).After(fullRetryAfter))
 	default:
+		s.mail.noteArrival(c)
 		s.rt.parked.Add(1)
 		g.extra.hold.calls.push(c)
 	}

@@ -110,6 +110,9 @@ func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
 		}
 		return
 	}
+	if c.arrival.number != 0 && s.mail.runEarlierFirst(g, c) { // or a series of holds would starve the messages
+		return
+	}
 	if s.transactions.capture(g, c, k); k.missed() {
 		k, _, _ = hs.compose(c)
 		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k))

@@ -1,6 +1,6 @@
 package actors
 
-// The calls and messages that wait for a busy grain run in the order of their arrival. When the
+// The calls and messages that wait for a busy or held grain run in the order of their arrival. When the
 // grain becomes free, the waiting calls are resumed before anything else. Before each call runs,
 // that call yields to the messages that were already due when the call arrived.
 
@@ -11,6 +11,13 @@ type arrival struct {
 	at     int64  // by the shard's clock
 	// passed is the number of the last message to which the call has yielded.
 	passed uint64
+}
+
+// noteArrival is called when a call begins to wait for its grain.
+func (ml *mail) noteArrival(c *call) {
+	if s := ml.shard; c.arrival.number == 0 {
+		c.arrival = arrival{number: s.numbers.next(), at: s.now()}
+	}
 }
 
 // before returns the first message that was ready to run when a call arrived, or nil.

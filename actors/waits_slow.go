@@ -406,9 +406,7 @@ func (wt *waits) awaitSlow(g *grain, c *call) {
 	case l.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
 		s.refuse(c, failure.New(failure.Overloaded, "%s is busy with %s, and %d calls are waiting for it", g.key, methodName(g.extra.slow.call.method, g.extra.slow.call.command), l.n))
 	default:
-		if c.arrival.number == 0 {
-			c.arrival = arrival{number: s.numbers.next(), at: s.now()}
-		}
+		s.mail.noteArrival(c)
 		c.plain, c.client = false, nil
 		s.collections.try(g, c)
 		s.rt.parked.Add(1)

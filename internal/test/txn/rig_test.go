@@ -164,7 +164,7 @@ func (r *rig) want(m grains.ReadMethod[none, int], replies map[string]int) {
 	r.t.Helper()
 	for key, want := range replies {
 		if got, err := m.Call(r.t.Context(), r, key, none{}); got != want || err != nil {
-			r.t.Errorf("%v of %s: got %d, %v; want %d", m, key, got, err, want)
+			r.t.Errorf("%s: got %d, %v; want %d", key, got, err, want)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -196,6 +197,34 @@ func TestMessagesAndExpiryWaitForAHold(t *testing.T) {
 	}, kind)
 }
 
+func TestMessagesGetTheirTurnsBetweenHolds(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			<-time.After(5 * time.Millisecond)
+			return c.Do()
+		})
+		var stop atomic.Bool
+		var workers sync.WaitGroup
+		for range 8 {
+			workers.Go(func() {
+				for !stop.Load() {
+					if err := r.transfer(ann, cat, 0).Commit(t.Context()); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		pass(100 * time.Millisecond)
+		if _, err := book.Call(t.Context(), r, bob, "rent"); err != nil { // sends a note to cat
+			t.Error(err)
+		}
+		pass(time.Second)
+		r.want(notes, map[string]int{cat: 1})
+		stop.Store(true)
+		workers.Wait()
+	}, bookkeeping())
+}
+
 // TestScansSeeAnAcknowledgedTransaction scans while the store still has the hold.
 func TestScansSeeAnAcknowledgedTransaction(t *testing.T) {
 	kind := accounts(grains.OnIndex(byBalance, func(a *account) []int { return []int{a.Balance} }))
@@ -322,7 +351,6 @@ func TestWhatCannotBePartOfATransaction(t *testing.T) {
 		{func(txn *handles.Txn, key string) { nap.In(txn, key, 0) }, failure.InvalidField, "slow handler"},
 		{func(txn *handles.Txn, key string) { secret.In(txn, key, none{}) }, failure.Denied, "internal method"},
 		{func(txn *handles.Txn, key string) { crash.In(txn, key, false) }, failure.HandlerFailed, "Account/Crash"},
-		{func(txn *handles.Txn, key string) { crash.In(txn, key, true) }, failure.HandlerFailed, "Account/Crash"},
 		{func(txn *handles.Txn, key string) { add.IdempotencyKey("own").In(txn, key, 1) }, failure.InvalidField, "own idempotency key"},
 		{func(txn *handles.Txn, _ string) { txn.IfHeld(handles.Guard{Lock: bob, Token: 1}) }, failure.CrossShard, "lock"},
 		{call(&quernv1.TransactionCall{Kind: "Account", Method: "Add", Json: "1", ReadOnly: true}), failure.InvalidField, "write method"},
@@ -347,6 +375,15 @@ func TestWhatCannotBePartOfATransaction(t *testing.T) {
 			wantError(t, txn.Commit(t.Context()), c.reason, c.text)
 			r.want(balance, map[string]int{ann: 0, cat: 0, key: 0})
 		}
+		var caller sync.WaitGroup // a handler may run on its caller's goroutine, which Goexit then ends
+		caller.Go(func() {
+			txn := handles.NewTxn(r, ann)
+			add.In(txn, cat, 1)
+			crash.In(txn, key, true)
+			wantError(t, txn.Commit(t.Context()), failure.HandlerFailed, "Account/Crash")
+		})
+		caller.Wait()
+		r.want(balance, map[string]int{cat: 0, key: 0})
 	}, kind)
 }
 

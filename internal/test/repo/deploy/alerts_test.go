@@ -23,17 +23,21 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // This is the timeout for events that take only seconds on an idle machine.
@@ -88,6 +92,18 @@ func open(t *testing.T, c quern.Config) *quern.Node {
 	}
 	t.Cleanup(func() { _ = node.Close(context.Background()) }) // fails if the node has lost its store
 	return node
+}
+
+// holdForever holds a counter for an attempt of a future epoch, about which no home gives an answer.
+func holdForever(t *testing.T, n *quern.Node) {
+	t.Helper()
+	get := &quernv1.TransactionOperation_CounterGet{CounterGet: &quernv1.CounterServiceGetRequest{Key: "held"}}
+	txn, _ := proto.Marshal(&quernv1.TransactionServiceCommitRequest{Operations: []*quernv1.TransactionOperation{{Operation: get}}})
+	step := &quernv1.HoldPrepare{Attempt: &storev1.Attempt{Home: "home", Number: 1 << 63}, Transaction: txn, Steps: []uint32{0}}
+	in := &quernv1.HoldRequest{Kind: handles.KindCounter, Key: "held", Step: &quernv1.HoldRequest_Prepare{Prepare: step}}
+	if err := n.Invoke(t.Context(), &handles.Operation{Method: op.Hold, Key: "held", Request: in, Reply: new(quernv1.HoldResponse)}); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // room returns the free disk space in bytes.
@@ -198,6 +214,7 @@ func TestAlertsFire(t *testing.T) {
 	}
 	testcert.Replace(t, access, []byte("users: nobody knows"))
 	m.turnClock(t)
+	holdForever(t, lone)
 	// The following faults are repeated until their alerts fire. The conditions of the other
 	// alerts persist by themselves.
 	keys := 0
