@@ -1,12 +1,14 @@
 package embedded_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -74,5 +76,45 @@ func TestCompactLeavesNothing(t *testing.T) {
 		if err := errors.Join(s.Scan(ctx, 0, nil, nil, count), s.Scan(ctx, 1, nil, nil, count), s.Close(ctx)); err != nil || left != 0 {
 			t.Errorf("%d records are missing: %v", left, err)
 		}
+	}
+}
+
+// slowTables delays each opening of a table, so that Pebble's compactions take longer than its flushes.
+type slowTables struct{ vfs.FS }
+
+func (fs slowTables) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	if strings.HasSuffix(name, ".sst") {
+		time.Sleep(5 * time.Millisecond)
+	}
+	return fs.FS.Open(name, opts...)
+}
+
+// TestCompactBesideAFlood commits so fast that Pebble always has a compaction of its own to run.
+func TestCompactBesideAFlood(t *testing.T) {
+	t.Parallel()
+	const before, patience = 50, 1000 // commits, each of which fills a tail
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s, err := embedded.Open(ctx, embedded.Options{Dir: "data", FS: slowTables{vfs.NewMem()}, Shards: 1, TailBytes: 4 << 10, GrowBytes: 4 << 10, MinFreeBytes: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close(t.Context())
+	if _, err := s.Raise(ctx, []storage.Raise{{Shard: 0, Epoch: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	compacted := make(chan error, 1)
+	for i := 0; i < before+patience && len(compacted) == 0; i++ {
+		if i == before {
+			go func() { compacted <- s.Compact(ctx) }()
+		}
+		records := []storage.Record{{Key: []byte("key"), Value: make([]byte, 4<<10)}}
+		if err := s.Commit(ctx, []storage.Batch{{Shard: 0, Epoch: 1, Records: records}})[0].Err; err != nil {
+			t.Fatal(err)
+		}
+	}
+	cancel()
+	if err := <-compacted; err != nil {
+		t.Errorf("the compaction has not ended within %d commits: %v", patience, err)
 	}
 }

@@ -51,6 +51,12 @@ func (d *DB) checkpointer() {
 // files.ErrStopped if the DB has ended.
 func (d *DB) checkpoint(f *Frozen) error {
 	start := time.Now()
+	select {
+	case d.writing <- struct{}{}:
+		defer func() { <-d.writing }()
+	case <-d.stop:
+		return files.ErrStopped
+	}
 	if err := d.awaitCompactions(); err != nil {
 		return err
 	}

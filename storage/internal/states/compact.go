@@ -65,42 +65,83 @@ func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
 // compact moves all old records to the bottom level. A table of that level can still hold deleted data
 // if Pebble has moved it there without rewriting it, or while a View was open.
 func (d *DB) compact(ctx context.Context) error {
-	first, last := []byte{0}, []byte{0xff} // outside the range of all keys
 	var newest pebble.SeqNum
 	for round := 0; ; round++ {
 		levels, err := d.pebble.SSTables(pebble.WithProperties())
 		if err != nil {
 			return err
 		}
-		above, stale := false, false
-		for level, tables := range levels {
-			for _, t := range tables {
-				if round == 0 {
-					newest = max(newest, t.LargestSeqNum)
-				}
-				switch {
-				case t.SmallestSeqNum > newest:
-				case level < len(levels)-1:
-					above = true
-				case t.Properties.NumDeletions > 0 || t.Properties.SnapshotPinnedKeys > 0:
-					stale = true
-				}
+		if round == 0 {
+			for _, t := range slices.Concat(levels...) {
+				newest = max(newest, t.LargestSeqNum)
 			}
 		}
-		switch {
-		case !above && !stale:
+		old := func(t pebble.SSTableInfo) bool { return t.SmallestSeqNum <= newest }
+		stale := func(t pebble.SSTableInfo) bool {
+			return old(t) && (t.Properties.NumDeletions > 0 || t.Properties.SnapshotPinnedKeys > 0)
+		}
+		bottom := levels[len(levels)-1]
+		switch above := slices.Concat(levels[:len(levels)-1]...); {
+		case !slices.ContainsFunc(above, old) && !slices.ContainsFunc(bottom, stale):
 			return nil
 		case round > 1 && d.views.Load() > 0:
 			err = pause(ctx)
-		case above:
-			err = d.pebble.Compact(ctx, first, last, true)
-		default: // the range between these two keys overlaps every table
-			err = errors.Join(d.pebble.Delete(first, pebble.NoSync), d.pebble.Delete(last, pebble.NoSync), d.pebble.Compact(ctx, first, last, false))
+		default:
+			err = d.compactRanges(ctx, bottom, stale)
 		}
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// compactRanges compacts all keys, in one range for each table of the bottom level.
+func (d *DB) compactRanges(ctx context.Context, bottom []pebble.SSTableInfo, stale func(pebble.SSTableInfo) bool) error {
+	from, last := []byte{0}, []byte{0xff} // outside the range of all keys
+	for _, t := range bottom {
+		var rewritten []byte
+		if stale(t) {
+			rewritten = t.Smallest.UserKey
+		}
+		to := append(slices.Clone(t.Largest.UserKey), 0)
+		if err := d.compactRange(ctx, from, to, rewritten); err != nil {
+			return err
+		}
+		from = to
+	}
+	return d.compactRange(ctx, from, last, nil)
+}
+
+// compactRange compacts one range between two checkpoints. Pebble prefers its own compactions to a requested
+// one, so a steady series of checkpoints could postpone the request forever.
+//
+// Pebble rewrites a table of the bottom level only to merge a newer one into it. To cause that, the key
+// rewritten is first written again, unless it is nil.
+func (d *DB) compactRange(ctx context.Context, from, to, rewritten []byte) error {
+	select {
+	case d.writing <- struct{}{}:
+		defer func() { <-d.writing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if rewritten != nil {
+		if err := d.rewrite(rewritten); err != nil {
+			return err
+		}
+	}
+	return d.pebble.Compact(ctx, from, to, false)
+}
+
+// rewrite writes a key's value or absence again.
+func (d *DB) rewrite(key []byte) error {
+	value, closer, err := d.pebble.Get(key)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return d.pebble.Delete(key, pebble.NoSync)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.pebble.Set(key, value, pebble.NoSync), closer.Close())
 }
 
 // Tidy deletes the MANIFESTs of an earlier opening, and waits until Pebble has deleted its obsolete tables.

@@ -77,6 +77,8 @@ type DB struct {
 	// kick wakes the checkpointer. The channel checkpointed is closed when the checkpointer exits.
 	kick         chan struct{}
 	checkpointed chan struct{}
+	// writing is full while a checkpoint or a requested compaction runs.
+	writing chan struct{}
 	// stop is closed when the DB fails or is halted.
 	stop chan struct{}
 	// backgroundFailed and compacted each buffer one signal from Pebble.
@@ -129,7 +131,7 @@ type Position struct {
 func New(o Options) *DB {
 	d := &DB{
 		o: o, fence: files.NewFence(),
-		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}),
+		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}), writing: make(chan struct{}, 1),
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 	}
 	d.mu.room = make(chan struct{})
