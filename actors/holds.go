@@ -43,6 +43,7 @@ func (hs *holds) audit(a *audit) {
 type hold struct {
 	*storev1.Hold
 
+	state State // the state after a commit, or nil if it does not change
 	index int
 	// askAt is when to ask the home about the outcome; see moment.
 	askAt  int64
@@ -70,15 +71,15 @@ func (hs *holds) install(g *grain, stored []byte) error {
 	if stored == nil {
 		return nil
 	}
-	h := new(storev1.Hold)
-	err := proto.Unmarshal(stored, h)
+	h := &hold{Hold: new(storev1.Hold), askAt: int64(time.Since(clockOrigin))}
+	err := proto.Unmarshal(stored, h.Hold)
 	if err == nil {
-		_, err = newState(g, h.GetEffects()) // a later version of the kind may have written it
+		h.state, err = newState(g, h.GetEffects()) // a later version of the kind may have written it
 	}
 	if err != nil {
 		return undecodable(g, err)
 	}
-	hs.add(g, &hold{Hold: h, askAt: int64(time.Since(clockOrigin))})
+	hs.add(g, h)
 	return nil
 }
 
@@ -241,8 +242,8 @@ func (hs *holds) ask(g *grain) {
 	s, h := hs.shard, g.extra.hold
 	h.asking = true
 	name := &storev1.DecidedHold{Kind: g.kind.kind.Name(), Key: g.key, Number: h.GetNumber()}
-	step := &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
-	question := holdOperation(&quernv1.HoldRequest{Key: h.GetAttempt().GetHome(), Step: step})
+	question, in := holdOperation("", h.GetAttempt().GetHome())
+	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, []*handles.Operation{question})
 		if status := holdReply(question).GetStatus(); status != quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/codec"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -38,7 +39,7 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 	command := op.Command
 	if p := in.GetPrepare(); p != nil {
 		command = new(quernv1.TransactionServiceCommitRequest)
-		if err := proto.Unmarshal(p.GetTransaction(), command); err != nil {
+		if err := codec.Unmarshal(p.GetTransaction(), command); err != nil {
 			return nil, failure.Wrap(err, failure.InvalidField, "cannot decode the transaction")
 		}
 	}
@@ -163,16 +164,19 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 	var encoded []byte
 	err := k.err
 	if err == nil {
-		err = checkSizes(proto.Size(h.GetEffects()), c.hold.results)
-	}
-	if err == nil {
-		if encoded, err = proto.Marshal(h); err != nil {
+		if err = k.encodeState(); err == nil {
+			encoded, err = proto.Marshal(h)
+		}
+		if err != nil {
 			err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the effects: %v", err)
 		}
 	}
+	if err == nil {
+		err = checkSizes(k.effects.SizeVT(), c.hold.results)
+	}
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
-		hs.add(g, &hold{Hold: h, askAt: int64(time.Since(clockOrigin) + askAfter)})
+		hs.add(g, &hold{Hold: h, state: k.changedState(), askAt: int64(time.Since(clockOrigin) + askAfter)})
 		s.indexes.setHold(g, encoded, h.GetEffects().GetListing().GetEntries())
 		c.wrote = true
 		out.Status, out.Number, out.Results = quernv1.HoldStatus_HOLD_STATUS_HELD, h.GetNumber(), c.hold.results
@@ -204,10 +208,11 @@ func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 		return
 	}
 	if found {
+		state := g.extra.hold.state
 		hs.release(g)
 		s.indexes.setHold(g, nil, nil)
 		if e != nil {
-			s.transactions.adopt(g, e)
+			s.transactions.adopt(g, e, state)
 		}
 		s.grainFreed(g, c.kindIndex)
 		c.wrote = true

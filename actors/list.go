@@ -95,11 +95,11 @@ func (r *Runtime) HighestEpoch() (highest uint64) {
 func (r *Runtime) newScanner(shards int) *scan.Scanner {
 	_, shared := r.store.(storage.Witness)
 	s := &scan.Scanner{
-		Records: r.store, Shards: shards, Store: r.store.Info().ClusterID, Remote: shared,
+		Records: r.store, Shards: shards, Store: r.store.Info().ClusterID, Remote: shared, Alone: !shared,
 		FindKind: r.scanKind, Load: r.loadGrain, Now: r.cfg.Now, DecodeTimeout: lostAfter, Log: r.log,
 	}
 	if r.scattered() {
-		s.Records, s.Remote = atOwners{r}, true
+		s.Records, s.Remote, s.Alone = atOwners{r}, true, false
 	}
 	return s
 }

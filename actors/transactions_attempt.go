@@ -79,6 +79,7 @@ type party struct {
 // newTransaction groups steps by their grains. key is the transaction's own.
 func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step) *transaction {
 	t := &transaction{partyOf: make([]uint8, len(steps)), calls: slices.ContainsFunc(steps, isCall)}
+	t.parties = make([]party, 0, len(steps))
 	shards := uint32(len(r.shards))
 	home := keyspace.Shard(key, shards)
 	for i := range steps {
@@ -199,8 +200,9 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 			return
 		}
 		step := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone}
-		ops[i] = holdOperation(&quernv1.HoldRequest{Kind: s.rt.kinds[p.kindIndex].kind.Name(), Key: p.key, Step: &quernv1.HoldRequest_Prepare{Prepare: step}})
-		ops[i].Info = c.info
+		o, in := holdOperation(s.rt.kinds[p.kindIndex].kind.Name(), p.key)
+		o.Info, in.Step = c.info, &quernv1.HoldRequest_Prepare{Prepare: step}
+		ops[i] = o
 	}
 	timeout := time.Duration(t.deadline) - time.Since(clockOrigin)
 	if !alone { // the other grains must not stay held while one of them has no owner
@@ -240,16 +242,28 @@ func partOf(c *call, p *party) ([]byte, error) {
 			part.Operations = append(part.Operations, whole.GetOperations()[int(i)-n])
 		}
 	}
-	return proto.Marshal(part)
+	return part.MarshalVT()
 }
 
-func holdOperation(in *quernv1.HoldRequest) *handles.Operation {
-	return &handles.Operation{Method: op.Hold, Key: in.GetKey(), Request: in, Reply: new(quernv1.HoldResponse)}
+// holdExchange is an operation with its messages, which take one allocation.
+type holdExchange struct {
+	op      handles.Operation
+	request quernv1.HoldRequest
+	reply   quernv1.HoldResponse
+}
+
+// holdOperation returns an operation for a grain, and its request, whose step the caller must set.
+func holdOperation(kind, key string) (*handles.Operation, *quernv1.HoldRequest) {
+	x := new(holdExchange)
+	x.request.Kind, x.request.Key = kind, key
+	x.op.Method, x.op.Key, x.op.Request, x.op.Reply = op.Hold, key, &x.request, &x.reply
+	return &x.op, &x.request
 }
 
 func finishOperation(h *storev1.DecidedHold, commit bool) *handles.Operation {
-	step := &quernv1.HoldRequest_Finish{Finish: &quernv1.HoldFinish{Number: h.GetNumber(), Commit: commit}}
-	return holdOperation(&quernv1.HoldRequest{Kind: h.GetKind(), Key: h.GetKey(), Step: step})
+	o, in := holdOperation(h.GetKind(), h.GetKey())
+	in.Step = &quernv1.HoldRequest_Finish{Finish: &quernv1.HoldFinish{Number: h.GetNumber(), Commit: commit}}
+	return o
 }
 
 // holdReply returns the reply of an operation that holdOperation has made, or nil if it has failed.

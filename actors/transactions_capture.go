@@ -10,13 +10,14 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // The steps of a transaction on one grain are captured: they run on a copy of the state, and everything
-// that they do is encoded. Adopting those effects runs none of the program's code, so it cannot fail, and
-// works in the same way in the transaction's turn, after a hold, and after a restart with another program.
+// else that they do is encoded. Adopting the copy and those effects runs none of the program's code, so it
+// cannot fail. A hold also encodes the copy, so that it can be adopted after a restart with another program.
 
 const (
 	// maxEffectBytes limits the effects of one hold, and those of a deciding turn together.
@@ -129,24 +130,56 @@ func (tx *transactions) admitSteps(g *grain, c *call, k *capture) {
 
 // copyState copies the grain's state for the ith step, and reports whether it could.
 func (k *capture) copyState(g *grain, i int) bool {
-	state := g.kind.kind.New()
-	if !g.kind.undoes {
+	var state State
+	if original, ok := g.state.(kind.Detacher); ok {
+		var err error
+		if state, err = original.Copy(); err != nil {
+			k.fail(i, failure.Wrap(err, failure.HandlerFailed, "cannot copy the state: %v", err))
+			return false
+		}
+	} else {
+		state = g.kind.kind.New()
 		state.Assign(g.state)
-	} else if err := copyEncoded(state, g.state); err != nil {
-		k.fail(i, failure.Wrap(err, failure.HandlerFailed, "cannot copy the state: %v", err))
-		return false
 	}
 	k.copy = &grain{key: g.key, kind: g.kind, state: state, extra: g.extra, flags: g.flags & (keeps | listed)}
 	return true
 }
 
-// copyEncoded copies an Undoer, whose Assign does nothing, into a new state.
-func copyEncoded(to, from State) error {
-	stored, err := from.Append(nil)
-	if err != nil || len(stored) == 0 {
-		return err
+// changedState returns the new state, or nil if the steps have not changed the state.
+func (k *capture) changedState() State {
+	if !k.effects.GetChanged() {
+		return nil
 	}
-	return record.DecodeState(to, stored)
+	return k.copy.state
+}
+
+// encodeState adds the new state to the effects.
+func (k *capture) encodeState() (err error) {
+	if state := k.changedState(); state != nil {
+		k.effects.State, err = state.Append(make([]byte, 0, recordOverhead+k.copy.size()))
+	}
+	return err
+}
+
+// effectBytes returns the size of some captures. It encodes their states only if an estimate exceeds the limit.
+func effectBytes(captures []capture) int {
+	estimate, exact := 0, 0
+	for i := range captures {
+		k := &captures[i]
+		if estimate += k.effects.SizeVT(); k.changedState() != nil {
+			estimate += k.copy.size()
+		}
+	}
+	if estimate <= maxEffectBytes {
+		return estimate
+	}
+	for i := range captures {
+		if captures[i].encodeState() != nil {
+			return estimate
+		}
+		exact += captures[i].effects.SizeVT()
+	}
+	return exact
 }
 
 // check runs a condition against a grain's state.
@@ -168,7 +201,7 @@ func (tx *transactions) check(g *grain, c *call, condition proto.Message) (err e
 	return err
 }
 
-// encodeEffects takes the state of the copy and the messages of the turn, and passes on the replies.
+// encodeEffects takes the messages of the turn, and passes on the replies.
 func (tx *transactions) encodeEffects(c *call, k *capture) {
 	s, e := tx.shard, &k.effects
 	defer s.dropSent()
@@ -180,16 +213,13 @@ func (tx *transactions) encodeEffects(c *call, k *capture) {
 		return
 	}
 	var err error
-	if e.GetChanged() {
-		e.State, err = k.copy.state.Append(nil)
-	}
 	for i := 0; i < len(s.turnArg.Sent) && err == nil; i++ {
 		var m *storev1.SentMessage
 		m, err = s.turnArg.Sent[i].Encode()
 		e.Messages = append(e.Messages, m)
 	}
 	if err != nil {
-		k.fail(len(k.steps)-1, failure.Wrap(err, failure.HandlerFailed, "cannot encode the new state; nothing was done"))
+		k.fail(len(k.steps)-1, failure.Wrap(err, failure.HandlerFailed, "cannot encode a message; nothing was done"))
 		return
 	}
 	if info := c.info.Inherited(); info != nil && len(e.GetMessages()) > 0 {
@@ -235,7 +265,7 @@ func checkSizes(effectBytes int, reply proto.Message) error {
 	if effectBytes > maxEffectBytes {
 		return failure.New(failure.Limit, "the transaction changes too much in one shard: %d bytes, limit %d; nothing was done", effectBytes, maxEffectBytes)
 	}
-	if n := proto.Size(reply); n > maxReplyBytes {
+	if n := codec.Size(reply); n > maxReplyBytes {
 		return failure.New(failure.Limit, "reply too large: %d bytes, limit %d; nothing was done", n, maxReplyBytes)
 	}
 	return nil
@@ -246,8 +276,11 @@ func writes(e *storev1.Effects) bool {
 	return e.GetChanged() || len(e.GetGuards()) > 0 || len(e.GetMessages()) > 0 || e.GetCollections() != nil
 }
 
-// newState returns the state that effects give a grain.
+// newState returns the state that stored effects give a grain, or nil if they do not change the state.
 func newState(g *grain, e *storev1.Effects) (State, error) {
+	if !e.GetChanged() {
+		return nil, nil
+	}
 	state := g.kind.kind.New()
 	if len(e.GetState()) == 0 {
 		return state, nil
@@ -256,10 +289,11 @@ func newState(g *grain, e *storev1.Effects) (State, error) {
 }
 
 // adopt applies effects to their grain, whose guards and inbox must be loaded if the effects concern them.
-func (tx *transactions) adopt(g *grain, e *storev1.Effects) {
+// state is the new state, or nil.
+func (tx *transactions) adopt(g *grain, e *storev1.Effects, state State) {
 	s, before := tx.shard, g.size()
-	if e.GetChanged() {
-		g.state, _ = newState(g, e) // the state was encoded by this program, or checked when its hold was loaded
+	if state != nil {
+		g.state = state
 	}
 	if len(e.GetGuards()) > 0 {
 		s.guards.adopt(g, e.GetGuards())

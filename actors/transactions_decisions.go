@@ -111,7 +111,7 @@ func (tx *transactions) awaitDecisions(c *call) bool {
 }
 
 func (ds *decisions) add(d *storev1.Decision, stage decisionStage) *decision {
-	encoded, _ := proto.Marshal(&storev1.Decisions{Decisions: []*storev1.Decision{d}}) // its strings are valid UTF-8
+	encoded, _ := (&storev1.Decisions{Decisions: []*storev1.Decision{d}}).MarshalVT() // cannot fail
 	one := &decision{Decision: d, encoded: encoded, stage: stage}
 	ds.open = append(ds.open, one)
 	ds.bytes += len(encoded)

@@ -3,8 +3,6 @@ package actors
 import (
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -60,7 +58,6 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s, t := tx.shard, c.txn
 	captures := make([]capture, len(t.parties))
 	first := capture{err: t.refusal, places: []uint32{t.refusedStep}} // the earliest step that has failed
-	effectBytes := 0
 	for i := range t.parties {
 		p, k := &t.parties[i], &captures[i]
 		g := grainOf(&c.steps[p.steps[0]])
@@ -73,7 +70,6 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		}
 		switch tx.capture(g, c, k); {
 		case k.err == nil:
-			effectBytes += proto.Size(&k.effects)
 		case first.err != nil && (k.missed() || k.failedStep() > first.failedStep()):
 		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
 			s.mail.awaitInbox(g, c)
@@ -93,7 +89,7 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		err = blame(c.steps, int(first.failedStep()), first.err)
 	} else {
 		t.gatherResults(c)
-		err = checkSizes(effectBytes, c.reply)
+		err = checkSizes(effectBytes(captures), c.reply)
 	}
 	if !first.unkept {
 		_, err = s.keepResult(own, c, false, err)
@@ -128,7 +124,7 @@ func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
 	for i := range captures {
 		if k := &captures[i]; writes(&k.effects) {
-			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects)
+			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects, k.changedState())
 			c.wrote = true
 		}
 	}

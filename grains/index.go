@@ -148,7 +148,7 @@ func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool
 		return nil, false, err
 	}
 	err = catchPanic(func() (err error) {
-		state, err = m.states.present(kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetState()}, as)
+		state, err = m.states.present(e, as)
 		return err
 	})
 	return state, as == asJSON, err

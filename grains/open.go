@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"runtime/debug"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
@@ -40,16 +41,35 @@ func (s *state) seal(record []byte, unreadable error) {
 	s.more.measured(len(record))
 }
 
-// envelope decodes a record, but not the state inside the record.
-func (m *machine) envelope(record []byte) (*storev1.GrainState, error) {
-	var e storev1.GrainState
-	if err := proto.Unmarshal(record, &e); err != nil {
-		return nil, err
+// envelope decodes a record, but not the state inside the record. The result shares memory with the record.
+func (m *machine) envelope(record []byte) (e kind.Entry, err error) {
+	tooNew := false
+	for len(record) > 0 {
+		field, wireType, n := protowire.ConsumeTag(record)
+		if n < 0 {
+			return e, protowire.ParseError(n)
+		}
+		switch record = record[n:]; {
+		case field == fieldVersion && wireType == protowire.VarintType:
+			var version uint64
+			version, n = protowire.ConsumeVarint(record)
+			e.Version = uint32(version)
+		case field == fieldType && wireType == protowire.Fixed32Type:
+			e.Type, n = protowire.ConsumeFixed32(record)
+		case field == fieldState && wireType == protowire.BytesType:
+			e.Value, n = protowire.ConsumeBytes(record)
+		default:
+			tooNew, n = true, protowire.ConsumeFieldValue(field, wireType, record)
+		}
+		if n < 0 {
+			return e, protowire.ParseError(n)
+		}
+		record = record[n:]
 	}
-	if len(e.ProtoReflect().GetUnknown()) > 0 || e.GetVersion() > m.states.version {
-		return nil, m.states.tooNew(e.GetVersion())
+	if tooNew || e.Version > m.states.version {
+		return e, m.states.tooNew(e.Version)
 	}
-	return &e, nil
+	return e, nil
 }
 
 var errDecodeHangs = errors.New("its Upgrade function or an unmarshaler did not return")
@@ -145,18 +165,18 @@ func (m *machine) decode(record []byte) (*state, error) {
 		return nil, err
 	}
 	s := m.newState()
-	_, complete, err := m.states.read(kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetState()}, s.value())
+	_, complete, err := m.states.read(e, s.value())
 	if err != nil {
 		return nil, err
 	}
 	var unknown *plan.Unknown
 	if !complete {
-		unknown = m.form.plan.Unknown(e.GetState())
+		unknown = m.form.plan.Unknown(e.Value)
 	}
-	if unknown != nil || e.GetVersion() < m.states.version || !m.form.fixed() {
+	if unknown != nil || e.Version < m.states.version || !m.form.fixed() {
 		s.more = new(more)
 		s.more.keep(unknown)
-		s.more.measured(len(e.GetState()))
+		s.more.measured(len(e.Value))
 	}
 	return s, nil
 }

@@ -68,9 +68,7 @@ func (s *state) Begin(log kind.State) {
 // remember takes a snapshot of a state that is about to be changed.
 func (h *sharedState) remember(s *state) error {
 	if h.snapshot == nil {
-		if h.snapshot, _ = h.snapshots.Get().(*plan.Snapshot); h.snapshot == nil {
-			h.snapshot = new(h.form.plan.Snapshot(h.form.newState().value()))
-		}
+		h.snapshot = h.borrowSnapshot()
 	}
 	if err := h.snapshot.Save(s.value()); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
@@ -79,6 +77,31 @@ func (h *sharedState) remember(s *state) error {
 		h.was = *s.more
 	}
 	return nil
+}
+
+func (m *machine) borrowSnapshot() *plan.Snapshot {
+	if snapshot, ok := m.snapshots.Get().(*plan.Snapshot); ok {
+		return snapshot
+	}
+	return new(m.form.plan.Snapshot(m.form.newState().value()))
+}
+
+// Copy implements kind.Detacher.
+func (s *state) Copy() (kind.State, error) {
+	m := s.sharedState.machine
+	own := m.newState()
+	if s.more != nil {
+		own.more = new(*s.more)
+	}
+	if r := s.rare(); r.record != nil || r.unreadable != nil { // the state has no value
+		return own, nil
+	}
+	snapshot := m.borrowSnapshot()
+	defer m.snapshots.Put(snapshot)
+	if err := snapshot.Save(s.value()); err != nil {
+		return nil, err
+	}
+	return own, snapshot.Clone(own.value())
 }
 
 // Undo implements kind.Undoer.

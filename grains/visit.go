@@ -42,7 +42,7 @@ func (m *machine) Outdated(record []byte) (state, entries bool) {
 	record, marked := kind.CutMark(record)
 	if len(record) > 0 {
 		e, err := m.envelope(record)
-		state = err != nil || e.GetVersion() != m.states.version
+		state = err != nil || e.Version != m.states.version
 	}
 	return state, marked && len(m.migrated()) > 0
 }
@@ -94,10 +94,11 @@ func (s *state) checkUpgraded(t *kind.Turn) error {
 	if s.empty() {
 		return nil
 	}
-	if _, err := s.sharedState.form.plan.Check(s.value()); err != nil {
+	size, err := s.sharedState.form.plan.Check(s.value())
+	if err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the upgraded state of %s/%s has %v", s.sharedState.name, t.Key(), err)
 	}
-	return s.grow(t, 2*MaxStateBytes) // large enough to force an exact measurement
+	return s.grow(t, size)
 }
 
 // rewriteEntries rewrites some of the entries that have earlier versions. A position is the index of a

@@ -67,9 +67,12 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 
 const (
 	// A follower that has caught up, or whose request has failed, pauses for firstPause. The pause doubles
-	// up to lastPause while nothing changes.
-	firstPause = 50 * time.Millisecond
-	lastPause  = time.Second
+	// while nothing changes, up to idleFactor times the duration of a request, but to at least usualPause
+	// and at most longestPause. So an idle follower costs little even where a request is expensive.
+	firstPause   = 50 * time.Millisecond
+	usualPause   = time.Second
+	longestPause = 5 * time.Second
+	idleFactor   = 200
 	// renewEvery is how often an idle follower gets a new cursor.
 	renewEvery = time.Minute
 	// changesTimeout limits one request, so that a node that hangs does not stop the follower.
@@ -84,7 +87,12 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 		after, pause := in.GetAfter(), firstPause
 		caughtUp, yielded := false, time.Now()
 		for {
+			began := time.Now()
 			page, err := readChanges(ctx, to, in, after)
+			lastPause := usualPause
+			if err == nil {
+				lastPause = min(max(idleFactor*time.Since(began), usualPause), longestPause)
+			}
 			if err != nil && (ctx.Err() != nil || !mayPass(err)) {
 				yield(nil, cmp.Or(ctx.Err(), err))
 				return

@@ -37,6 +37,12 @@ plugins:
       - quern.v1.KeyRecord
       - quern.v1.KeptAnswer
       - quern.v1.TransferServiceImportRequest
+      - quern.v1.TransactionServiceCommitRequest
+      - quern.v1.TransactionServiceCommitResponse
+      - quern.v1.HoldRequest
+      - quern.v1.HoldResponse
+      - quern.store.v1.Effects
+      - quern.store.v1.Decisions
       - quern.store.v1.OnceRecord
       - quern.store.v1.GuardMark
       - quern.store.v1.MessageRecord

@@ -26,7 +26,7 @@ const serveArgument = "serve"
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == serveArgument {
 		os.Args = slices.Delete(os.Args, 1, 2)
-		quernserve.Main(slices.Concat(workloadKinds(), []*grains.Kind{shelfKind()})...)
+		quernserve.Main(slices.Concat(workloadKinds(), []*grains.Kind{shelfKind(), accountKind()})...)
 	}
 	if len(os.Args) == 4 && os.Args[1] == embedArgument {
 		embedNode(os.Args[2], os.Args[3] == "true")

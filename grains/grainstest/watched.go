@@ -135,6 +135,13 @@ func (s *state) Detach() kind.State {
 	return &state{grain: g, of: s.of}
 }
 
+// Copy implements kind.Detacher.
+func (s *state) Copy() (kind.State, error) {
+	copied, err := s.grain.Copy()
+	g, _ := copied.(grain)
+	return &state{grain: g, of: s.of}, err
+}
+
 // Apply implements kind.State.
 func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
 	var command *quernv1.GrainCommand

@@ -73,7 +73,7 @@ func checkTransaction(q *quernv1.TransactionServiceCommitRequest) error {
 	case operations > grains.MaxTransactionSteps:
 		return failure.New(failure.InvalidField, "too many operations: %d, limit %d", operations, grains.MaxTransactionSteps)
 	}
-	if n := proto.Size(q); n > grains.MaxTransactionBytes {
+	if n := q.SizeVT(); n > grains.MaxTransactionBytes {
 		return failure.New(failure.Limit, "transaction too large: %d bytes, limit %d", n, grains.MaxTransactionBytes)
 	}
 	return nil
@@ -142,18 +142,23 @@ func (c *composition) call(q *quernv1.TransactionCall, r *quernv1.TransactionRes
 	case q.Request != nil && q.GetJson() != "":
 		return errors.New("has both json and request; set only one")
 	}
-	command := &quernv1.GrainCommand{Kind: q.GetKind(), Key: q.GetKey(), Method: q.GetMethod(), Request: q.GetRequest(), Strict: q.GetStrict()}
+	m := new(struct { // one allocation for all
+		command quernv1.GrainCommand
+		reply   quernv1.GrainReply
+		result  quernv1.TransactionCallResult
+		link    quernv1.TransactionResult_Call
+	})
+	command := &m.command
+	command.Kind, command.Key, command.Method = q.GetKind(), q.GetKey(), q.GetMethod()
+	command.Request, command.Strict = q.GetRequest(), q.GetStrict()
 	if q.Request == nil {
 		command.Request, command.Encoding = []byte(q.GetJson()), quernv1.Encoding_ENCODING_JSON
 	}
-	step := kind.Step{
-		Kind: q.GetKind(), Key: q.GetKey(), ReadOnly: q.GetReadOnly(),
-		Command: command, Reply: new(quernv1.GrainReply), Call: new(quernv1.TransactionCallResult),
-	}
+	step := kind.Step{Kind: q.GetKind(), Key: q.GetKey(), ReadOnly: q.GetReadOnly(), Command: command, Reply: &m.reply, Call: &m.result}
 	if !q.GetReadOnly() {
 		step.Guard = cmp.Or(guardOf(q.GetGuard()), c.guard)
 	}
-	r.Result = &quernv1.TransactionResult_Call{Call: step.Call}
+	m.link.Call, r.Result = step.Call, &m.link
 	c.steps = append(c.steps, step)
 	return nil
 }

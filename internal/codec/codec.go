@@ -28,6 +28,14 @@ func Append(b []byte, m proto.Message) ([]byte, error) {
 	return b, nil
 }
 
+// Size returns the length of the encoding of m.
+func Size(m proto.Message) int {
+	if of, ok := m.(interface{ SizeVT() int }); ok {
+		return of.SizeVT()
+	}
+	return proto.Size(m)
+}
+
 // Unmarshal replaces the contents of m with the message encoded in b, which must have been
 // produced by a node. Unmarshal does not retain b.
 func Unmarshal(b []byte, m proto.Message) error {

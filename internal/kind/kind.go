@@ -84,6 +84,9 @@ type Detacher interface {
 	// handler that hangs and carry on. The hanging handler keeps the values that it was given, and
 	// the returned state shares none of those values.
 	Detach() State
+	// Copy returns a state that equals the receiver and shares no values with it. It must be called
+	// between turns.
+	Copy() (State, error)
 }
 
 // Opener is a State whose Decode method only saves the record, because decoding the record runs a

@@ -5,7 +5,6 @@ import (
 	"encoding/base32"
 	"encoding/binary"
 	"errors"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -109,13 +108,15 @@ func (i Identity) ID(cluster [16]byte, kind, key string) string {
 		kind, key = "", ""
 	}
 	copy(cluster[:], i.Store)
-	b := cluster[:]
+	b := append(make([]byte, 0, 128), cluster[:]...)
 	for _, part := range []string{kind, key, i.Of} {
 		b = append(binary.AppendUvarint(b, uint64(len(part))), part...)
 	}
 	digest := sha256.Sum256(binary.AppendUvarint(b, i.Number))
-	return strings.ToLower(base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(digest[:16]))
+	return idEncoding.EncodeToString(digest[:16])
 }
+
+var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // Returned describes a message that its recipient refused, for the turn in which the sender
 // handles the refusal.

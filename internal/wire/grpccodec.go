@@ -23,7 +23,7 @@ func NewGRPCFrame(b []byte) *GRPCFrame {
 }
 
 // GRPCCodec is gRPC's protobuf codec, extended to pass a [GRPCFrame] through unchanged. GRPCCodec
-// uses generated code for pages of keys, which are large and are produced only by nodes.
+// uses generated code for pages of grains, which are large and are produced only by nodes.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // maxPooled is the largest size class of gRPC's buffer pool. All larger buffers share one list. If
@@ -34,12 +34,28 @@ const maxPooled = 1 << 20
 // NewGRPCCodec returns a GRPCCodec.
 func NewGRPCCodec() GRPCCodec { return GRPCCodec{encoding.GetCodecV2(grpcproto.Name)} }
 
+// page is a response with many grains.
+type page interface {
+	proto.Message
+	SizeVT() int
+	MarshalToSizedBufferVT(b []byte) (int, error)
+	UnmarshalVT(b []byte) error
+}
+
+func asPage(v any) (p page, ok bool) {
+	switch v.(type) {
+	case *quernv1.KeyServiceListResponse, *quernv1.KeyServiceFindResponse, *quernv1.KeyServiceChangesResponse:
+		p, ok = v.(page)
+	}
+	return p, ok
+}
+
 // Marshal implements encoding.CodecV2.
 func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if f, ok := v.(*GRPCFrame); ok {
 		return mem.BufferSlice{mem.NewBuffer(&f.Bytes, mem.DefaultBufferPool())}, nil
 	}
-	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
+	if page, ok := asPage(v); ok {
 		b := mem.DefaultBufferPool().Get(page.SizeVT())
 		_, err := page.MarshalToSizedBufferVT(*b)
 		return mem.BufferSlice{mem.NewBuffer(b, mem.DefaultBufferPool())}, err
@@ -60,8 +76,8 @@ func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if data.Len() > maxPooled {
 		data = mem.BufferSlice{mem.SliceBuffer(data.Materialize())}
 	}
-	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
-		page.Reset()
+	if page, ok := asPage(v); ok {
+		proto.Reset(page)
 		b := data.MaterializeToBuffer(mem.DefaultBufferPool())
 		defer b.Free()
 		return page.UnmarshalVT(b.ReadOnlyData())

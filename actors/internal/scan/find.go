@@ -37,17 +37,36 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	if err != nil {
 		return nil, false, err
 	}
-	before, after := make(markers, s.Shards), make(markers, s.Shards)
-	hits, complete, err := s.findHits(ctx, q, before)
-	if err != nil {
-		return nil, false, err
+	out, building, err := s.find(ctx, q)
+	if err != nil { // an outdated marker may be the cause
+		s.memoOf(k.Name()).forgetMarkers()
 	}
+	return out, building, err
+}
+
+func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFindResponse, building bool, err error) {
+	k := q.kind
 	var marked []uint32
 	if q.index.Name != "" {
 		marked = q.shards
 	}
-	if stuck, err := before.check(k.Name(), q.index, marked); err != nil {
-		return nil, !stuck, err
+	// An index has been complete throughout if its markers are the same before and after the scan. The
+	// reads of an earlier query will do for before.
+	before, after := s.memoOf(k.Name()).lastMarkers(), make(markers, s.Shards)
+	if !before.complete(q.index, marked) {
+		if before, err = s.readMarkers(ctx, k.Name(), marked); err != nil {
+			return nil, false, err
+		}
+		if stuck, err := before.check(k.Name(), q.index, marked); err != nil {
+			return nil, !stuck, err
+		}
+	}
+	if s.Alone {
+		marked = nil
+	}
+	hits, complete, err := s.findHits(ctx, q)
+	if err != nil {
+		return nil, false, err
 	}
 	page, next := hits, []byte(nil)
 	if q.GetTag() != "" {
@@ -168,24 +187,22 @@ func (q *query) skipToCursor() error {
 	return nil
 }
 
-// findHits reads each shard's marker and then its next entries. It returns the entries in order, up to the
-// point beyond which a shard may have more, and reports whether no shard has any more.
-func (s *Scanner) findHits(ctx context.Context, q *query, marked markers) (hits []*hit, complete bool, err error) {
-	limit, markerKey := recordsPerShard(int(q.GetLimit()), len(q.shards)), record.MarkerKey(q.kind.Name())
-	probes := make([]storage.Probe, 0, 2*len(q.shards))
-	for _, shard := range q.shards {
-		if q.index.Name != "" {
-			probes = append(probes, storage.Probe{Shard: shard, From: markerKey})
-		}
-		probes = append(probes, storage.Probe{Shard: shard, From: q.from, To: q.to, Limit: limit, Backward: q.GetBackward()})
+// findHits reads each shard's next entries. It returns the entries in order, up to the point beyond which a
+// shard may have more, and reports whether no shard has any more.
+func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, complete bool, err error) {
+	limit := recordsPerShard(int(q.GetLimit()), len(q.shards))
+	probes := make([]storage.Probe, len(q.shards))
+	for i, shard := range q.shards {
+		probes[i] = storage.Probe{Shard: shard, From: q.from, To: q.to, Limit: limit, Backward: q.GetBackward()}
 	}
-	found, memo := make([][]hit, len(probes)), s.memoOf(q.kind.Name())
-	err = s.survey(ctx, probes, func(i int, key, value []byte) {
-		if probes[i].Limit == 0 {
-			marked[probes[i].Shard] = memo.marker(probes[i].Shard, value)
-		} else {
-			found[i] = append(found[i], hit{shard: probes[i].Shard, position: bytes.Clone(key[len(q.prefix):])})
+	found, positions := make([][]hit, len(probes)), make([][]byte, len(probes))
+	err = s.survey(ctx, probes, func(i int, key, _ []byte) {
+		if len(found[i]) == 1 { // most shards have no entry or one, or else many
+			found[i], positions[i] = slices.Grow(found[i], limit-1), make([]byte, 0, limit*min(len(key), 64))
 		}
+		start := len(positions[i])
+		positions[i] = append(positions[i], key[len(q.prefix):]...)
+		found[i] = append(found[i], hit{shard: probes[i].Shard, position: slices.Clip(positions[i][start:])})
 	})
 	if err != nil {
 		return nil, false, err

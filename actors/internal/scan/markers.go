@@ -2,13 +2,13 @@ package scan
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
-	"github.com/quern-io/quern/storage"
 )
 
 // Progress sums up the markers of one kind.
@@ -26,12 +26,8 @@ type Progress struct {
 
 // Progress reads the markers of a kind.
 func (s *Scanner) Progress(ctx context.Context, k kind.Indexer) (*Progress, error) {
-	markers, probes := make(markers, s.Shards), make([]storage.Probe, s.Shards)
-	for shard := range probes {
-		probes[shard] = storage.Probe{Shard: uint32(shard), From: record.MarkerKey(k.Name())}
-	}
-	memo := s.memoOf(k.Name())
-	if err := s.survey(ctx, probes, func(shard int, _, value []byte) { markers[shard] = memo.marker(uint32(shard), value) }); err != nil {
+	markers, err := s.readMarkers(ctx, k.Name(), s.allShards())
+	if err != nil {
 		return nil, err
 	}
 	p := &Progress{Shards: s.Shards, Incomplete: make(map[string]string)}
@@ -59,6 +55,17 @@ func (s *Scanner) Progress(ctx context.Context, k kind.Indexer) (*Progress, erro
 
 // markers holds the marker of one kind in each shard. An element is nil if the shard has no marker.
 type markers []*storev1.Marker
+
+// readMarkers reads the markers of a kind in some shards.
+func (s *Scanner) readMarkers(ctx context.Context, name string, shards []uint32) (markers, error) {
+	read := make(markers, s.Shards)
+	return read, s.readGroup(ctx, name, nil, shards, read)
+}
+
+// complete reports whether an index is complete in the given shards.
+func (ms markers) complete(index kind.Index, shards []uint32) bool {
+	return !slices.ContainsFunc(shards, func(shard uint32) bool { return ms.built(shard, index) == 0 })
+}
 
 // built returns the number at which an index was completed in a shard, or 0 if it is not complete. An
 // index of another version of the state type does not count, because an upgrade may change the values.

@@ -32,6 +32,23 @@ func (s *Scanner) memoOf(name string) *memo {
 	return m
 }
 
+// lastMarkers returns the markers that earlier reads have found.
+func (m *memo) lastMarkers() markers {
+	all := make(markers, len(m.markers))
+	for shard := range all {
+		if last := m.markers[shard].Load(); last != nil {
+			all[shard] = &last.marker
+		}
+	}
+	return all
+}
+
+func (m *memo) forgetMarkers() {
+	for shard := range m.markers {
+		m.markers[shard].Store(nil)
+	}
+}
+
 // marker decodes the record of a shard's marker. It returns nil if the record is malformed.
 func (m *memo) marker(shard uint32, record []byte) *storev1.Marker {
 	last := m.markers[shard].Load()

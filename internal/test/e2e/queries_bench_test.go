@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // In these benchmarks, one iteration is one round of each case, and each ratio is a median over the rounds.
@@ -126,8 +127,16 @@ func findTen(b *testing.B, node *quern.Node, n int) float64 {
 func BenchmarkFindAmongMany(b *testing.B) {
 	few, many, r := scaled(10_000), scaled(1_000_000), rounds{}
 	small, large := openParcels(b, quern.StoreEmbedded, 1, few), openParcels(b, quern.StoreEmbedded, 1, many)
+	compacted := openParcels(b, quern.StoreEmbedded, 1, few) // unlike small, it has its entries in Pebble
+	for _, node := range []*quern.Node{large, compacted} {
+		in := &quernv1.MaintenanceServiceCompactRequest{GraceMs: 1}
+		if _, err := dialNode(b, node, client.Options{}).CompactStore(b.Context(), in); err != nil {
+			b.Fatal(err)
+		}
+	}
 	for b.Loop() {
 		amongFew, amongMany := findTen(b, small, few), findTen(b, large, many)
+		r.add("many/few-compacted", findTen(b, compacted, few)/amongMany)
 		r.add("few-ms", 1000*amongFew)
 		r.add("many-ms", 1000*amongMany)
 		r.add("many/few", amongFew/amongMany)
@@ -196,7 +205,7 @@ func BenchmarkSmallQuery(b *testing.B) {
 }
 
 // BenchmarkIdleFollower measures the share of a core that is used with and without a follower, while nothing
-// changes. A round takes 8 s.
+// changes. A round takes 27 s.
 func BenchmarkIdleFollower(b *testing.B) {
 	n := scaled(10_000)
 	onEachStore(b, 10, func(b *testing.B, node *quern.Node, cpu func() time.Duration) {
@@ -218,11 +227,11 @@ func BenchmarkIdleFollower(b *testing.B) {
 					}
 				}
 			})
-			percent(2 * time.Second) // the follower slows down
-			with := percent(3 * time.Second)
+			percent(7 * time.Second) // the follower slows down
+			with := percent(10 * time.Second)
 			cancel()
 			follower.Wait()
-			without := percent(3 * time.Second)
+			without := percent(10 * time.Second)
 			r.add("idle-%core", without)
 			r.add("follower-%core", with-without)
 		}

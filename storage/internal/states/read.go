@@ -56,7 +56,11 @@ const manyKeys = 16
 type cursor struct{ *pebble.Iterator }
 
 func (c cursor) get(key []byte, i int, found func(i int, value []byte)) error {
-	if c.Valid() && bytes.Compare(c.Key(), key) < 0 {
+	behind := func() bool { return c.Valid() && bytes.Compare(c.Key(), key) < 0 }
+	if behind() {
+		c.Next() // suffices for neighbours, as in a pass over a kind, and is cheaper than a seek
+	}
+	if behind() {
 		c.SeekGE(key)
 	}
 	if !c.Valid() || !bytes.Equal(c.Key(), key) {
