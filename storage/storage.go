@@ -129,6 +129,8 @@ type Info struct {
 	// Durable reports whether committed data survives the end of the process. The output gate does
 	// not wait for a store that is not durable.
 	Durable bool
+	// Exclusive reports whether the store guarantees that no other process writes to it while it is open.
+	Exclusive bool
 	// ClusterID is a random id that was assigned when the store was created.
 	ClusterID [16]byte
 	// Shards is the number of shards, fixed when the store was created.

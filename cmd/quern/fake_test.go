@@ -29,6 +29,8 @@ type fake struct {
 	told     []string // the calls to SetNodeState, as "node state"
 	addr     string   // the address that was dialed
 	activity *quernv1.MaintenanceServiceActivityResponse
+	versions []*quernv1.VersionCount
+	hold     string // the reply to the method $hold
 }
 
 func (f *fake) Invoke(_ context.Context, op *handles.Operation) error {
@@ -63,6 +65,10 @@ func (f *fake) Invoke(_ context.Context, op *handles.Operation) error {
 	case *quernv1.CounterServiceResetRequest:
 		delete(f.values, op.Key)
 		fill(op, &quernv1.CounterServiceResetResponse{Previous: old})
+	case *quernv1.GrainCommand:
+		if q.GetMethod() == "$hold" {
+			fill(op, &quernv1.GrainReply{Reply: []byte(f.hold)})
+		}
 	case *quernv1.CounterServiceExpireRequest:
 		fill(op, &quernv1.CounterServiceExpireResponse{Value: old, Found: old != 0})
 	}
@@ -106,7 +112,7 @@ func (f *fake) CompactStore(context.Context, *quernv1.MaintenanceServiceCompactR
 }
 
 func (f *fake) CountVersions(context.Context, *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
-	return new(quernv1.MaintenanceServiceCountVersionsResponse), f.err
+	return &quernv1.MaintenanceServiceCountVersionsResponse{Counts: f.versions}, f.err
 }
 
 func (f *fake) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {

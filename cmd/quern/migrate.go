@@ -111,8 +111,9 @@ func (k *grainMigrateCommand) Run(ctx context.Context, a *app) error {
 			return err
 		}
 		k.printCounts(a, counts)
-		if slices.ContainsFunc(counts, func(c versionCount) bool { return c.migrates && c.Version < c.Current }) {
-			return failure.New(failure.ConditionFailed, "some states or entries still have an earlier version; deploy the program on all nodes, and migrate again")
+		// A later version means that the node which has counted still runs the old program.
+		if slices.ContainsFunc(counts, func(c versionCount) bool { return c.migrates && c.Version != c.Current }) {
+			return failure.New(failure.ConditionFailed, "some states or entries have another version; deploy the program on all nodes, and migrate again")
 		}
 		return nil
 	})

@@ -61,7 +61,7 @@ func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFind
 			return nil, !stuck, err
 		}
 	}
-	if s.Alone {
+	if s.Exclusive {
 		marked = nil
 	}
 	hits, complete, err := s.findHits(ctx, q)

@@ -39,8 +39,8 @@ type Scanner struct {
 	Store [16]byte
 	// Remote is true if every read is a network round trip.
 	Remote bool
-	// Alone is true if no other process writes to the store, so that a complete index stays complete.
-	Alone bool
+	// Exclusive is true if no other process writes to the store, so that a complete index stays complete.
+	Exclusive bool
 	// FindKind returns the kind that has the given name or alias. If this node does not serve the
 	// kind, FindKind returns an UNKNOWN_KIND error.
 	FindKind func(name string) (Kind, error)

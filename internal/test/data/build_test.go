@@ -120,7 +120,8 @@ func TestNoWriteBeforeTheMarkersAreRead(t *testing.T) {
 	})
 }
 
-// TestQueryReadsTheMarkersFirst completes the index just after the query has scanned it.
+// TestQueryReadsTheMarkersFirst completes the index just after the query has scanned it, unless the query
+// waits for the index.
 func TestQueryReadsTheMarkersFirst(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(_ *testing.T, r *rig) {
@@ -130,7 +131,10 @@ func TestQueryReadsTheMarkersFirst(t *testing.T) {
 		release := sync.OnceFunc(func() { close(scanned) })
 		r.store.OnScan(func(scan faultstore.Scan) error {
 			if bytes.HasPrefix(scan.From, []byte(orderStates)) {
-				<-scanned
+				select {
+				case <-scanned:
+				case <-time.After(time.Second):
+				}
 			}
 			err := scan.Do()
 			if scan.From[0] == 'i' {

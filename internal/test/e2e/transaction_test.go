@@ -3,14 +3,122 @@
 package e2e
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
+
+// coins is the state, the request and the reply of the protobuf kind Jar.
+type coins = wrapperspb.Int64Value
+
+var (
+	fillJar  = grains.Write[*coins, *coins]("Jar", "Fill")
+	countJar = grains.Read[*coins, *coins]("Jar", "Count")
+	// pourLater makes a task move a coin to the given jar.
+	pourLater = grains.Write[*wrapperspb.StringValue, *coins]("Jar", "PourLater")
+	pourTask  = grains.NewTask[*wrapperspb.StringValue, *coins]("Jar", "Pour")
+)
+
+func pour(ctx context.Context, by handles.Invoker, id, from, to string) error {
+	txn := handles.NewTxn(by, to).IdempotencyKey(id)
+	fillJar.In(txn, from, wrapperspb.Int64(-1))
+	fillJar.In(txn, to, wrapperspb.Int64(1))
+	return txn.Commit(ctx)
+}
+
+// jars declares the kind Jar, which reports the outcome of each task.
+func jars(poured chan<- error) *grains.Kind {
+	return grains.New("Jar",
+		grains.OnWrite(fillJar, func(c *coins, _ *grains.Turn, in *coins) (*coins, error) {
+			c.Value += in.GetValue()
+			return wrapperspb.Int64(c.GetValue()), nil
+		}),
+		grains.OnRead(countJar, func(c *coins, _ *grains.View, _ *coins) (*coins, error) { return wrapperspb.Int64(c.GetValue()), nil }),
+		grains.OnWrite(pourLater, func(_ *coins, t *grains.Turn, to *wrapperspb.StringValue) (*coins, error) {
+			pourTask.Start(t, to)
+			return new(coins), nil
+		}),
+		grains.OnTask(pourTask, func(t *grains.TaskTurn, to *wrapperspb.StringValue) (*coins, error) {
+			return new(coins), pour(t, t, t.ID(), t.Key(), to.GetValue())
+		},
+			func(_ *coins, _ *grains.Turn, r grains.Result[*wrapperspb.StringValue, *coins]) error {
+				poured <- r.Err
+				return nil
+			}))
+}
+
+// TestTransactionsOnEachStore moves coins in a ring of jars, from a client and from tasks, while another
+// transaction adds them up.
+func TestTransactionsOnEachStore(t *testing.T) {
+	t.Parallel()
+	const ring, rounds = 8, 5
+	server := testservice.Postgres(t)
+	for name, on := range map[string]struct {
+		store string
+		nodes int
+	}{
+		"memory": {quern.StoreMemory, 2}, "embedded": {quern.StoreEmbedded, 1}, "replicated": {quern.StoreReplicated, 3}, "postgres": {server.URL(), 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			poured := make(chan error, ring)
+			nodes := openStore(t, on.nodes, quern.Config{Store: on.store, Shards: 16, Kinds: []*grains.Kind{jars(poured)}})
+			ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+			defer cancel()
+			c := dialNode(t, nodes[0], client.Options{})
+			jar := func(i int) string { return fmt.Sprint("jar", i%ring) }
+			audit := func() (all [ring]int64) {
+				txn := handles.NewTxn(c, "audit")
+				var replies [ring]grains.Reply[*coins]
+				for i := range replies {
+					replies[i] = countJar.In(txn, jar(i), new(coins))
+				}
+				err, sum := txn.Commit(ctx), int64(0)
+				for i, reply := range replies {
+					found, failed := reply.Value()
+					all[i], err = found.GetValue(), errors.Join(err, failed)
+					sum += all[i]
+				}
+				if err != nil || sum != 0 {
+					t.Errorf("the jars have %v: %v", all, err)
+				}
+				return all
+			}
+			var callers sync.WaitGroup
+			for i := range ring {
+				callers.Go(func() {
+					_, err := pourLater.Call(ctx, c, jar(i), wrapperspb.String(jar(0)))
+					for round := range 2 * rounds { // each second one is a retry
+						err = errors.Join(err, pour(ctx, c, fmt.Sprint(round/2), jar(i), jar(i+1)))
+					}
+					if err == nil {
+						err = <-poured
+					}
+					if audit(); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			callers.Wait()
+			if got, want := audit(), [ring]int64{ring - 1, -1, -1, -1, -1, -1, -1, -1}; got != want {
+				t.Errorf("the jars have %v, want %v", got, want)
+			}
+		})
+	}
+}
 
 // TestTransactionsOnEveryWay checks that transactions behave the same in process, over a stream
 // and with unary calls.
