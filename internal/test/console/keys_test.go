@@ -213,6 +213,7 @@ func TestIndexPage(t *testing.T) {
 	b.Shows("main", "50 grains on this page")
 	b.Use("Next page")
 	b.Shows("main", "10 grains on this page")
+	b.Refusals = true
 	b.Fill("[name=value]", "<b>")
 	b.Use("Find grains")
 	b.Shows("main", "<b> is not a valid int")
