@@ -67,7 +67,7 @@ cluster: build consul postgres ## Start a local cluster of three nodes with Cons
 # waiting, so more of them run at once than there are CPUs. make lint includes go vet.
 TEST = scripts/test.sh -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m -run='$(RUN)'
 # The packages that wait longest start first.
-WAITING = ./internal/test/cluster ./storage/postgres ./cmd/quern ./internal/test/crash ./internal/test/repo/listings
+WAITING = ./internal/test/cluster ./storage/postgres ./internal/command ./internal/test/crash ./internal/test/repo/listings
 # The packages whose first tier also runs with the race detector.
 ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
 # EVERYTHING is not empty if no variable selects tests.

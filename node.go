@@ -77,10 +77,24 @@ func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) { n.engi
 // ends with STOPPING when the node closes.
 func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.engine.Watch(ctx, w) }
 
+// Web returns an HTTP handler for browsers. It serves only the methods and feeds that have routes, and
+// only to the callers that their rules admit:
+//
+//	api := node.Web(Balance.Allow(grains.Owner), Lines.Allow(grains.Anyone))
+//	mux.Handle("/api/", http.StripPrefix("/api", login(api)))
+//
+// Your login names the user by calling [grains.WithUser] on the request's context. The handler also serves
+// the JavaScript module at /quern.js, and the OpenAPI document of its routes at /openapi.json. It refuses
+// a call that has cookies and comes from a page of another origin.
+//
+// Its requests pass through Config.Interceptors before the rules see them. Its watches and follows end when
+// the node closes. Like http.ServeMux, Web panics if a route is invalid.
+func (n *Node) Web(routes ...grains.Route) http.Handler { return n.engine.Web(routes) }
+
 // Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
 // the same paths as the HTTP listener, and their OpenAPI document at /openapi.json. It serves nothing
 // else: no other kind, no built-in method such as $state, no console and no maintenance. It serves the
-// queries of a kind only if the kind has [grains.Kind.PublicQueries].
+// queries of a kind only if the kind has [grains.Kind.PublicQueries]. For browsers, prefer [Node.Web].
 //
 // The handler does not use Config.Access or Config.AllowOrigins. Mount it behind your own login, which
 // names the user by calling [grains.WithUser] on the request's context:

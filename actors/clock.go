@@ -15,7 +15,8 @@ type shardClock struct {
 	runs   bool
 	// simulated is Config.Now. The field is nil if the shard uses the system clock.
 	simulated func() time.Time
-	// origin is the shard's time at clockOrigin, in Unix milliseconds.
+	// origin is the shard's time at clockOrigin, in Unix milliseconds. For a simulated clock, it is the
+	// difference from that clock.
 	origin atomic.Int64
 }
 
@@ -30,7 +31,11 @@ func (k *shardClock) start(last int64) {
 	if k.runs {
 		last = max(last, k.at(passed))
 	}
-	k.origin.Store(max(last, clock.TimeOfDay(now).UnixMilli()) - passed.Milliseconds())
+	reading := passed.Milliseconds()
+	if k.simulated != nil {
+		reading = now.UnixMilli()
+	}
+	k.origin.Store(max(last, clock.TimeOfDay(now).UnixMilli()) - reading)
 	k.runs, k.asked = true, false
 }
 
@@ -51,7 +56,7 @@ func (k *shardClock) at(passed time.Duration) int64 {
 }
 
 func (k *shardClock) simulatedTime() int64 {
-	return k.origin.Load() + k.simulated().Sub(clockOrigin).Milliseconds()
+	return k.origin.Load() + k.simulated().UnixMilli()
 }
 
 // moment converts a time to the format of call.deadline, which is nanoseconds since clockOrigin on

@@ -155,6 +155,11 @@ func (c *Client) Purge(ctx context.Context, kind, key string) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Purge_FullMethodName, &quernv1.MaintenanceServicePurgeRequest{Kind: kind, Key: key}, new(quernv1.MaintenanceServicePurgeResponse))
 }
 
+// Edit replaces the state of a grain of a user-defined kind; see MaintenanceService.
+func (c *Client) Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditRequest) error {
+	return c.ask(ctx, quernv1.MaintenanceService_Edit_FullMethodName, in, new(quernv1.MaintenanceServiceEditResponse))
+}
+
 // CompactStore removes deleted data from the disks of all nodes; see MaintenanceService.
 func (c *Client) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
 	out := new(quernv1.MaintenanceServiceCompactResponse)

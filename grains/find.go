@@ -24,7 +24,7 @@ type Range[K comparable] struct {
 	// Tag selects only the grains whose keys have this tag, so that only one shard is read.
 	Tag string
 	// After continues an earlier query after one of its matches. The query must have had the same direction
-	// and tag.
+	// and tag, and the match must not lie beyond the end of the range.
 	After Cursor
 }
 

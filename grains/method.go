@@ -89,6 +89,7 @@ type method struct {
 	request, reply    *coder   // nil for a built-in method
 	requests, replies versions // for stored values; see upgrade.go
 	problems          []string // validation errors for the request and reply types
+	refusals          []string // see WriteMethod.Refuses
 	calls             pool
 }
 

@@ -254,6 +254,8 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
 	case method == kind.MethodPurge:
 		return s.purge(t)
+	case method == kind.MethodEdit:
+		return s.edit(t, q)
 	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits,
 		method == kind.MethodHold:
 		return false, kind.ErrMail
@@ -289,8 +291,8 @@ func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed b
 
 // purge purges the grain for an operator, whether or not its state is readable.
 func (s *state) purge(t *kind.Turn) (changed bool, err error) {
-	if caller, _ := t.Info.Grain(); caller != kind.Operator || t.Message || t.ReadOnly {
-		return false, failure.New(failure.Denied, "only quern grain purge may call %s", kind.MethodPurge)
+	if err := requireOperator(t, "purge"); err != nil {
+		return false, err
 	}
 	if err := s.sharedState.remember(s); err != nil {
 		return false, err

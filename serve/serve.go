@@ -4,88 +4,55 @@
 //
 // The program accepts the same flags, environment variables and settings file as "quern serve";
 // --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on
-// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data. With the arguments
-// "completion bash", "completion zsh" or "completion fish", the program prints a script that makes
-// that shell complete its flags.
+// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data.
+//
+// The program also has all other commands of quern, as in "bank grain show Account alice", so one binary
+// is enough for a team. To add HTTP routes or start-up code, use a [Program].
 package serve
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
+	"net/http"
 	"os"
-	"path/filepath"
-	"strings"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command"
 	"github.com/quern-io/quern/internal/machine"
-	"github.com/quern-io/quern/internal/secret"
-)
-
-// Exit codes.
-const (
-	exitFailed = 1
-	exitUsage  = 2
+	"github.com/quern-io/quern/internal/serving"
 )
 
 // Main runs a node with the given kinds until SIGINT or SIGTERM, and then exits the process. The
 // exit code is 0 after a clean shutdown, 2 if a setting is invalid, and 1 for any other error.
-func Main(kinds ...*grains.Kind) {
+func Main(kinds ...*grains.Kind) { Program{Kinds: kinds}.Main() }
+
+// Program describes a program that does more than serve its kinds.
+type Program struct {
+	// Kinds and Interceptors are those of quern.Config.
+	Kinds        []*grains.Kind
+	Interceptors []grains.Interceptor
+	// Start, if not nil, runs once the node is serving. If it fails, the program stops. It may start
+	// goroutines, which should end with ctx: that context ends when the program begins to stop.
+	//
+	// If Start returns a handler, the program serves it on the address of the flag --web, which is
+	// 127.0.0.1:8080 by default. Unlike the node's HTTP port, that address is meant for the public.
+	Start func(ctx context.Context, node *quern.Node) (http.Handler, error)
+}
+
+// Main is like the function [Main].
+func (p Program) Main() {
 	machine.TuneGC()
-	os.Exit(run(context.Background(), &Command{Kinds: kinds}, os.Args, os.Stdout, os.Stderr))
+	k := &serving.Command{Kinds: p.Kinds, Interceptors: p.Interceptors, Start: p.Start}
+	os.Exit(command.RunProgram(context.Background(), k, os.Args, os.Stdout, os.Stderr))
 }
 
-func run(ctx context.Context, command *Command, args []string, stdout, stderr io.Writer) int {
-	program, helped := filepath.Base(args[0]), false
-	err := func() error {
-		parser, err := kong.New(command, append(cli.Options(stdout, stderr),
-			kong.Name(program), kong.Description(describe(command.Kinds)+"\n\nRun \""+program+" completion SHELL\" to print a completion script for bash, zsh or fish."),
-			kong.Exit(func(int) { helped = true }), // kong calls this function after it has printed help
-			kong.BindTo(ctx, (*context.Context)(nil)),
-		)...)
-		if err != nil {
-			return fmt.Errorf("serve: invalid flag definitions: %w", err)
-		}
-		switch {
-		case cli.IsCompletionRequest(args[1:]):
-			return cli.Complete(stdout, parser.Model, args[1:])
-		case len(args) > 1 && args[1] == "completion":
-			return cli.WriteCompletionScript(stdout, program, strings.Join(args[2:], " "))
-		}
-		restore := cli.TidyVariables("QUERN_")
-		parsed, err := parser.Parse(args[1:])
-		restore()
-		switch {
-		case helped:
-			return nil
-		case err != nil:
-			return cli.UsageOf(err, program)
-		}
-		return command.Run(ctx, parsed)
-	}()
-	if err == nil {
-		return 0
-	}
-	fmt.Fprintf(secret.Writer(stderr), "%s: %s\n", program, strings.ReplaceAll(strings.TrimPrefix(err.Error(), "quern: "), "\n", "; "))
-	usage, wrong := errors.AsType[*cli.UsageError](err)
-	if wrong && usage.Help != "" {
-		fmt.Fprintf(stderr, "Run \"%s\" for help.\n", usage.Help)
-	}
-	if wrong || errors.Is(err, quern.ErrConfig) {
-		return exitUsage
-	}
-	return exitFailed
-}
+// Command is the serve command, for programs that build their own command line with kong
+// (github.com/alecthomas/kong). It has the fields of [Program], and one field for each flag.
+type Command serving.Command
 
-func describe(kinds []*grains.Kind) string {
-	names := make([]string, len(kinds))
-	for i, k := range kinds {
-		names[i] = string(k.Name())
-	}
-	return strings.TrimSuffix("Run a Quern node that serves "+strings.Join(names, ", "), " that serves ") + "."
+// Run is called by kong. It runs the node until SIGINT, SIGTERM or the end of ctx.
+func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
+	return (*serving.Command)(k).Run(ctx, parsed)
 }

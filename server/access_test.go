@@ -151,6 +151,10 @@ func (*reached) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest)
 	return nil, errReached
 }
 
+func (*reached) Edit(context.Context, *quernv1.MaintenanceServiceEditRequest) (*quernv1.MaintenanceServiceEditResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) Purge(context.Context, *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error) {
 	return nil, errReached
 }
@@ -231,6 +235,7 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/Diagnose":      {"operate"},
 	"MaintenanceService/Activity":      {"operate"},
 	"MaintenanceService/ResumeGrains":  {"operate"},
+	"MaintenanceService/Edit":          {"operate", "write bank.Account k"},
 	"MaintenanceService/Purge":         {"operate", "write bank.Account k"},
 	"MaintenanceService/Compact":       {"operate"},
 	"MaintenanceService/Migrate":       {"operate"},

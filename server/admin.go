@@ -43,8 +43,9 @@ type Admin interface {
 	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
 	// Diagnose implements MaintenanceService.Diagnose.
 	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
-	// Purge, CompactStore, CountVersions and Migrate implement those methods of MaintenanceService.
+	// Purge, Edit, CompactStore, CountVersions and Migrate implement those methods of MaintenanceService.
 	Purge(ctx context.Context, in *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error)
+	Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditRequest) (*quernv1.MaintenanceServiceEditResponse, error)
 	CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error)
 	CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error)
 	Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error)

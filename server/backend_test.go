@@ -187,6 +187,10 @@ func (f *fake) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) 
 	return new(quernv1.StoreServiceChangeResponse), nil
 }
 
+func (f *fake) Edit(context.Context, *quernv1.MaintenanceServiceEditRequest) (*quernv1.MaintenanceServiceEditResponse, error) {
+	return new(quernv1.MaintenanceServiceEditResponse), nil
+}
+
 func (f *fake) Purge(context.Context, *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error) {
 	return new(quernv1.MaintenanceServicePurgeResponse), nil
 }

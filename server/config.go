@@ -107,6 +107,9 @@ type Config struct {
 	// Intercept, if not nil, wraps the operations and watches of clients after they have been
 	// authorized. It does not see those that another node has forwarded.
 	Intercept Interceptor
+	// Closed tells Handlers.New that Intercept refuses everything that APIs lacks, and that the handler is open
+	// to the web. The handler then checks origins, and limits the watches of each client.
+	Closed bool
 	// Access authorizes requests. If Access is nil, everything is allowed.
 	Access *access.Control
 	// Logger receives state changes at level Info, bugs at Error and bad connections at Debug. If

@@ -110,6 +110,10 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	}
 	c := newCore(cfg)
 	c.control.Watches = h.watches
+	if cfg.Closed {
+		c.control.ClientOf = web.ClientOf
+		return web.SameOrigin(c.newRoutes().Mounted())
+	}
 	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {
 		case !slices.Contains(cfg.Kinds, to.Kind):

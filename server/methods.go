@@ -91,6 +91,7 @@ var services = []service{
 		administered("maintenance", quernv1.MaintenanceService_Backup_FullMethodName, admin.BackupStep),
 		administered("maintenance", quernv1.MaintenanceService_Diagnose_FullMethodName, admin.Diagnose),
 		administered("maintenance", quernv1.MaintenanceService_Purge_FullMethodName, admin.Purge),
+		administered("maintenance", quernv1.MaintenanceService_Edit_FullMethodName, admin.Edit),
 		administered("maintenance", quernv1.MaintenanceService_Compact_FullMethodName, admin.CompactStore),
 		administered("maintenance", quernv1.MaintenanceService_CountVersions_FullMethodName, admin.CountVersions),
 		administered("maintenance", quernv1.MaintenanceService_Migrate_FullMethodName, admin.Migrate),

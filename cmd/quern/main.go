@@ -6,10 +6,11 @@ import (
 	"context"
 	"os"
 
+	"github.com/quern-io/quern/internal/command"
 	"github.com/quern-io/quern/internal/machine"
 )
 
 func main() {
 	machine.TuneGC()
-	os.Exit(run(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
 }

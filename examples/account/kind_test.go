@@ -8,7 +8,7 @@ import (
 )
 
 func TestWithdraw(t *testing.T) {
-	w := grainstest.New(t, accounts) // stands in for a node
+	w := grainstest.Strict(t, accounts) // stands in for a node
 	if _, err := Deposit.Call(t.Context(), w, "alice", 100); err != nil {
 		t.Fatal(err)
 	}
@@ -21,7 +21,7 @@ func TestWithdraw(t *testing.T) {
 }
 
 func TestPowerLoss(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t, accounts)
+	ctx, w := t.Context(), grainstest.Strict(t, accounts)
 	w.CrashAt(1)  // the power fails as soon as the next change is on disk
 	for range 2 { // so the caller gets OUTCOME_UNKNOWN and retries
 		_, _ = Deposit.IdempotencyKey("order-17").Call(ctx, w, "alice", 100)

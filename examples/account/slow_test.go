@@ -54,7 +54,7 @@ func TestTransfer(t *testing.T) {
 	t.Parallel()
 	transfer := grains.Write[Payment, int64]("Account", "Transfer")
 	for commit := range 4 {
-		w := grainstest.New(t, grains.New("Account", grains.OnWrite(transfer, (*Account).Transfer), grains.OnRefusal(Deposit, (*Account).depositRefused),
+		w := grainstest.Strict(t, grains.New("Account", grains.OnWrite(transfer, (*Account).Transfer), grains.OnRefusal(Deposit, (*Account).depositRefused),
 			grains.OnWrite(Deposit, (*Account).Deposit), grains.OnRead(Balance, (*Account).Balance)))
 		if _, err := Deposit.Call(t.Context(), w, "alice", 100); err != nil {
 			t.Fatal(err)
@@ -80,7 +80,7 @@ func TestTopUp(t *testing.T) {
 		return nil
 	}}
 	topUp := grains.Write[int64, int64]("Account", "TopUp")
-	w := grainstest.New(t, grains.New("Account", grains.OnWrite(topUp, cards.TopUp),
+	w := grainstest.Strict(t, grains.New("Account", grains.OnWrite(topUp, cards.TopUp),
 		grains.OnWrite(Deposit, (*Account).Deposit), grains.OnRead(Balance, (*Account).Balance)))
 	for range 2 {
 		if left, err := topUp.IdempotencyKey("order-17").Call(t.Context(), w, "alice", 500); left != 500 || err != nil {

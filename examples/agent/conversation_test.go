@@ -21,7 +21,7 @@ func newWorld(t *testing.T, handler http.HandlerFunc) *grainstest.World {
 	t.Helper()
 	service := httptest.NewServer(handler)
 	t.Cleanup(service.Close)
-	return grainstest.New(t, conversations(Model{URL: service.URL}))
+	return grainstest.Strict(t, conversations(Model{URL: service.URL}))
 }
 
 func ask(t *testing.T, w *grainstest.World, question string) {
@@ -121,7 +121,7 @@ func TestFailuresOfTheService(t *testing.T) {
 
 func TestBadQuestions(t *testing.T) {
 	t.Parallel()
-	w := grainstest.New(t, conversations(Model{}))
+	w := grainstest.Strict(t, conversations(Model{}))
 	for _, question := range []string{" ", strings.Repeat("?", maxQuestionBytes+1)} {
 		if _, err := Ask.Call(t.Context(), w, "c", question); !errors.Is(err, BadQuestion) {
 			t.Errorf("a question of %d bytes got %v, want %v", len(question), err, BadQuestion)

@@ -22,7 +22,7 @@ type shop struct {
 func open(t *testing.T) *shop {
 	t.Helper()
 	s := &shop{t: t, mails: make(map[string]map[string]uint32)}
-	s.World = grainstest.New(t, kinds(func(_ context.Context, id, _ string, articles map[string]uint32) error {
+	s.World = grainstest.Strict(t, kinds(func(_ context.Context, id, _ string, articles map[string]uint32) error {
 		s.mails[id] = maps.Clone(articles)
 		return nil
 	})...)

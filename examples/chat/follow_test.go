@@ -35,7 +35,7 @@ func showMembers(ctx context.Context, to handles.Invoker, show func([]string)) e
 }
 
 func TestFollowAndWatchInGo(t *testing.T) {
-	w := grainstest.New(t, rooms)
+	w := grainstest.Strict(t, rooms)
 	waiting, joined := []string{"alice", "bob", "carol"}, []string{}
 	ctx, stop := context.WithCancel(t.Context())
 	err := showMembers(ctx, w, func(names []string) {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
@@ -33,7 +32,7 @@ const (
 var hashRounds = 600_000
 
 // User is the state of a user's account. The grain's key is the user's name. Only the code in this
-// file calls the grain: the node has no listener, and its handler serves only rooms.
+// file calls the grain: it has no route.
 type User struct {
 	Salt     string
 	Password []byte   // a hash of the password
@@ -85,17 +84,6 @@ var users = grains.New("User",
 	grains.OnWrite(LogOut, (*User).LogOut),
 	grains.OnRead(LoggedIn, (*User).LoggedIn),
 )
-
-// authorize lets anyone read the rooms, and lets users who have logged in write to them.
-func authorize(ctx context.Context, call grains.Call, next func(context.Context) error) error {
-	if call.Kind != "Room" {
-		return errors.New("clients may use only rooms")
-	}
-	if !call.ReadOnly && call.Caller.User == "" {
-		return failure.New(failure.Unauthenticated, "log in before you write to a room")
-	}
-	return next(ctx)
-}
 
 // sessions handles the login of browsers. A browser's cookie holds a token and the user's name.
 type sessions struct{ node handles.Invoker }

@@ -1,20 +1,17 @@
 package main
 
 import (
-	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
-	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
 func TestNobodyPostsUnderAnotherName(t *testing.T) {
-	w := grainstest.New(t, rooms, users)
-	site := routes(w, w.Intercepted(authorize).Handler(rooms))
+	w := grainstest.Strict(t, rooms, users)
+	site := routes(w, w.Web(open...))
 	post := func(path, cookie, body string, want int) (newCookie string) {
 		t.Helper()
 		r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, strings.NewReader(body)), httptest.NewRecorder()
@@ -35,7 +32,7 @@ func TestNobodyPostsUnderAnotherName(t *testing.T) {
 	post(say, "", `"forged"`, http.StatusUnauthorized)
 	post(say, strings.Replace(bob, ":bob", ":alice", 1), `"forged"`, http.StatusUnauthorized)
 	post(say, bob, `"forged"`, http.StatusBadRequest) // bob has not joined
-	post("/api/User/LogIn?key=carol", bob, `"bob's secret"`, http.StatusNotImplemented)
+	post("/api/User/LogIn?key=carol", bob, `"bob's secret"`, http.StatusForbidden)
 	post(say, alice, `"hello"`, http.StatusOK)
 	post("/logout", alice, "", http.StatusOK)
 	post(say, alice, `"too late"`, http.StatusUnauthorized)
@@ -43,19 +40,5 @@ func TestNobodyPostsUnderAnotherName(t *testing.T) {
 	page, err := History.Call(t.Context(), w, "lobby", 0)
 	if len(page) != 2 || page[1].Value != (Line{From: "alice", Text: "hello"}) || err != nil {
 		t.Errorf("got the lines %v, %v; want only alice's joining and her greeting", page, err)
-	}
-}
-
-func TestOnlyUsersWrite(t *testing.T) {
-	w := grainstest.New(t, rooms, users).Intercepted(authorize)
-	if _, err := Join.Call(t.Context(), w, "lobby", struct{}{}); !errors.Is(err, failure.Unauthenticated) {
-		t.Errorf("an anonymous caller got %v", err)
-	}
-	alice := w.As(grains.Caller{User: "alice"})
-	if _, err := Join.Call(t.Context(), alice, "lobby", struct{}{}); err != nil {
-		t.Errorf("alice got %v", err)
-	}
-	if _, err := LogIn.Call(t.Context(), alice, "bob", "a new password"); !errors.Is(err, failure.Denied) {
-		t.Errorf("a call to a user's grain got %v", err)
 	}
 }

@@ -1,5 +1,5 @@
 // Command chat runs a node with chat rooms, and serves a web page for them. The page calls the rooms
-// through the program's own HTTP server, and follows a room's lines as server-sent events.
+// through the program's own HTTP server, and follows a room's lines.
 //
 //	go run ./examples/chat
 //
@@ -11,66 +11,22 @@ package main
 import (
 	"context"
 	"embed"
-	"errors"
-	"flag"
-	"fmt"
 	"io/fs"
-	"log/slog"
-	"net"
 	"net/http"
-	"os"
-	"os/signal"
-	"syscall"
-	"time"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/serve"
 )
-
-const timeout = 10 * time.Second
 
 //go:embed page
 var files embed.FS
 
-func main() {
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	cfg := quern.Config{Kinds: []*grains.Kind{rooms, users}, Interceptors: []grains.Interceptor{authorize}, Logger: log}
-	addr := flag.String("page", "127.0.0.1:8080", "loopback address of the web page")
-	flag.StringVar(&cfg.DataDir, "data", "quern-chat", "data directory")
-	flag.Parse()
-	if err := run(*addr, cfg); err != nil {
-		fmt.Fprintln(os.Stderr, "chat:", err)
-		os.Exit(1)
-	}
-}
+func main() { serve.Program{Kinds: []*grains.Kind{rooms, users}, Start: start}.Main() }
 
-// run serves the page and the node until SIGINT or SIGTERM.
-func run(addr string, cfg quern.Config) error {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
-	if err != nil {
-		return fmt.Errorf("%w; choose another address with -page", err)
-	}
-	defer listener.Close()
-
-	node, err := quern.Open(ctx, cfg)
-	if err != nil {
-		return err
-	}
-	web := &http.Server{Handler: routes(node, node.Handler(rooms)), ReadHeaderTimeout: timeout}
-	failed := make(chan error, 1)
-	go func() { failed <- web.Serve(listener) }()
-	cfg.Logger.InfoContext(ctx, "the node is ready; open the page in a browser", slog.String("page", "http://"+listener.Addr().String()))
-
-	select {
-	case err = <-failed:
-	case <-ctx.Done():
-	}
-	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
-	defer cancel()
-	return errors.Join(err, node.Close(closing), web.Close())
+func start(_ context.Context, node *quern.Node) (http.Handler, error) {
+	return routes(node, node.Web(open...)), nil
 }
 
 // routes serves the web page, the login and the rooms. The argument api is the node's handler for the

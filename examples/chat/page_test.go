@@ -28,7 +28,7 @@ type program struct {
 
 func (p *program) start(t *testing.T) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], "-page", p.page, "-data", p.data)
+	cmd := exec.Command(os.Args[0], "--web", p.page, "--data", p.data, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	process, err := nodeproc.Run(cmd, "")
 	must(t, err)
@@ -36,7 +36,7 @@ func (p *program) start(t *testing.T) {
 	p.Process = process
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	must(t, p.Until(ctx, func() bool { return strings.Contains(p.Stderr(), "open the page") }))
+	must(t, p.Until(ctx, func() bool { return strings.Contains(p.Stderr(), "program is ready") }))
 }
 
 // user is a browser with the page open.

@@ -35,9 +35,9 @@ var (
 	Members = grains.NewTable[string, struct{}]("Room", "members")
 	Lines   = grains.NewFeed[Line]("Room", "lines").Public()
 
-	Join    = grains.Write[struct{}, struct{}]("Room", "Join")
+	Join    = grains.Write[struct{}, struct{}]("Room", "Join").Refuses(RoomFull)
 	Leave   = grains.Write[struct{}, struct{}]("Room", "Leave")
-	Post    = grains.Write[string, uint64]("Room", "Post")
+	Post    = grains.Write[string, uint64]("Room", "Post").Refuses(BadText, NotAMember)
 	Who     = grains.Read[struct{}, []string]("Room", "Who")
 	History = grains.Read[uint64, []grains.Entry[Line]]("Room", "History")
 )
@@ -126,3 +126,9 @@ var rooms = grains.New("Room",
 	grains.OnRead(Who, (*Room).Who),
 	grains.OnRead(History, (*Room).History),
 ).Keeps(Members, Lines)
+
+// open lets anyone read the rooms, and lets users who have logged in write to them.
+var open = []grains.Route{
+	Join.Allow(grains.LoggedIn), Leave.Allow(grains.LoggedIn), Post.Allow(grains.LoggedIn),
+	Who.Allow(grains.Anyone), History.Allow(grains.Anyone), Lines.Allow(grains.Anyone),
+}

@@ -12,7 +12,7 @@ import (
 )
 
 func TestOnlyMembersPost(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t, rooms)
+	ctx, w := t.Context(), grainstest.Strict(t, rooms)
 	post := func(line Line, want error) {
 		t.Helper()
 		if _, err := Post.Call(grains.WithUser(ctx, line.From), w, "lobby", line.Text); !errors.Is(err, want) {
@@ -46,7 +46,7 @@ func TestOnlyMembersPost(t *testing.T) {
 }
 
 func TestHistoryPages(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t, rooms)
+	ctx, w := t.Context(), grainstest.Strict(t, rooms)
 	const lines = historyPage + 3
 	for i := range lines {
 		_, err := Join.Call(grains.WithUser(ctx, fmt.Sprint("user-", i)), w, "lobby", struct{}{})

@@ -32,7 +32,7 @@ func standing(i int) Standing { return Standing{int64(10 * i), fmt.Sprint("playe
 // newSeason returns a world in which the players 1 to 25 have played one game each, in that order.
 func newSeason(t *testing.T) *grainstest.World {
 	t.Helper()
-	w := grainstest.New(t, boards)
+	w := grainstest.Strict(t, boards)
 	for i := 1; i <= 25; i++ {
 		report(t, w, i, Result{standing(i).Player, standing(i).Points})
 	}
@@ -91,7 +91,7 @@ func TestHistory(t *testing.T) {
 // game is counted exactly once.
 func TestCrashes(t *testing.T) {
 	for commit := range 5 {
-		w := grainstest.New(t, boards)
+		w := grainstest.Strict(t, boards)
 		w.CrashAt(commit)
 		for game, r := range []Result{{"alice", 30}, {"bob", 50}, {"alice", 40}} {
 			report(t, w, game, r)

@@ -23,7 +23,7 @@ func TestSubscription(t *testing.T) {
 				mu       sync.Mutex
 				invoices = make(map[string]Term) // by id
 			)
-			w := grainstest.New(t, subscriptions(Billing{func(_ context.Context, id, _ string, term Term) (string, error) {
+			w := grainstest.Strict(t, subscriptions(Billing{func(_ context.Context, id, _ string, term Term) (string, error) {
 				if down.Load() {
 					return "", errDown
 				}

@@ -10,7 +10,7 @@ import (
 
 // Only members can post, and their lines survive a crash.
 func TestRoom(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t, rooms)
+	ctx, w := t.Context(), grainstest.Strict(t, rooms)
 	if _, err := Post.Call(ctx, w, "lobby", Line{From: "alice", Text: "hello"}); !errors.Is(err, NotAMember) {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 // A user gets every post that is published after the user starts following the author, even across
 // a power failure.
 func TestTimeline(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t, authors, timelines)
+	ctx, w := t.Context(), grainstest.Strict(t, authors, timelines)
 	for _, step := range [][2]string{{"bob", "first"}, {"carol", "second"}} {
 		if _, err := AddFollower.Call(ctx, w, "alice", step[0]); err != nil {
 			t.Fatal(err)

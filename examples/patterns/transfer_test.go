@@ -16,7 +16,7 @@ import (
 // newBank returns a test world in which alice has 100 cents and bob has an empty account.
 func newBank(t *testing.T, kinds ...*grains.Kind) *grainstest.World {
 	t.Helper()
-	w := grainstest.New(t, kinds...)
+	w := grainstest.Strict(t, kinds...)
 	write(t, w, Open, "open", "alice", struct{}{})
 	write(t, w, Open, "open", "bob", struct{}{})
 	write(t, w, Deposit, "salary", "alice", 100)

@@ -12,7 +12,7 @@ import (
 
 // TestCustomerVersions runs three versions of the program on the same data.
 func TestCustomerVersions(t *testing.T) {
-	ctx, w := t.Context(), grainstest.New(t)
+	ctx, w := t.Context(), grainstest.Strict(t)
 	deploy := func(kind *grains.Kind) {
 		t.Helper()
 		if err := w.Deploy(kind); err != nil {

@@ -38,7 +38,7 @@ func report(ctx context.Context, to handles.Invoker, now time.Time) (found []str
 }
 
 func TestQueries(t *testing.T) {
-	w := grainstest.New(t, orders)
+	w := grainstest.Strict(t, orders)
 	for i, customer := range []string{"bob", "alice", "bob"} {
 		w.Advance(time.Hour)
 		if _, err := Place.Call(t.Context(), w, fmt.Sprint("o", i), Purchase{customer, 250}); err != nil {

@@ -41,6 +41,11 @@ func (w *World) Handler(kinds ...*grains.Kind) http.Handler {
 	return w.node.Load().HandlerThrough(kinds, w.chain())
 }
 
+// Web is like quern.Node.Web, in the same way as [World.Handler].
+func (w *World) Web(routes ...grains.Route) http.Handler {
+	return w.node.Load().WebThrough(routes, w.chain())
+}
+
 // withCaller returns a context that holds the caller of the view.
 func (w *World) withCaller(ctx context.Context) context.Context {
 	if w.caller == (grains.Caller{}) {

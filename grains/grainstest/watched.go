@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"reflect"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"testing"
@@ -36,18 +37,19 @@ type engine interface {
 type watched struct {
 	engine
 
-	tb testing.TB
+	tb     testing.TB
+	strict bool
 	// succeeded holds the identity of each task whose first successful attempt has been discarded.
 	succeeded sync.Map
 }
 
-func watch(tb testing.TB, k kind.Kind) kind.Kind {
+func watch(tb testing.TB, k kind.Kind, strict bool) kind.Kind {
 	tb.Helper()
 	e, ok := k.(engine)
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
-	return &watched{engine: e, tb: tb}
+	return &watched{engine: e, tb: tb, strict: strict}
 }
 
 // New implements kind.Kind.
@@ -174,6 +176,14 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
+	if s.of.strict && t.Message { // a later attempt may succeed, so the end of the test would not notice
+		defer func() {
+			if reason := recover(); reason != nil {
+				s.of.tb.Errorf("the message %s to %s panicked: %v\n%s", command.GetMethod(), name, reason, debug.Stack())
+				panic(reason)
+			}
+		}()
+	}
 	t.Cold = t.Outside != nil // a transaction that has missed runs again off the shard, where it must not miss
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
 	if first, ok := err.(failing); ok {
@@ -192,6 +202,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		err = &watchedRead{again, show(again.State())}
 	}
 	if err != nil {
+		if t.Returned == nil && t.Result == nil {
+			s.of.checkRefusal(command.GetMethod(), err)
+		}
 		return false, err
 	}
 	return changed, s.reload(name, t)

@@ -1,7 +1,7 @@
 // Package grainstest runs kinds of grains in memory, for use in tests:
 //
 //	func TestDeposit(t *testing.T) {
-//		w := grainstest.New(t, accounts)
+//		w := grainstest.Strict(t, accounts)
 //		if n, err := Deposit.Call(t.Context(), w, "alice", 100); n != 100 || err != nil {
 //			t.Error(n, err)
 //		}
@@ -27,6 +27,8 @@
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
 //
+// A world from [Strict] also fails the test if a message is lost.
+//
 // # Callers
 //
 // [grains.WithUser] and [grains.WithMeta] work as they do on a node. [World.As] calls internal methods,
@@ -34,7 +36,8 @@
 //
 // # Time
 //
-// For grains, time stands still until you call [World.Advance]. Advance runs everything that
+// [World.Now] reads the time of grains, and [World.SetTime] sets it. It stands still until you call
+// [World.Advance]. Advance runs everything that
 // becomes due, in order and without real delay, with the clock set to each event's due time. The
 // events include scheduled messages, the closing of idle local values, and the expiry of counters,
 // map entries and lock leases. A call that blocks, such as one that waits for a lock, does not time
@@ -71,8 +74,9 @@ import (
 // World stands in for a node. It runs the kinds under test as well as the built-in kinds, and is
 // safe for concurrent use.
 type World struct {
-	tb   testing.TB
-	node *atomic.Pointer[deployed] // shared by all views
+	tb     testing.TB
+	node   *atomic.Pointer[deployed] // shared by all views
+	strict bool
 	// caller and interceptors are set only in the views that As and Intercepted return.
 	caller       grains.Caller
 	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
@@ -86,26 +90,36 @@ type deployed struct {
 }
 
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
-// declaration fails the test. Log output from handlers goes to the test's log.
+// declaration fails the test. Log output from handlers goes to the test's log, and so do the
+// messages that are stuck at the end. Most tests should use [Strict].
 func New(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
-	config := configure(tb, kinds)
+	return open(tb, false, kinds)
+}
+
+func open(tb testing.TB, strict bool, kinds []*grains.Kind) *World {
+	tb.Helper()
+	w := &World{tb: tb, node: new(atomic.Pointer[deployed]), strict: strict}
+	config := w.configure(kinds)
 	n, err := node.OpenSimulated(tb.Context(), config)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	w := &World{tb: tb, node: new(atomic.Pointer[deployed])}
 	w.node.Store(&deployed{n, config})
-	tb.Cleanup(w.close)
+	tb.Cleanup(func() {
+		w.reportStuck()
+		w.close()
+	})
 	return w
 }
 
-func configure(tb testing.TB, kinds []*grains.Kind) node.Config {
+func (w *World) configure(kinds []*grains.Kind) node.Config {
+	tb := w.tb
 	tb.Helper()
 	watched := make([]*grains.Kind, len(kinds))
 	for i, k := range kinds {
 		if k != nil {
-			watched[i] = grains.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k) })
+			watched[i] = grains.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k, w.strict) })
 		}
 	}
 	return node.Config{Node: "grainstest", Kinds: watched, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil))}
@@ -127,7 +141,7 @@ func (w *World) close() {
 func (w *World) Deploy(kinds ...*grains.Kind) error {
 	w.tb.Helper()
 	w.close()
-	refused := w.reopen(configure(w.tb, kinds))
+	refused := w.reopen(w.configure(kinds))
 	if refused != nil {
 		if err := w.reopen(w.node.Load().config); err != nil {
 			w.tb.Fatal(err)
@@ -161,6 +175,29 @@ func (w *World) Advance(d time.Duration) {
 	if err := w.node.Load().Advance(w.tb.Context(), d); err != nil {
 		w.tb.Errorf("grainstest: grains are still busy: %v", err)
 	}
+}
+
+// Now returns the time that grains see.
+func (w *World) Now() time.Time { return w.node.Load().Now() }
+
+// SetTime sets the time that grains see. For a later time, it is the same as [World.Advance]. An earlier
+// time is possible only until the world has stored its first grain, so call SetTime first.
+func (w *World) SetTime(to time.Time) {
+	w.tb.Helper()
+	old := w.node.Load()
+	if ahead := to.Sub(old.Now()); ahead >= 0 {
+		w.Advance(ahead)
+		return
+	}
+	if old.HasGrains() || to.UnixMilli() <= 0 {
+		w.tb.Fatalf("grainstest: cannot set the time back from %v to %v; call SetTime first, with a time after 1970", old.Now(), to)
+	}
+	w.close()
+	n, err := node.OpenSimulatedAt(w.tb.Context(), old.config, to)
+	if err != nil {
+		w.tb.Fatal(err)
+	}
+	w.node.Store(&deployed{n, old.config})
 }
 
 // Settle waits until the world is idle: no call can make progress, no message is in transit, and

@@ -113,7 +113,8 @@ var needs = map[string]*Need{
 	quernv1.MaintenanceService_Backup_FullMethodName:        {verb: operate},
 	quernv1.MaintenanceService_Diagnose_FullMethodName:      {verb: operate},
 	quernv1.MaintenanceService_Activity_FullMethodName:      {verb: operate},
-	quernv1.MaintenanceService_Purge_FullMethodName:         {verb: operate, items: purgeItem},
+	quernv1.MaintenanceService_Purge_FullMethodName:         {verb: operate, items: repairItem},
+	quernv1.MaintenanceService_Edit_FullMethodName:          {verb: operate, items: repairItem},
 	quernv1.MaintenanceService_Compact_FullMethodName:       {verb: operate},
 	quernv1.MaintenanceService_CountVersions_FullMethodName: {verb: operate},
 	quernv1.MaintenanceService_Migrate_FullMethodName:       {verb: operate},
@@ -187,9 +188,9 @@ func storeItem(request proto.Message, i int) (right, bool) {
 	return right{verb: write, kind: anyKind, all: true}, i == 1 && q.GetAction() == "add"
 }
 
-// purgeItem returns the rights for purging a grain. A purge bypasses the grain's handlers, so the right to
+// repairItem returns the rights for purging or editing a grain. Both bypass the grain's handlers, so the right to
 // write the grain is not enough.
-func purgeItem(request proto.Message, i int) (right, bool) {
+func repairItem(request proto.Message, i int) (right, bool) {
 	if i == 0 {
 		return right{verb: operate}, true
 	}

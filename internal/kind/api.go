@@ -4,6 +4,7 @@ import (
 	"reflect"
 
 	"github.com/quern-io/quern/internal/shape"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Declarer is a Kind that a program has declared, and that can describe its declaration.
@@ -41,6 +42,8 @@ type Signature struct {
 	Write, Slow, Internal bool
 	// Request and Reply are either plain Go types or pointers to protobuf messages.
 	Request, Reply reflect.Type
+	// Refusals is empty if the method does not declare its refusals.
+	Refusals []string
 }
 
 // PublicFeed describes a feed that clients may follow.
@@ -48,3 +51,14 @@ type PublicFeed struct {
 	Name  string
 	Value reflect.Type
 }
+
+// Route opens a method or a feed to the web.
+type Route struct {
+	Kind, Method, Feed string
+	Site               string // file and line of the declaration
+	// Bind decodes a request, and returns the rule for it. Bind is nil if the declaration is invalid.
+	Bind func(*quernv1.GrainCommand) (Rule, error)
+}
+
+// Rule reports whether a user may make a certain request to the grain with a key.
+type Rule func(user, key string) bool

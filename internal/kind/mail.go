@@ -133,9 +133,10 @@ type Returned struct {
 	Why      *failure.Error
 }
 
-// MethodPurge purges a grain. Its caller must have the kind Operator, which only a node can claim.
+// MethodPurge purges a grain, and MethodEdit replaces its state. Their caller must have the kind Operator, which only a node can claim.
 const (
 	MethodPurge = "$purge"
+	MethodEdit  = "$edit"
 	Operator    = "$operator"
 )
 

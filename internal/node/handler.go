@@ -16,19 +16,25 @@ func (n *Node) Handler(kinds []*grains.Kind) http.Handler {
 
 // HandlerThrough is like Handler, but uses the given interceptors instead of the node's own.
 func (n *Node) HandlerThrough(kinds []*grains.Kind, chain []grains.Interceptor) http.Handler {
-	cfg := server.Config{
-		Backend: backend{n}, Intercept: n.interceptor(chain), Watches: n.watches, TimedCursors: n.timedCursors, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
-		APIs: n.apis(),
-	}
-	if m := n.member; m != nil {
-		cfg.Backend = memberBackend{m.router, m}
-	}
+	cfg := n.handlerConfig()
+	cfg.Intercept = n.interceptor(chain)
 	for _, k := range kinds {
 		if k != nil {
 			cfg.Kinds = append(cfg.Kinds, string(k.Name()))
 		}
 	}
 	return n.handlers.New(cfg)
+}
+
+func (n *Node) handlerConfig() server.Config {
+	cfg := server.Config{
+		Backend: backend{n}, Reads: n.reads, Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(),
+		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
+	}
+	if m := n.member; m != nil {
+		cfg.Backend = memberBackend{m.router, m}
+	}
+	return cfg
 }
 
 // watches implements server.Config.Watches.

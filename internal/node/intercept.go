@@ -44,12 +44,7 @@ func (n *Node) InvokeThrough(ctx context.Context, op *handles.Operation, chain [
 // describe returns a target as interceptors see it. All the ways in which a client can name a kind or
 // a feed have the same description, so that an interceptor's rule cannot be bypassed.
 func (n *Node) describe(to server.Target) grains.Call {
-	for i, k := range n.kinds {
-		if k.Name() == to.Kind {
-			to.Kind = string(n.cfg.Kinds[i].Name())
-			break
-		}
-	}
+	to.Kind = n.currentName(to.Kind)
 	call := grains.Call{
 		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed, Index: to.Index,
 		ReadOnly: to.ReadOnly || n.reads(to.Kind, to.Method), Watch: to.Watch,
@@ -58,6 +53,16 @@ func (n *Node) describe(to server.Target) grains.Call {
 		call.Method, call.Watch = "", true
 	}
 	return call
+}
+
+// currentName returns the name that the program gives a kind, which may be stored under another name.
+func (n *Node) currentName(name string) string {
+	for i, k := range n.kinds {
+		if k.Name() == name {
+			return string(n.cfg.Kinds[i].Name())
+		}
+	}
+	return name
 }
 
 // interception is one call on its way through a chain of interceptors. Whatever the interceptors do,

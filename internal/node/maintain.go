@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
@@ -24,8 +27,25 @@ type maintenance = quernv1.PeerServiceMaintainRequest
 // Purge implements MaintenanceService.Purge.
 func (n *Node) Purge(ctx context.Context, in *quernv1.MaintenanceServicePurgeRequest) (*quernv1.MaintenanceServicePurgeResponse, error) {
 	q := &quernv1.GrainCommand{Kind: in.GetKind(), Key: in.GetKey(), Method: kind.MethodPurge}
-	op := &handles.Operation{Method: handles.GrainWrite, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: &callinfo.Info{Kind: kind.Operator, Key: n.cfg.Node}}
-	return new(quernv1.MaintenanceServicePurgeResponse), n.Invoke(ctx, op)
+	return new(quernv1.MaintenanceServicePurgeResponse), n.invokeAsOperator(ctx, q)
+}
+
+// Edit implements MaintenanceService.Edit.
+func (n *Node) Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditRequest) (*quernv1.MaintenanceServiceEditResponse, error) {
+	request, err := proto.Marshal(in)
+	if err != nil {
+		return nil, failure.Wrap(err, failure.InvalidField, "cannot encode the edit: %v", err)
+	}
+	if err := n.invokeAsOperator(ctx, &quernv1.GrainCommand{Kind: in.GetKind(), Key: in.GetKey(), Method: kind.MethodEdit, Request: request}); err != nil {
+		return nil, err
+	}
+	n.cfg.Logger.InfoContext(ctx, "an operator has edited a state", slog.String("kind", in.GetKind()), slog.String("key", in.GetKey()), slog.String("user", callinfo.From(ctx).UserName()))
+	return new(quernv1.MaintenanceServiceEditResponse), nil
+}
+
+func (n *Node) invokeAsOperator(ctx context.Context, q *quernv1.GrainCommand) error {
+	as := &callinfo.Info{Kind: kind.Operator, Key: n.cfg.Node}
+	return n.Invoke(ctx, &handles.Operation{Method: handles.GrainWrite, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
 }
 
 // CountVersions implements MaintenanceService.CountVersions.

@@ -37,7 +37,7 @@ func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
 				to.Moves, to.MovesReceived, to.Arrivals = reported.GetMoves(), reported.GetMovesReceived(), reported.GetArrivals()
 				to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
 				to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
-				to.Backups = reported.GetBackups()
+				to.Backups, to.Release, to.DiskFreeBytes = reported.GetBackups(), reported.GetRelease(), reported.DiskFreeBytes
 			}
 		})
 	}

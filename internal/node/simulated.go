@@ -28,10 +28,26 @@ type simulatedMachine struct {
 // OpenSimulated starts a simulated node, with one shard unless cfg asks for more. The fields of
 // cfg that select a store or a cluster are ignored.
 func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
+	return OpenSimulatedAt(ctx, cfg, time.Time{})
+}
+
+// OpenSimulatedAt is like OpenSimulated, with a clock that starts at the given time, unless that is zero.
+func OpenSimulatedAt(ctx context.Context, cfg Config, start time.Time) (*Simulated, error) {
 	cfg.Store, cfg.Shards = StoreMemory, max(1, cfg.Shards)
 	m := &simulatedMachine{clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
-	return m.open(ctx, cfg)
+	if !start.IsZero() {
+		m.clock.ahead.Store(int64(start.Sub(m.clock.now())))
+	}
+	s, err := m.open(ctx, cfg)
+	m.disk.used.Store(false) // the start has stored only the node's own records
+	return s, err
 }
+
+// Now returns the time of grains.
+func (s *Simulated) Now() time.Time { return time.UnixMilli(s.clock.now().UnixMilli()) }
+
+// HasGrains reports whether anything has been stored since the first start.
+func (s *Simulated) HasGrains() bool { return s.disk.used.Load() }
 
 // Reopen starts another node with the disk and the clock of s, which must be closed.
 func (s *Simulated) Reopen(ctx context.Context, cfg Config) (*Simulated, error) {
@@ -122,6 +138,7 @@ type simulatedDisk struct {
 
 	remaining atomic.Int64 // if positive, the number of commits until the power fails
 	late      atomic.Int64 // see Late
+	used      atomic.Bool  // see HasGrains
 	crash     func()
 }
 
@@ -137,6 +154,7 @@ func (d *simulatedDisk) Close(context.Context) error { return nil }
 
 // Commit implements storage.Store.
 func (d *simulatedDisk) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	d.used.Store(true)
 	verdicts := d.Store.Commit(ctx, batches)
 	if late := time.Duration(d.late.Load()); late > 0 {
 		<-time.NewTimer(late).C
@@ -159,7 +177,7 @@ func newSimulatedClock() simulatedClock {
 	if now.Year() < 2020 { // a bubble's clock starts in 2000
 		return simulatedClock{}
 	}
-	return simulatedClock{start: now}
+	return simulatedClock{start: now.Truncate(time.Millisecond)}
 }
 
 func (c *simulatedClock) now() time.Time {

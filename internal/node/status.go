@@ -60,6 +60,12 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 		n.member.replica.Describe(to)
 	}
 	to.CpuSeconds, to.MemoryBytes = machine.CPUTime().Seconds(), machine.ResidentBytes()
+	to.Release = machine.Release()
+	if n.cfg.DataDir != "" {
+		if usage, err := n.env.FS.GetDiskUsage(n.cfg.DataDir); err == nil {
+			to.DiskFreeBytes = &usage.AvailBytes
+		}
+	}
 	to.ShardsPaused = uint32(n.runtime.PausedShards())
 	to.Backups = n.backups.Status()
 	if n.access != nil {

@@ -22,7 +22,8 @@ type object = map[string]any
 // the path under which the routes are served, such as "/api", or "" for the root.
 func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
 	b := builder{paths: object{}}
-	components := object{"responses": object{"Error": b.errorResponse()}}
+	anyError := b.set.Define("quern.Error", "quern.Error", schema.Reply, func() *schema.Schema { return errorBody(nil) })
+	components := object{"responses": object{"Error": errorResponse("The call was refused or has failed.", anyError)}}
 	for _, api := range apis {
 		for _, m := range api.Methods {
 			if !m.Internal {
@@ -101,6 +102,10 @@ func (b *builder) addMethod(kindName string, m kind.Signature) {
 		item["get"] = operation(kindName, m.Name, ".watch", "Sends the method's reply, and then each new reply.", events(reply),
 			parameter("request", "query", "The method's request as JSON."))
 	}
+	if len(m.Refusals) > 0 {
+		responses, _ := call["responses"].(object)
+		responses["400"] = errorResponse("The call was refused, or its request is invalid.", errorBody(m.Refusals))
+	}
 	call["requestBody"], item["post"] = body, call
 	b.paths["/"+kindName+"/"+m.Name] = item
 }
@@ -148,18 +153,25 @@ func events(data *schema.Schema) object {
 	}
 }
 
-func (b *builder) errorResponse() object {
-	const name = "quern.Error"
-	body := b.set.Define(name, name, schema.Reply, func() *schema.Schema {
-		s := record(schema.Property{Name: "code", Schema: schema.String().With("The gRPC status code, such as failed_precondition.")})
-		s.Properties = append(s.Properties,
-			schema.Property{Name: "message", Schema: schema.String().With("An explanation for people, which can change between releases.")},
-			schema.Property{Name: "details", Schema: schema.Array(&schema.Schema{Type: schema.Types{"object"}, Values: true})})
-		return s
-	})
+// errorBody returns the schema of an error. If no refusals are given, it allows any.
+func errorBody(refusals []string) *schema.Schema {
+	refusal := schema.String().With("The name of the refusal, if the reason is REFUSED.")
+	refusal.Enum = refusals
+	s := record(schema.Property{Name: "code", Schema: schema.String().With("The gRPC status code, such as failed_precondition.")})
+	s.Properties = append(s.Properties,
+		schema.Property{Name: "reason", Schema: schema.String().With("Why the call failed, such as REFUSED or OUTCOME_UNKNOWN.")},
+		schema.Property{Name: "refusal", Schema: refusal},
+		schema.Property{Name: "outcome", Schema: schema.String().With("Either not_done, or unknown if the call may have been applied.")},
+		schema.Property{Name: "retry", Schema: &schema.Schema{Type: schema.Types{"boolean"}}},
+		schema.Property{Name: "message", Schema: schema.String().With("An explanation for people, which can change between releases.")},
+		schema.Property{Name: "details", Schema: schema.Array(&schema.Schema{Type: schema.Types{"object"}, Values: true})})
+	return s
+}
+
+func errorResponse(description string, body *schema.Schema) object {
 	header := func(description string) object { return object{"description": description, "schema": schema.String()} }
 	return object{
-		"description": "The call was refused or has failed.",
+		"description": description,
 		"headers": object{
 			"Quern-Reason": header("Why the call failed, such as REFUSED or OUTCOME_UNKNOWN."),
 			"Quern-Code":   header("The name of the refusal, if the grain refused the call."),

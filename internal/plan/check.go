@@ -155,7 +155,8 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 // omits the field. The field's old value may be invalid, so if any part of the field has changed,
 // the whole field must be validated.
 func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
-	if old != nil && !c.differs(f.node, p, old, ref) {
+	// A field that is not stored can also decide whether the struct around it is omitted.
+	if old != nil && !c.differs(f.node, p, old, ref) && f.omit(p) == f.omit(old) {
 		return nil
 	}
 	if c.growth++; f.omit(p) {

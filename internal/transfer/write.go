@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -101,23 +102,57 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }
 
+// A key that fails with MOVING, as while the cluster enables a feature, is written again for up to
+// movingAttempts times movingPause.
+const (
+	movingAttempts = 200
+	movingPause    = 50 * time.Millisecond
+)
+
 // writeBatches writes batches concurrently.
 func (i *Importer) writeBatches(ctx context.Context, all []*importBatch) error {
+	for attempt := 1; ; attempt++ {
+		again, err := i.writeOnce(ctx, all, attempt < movingAttempts)
+		if err != nil || len(again) == 0 {
+			return err
+		}
+		all = again
+		pause := time.NewTimer(movingPause)
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			pause.Stop()
+			return ctx.Err()
+		}
+	}
+}
+
+// writeOnce sends each batch once. If mayRepeat is set, it returns the keys that should be sent again.
+func (i *Importer) writeOnce(ctx context.Context, all []*importBatch, mayRepeat bool) (again []*importBatch, failed error) {
 	ops := make([]*handles.Operation, len(all))
 	for n, b := range all {
 		ops[n] = i.operation(b, b.keys[0].GetKey())
 	}
 	handles.InvokeAll(ctx, i, ops)
-	var failed error
 	for n, b := range all {
-		err := ops[n].Err
-		if a, ok := ops[n].Reply.(*quernv1.TransferServiceImportResponse); ok && err == nil {
-			i.written.add(b, a.GetOutcomes())
-			err = b.failures(a.GetFailures())
+		a, _ := ops[n].Reply.(*quernv1.TransferServiceImportResponse)
+		if ops[n].Err != nil {
+			failed = cmp.Or(failed, ops[n].Err)
+			continue
 		}
-		failed = cmp.Or(failed, err)
+		i.written.add(b, a.GetOutcomes())
+		err := b.failures(a.GetFailures())
+		if !mayRepeat || !errors.Is(err, failure.Moving) {
+			failed = cmp.Or(failed, err)
+			continue
+		}
+		rest := &importBatch{kind: b.kind, head: b.head}
+		for _, f := range a.GetFailures() {
+			rest.add(b.lines[f.GetIndex()], b.keys[f.GetIndex()])
+		}
+		again = append(again, rest)
 	}
-	return failed
+	return again, failed
 }
 
 // writeChunks writes a record that may be too large for one request. The record's state is sent

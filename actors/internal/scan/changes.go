@@ -100,7 +100,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if !slices.Contains(k.Indexes(), index) {
 		return nil, failure.New(failure.UnknownMethod, "%s does not track its changes; add TrackChanges to its declaration", in.GetKind())
 	}
-	c, now := cursors{query: fingerprint(k.Name(), kind.Changes)}, s.now()
+	c, now := cursors{query: fingerprint(k.Name(), kind.Changes)}, s.Time()
 	at, store, err := s.placeOf(c, in.GetAfter(), now)
 	if err != nil {
 		return nil, err

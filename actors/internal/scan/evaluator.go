@@ -26,7 +26,7 @@ type evaluator struct {
 }
 
 func (s *Scanner) newEvaluator(k Kind) *evaluator {
-	ev := &evaluator{kind: k, state: k.New(), next: math.MaxUint64, now: s.now().UnixMilli()}
+	ev := &evaluator{kind: k, state: k.New(), next: math.MaxUint64, now: s.Time().UnixMilli()}
 	ev.turn = kind.TestTurn{Now: ev.now, Next: func() uint64 { return ev.next }}.Turn()
 	if _, ok := ev.state.(kind.Undoer); ok {
 		ev.undo = k.New()

@@ -151,7 +151,7 @@ func (q *query) setBounds() error {
 	if q.GetFrom() != "" {
 		value, err := parse(boundJSON(q.index.Type, q.GetFrom()))
 		if err != nil {
-			return failure.Wrap(err, failure.InvalidField, "invalid lower bound: %v", err)
+			return failure.Wrap(err, failure.InvalidField, "invalid value or lower bound: %v", err)
 		}
 		q.from = slices.Concat(q.prefix, value)
 	}
@@ -179,12 +179,22 @@ func (q *query) skipToCursor() error {
 		return err
 	case store != q.cursors.store:
 		return failure.New(failure.InvalidCursor, "the cursor belongs to another store; pass an empty cursor to start at the beginning")
+	case q.endsBefore(slices.Concat(q.prefix, position)):
+		return failure.New(failure.InvalidCursor, "the cursor lies beyond the range, so it belongs to a query for other values; pass an empty cursor to start at the beginning")
 	case q.GetBackward():
 		q.to = slices.MinFunc([][]byte{q.to, slices.Concat(q.prefix, position)}, bytes.Compare)
 	default:
 		q.from = slices.MaxFunc([][]byte{q.from, slices.Concat(q.prefix, position, []byte{0})}, bytes.Compare)
 	}
 	return nil
+}
+
+// endsBefore reports whether the query ends before it reaches a key.
+func (q *query) endsBefore(key []byte) bool {
+	if q.GetBackward() {
+		return bytes.Compare(key, q.from) < 0
+	}
+	return bytes.Compare(key, q.to) >= 0
 }
 
 // findHits reads each shard's next entries. It returns the entries in order, up to the point beyond which a

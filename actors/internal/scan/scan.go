@@ -101,8 +101,8 @@ func (s *Scanner) each(n int, read func(i int) error) error {
 	return nil
 }
 
-// now returns the current time of grains.
-func (s *Scanner) now() time.Time {
+// Time returns the current time of grains.
+func (s *Scanner) Time() time.Time {
 	if s.Now != nil {
 		return s.Now()
 	}

@@ -1,68 +1,43 @@
+import { connect } from "/api/quern.js";
+
 const $ = (id) => document.getElementById(id);
 const room = new URLSearchParams(location.search).get("room") || "lobby";
-const key = encodeURIComponent(room);
 
 let me = ""; // the name under which this browser is logged in
+let members = [];
 let first = 0; // the sequence number of the first line on the page
 
 // Talking to the node.
 
-// call calls a method of the room. The browser's cookie tells the node who is calling.
-const call = (method, request) => send(`/api/Room/${method}?key=${key}`, request);
+const api = connect("/api", { onStatus: (status) => showStatus(status === "live" ? "Live" : "Reconnecting…") });
 
-// send posts a request. It retries until it knows the outcome. Every attempt carries the same
-// idempotency key, so a write to a room counts once even if the node crashes before it can reply.
-async function send(path, request) {
-  const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID() };
-  for (;;) {
-    let response, reply;
-    try {
-      response = await fetch(path, {
-        method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(10_000),
-      });
-      reply = await response.json();
-    } catch {
-      response = null; // the node is unreachable, or the reply was lost
-    }
-    if (response?.ok) return reply;
-    if (response && response.status < 500 && response.status !== 429) throw new Error(reply.message);
-    await new Promise((retry) => setTimeout(retry, 250 + 500 * Math.random()));
-  }
-}
+// call calls a method of the room, exactly once. The browser's cookie tells the node who is calling.
+const call = (method, request) => api.call(`/Room/${method}`, room, request);
 
-// follow shows the latest lines, and then each new line. If the connection breaks, EventSource
-// reconnects and resumes after the last line that it has received.
+// follow shows the latest lines, and then each new line.
 async function follow() {
-  me = await send("/me", {});
   const latest = await call("History", 0);
   $("lines").replaceChildren();
   prepend(latest);
   scrollDown();
-  showMembers();
-
-  const last = latest.at(-1);
-  const cursor = last ? `${last.Seq}@${last.Time}` : 0; // the time lets the node detect a restore
-  const events = new EventSource(`/api/Room/lines?key=${key}&ids=timed&after=${encodeURIComponent(cursor)}`);
-  events.onmessage = (event) => append(JSON.parse(event.data));
-  events.onopen = () => showStatus("Live");
-  events.onerror = () => showStatus(events.readyState === EventSource.CLOSED ? "Disconnected" : "Reconnecting…");
-  events.addEventListener("failure", (event) => {
-    const { reason, message, retry } = JSON.parse(event.data);
-    if (retry) return;
-    events.close();
-    if (reason === "CURSOR_TRIMMED" || reason === "CURSOR_AHEAD") {
+  api.follow("/Room/lines", room, append, { after: latest.at(-1), onError(error) {
+    if (error.reason === "CURSOR_TRIMMED" || error.reason === "CURSOR_AHEAD") {
       follow().catch(report); // the page's lines no longer connect to the feed, so start again
     } else {
       showStatus("Disconnected");
-      report({ message });
+      report(error);
     }
-  });
+  } });
 }
 
-// The page could watch Who instead of calling it after each change. But a browser opens at most six
-// HTTP/1.1 connections to a node for all its windows together, and each stream occupies one.
-const showMembers = inTurn(async () => {
-  const names = await call("Who", {});
+async function start() {
+  me = await api.post("/me", {});
+  await follow();
+  api.watch("/Room/Who", room, {}, showMembers, { onError: report });
+}
+
+function showMembers(names) {
+  members = names;
   $("members").replaceChildren(...names.map((name) => element("li", "", avatar(name), element("bdi", "", name))));
   const joined = names.includes(me);
   const form = $(joined ? "post" : me ? "join" : "login");
@@ -73,7 +48,7 @@ const showMembers = inTurn(async () => {
   $("join").elements[0].textContent = `Join as ${me}`;
   $("post").elements.text.placeholder = `Write as ${me}`;
   if (appears) form.elements[0].focus();
-});
+}
 
 // post sends one line at a time, so that a retry cannot change the order of a user's lines.
 const post = inTurn((text, unsent) => call("Post", text).finally(() => unsent.remove()));
@@ -114,7 +89,6 @@ function append(entry) {
   const atEnd = log.scrollHeight - log.scrollTop - log.clientHeight < 40;
   $("lines").append(item(entry));
   if (atEnd) scrollDown();
-  if (entry.Value.Event) showMembers();
 }
 
 function prepend(entries) {
@@ -164,10 +138,10 @@ function onSubmit(id, handle) {
   };
 }
 
-const join = () => call("Join", {}).then(showMembers);
+const join = () => call("Join", {}).then(() => showMembers(members));
 
 onSubmit("login", async ({ name, password }) => {
-  me = await send("/login", { Name: name, Password: password });
+  me = await api.post("/login", { Name: name, Password: password });
   await join();
 });
 
@@ -181,8 +155,8 @@ onSubmit("post", (values) => {
 });
 
 $("leave").onclick = () => call("Leave", {}).catch(report);
-$("logout").onclick = () => send("/logout", {}).then(() => location.reload(), report);
+$("logout").onclick = () => api.post("/logout", {}).then(() => location.reload(), report);
 $("earlier").onclick = inTurn(async () => first > 1 && prepend(await call("History", first)));
 
 showRooms();
-follow().catch(report);
+start().catch(report);

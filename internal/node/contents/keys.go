@@ -135,9 +135,12 @@ func getOf(kind, key string) *handles.Operation {
 
 // GetKeys reads the values of many keys, each from the node that owns the key. GetKeys returns the
 // error of the first key that cannot be read, or LIMIT if the values are too large for one
-// response. If the request asks for the entries of a collection, GetKeys returns a page of entries
-// instead.
+// response. If the request asks for the entries of a collection, or for the outcome of a call,
+// GetKeys returns that instead.
 func (s *Service) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	if in.GetCall() != "" {
+		return s.getOutcome(ctx, in)
+	}
 	if in.GetEntries() != nil {
 		return s.getEntries(ctx, in)
 	}
@@ -167,6 +170,18 @@ func (s *Service) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest)
 		return nil, err
 	}
 	return out, nil
+}
+
+// getOutcome returns the outcome of a call to one grain.
+func (s *Service) getOutcome(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	if len(in.GetKeys()) != 1 || in.GetEntries() != nil {
+		return nil, failure.New(failure.InvalidField, "a request for the outcome of a call must have exactly one grain key, and must not ask for entries")
+	}
+	outcome, err := s.cfg.Runtime.Outcome(ctx, in.GetKind(), in.GetKeys()[0], in.GetCall())
+	if err != nil {
+		return nil, err
+	}
+	return &quernv1.KeyServiceGetResponse{Call: outcome}, nil
 }
 
 // getEntries returns a page of a collection of one grain.

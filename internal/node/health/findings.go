@@ -111,15 +111,17 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", f.PausedShards)
 	}
 	if h := f.OldestHold; h.Seconds > longHold {
-		found.add(true, "QuernGrainHeld", `Find the node of the home with "quern cluster where", and bring back that node or its store. The hold then ends by itself.`,
+		held := found.add(true, "QuernGrainHeld", `Find the node of the home with "quern cluster where", and bring back that node or its store. The hold then ends by itself.`,
 			"a transaction has held %s/%s for %.0f s; its home is %q in shard %d", h.Kind, h.Key, h.Seconds, h.Home, h.Shard)
+		held.Kind, held.Key = h.Kind, h.Key
 	}
 	if f.StuckPass != "" {
 		found.add(false, "", `Correct the grain or the program. The node tries again every minute, and "quern grain kinds" shows which indexes cannot be queried until then.`, "%s", f.StuckPass)
 	}
 	for _, r := range f.Runaways {
-		found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
+		runaway := found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
+		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
 	return append(found, findingsOf(f.Activity)...)
 }

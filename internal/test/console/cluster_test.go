@@ -159,6 +159,7 @@ func TestThousandNodes(t *testing.T) {
 	must(t, err)
 	mux := http.NewServeMux()
 	mux.Handle("/", http.FileServer(http.Dir("../../../server/internal/web/console")))
+	mux.Handle("/quern.js", http.FileServer(http.Dir("../../../server/internal/web/module")))
 	mux.HandleFunc("/activity", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer) })
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -73,9 +74,15 @@ func TestKeyPages(t *testing.T) {
 	b.Open("http://" + n.HTTPAddr())
 	b.Shows("#troubles", oddText+".*needs attention")
 	b.audit("overview")
+	b.Shows(".findings", "Open the stuck messages")
+	b.Use("Nodes")
+	b.Shows("#nodes tbody", `ready\s+\(devel\)`)
 	b.Fill("#search input", "x")
 	b.Press(browser.EnterKey)
-	b.Shows("main", `5 keys.*xU\+202Etxt.exe.*held by `+oddText)
+	b.Shows("main", `5 keys.*xU\+202Etxt.exe.*`+oddText+`\s+lock`)
+	if shown := b.Run(`() => document.querySelector("main").innerText`); strings.Contains(shown, "Cents") {
+		t.Errorf("the list shows a state: %s", shown)
+	}
 	b.audit("search")
 
 	b.Use(odd) // the account
@@ -213,6 +220,19 @@ func TestIndexPage(t *testing.T) {
 	b.Shows("main", "50 grains on this page")
 	b.Use("Next page")
 	b.Shows("main", "10 grains on this page")
+
+	b.Use("Kinds")
+	b.Shows("#kinds tbody", `^Guest\s+61\s+61\s+0\s+0`)
+	b.Use("Keys")
+	b.Shows("main", "10 keys on this page")
+	b.Use("All keys of Guest")
+	b.Shows("main", "50 keys on this page")
+	b.audit("keys of one kind")
+	b.Use("Next page")
+	b.Shows("main", "11 keys on this page")
+
+	b.Run(`() => { location.hash = "#/index?index=Guest/byLength"; }`)
+	b.Shows("main", "50 grains on this page")
 	b.Refusals = true
 	b.Fill("[name=value]", "<b>")
 	b.Use("Find grains")

@@ -57,14 +57,16 @@ func typeScriptKinds() []*grains.Kind {
 	scans := grains.NewFeed[Label]("Depot", "scans").Public()
 	return []*grains.Kind{
 		grains.New("Depot", echo[int, parcel]("Depot", "Echo"),
-			grains.OnWrite(grains.Write[Label, int]("Depot", "Scan"), func(count *int, t *grains.Turn, in Label) (int, error) {
+			grains.OnWrite(grains.Write[Label, int]("Depot", "Scan").Refuses("NO_ADDRESS", "TOO_FAR"), func(count *int, t *grains.Turn, in Label) (int, error) {
 				if in.To == "" {
-					return 0, failure.Refusal("NO_ADDRESS")
+					return 0, failure.Refusal("NO_ADDRESS").Refuse("where to?").With("field", "To")
 				}
 				*count++
 				scans.Append(t, in)
 				return *count, nil
-			})).Keeps(scans),
+			}),
+			grains.OnRead(grains.Read[struct{}, int]("Depot", "Count"), func(count *int, _ *grains.View, _ struct{}) (int, error) { return *count, nil }),
+		).Keeps(scans),
 		grains.New(bankv1.AccountKind,
 			grains.OnWrite(bankv1.AccountMethods.Deposit, func(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.DepositRequest) (*bankv1.Balance, error) {
 				a.Cents += int64(in.GetCents())
@@ -80,7 +82,8 @@ func typeScriptKinds() []*grains.Kind {
 }
 
 // TestTypeScriptClient generates TypeScript types from a node's OpenAPI document. It then type-checks
-// and runs testdata/typescript/client.ts, which calls a struct kind and a protobuf kind.
+// and runs testdata/typescript/client.ts, which calls a struct kind and a protobuf kind, and module.ts,
+// which uses the JavaScript module.
 func TestTypeScriptClient(t *testing.T) {
 	modules := filepath.Join(nodeproc.Tools(), "typescript", "node_modules")
 	node, err := exec.LookPath(filepath.Join(nodeproc.Tools(), "node", "bin", "node"))
@@ -103,10 +106,15 @@ func TestTypeScriptClient(t *testing.T) {
 	if err := os.Symlink(modules, filepath.Join(dir, "node_modules")); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.CopyFS(dir, os.DirFS("../../../server/internal/web/module")); err != nil {
+		t.Fatal(err)
+	}
 	for _, args := range [][]string{
 		{"node_modules/openapi-typescript/bin/cli.js", url + "/openapi.json", "--output", "api.ts"},
 		{"node_modules/typescript/bin/tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "client.ts"},
+		{"node_modules/typescript/bin/tsc", "--strict", "--target", "es2022", "--module", "nodenext", "module.ts"},
 		{"client.js", url},
+		{"module.js", url},
 	} {
 		cmd := exec.CommandContext(t.Context(), node, args...)
 		cmd.Dir = dir

@@ -196,8 +196,11 @@ type Finding struct {
 	// The affected nodes. Empty if the finding concerns the whole cluster.
 	Nodes []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// A description of the problem, and how to fix it.
-	What          string `protobuf:"bytes,4,opt,name=what,proto3" json:"what,omitempty"`
-	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	What   string `protobuf:"bytes,4,opt,name=what,proto3" json:"what,omitempty"`
+	Remedy string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// The grain that the problem concerns, if it concerns only one.
+	Kind          string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key           string `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -263,6 +266,20 @@ func (x *Finding) GetWhat() string {
 func (x *Finding) GetRemedy() string {
 	if x != nil {
 		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Finding) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Finding) GetKey() string {
+	if x != nil {
+		return x.Key
 	}
 	return ""
 }
@@ -1099,13 +1116,15 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\x12'\n" +
 	"\x0ftroubled_grains\x18\t \x01(\x04R\x0etroubledGrains\x122\n" +
 	"\amethods\x18\n" +
-	" \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"y\n" +
+	" \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"\x9f\x01\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05alert\x18\x01 \x01(\tR\x05alert\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12\x12\n" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xde\x05\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x12\n" +
+	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\a \x01(\tR\x03key\"\xde\x05\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +

@@ -278,7 +278,11 @@ type ClusterNode struct {
 	// The node has an access file but did not respond, so access and access_enforced are empty.
 	AccessUnknown bool `protobuf:"varint,18,opt,name=access_unknown,json=accessUnknown,proto3" json:"access_unknown,omitempty"`
 	// The state of the node's backup target. Unset if the node has none or did not respond.
-	Backups       *BackupStatus `protobuf:"bytes,19,opt,name=backups,proto3" json:"backups,omitempty"`
+	Backups *BackupStatus `protobuf:"bytes,19,opt,name=backups,proto3" json:"backups,omitempty"`
+	// The release of Quern that the node runs, or empty if the node does not report it.
+	Release string `protobuf:"bytes,20,opt,name=release,proto3" json:"release,omitempty"`
+	// The free space on the disk of the node's data directory. Unset if it is unknown.
+	DiskFreeBytes *uint64 `protobuf:"varint,21,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,6 +448,20 @@ func (x *ClusterNode) GetBackups() *BackupStatus {
 		return x.Backups
 	}
 	return nil
+}
+
+func (x *ClusterNode) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
+func (x *ClusterNode) GetDiskFreeBytes() uint64 {
+	if x != nil && x.DiskFreeBytes != nil {
+		return *x.DiskFreeBytes
+	}
+	return 0
 }
 
 // BackupStatus describes a node's backup target (--backup-dir) and its schedule.
@@ -1087,7 +1105,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9f\x05\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xfa\x05\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1109,7 +1127,10 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x0freplicas_behind\x18\x10 \x03(\tR\x0ereplicasBehind\x122\n" +
 	"\barrivals\x18\x11 \x03(\v2\x16.quern.v1.ShardArrivalR\barrivals\x12%\n" +
 	"\x0eaccess_unknown\x18\x12 \x01(\bR\raccessUnknown\x120\n" +
-	"\abackups\x18\x13 \x01(\v2\x16.quern.v1.BackupStatusR\abackups\"\xd3\x01\n" +
+	"\abackups\x18\x13 \x01(\v2\x16.quern.v1.BackupStatusR\abackups\x12\x18\n" +
+	"\arelease\x18\x14 \x01(\tR\arelease\x12+\n" +
+	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01B\x12\n" +
+	"\x10_disk_free_bytes\"\xd3\x01\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x1f\n" +
@@ -1219,6 +1240,7 @@ func file_quern_v1_cluster_proto_init() {
 	if File_quern_v1_cluster_proto != nil {
 		return
 	}
+	file_quern_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -503,7 +503,10 @@ type KeyServiceGetRequest struct {
 	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// If set, the call returns a page of the entries of one grain instead of values. The request
 	// must have exactly one key.
-	Entries       *EntryQuery `protobuf:"bytes,3,opt,name=entries,proto3" json:"entries,omitempty"`
+	Entries *EntryQuery `protobuf:"bytes,3,opt,name=entries,proto3" json:"entries,omitempty"`
+	// If set, the call returns what has become of the call with this idempotency key, instead of
+	// values. The request must have exactly one key. The kind may also be `transaction`.
+	Call          string `protobuf:"bytes,4,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -557,6 +560,13 @@ func (x *KeyServiceGetRequest) GetEntries() *EntryQuery {
 		return x.Entries
 	}
 	return nil
+}
+
+func (x *KeyServiceGetRequest) GetCall() string {
+	if x != nil {
+		return x.Call
+	}
+	return ""
 }
 
 // EntryQuery selects a page of a table or a feed. The pages of a collection are not a snapshot.
@@ -752,7 +762,9 @@ type KeyServiceGetResponse struct {
 	// The keys with their values, in the order of the request.
 	Keys []*ListedKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Set instead of `keys` if the request has `entries`.
-	Entries       *EntryPage `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
+	Entries *EntryPage `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
+	// Set instead of `keys` if the request has `call`.
+	Call          *CallOutcome `protobuf:"bytes,3,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,6 +813,88 @@ func (x *KeyServiceGetResponse) GetEntries() *EntryPage {
 	return nil
 }
 
+func (x *KeyServiceGetResponse) GetCall() *CallOutcome {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+// CallOutcome says what has become of a call with an idempotency key.
+type CallOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// `applied` or `refused`; `erased` if it was one of the two, and has been purged; `started` if a
+	// slow handler has begun for a user, and has no result; or `none` if nothing is stored. In the
+	// last two cases, a call that is still in progress may yet be applied.
+	Status string `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	// When the call was applied or refused, in Unix milliseconds.
+	AtMs int64 `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	// The name of the refusal, or else the reason, such as CONDITION_FAILED.
+	Refusal string `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	// How long the node keeps results. A call that is older has the status `none`.
+	RetentionMs   int64 `protobuf:"varint,4,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallOutcome) Reset() {
+	*x = CallOutcome{}
+	mi := &file_quern_v1_key_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallOutcome) ProtoMessage() {}
+
+func (x *CallOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallOutcome.ProtoReflect.Descriptor instead.
+func (*CallOutcome) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *CallOutcome) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+func (x *CallOutcome) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
+func (x *CallOutcome) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+func (x *CallOutcome) GetRetentionMs() int64 {
+	if x != nil {
+		return x.RetentionMs
+	}
+	return 0
+}
+
 type KeyServiceListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// counter, map, lock, or the name of a user-defined kind.
@@ -820,7 +914,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +926,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +939,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -894,7 +988,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1000,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1013,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -957,7 +1051,7 @@ type ListedKey struct {
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1063,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1076,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -1086,7 +1180,7 @@ type ListedCollection struct {
 
 func (x *ListedCollection) Reset() {
 	*x = ListedCollection{}
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1192,7 @@ func (x *ListedCollection) String() string {
 func (*ListedCollection) ProtoMessage() {}
 
 func (x *ListedCollection) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1205,7 @@ func (x *ListedCollection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
 func (*ListedCollection) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListedCollection) GetName() string {
@@ -1184,11 +1278,12 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
 	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\bR\adeleted\"n\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\"\x82\x01\n" +
 	"\x14KeyServiceGetRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12.\n" +
-	"\aentries\x18\x03 \x01(\v2\x14.quern.v1.EntryQueryR\aentries\"t\n" +
+	"\aentries\x18\x03 \x01(\v2\x14.quern.v1.EntryQueryR\aentries\x12\x12\n" +
+	"\x04call\x18\x04 \x01(\tR\x04call\"t\n" +
 	"\n" +
 	"EntryQuery\x12\x1e\n" +
 	"\n" +
@@ -1203,10 +1298,16 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\vListedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x13\n" +
-	"\x05at_ms\x18\x03 \x01(\x03R\x04atMs\"o\n" +
+	"\x05at_ms\x18\x03 \x01(\x03R\x04atMs\"\x9a\x01\n" +
 	"\x15KeyServiceGetResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\x12-\n" +
-	"\aentries\x18\x02 \x01(\v2\x13.quern.v1.EntryPageR\aentries\"\x87\x01\n" +
+	"\aentries\x18\x02 \x01(\v2\x13.quern.v1.EntryPageR\aentries\x12)\n" +
+	"\x04call\x18\x03 \x01(\v2\x15.quern.v1.CallOutcomeR\x04call\"w\n" +
+	"\vCallOutcome\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\tR\x06status\x12\x13\n" +
+	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x18\n" +
+	"\arefusal\x18\x03 \x01(\tR\arefusal\x12!\n" +
+	"\fretention_ms\x18\x04 \x01(\x03R\vretentionMs\"\x87\x01\n" +
 	"\x15KeyServiceListRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -1248,7 +1349,7 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceFindRequest)(nil),     // 0: quern.v1.KeyServiceFindRequest
 	(*KeyServiceFindResponse)(nil),    // 1: quern.v1.KeyServiceFindResponse
@@ -1261,39 +1362,41 @@ var file_quern_v1_key_proto_goTypes = []any{
 	(*EntryPage)(nil),                 // 8: quern.v1.EntryPage
 	(*ListedEntry)(nil),               // 9: quern.v1.ListedEntry
 	(*KeyServiceGetResponse)(nil),     // 10: quern.v1.KeyServiceGetResponse
-	(*KeyServiceListRequest)(nil),     // 11: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 12: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 13: quern.v1.ListedKey
-	(*ListedCollection)(nil),          // 14: quern.v1.ListedCollection
-	(*CounterServiceGetResponse)(nil), // 15: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 16: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 17: quern.v1.LockServiceGetResponse
+	(*CallOutcome)(nil),               // 11: quern.v1.CallOutcome
+	(*KeyServiceListRequest)(nil),     // 12: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 13: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 14: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 15: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 16: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 17: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 18: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
 	5,  // 1: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
 	7,  // 2: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
 	9,  // 3: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
-	13, // 4: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	14, // 4: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
 	8,  // 5: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
-	13, // 6: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	15, // 7: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	16, // 8: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	17, // 9: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	14, // 10: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
-	11, // 11: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	6,  // 12: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	0,  // 13: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
-	3,  // 14: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
-	12, // 15: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	10, // 16: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	1,  // 17: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
-	4,  // 18: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
-	15, // [15:19] is the sub-list for method output_type
-	11, // [11:15] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	11, // 6: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
+	14, // 7: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	16, // 8: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	17, // 9: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	18, // 10: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	15, // 11: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	12, // 12: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	6,  // 13: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	0,  // 14: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
+	3,  // 15: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
+	13, // 16: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	10, // 17: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	1,  // 18: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
+	4,  // 19: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
+	16, // [16:20] is the sub-list for method output_type
+	12, // [12:16] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -1304,7 +1407,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
-	file_quern_v1_key_proto_msgTypes[13].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[14].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -1316,7 +1419,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

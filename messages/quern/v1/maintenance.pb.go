@@ -109,6 +109,112 @@ func (*MaintenanceServicePurgeResponse) Descriptor() ([]byte, []int) {
 	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{1}
 }
 
+type MaintenanceServiceEditRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key   string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The state exactly as KeyService.Get has returned it.
+	Was string `protobuf:"bytes,3,opt,name=was,proto3" json:"was,omitempty"`
+	// The new state as JSON, which may have only the fields of the kind's type.
+	State         string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceEditRequest) Reset() {
+	*x = MaintenanceServiceEditRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceEditRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceEditRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceEditRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceEditRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceEditRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MaintenanceServiceEditRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceEditRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceEditRequest) GetWas() string {
+	if x != nil {
+		return x.Was
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceEditRequest) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+type MaintenanceServiceEditResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceEditResponse) Reset() {
+	*x = MaintenanceServiceEditResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceEditResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceEditResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceEditResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceEditResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceEditResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+}
+
 type MaintenanceServiceCompactRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The results that sessions keep at the start are erased after this time. A client that asks
@@ -120,7 +226,7 @@ type MaintenanceServiceCompactRequest struct {
 
 func (x *MaintenanceServiceCompactRequest) Reset() {
 	*x = MaintenanceServiceCompactRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -132,7 +238,7 @@ func (x *MaintenanceServiceCompactRequest) String() string {
 func (*MaintenanceServiceCompactRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -145,7 +251,7 @@ func (x *MaintenanceServiceCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceCompactRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCompactRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MaintenanceServiceCompactRequest) GetGraceMs() uint32 {
@@ -166,7 +272,7 @@ type MaintenanceServiceCompactResponse struct {
 
 func (x *MaintenanceServiceCompactResponse) Reset() {
 	*x = MaintenanceServiceCompactResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -178,7 +284,7 @@ func (x *MaintenanceServiceCompactResponse) String() string {
 func (*MaintenanceServiceCompactResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceCompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -191,7 +297,7 @@ func (x *MaintenanceServiceCompactResponse) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceCompactResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCompactResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MaintenanceServiceCompactResponse) GetStore() string {
@@ -219,7 +325,7 @@ type MaintenanceServiceCountVersionsRequest struct {
 
 func (x *MaintenanceServiceCountVersionsRequest) Reset() {
 	*x = MaintenanceServiceCountVersionsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -231,7 +337,7 @@ func (x *MaintenanceServiceCountVersionsRequest) String() string {
 func (*MaintenanceServiceCountVersionsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceCountVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -244,7 +350,7 @@ func (x *MaintenanceServiceCountVersionsRequest) ProtoReflect() protoreflect.Mes
 
 // Deprecated: Use MaintenanceServiceCountVersionsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCountVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MaintenanceServiceCountVersionsRequest) GetKind() string {
@@ -272,7 +378,7 @@ type MaintenanceServiceCountVersionsResponse struct {
 
 func (x *MaintenanceServiceCountVersionsResponse) Reset() {
 	*x = MaintenanceServiceCountVersionsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -284,7 +390,7 @@ func (x *MaintenanceServiceCountVersionsResponse) String() string {
 func (*MaintenanceServiceCountVersionsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceCountVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -297,7 +403,7 @@ func (x *MaintenanceServiceCountVersionsResponse) ProtoReflect() protoreflect.Me
 
 // Deprecated: Use MaintenanceServiceCountVersionsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCountVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MaintenanceServiceCountVersionsResponse) GetCounts() []*VersionCount {
@@ -332,7 +438,7 @@ type VersionCount struct {
 
 func (x *VersionCount) Reset() {
 	*x = VersionCount{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -344,7 +450,7 @@ func (x *VersionCount) String() string {
 func (*VersionCount) ProtoMessage() {}
 
 func (x *VersionCount) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -357,7 +463,7 @@ func (x *VersionCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionCount.ProtoReflect.Descriptor instead.
 func (*VersionCount) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VersionCount) GetPlace() string {
@@ -406,7 +512,7 @@ type MaintenanceServiceMigrateRequest struct {
 
 func (x *MaintenanceServiceMigrateRequest) Reset() {
 	*x = MaintenanceServiceMigrateRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -418,7 +524,7 @@ func (x *MaintenanceServiceMigrateRequest) String() string {
 func (*MaintenanceServiceMigrateRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceMigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -431,7 +537,7 @@ func (x *MaintenanceServiceMigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceMigrateRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceMigrateRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MaintenanceServiceMigrateRequest) GetKind() string {
@@ -464,7 +570,7 @@ type MaintenanceServiceMigrateResponse struct {
 
 func (x *MaintenanceServiceMigrateResponse) Reset() {
 	*x = MaintenanceServiceMigrateResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -476,7 +582,7 @@ func (x *MaintenanceServiceMigrateResponse) String() string {
 func (*MaintenanceServiceMigrateResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceMigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -489,7 +595,7 @@ func (x *MaintenanceServiceMigrateResponse) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceMigrateResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceMigrateResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MaintenanceServiceMigrateResponse) GetShards() uint32 {
@@ -537,7 +643,7 @@ type MaintenanceServiceDiagnoseRequest struct {
 
 func (x *MaintenanceServiceDiagnoseRequest) Reset() {
 	*x = MaintenanceServiceDiagnoseRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +655,7 @@ func (x *MaintenanceServiceDiagnoseRequest) String() string {
 func (*MaintenanceServiceDiagnoseRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +668,7 @@ func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceDiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MaintenanceServiceDiagnoseRequest) GetProfileSeconds() uint32 {
@@ -581,7 +687,7 @@ type MaintenanceServiceDiagnoseResponse struct {
 
 func (x *MaintenanceServiceDiagnoseResponse) Reset() {
 	*x = MaintenanceServiceDiagnoseResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +699,7 @@ func (x *MaintenanceServiceDiagnoseResponse) String() string {
 func (*MaintenanceServiceDiagnoseResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +712,7 @@ func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use MaintenanceServiceDiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MaintenanceServiceDiagnoseResponse) GetFiles() []*DiagnosisFile {
@@ -626,7 +732,7 @@ type DiagnosisFile struct {
 
 func (x *DiagnosisFile) Reset() {
 	*x = DiagnosisFile{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +744,7 @@ func (x *DiagnosisFile) String() string {
 func (*DiagnosisFile) ProtoMessage() {}
 
 func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +757,7 @@ func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisFile.ProtoReflect.Descriptor instead.
 func (*DiagnosisFile) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DiagnosisFile) GetName() string {
@@ -680,7 +786,7 @@ type MaintenanceServiceBackupRequest struct {
 
 func (x *MaintenanceServiceBackupRequest) Reset() {
 	*x = MaintenanceServiceBackupRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +798,7 @@ func (x *MaintenanceServiceBackupRequest) String() string {
 func (*MaintenanceServiceBackupRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +811,7 @@ func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MaintenanceServiceBackupRequest) GetFolder() string {
@@ -739,7 +845,7 @@ type MaintenanceServiceBackupResponse struct {
 
 func (x *MaintenanceServiceBackupResponse) Reset() {
 	*x = MaintenanceServiceBackupResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +857,7 @@ func (x *MaintenanceServiceBackupResponse) String() string {
 func (*MaintenanceServiceBackupResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +870,7 @@ func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MaintenanceServiceBackupResponse) GetId() string {
@@ -817,7 +923,7 @@ type MaintenanceServicePauseGrainsRequest struct {
 
 func (x *MaintenanceServicePauseGrainsRequest) Reset() {
 	*x = MaintenanceServicePauseGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +935,7 @@ func (x *MaintenanceServicePauseGrainsRequest) String() string {
 func (*MaintenanceServicePauseGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +948,7 @@ func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Messa
 
 // Deprecated: Use MaintenanceServicePauseGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{16}
 }
 
 type MaintenanceServicePauseGrainsResponse struct {
@@ -853,7 +959,7 @@ type MaintenanceServicePauseGrainsResponse struct {
 
 func (x *MaintenanceServicePauseGrainsResponse) Reset() {
 	*x = MaintenanceServicePauseGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +971,7 @@ func (x *MaintenanceServicePauseGrainsResponse) String() string {
 func (*MaintenanceServicePauseGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +984,7 @@ func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServicePauseGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{17}
 }
 
 type MaintenanceServiceResumeGrainsRequest struct {
@@ -889,7 +995,7 @@ type MaintenanceServiceResumeGrainsRequest struct {
 
 func (x *MaintenanceServiceResumeGrainsRequest) Reset() {
 	*x = MaintenanceServiceResumeGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +1007,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) String() string {
 func (*MaintenanceServiceResumeGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1020,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServiceResumeGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{18}
 }
 
 type MaintenanceServiceResumeGrainsResponse struct {
@@ -925,7 +1031,7 @@ type MaintenanceServiceResumeGrainsResponse struct {
 
 func (x *MaintenanceServiceResumeGrainsResponse) Reset() {
 	*x = MaintenanceServiceResumeGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1043,7 @@ func (x *MaintenanceServiceResumeGrainsResponse) String() string {
 func (*MaintenanceServiceResumeGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1056,7 @@ func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Mes
 
 // Deprecated: Use MaintenanceServiceResumeGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{19}
 }
 
 var File_quern_v1_maintenance_proto protoreflect.FileDescriptor
@@ -961,7 +1067,13 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"\x1eMaintenanceServicePurgeRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"!\n" +
-	"\x1fMaintenanceServicePurgeResponse\"=\n" +
+	"\x1fMaintenanceServicePurgeResponse\"m\n" +
+	"\x1dMaintenanceServiceEditRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
+	"\x03was\x18\x03 \x01(\tR\x03was\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\" \n" +
+	"\x1eMaintenanceServiceEditResponse\"=\n" +
 	" MaintenanceServiceCompactRequest\x12\x19\n" +
 	"\bgrace_ms\x18\x01 \x01(\rR\agraceMs\"O\n" +
 	"!MaintenanceServiceCompactResponse\x12\x14\n" +
@@ -1011,14 +1123,15 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"$MaintenanceServicePauseGrainsRequest\"'\n" +
 	"%MaintenanceServicePauseGrainsResponse\"'\n" +
 	"%MaintenanceServiceResumeGrainsRequest\"(\n" +
-	"&MaintenanceServiceResumeGrainsResponse2\xc2\a\n" +
+	"&MaintenanceServiceResumeGrainsResponse2\x9d\b\n" +
 	"\x12MaintenanceService\x12n\n" +
 	"\vPauseGrains\x12..quern.v1.MaintenanceServicePauseGrainsRequest\x1a/.quern.v1.MaintenanceServicePauseGrainsResponse\x12q\n" +
 	"\fResumeGrains\x12/.quern.v1.MaintenanceServiceResumeGrainsRequest\x1a0.quern.v1.MaintenanceServiceResumeGrainsResponse\x12_\n" +
 	"\x06Backup\x12).quern.v1.MaintenanceServiceBackupRequest\x1a*.quern.v1.MaintenanceServiceBackupResponse\x12e\n" +
 	"\bDiagnose\x12+.quern.v1.MaintenanceServiceDiagnoseRequest\x1a,.quern.v1.MaintenanceServiceDiagnoseResponse\x12e\n" +
 	"\bActivity\x12+.quern.v1.MaintenanceServiceActivityRequest\x1a,.quern.v1.MaintenanceServiceActivityResponse\x12\\\n" +
-	"\x05Purge\x12(.quern.v1.MaintenanceServicePurgeRequest\x1a).quern.v1.MaintenanceServicePurgeResponse\x12b\n" +
+	"\x05Purge\x12(.quern.v1.MaintenanceServicePurgeRequest\x1a).quern.v1.MaintenanceServicePurgeResponse\x12Y\n" +
+	"\x04Edit\x12'.quern.v1.MaintenanceServiceEditRequest\x1a(.quern.v1.MaintenanceServiceEditResponse\x12b\n" +
 	"\aCompact\x12*.quern.v1.MaintenanceServiceCompactRequest\x1a+.quern.v1.MaintenanceServiceCompactResponse\x12t\n" +
 	"\rCountVersions\x120.quern.v1.MaintenanceServiceCountVersionsRequest\x1a1.quern.v1.MaintenanceServiceCountVersionsResponse\x12b\n" +
 	"\aMigrate\x12*.quern.v1.MaintenanceServiceMigrateRequest\x1a+.quern.v1.MaintenanceServiceMigrateResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
@@ -1035,52 +1148,56 @@ func file_quern_v1_maintenance_proto_rawDescGZIP() []byte {
 	return file_quern_v1_maintenance_proto_rawDescData
 }
 
-var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_quern_v1_maintenance_proto_goTypes = []any{
 	(*MaintenanceServicePurgeRequest)(nil),          // 0: quern.v1.MaintenanceServicePurgeRequest
 	(*MaintenanceServicePurgeResponse)(nil),         // 1: quern.v1.MaintenanceServicePurgeResponse
-	(*MaintenanceServiceCompactRequest)(nil),        // 2: quern.v1.MaintenanceServiceCompactRequest
-	(*MaintenanceServiceCompactResponse)(nil),       // 3: quern.v1.MaintenanceServiceCompactResponse
-	(*MaintenanceServiceCountVersionsRequest)(nil),  // 4: quern.v1.MaintenanceServiceCountVersionsRequest
-	(*MaintenanceServiceCountVersionsResponse)(nil), // 5: quern.v1.MaintenanceServiceCountVersionsResponse
-	(*VersionCount)(nil),                            // 6: quern.v1.VersionCount
-	(*MaintenanceServiceMigrateRequest)(nil),        // 7: quern.v1.MaintenanceServiceMigrateRequest
-	(*MaintenanceServiceMigrateResponse)(nil),       // 8: quern.v1.MaintenanceServiceMigrateResponse
-	(*MaintenanceServiceDiagnoseRequest)(nil),       // 9: quern.v1.MaintenanceServiceDiagnoseRequest
-	(*MaintenanceServiceDiagnoseResponse)(nil),      // 10: quern.v1.MaintenanceServiceDiagnoseResponse
-	(*DiagnosisFile)(nil),                           // 11: quern.v1.DiagnosisFile
-	(*MaintenanceServiceBackupRequest)(nil),         // 12: quern.v1.MaintenanceServiceBackupRequest
-	(*MaintenanceServiceBackupResponse)(nil),        // 13: quern.v1.MaintenanceServiceBackupResponse
-	(*MaintenanceServicePauseGrainsRequest)(nil),    // 14: quern.v1.MaintenanceServicePauseGrainsRequest
-	(*MaintenanceServicePauseGrainsResponse)(nil),   // 15: quern.v1.MaintenanceServicePauseGrainsResponse
-	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 16: quern.v1.MaintenanceServiceResumeGrainsRequest
-	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 17: quern.v1.MaintenanceServiceResumeGrainsResponse
-	(*MaintenanceServiceActivityRequest)(nil),       // 18: quern.v1.MaintenanceServiceActivityRequest
-	(*MaintenanceServiceActivityResponse)(nil),      // 19: quern.v1.MaintenanceServiceActivityResponse
+	(*MaintenanceServiceEditRequest)(nil),           // 2: quern.v1.MaintenanceServiceEditRequest
+	(*MaintenanceServiceEditResponse)(nil),          // 3: quern.v1.MaintenanceServiceEditResponse
+	(*MaintenanceServiceCompactRequest)(nil),        // 4: quern.v1.MaintenanceServiceCompactRequest
+	(*MaintenanceServiceCompactResponse)(nil),       // 5: quern.v1.MaintenanceServiceCompactResponse
+	(*MaintenanceServiceCountVersionsRequest)(nil),  // 6: quern.v1.MaintenanceServiceCountVersionsRequest
+	(*MaintenanceServiceCountVersionsResponse)(nil), // 7: quern.v1.MaintenanceServiceCountVersionsResponse
+	(*VersionCount)(nil),                            // 8: quern.v1.VersionCount
+	(*MaintenanceServiceMigrateRequest)(nil),        // 9: quern.v1.MaintenanceServiceMigrateRequest
+	(*MaintenanceServiceMigrateResponse)(nil),       // 10: quern.v1.MaintenanceServiceMigrateResponse
+	(*MaintenanceServiceDiagnoseRequest)(nil),       // 11: quern.v1.MaintenanceServiceDiagnoseRequest
+	(*MaintenanceServiceDiagnoseResponse)(nil),      // 12: quern.v1.MaintenanceServiceDiagnoseResponse
+	(*DiagnosisFile)(nil),                           // 13: quern.v1.DiagnosisFile
+	(*MaintenanceServiceBackupRequest)(nil),         // 14: quern.v1.MaintenanceServiceBackupRequest
+	(*MaintenanceServiceBackupResponse)(nil),        // 15: quern.v1.MaintenanceServiceBackupResponse
+	(*MaintenanceServicePauseGrainsRequest)(nil),    // 16: quern.v1.MaintenanceServicePauseGrainsRequest
+	(*MaintenanceServicePauseGrainsResponse)(nil),   // 17: quern.v1.MaintenanceServicePauseGrainsResponse
+	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 18: quern.v1.MaintenanceServiceResumeGrainsRequest
+	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 19: quern.v1.MaintenanceServiceResumeGrainsResponse
+	(*MaintenanceServiceActivityRequest)(nil),       // 20: quern.v1.MaintenanceServiceActivityRequest
+	(*MaintenanceServiceActivityResponse)(nil),      // 21: quern.v1.MaintenanceServiceActivityResponse
 }
 var file_quern_v1_maintenance_proto_depIdxs = []int32{
-	6,  // 0: quern.v1.MaintenanceServiceCountVersionsResponse.counts:type_name -> quern.v1.VersionCount
-	11, // 1: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
-	14, // 2: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
-	16, // 3: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
-	12, // 4: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
-	9,  // 5: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
-	18, // 6: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
+	8,  // 0: quern.v1.MaintenanceServiceCountVersionsResponse.counts:type_name -> quern.v1.VersionCount
+	13, // 1: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
+	16, // 2: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
+	18, // 3: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
+	14, // 4: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
+	11, // 5: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
+	20, // 6: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
 	0,  // 7: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
-	2,  // 8: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
-	4,  // 9: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
-	7,  // 10: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
-	15, // 11: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
-	17, // 12: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
-	13, // 13: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
-	10, // 14: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
-	19, // 15: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
-	1,  // 16: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
-	3,  // 17: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
-	5,  // 18: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
-	8,  // 19: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
-	11, // [11:20] is the sub-list for method output_type
-	2,  // [2:11] is the sub-list for method input_type
+	2,  // 8: quern.v1.MaintenanceService.Edit:input_type -> quern.v1.MaintenanceServiceEditRequest
+	4,  // 9: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
+	6,  // 10: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
+	9,  // 11: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
+	17, // 12: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
+	19, // 13: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
+	15, // 14: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
+	12, // 15: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
+	21, // 16: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
+	1,  // 17: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
+	3,  // 18: quern.v1.MaintenanceService.Edit:output_type -> quern.v1.MaintenanceServiceEditResponse
+	5,  // 19: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
+	7,  // 20: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
+	10, // 21: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
+	12, // [12:22] is the sub-list for method output_type
+	2,  // [2:12] is the sub-list for method input_type
 	2,  // [2:2] is the sub-list for extension type_name
 	2,  // [2:2] is the sub-list for extension extendee
 	0,  // [0:2] is the sub-list for field type_name
@@ -1098,7 +1215,7 @@ func file_quern_v1_maintenance_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_maintenance_proto_rawDesc), len(file_quern_v1_maintenance_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

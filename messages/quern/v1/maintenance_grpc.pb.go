@@ -25,6 +25,7 @@ const (
 	MaintenanceService_Diagnose_FullMethodName      = "/quern.v1.MaintenanceService/Diagnose"
 	MaintenanceService_Activity_FullMethodName      = "/quern.v1.MaintenanceService/Activity"
 	MaintenanceService_Purge_FullMethodName         = "/quern.v1.MaintenanceService/Purge"
+	MaintenanceService_Edit_FullMethodName          = "/quern.v1.MaintenanceService/Edit"
 	MaintenanceService_Compact_FullMethodName       = "/quern.v1.MaintenanceService/Compact"
 	MaintenanceService_CountVersions_FullMethodName = "/quern.v1.MaintenanceService/CountVersions"
 	MaintenanceService_Migrate_FullMethodName       = "/quern.v1.MaintenanceService/Migrate"
@@ -56,6 +57,9 @@ type MaintenanceServiceClient interface {
 	// Purge removes the state, the collections, the waiting messages and the contents of the stored
 	// results of a grain of a user-defined kind.
 	Purge(ctx context.Context, in *MaintenanceServicePurgeRequest, opts ...grpc.CallOption) (*MaintenanceServicePurgeResponse, error)
+	// Edit replaces the state of a grain of a user-defined kind, unless the state has changed since the
+	// caller read it. No handler runs. Repeating an edit is safe.
+	Edit(ctx context.Context, in *MaintenanceServiceEditRequest, opts ...grpc.CallOption) (*MaintenanceServiceEditResponse, error)
 	// Compact removes everything that was deleted or purged before the call from the disks of all
 	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
 	Compact(ctx context.Context, in *MaintenanceServiceCompactRequest, opts ...grpc.CallOption) (*MaintenanceServiceCompactResponse, error)
@@ -135,6 +139,16 @@ func (c *maintenanceServiceClient) Purge(ctx context.Context, in *MaintenanceSer
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) Edit(ctx context.Context, in *MaintenanceServiceEditRequest, opts ...grpc.CallOption) (*MaintenanceServiceEditResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceEditResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Edit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *maintenanceServiceClient) Compact(ctx context.Context, in *MaintenanceServiceCompactRequest, opts ...grpc.CallOption) (*MaintenanceServiceCompactResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MaintenanceServiceCompactResponse)
@@ -191,6 +205,9 @@ type MaintenanceServiceServer interface {
 	// Purge removes the state, the collections, the waiting messages and the contents of the stored
 	// results of a grain of a user-defined kind.
 	Purge(context.Context, *MaintenanceServicePurgeRequest) (*MaintenanceServicePurgeResponse, error)
+	// Edit replaces the state of a grain of a user-defined kind, unless the state has changed since the
+	// caller read it. No handler runs. Repeating an edit is safe.
+	Edit(context.Context, *MaintenanceServiceEditRequest) (*MaintenanceServiceEditResponse, error)
 	// Compact removes everything that was deleted or purged before the call from the disks of all
 	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
 	Compact(context.Context, *MaintenanceServiceCompactRequest) (*MaintenanceServiceCompactResponse, error)
@@ -227,6 +244,9 @@ func (UnimplementedMaintenanceServiceServer) Activity(context.Context, *Maintena
 }
 func (UnimplementedMaintenanceServiceServer) Purge(context.Context, *MaintenanceServicePurgeRequest) (*MaintenanceServicePurgeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Edit(context.Context, *MaintenanceServiceEditRequest) (*MaintenanceServiceEditResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Edit not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) Compact(context.Context, *MaintenanceServiceCompactRequest) (*MaintenanceServiceCompactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Compact not implemented")
@@ -366,6 +386,24 @@ func _MaintenanceService_Purge_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_Edit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceEditRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Edit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Edit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Edit(ctx, req.(*MaintenanceServiceEditRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _MaintenanceService_Compact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MaintenanceServiceCompactRequest)
 	if err := dec(in); err != nil {
@@ -450,6 +488,10 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Purge",
 			Handler:    _MaintenanceService_Purge_Handler,
+		},
+		{
+			MethodName: "Edit",
+			Handler:    _MaintenanceService_Edit_Handler,
 		},
 		{
 			MethodName: "Compact",

@@ -34,6 +34,8 @@ type Control struct {
 	Access    *access.Control
 	Reads     func(kind, method string) bool
 	Intercept Interceptor
+	// ClientOf, if not nil, names the client of a watch, so that the watches of each client are limited.
+	ClientOf func(ctx context.Context, conn string) string
 
 	Clustered bool   // other nodes may forward requests to this one
 	NodeName  string // the DNS name in the certificates of nodes; empty if TLS is off

@@ -32,6 +32,10 @@ type Target struct {
 	ReadOnly bool
 	// Watch is true if the request waits for changes.
 	Watch bool
+	// Request, Encoding and Strict are the fields of a call or a watch of a user-defined kind.
+	Request  []byte
+	Encoding quernv1.Encoding
+	Strict   bool
 	// Calls holds the calls of user-defined kinds in a transaction.
 	Calls []Target
 }
@@ -81,10 +85,13 @@ func (to *Target) setMethod(request proto.Message) {
 	q, ok := request.(interface {
 		GetMethod() string
 		GetRequest() []byte
+		GetEncoding() quernv1.Encoding
+		GetStrict() bool
 	})
 	if !ok {
 		return
 	}
+	to.Request, to.Encoding, to.Strict = q.GetRequest(), q.GetEncoding(), q.GetStrict()
 	if to.Method = q.GetMethod(); to.Method == handles.GrainFollow {
 		page, _ := feedpage.ParseRequest(q.GetRequest()) // the grain refuses a malformed request
 		to.Feed = page.Feed

@@ -28,11 +28,17 @@ type Watches struct {
 type openWatch struct {
 	conn string
 	end  context.CancelCauseFunc
+	// ofClient is set if conn is a result of Control.ClientOf.
+	ofClient bool
 }
 
+// maxClientWatches limits the watches of one client of a closed handler.
+const maxClientWatches = 1024
+
 var (
-	errManyWatches = failure.New(failure.Overloaded, "watch limit reached on this node").After(time.Second)
-	errConnWatches = failure.New(failure.Overloaded, "watch limit reached on this connection; open another connection").After(time.Second)
+	errManyWatches   = failure.New(failure.Overloaded, "watch limit reached on this node").After(time.Second)
+	errClientWatches = failure.New(failure.TooManyFollowers, "too many watches and feeds for one client: limit %d", maxClientWatches).After(5 * time.Second)
+	errConnWatches   = failure.New(failure.Overloaded, "watch limit reached on this connection; open another connection").After(time.Second)
 )
 
 // NewWatches returns an empty table. If full is not nil, it replaces the error for watches beyond limit.
@@ -50,6 +56,8 @@ func (t *Watches) enter(w *openWatch) *failure.Error {
 		return ErrStopping
 	case len(t.open) >= t.limit:
 		return t.full
+	case w.ofClient && t.conns[w.conn] >= maxClientWatches:
+		return errClientWatches
 	case t.conns[w.conn] >= t.perConn:
 		return errConnWatches
 	}
@@ -115,6 +123,9 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 		begin(ctx)
 	}
 	open := &openWatch{conn: conn, end: cancel}
+	if clientOf := e.control.ClientOf; clientOf != nil {
+		open.conn, open.ofClient = clientOf(ctx, conn), true
+	}
 	if refused := e.control.Watches.enter(open); refused != nil {
 		return e.Refuse(ctx, refused)
 	}

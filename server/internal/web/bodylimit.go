@@ -29,7 +29,7 @@ func (rt *Routes) bounded(next http.Handler) http.Handler {
 		}
 		if r.ContentLength > limit {
 			w.Header().Set("Connection", "close") // the body stays unread
-			_ = errorWriter.Write(w, r, tooLarge)
+			writeError(w, r, tooLarge)
 			return
 		}
 		if r.ContentLength < 0 {

@@ -87,9 +87,7 @@ func (*eventStream) Fail(_ context.Context, e *failure.Error) error { return e }
 func (s *eventStream) sendEntries(u *handles.Update) error {
 	var events bytes.Buffer
 	for _, e := range u.Entries {
-		b := strconv.AppendUint(append(events.AvailableBuffer(), `data: {"Seq":`...), e.Seq, 10)
-		b = e.Time.UTC().AppendFormat(append(b, `,"Time":"`...), time.RFC3339Nano)
-		events.Write(append(b, `","Value":`...))
+		events.Write(appendEntryHead(append(events.AvailableBuffer(), "data: "...), e.Seq, e.Time))
 		if err := writeOneLine(&events, e.Value); err != nil {
 			return err
 		}
@@ -112,6 +110,15 @@ func (s *eventStream) sendEntries(u *handles.Update) error {
 	}
 	return s.send(u, &events)
 }
+
+// appendEntryHead appends the JSON of a grains.Entry up to its value.
+func appendEntryHead(b []byte, seq uint64, at time.Time) []byte {
+	b = strconv.AppendUint(append(b, `{"Seq":`...), seq, 10)
+	b = at.UTC().AppendFormat(append(b, `,"Time":"`...), time.RFC3339Nano)
+	return append(b, `","Value":`...)
+}
+
+func (s *eventStream) hasBegun() bool { return s.begun }
 
 func (s *eventStream) eventID(seq uint64, at time.Time) string {
 	if s.timedIDs {
@@ -179,30 +186,37 @@ func (s *eventStream) begin(retryAfter time.Duration) {
 	fmt.Fprintf(s.w, "retry: %d\n", delay.Milliseconds())               //nolint:gosec // a number cannot contain markup
 }
 
-// end reports why the stream has ended.
-func (s *eventStream) end(r *http.Request, e *failure.Error) {
+// streamFailure is the data of an event that reports a failure.
+type streamFailure struct {
+	Reason  string          `json:"reason"`
+	Refusal failure.Refusal `json:"refusal,omitempty"`
+	Message string          `json:"message"`
+	Retry   bool            `json:"retry"`
+}
+
+func failureOf(e *failure.Error) streamFailure {
 	temporary := e.Retryable() || e.Reason == failure.OutcomeUnknown || e.Reason == failure.DeadlineExceeded
 	if e == errNoFlush {
 		temporary = true // the client gets one page each time it reconnects
 	}
+	return streamFailure{e.Reason.String(), e.Refusal(), e.Message, temporary}
+}
+
+// end reports why the stream has ended.
+func (s *eventStream) end(r *http.Request, e *failure.Error) {
+	report := failureOf(e)
 	if wrongRequest(e.Reason) && !s.begun {
-		_ = errorWriter.Write(s.w, r, connectFailure(e))
+		writeError(s.w, r, connectFailure(e))
 		return
 	}
-	if !temporary && !wrongRequest(e.Reason) {
+	if !report.Retry && !wrongRequest(e.Reason) {
 		s.id = endID
 	}
 	if !s.begun {
 		s.w.Header()[httpReason] = []string{e.Reason.String()}
 		s.begin(e.RetryAfter)
 	}
-	data, err := json.Marshal(struct {
-		Reason  string          `json:"reason"`
-		Refusal failure.Refusal `json:"refusal,omitempty"`
-		Message string          `json:"message"`
-		Retry   bool            `json:"retry"`
-	}{e.Reason.String(), e.Refusal(), e.Message, temporary})
-	if err == nil {
+	if data, err := json.Marshal(report); err == nil {
 		fmt.Fprintf(s.w, "event: failure\n%sdata: %s\n\n", s.idField(), data)
 	}
 }

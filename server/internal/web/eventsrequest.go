@@ -178,8 +178,15 @@ func (q *eventsRequest) grain() admit.Keyed {
 	return q.watch
 }
 
+// eventSink sends the updates of a feed or of a watch to a client.
+type eventSink interface {
+	sendEntries(u *handles.Update) error
+	sendReply(u *handles.Update) error
+	hasBegun() bool
+}
+
 // serve sends the feed's entries, or the read method's replies if the kind has no such feed.
-func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to *eventStream) error {
+func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) error {
 	var noFeed *failure.Error
 	if q.follow != nil && (q.watch == nil || rt.cfg.Watches == nil || !rt.cfg.Watches(q.watch.GetKind(), q.watch.GetMethod())) {
 		err := rt.cfg.Control.Around(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
@@ -187,7 +194,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to *eventStream) 
 			defer stop()
 			return admit.WhyEnded(ctx, handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(to.sendEntries)))
 		})
-		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.begun {
+		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
 			return err
 		}
 	}

@@ -25,12 +25,12 @@ func typed(service http.Handler) http.Handler {
 			if w.Header().Get("Allow") == "" {
 				w.Header().Set("Allow", http.MethodPost)
 			}
-			_ = errorWriter.Write(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
+			writeError(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
 		case !served(r.Header):
 			w.Header().Set("Accept-Post", jsonType)
-			_ = errorWriter.Write(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)
+			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)
 		default:
-			service.ServeHTTP(withReason{w}, r)
+			service.ServeHTTP(&withReason{ResponseWriter: w}, r)
 		}
 	})
 }
@@ -56,21 +56,6 @@ func served(h http.Header) bool {
 	}
 	return charset == "" || charset == "us-ascii" || strings.HasPrefix(charset, "utf-")
 }
-
-// withReason adds the reason header to the 400 responses that Connect generates itself for
-// requests that Connect cannot decode.
-type withReason struct{ http.ResponseWriter }
-
-// WriteHeader implements http.ResponseWriter.
-func (w withReason) WriteHeader(status int) {
-	if status == http.StatusBadRequest && w.Header()[httpReason] == nil {
-		w.Header()[httpReason] = []string{failure.InvalidField.String()}
-	}
-	w.ResponseWriter.WriteHeader(status)
-}
-
-// Unwrap returns the underlying writer, for use by http.ResponseController.
-func (w withReason) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // withStatus overrides the status code of a response.
 type withStatus struct {

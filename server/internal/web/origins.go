@@ -124,7 +124,7 @@ func (s *Site) crossOrigin(rt *Routes, next http.Handler) http.Handler {
 			}
 			h.Set("Access-Control-Expose-Headers", "*")
 		case s.refusesOrigin(rt, r):
-			_ = errorWriter.Write(w, r, connectFailure(failure.New(failure.Denied,
+			writeError(w, r, connectFailure(failure.New(failure.Denied,
 				"pages from the origin %.200q may not call this node; to allow them, start the node with --allow-origin", r.Header.Get("Origin"))))
 			return
 		}

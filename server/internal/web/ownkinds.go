@@ -45,6 +45,9 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		}
 		command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
 		command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
+		if reads := rt.cfg.Control.Reads; to.keyedIfWrite && reads != nil && reads(command.GetKind(), command.GetMethod()) {
+			command.IdempotencyKey = ""
+		}
 		if in.json {
 			command.Encoding, command.Strict = quernv1.Encoding_ENCODING_JSON, true
 		}
@@ -55,8 +58,8 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		return &rawMessage{bytes: out.GetReply()}, nil
 	}, options...))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch _, _, own := wire.OwnKind(r.URL.Path); {
-		case !own:
+		switch {
+		case !isOwnKind(r.URL.Path):
 			next.ServeHTTP(w, r)
 		case rt.wantsEvents(r):
 			rt.sendEvents(events, w, r)
@@ -72,11 +75,15 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 // calledGrain holds the target of a call, parsed from the request's URL and headers.
 type calledGrain struct {
 	procedure, key, once string
-	err                  *failure.Error
+	// keyedIfWrite is set by a client that cannot tell reads from writes, and gives every call an idempotency
+	// key. A read that kept its key would have to store its reply.
+	keyedIfWrite bool
+	err          *failure.Error
 }
 
 func grainOf(r *http.Request) *calledGrain {
 	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header.Values(wire.HeaderIdempotencyKey), ",")}
+	to.keyedIfWrite = strings.Contains("&"+r.URL.RawQuery+"&", "&keyed=writes&")
 	encoded := r.Header.Values(wire.HeaderKey + "-bin")
 	for i, name := range encoded {
 		b, err := connect.DecodeBinaryHeader(name)

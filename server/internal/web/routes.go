@@ -51,8 +51,8 @@ type Config struct {
 	Heartbeat, WriteTimeout time.Duration
 }
 
-// Routes maps paths to methods. It always has the user-defined kinds and their OpenAPI document.
-// [Unary] and [Watch] add other methods, and then either Site or Mounted returns the handler.
+// Routes maps paths to methods. It always has the user-defined kinds, their OpenAPI document and the
+// JavaScript module. [Unary] and [Watch] add other methods, and then either Site or Mounted returns the handler.
 type Routes struct {
 	cfg     Config
 	mux     *http.ServeMux
@@ -67,6 +67,9 @@ func New(cfg Config) *Routes {
 		rt.options = append(rt.options, connect.WithCodec(jsonCodec{name}))
 	}
 	rt.mux.Handle("GET /openapi.json", rt.needs(access.Known, rt.serveOpenAPI))
+	events := rt.endpoint(eventsMethod)
+	rt.mux.HandleFunc("POST /views", func(w http.ResponseWriter, r *http.Request) { rt.serveViews(events, w, r) })
+	rt.addModule()
 	return rt
 }
 
@@ -99,7 +102,7 @@ func orNotFound(mux *http.ServeMux) http.Handler {
 			mux.ServeHTTP(w, r)
 			return
 		}
-		_ = errorWriter.Write(withStatus{w, http.StatusNotFound}, r, connectFailure(failure.New(failure.UnknownMethod,
+		writeError(withStatus{w, http.StatusNotFound}, r, connectFailure(failure.New(failure.UnknownMethod,
 			"this handler serves only paths of the form /Kind/Method, but got %.200q; if the handler is mounted under a prefix, wrap it in http.StripPrefix", r.URL.Path)))
 	})
 }
@@ -115,9 +118,6 @@ func (rt *Routes) needs(n *access.Need, next http.HandlerFunc) http.HandlerFunc 
 		next(w, r)
 	}
 }
-
-// errorWriter writes an error in the protocol of its request.
-var errorWriter = connect.NewErrorWriter()
 
 func writeText(w http.ResponseWriter, code int, text string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

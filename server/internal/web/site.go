@@ -47,7 +47,7 @@ func (rt *Routes) Site(s *Site) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.TLSOnly && r.TLS == nil && !isProbe(r) {
 			w.Header().Set("Connection", "close") // the body stays unread
-			_ = errorWriter.Write(w, r, connectFailure(admit.ErrPlaintext))
+			writeError(w, r, connectFailure(admit.ErrPlaintext))
 			return
 		}
 		checked.ServeHTTP(w, rt.cfg.Control.WithHeaders(r))

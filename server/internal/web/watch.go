@@ -109,7 +109,7 @@ func (s *lineSink) end(err error) {
 		return // the client has disconnected
 	}
 	if !s.begun {
-		_ = errorWriter.Write(s.w, s.r, c)
+		writeError(s.w, s.r, c)
 		return
 	}
 	last := struct {

@@ -37,7 +37,7 @@ var layers = map[string][]string{
 	".":        {"messages", "handles", "grains"},
 	"bench":    {"messages", "handles", "client", "grains", "."},
 	"serve":    {"grains", "."},
-	"cmd":      {"messages", "handles", "client", "server", "grains", "bench", "serve", "docs", "."},
+	"cmd":      {"messages", "handles", "client", "grains"},
 	"examples": {"messages", "handles", "client", "grains", "serve", "."},
 
 	// These packages may import more than their parent directories.
@@ -47,6 +47,8 @@ var layers = map[string][]string{
 	"internal/node/contents": {"actors", "cluster", "storage", "handles", "messages"},
 	"internal/node/health":   {"actors", "cluster", "storage", "handles", "messages"},
 	"internal/node/replica":  {"storage", "cluster", "messages"},
+	"internal/command":       {"messages", "handles", "client", "grains", "bench", "docs", "."},
+	"internal/serving":       {"grains", "."},
 	"internal/kind":          {"messages", "handles"},
 	"internal/tracing":       {"messages", "handles"},
 	"internal/op":            {"messages", "handles"},
@@ -79,12 +81,14 @@ var confined = []struct {
 	{"storage/replicated", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"grains/grainstest", nil, "it is only for tests"},
 	{"internal/node", []string{".", "grains/grainstest"}, "package quern is its public API"},
+	{"internal/command", []string{"cmd", "serve"}, "it links the benchmarks and the manual"},
+	{"internal/serving", []string{"internal/command", "serve"}, "package serve is its public API"},
 	{"internal/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need only package handles"},
 	{"github.com/hashicorp/consul/api", []string{"cluster/consul", "bench/peers"}, "other code must use the cluster.Authority interface"},
 	{"github.com/asynkron/protoactor-go", []string{"actors", "bench/peers"}, "the engine is hidden behind actors"},
 	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated", "internal/node", "internal/test/rig/faultfs"}, "other code must use the storage.Store interface; a node only passes on its file system"},
-	{"go.opentelemetry.io/otel/sdk", []string{"serve"}, "a program that embeds a node or uses a client chooses its own SDK"},
-	{"go.opentelemetry.io/otel/exporters", []string{"serve"}, "a program that embeds a node chooses its own exporters"},
+	{"go.opentelemetry.io/otel/sdk", []string{"internal/serving"}, "a program that embeds a node or uses a client chooses its own SDK"},
+	{"go.opentelemetry.io/otel/exporters", []string{"internal/serving"}, "a program that embeds a node chooses its own exporters"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "other code must use the storage.Store interface"},
 	{"internal/s3", []string{"internal/node", "internal/test"}, "only backups use buckets, and a client must stay small"},
 	{"github.com/minio/minio-go", []string{"internal/s3", "internal/test"}, "only package s3 keeps access keys out of errors"},
@@ -121,7 +125,6 @@ var unlinked = map[string][]string{
 	"handles": {"actors", "storage", "cluster"},
 	"grains":  {"actors", "storage", "cluster", "server"},
 	".":       {"bench"},
-	"serve":   {"bench", "client"},
 }
 
 // TestLayering checks the import rules. The test parses the files itself instead of running "go

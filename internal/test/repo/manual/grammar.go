@@ -17,7 +17,7 @@ import (
 
 // grammar returns the parser's model of the commands, arguments and flags of cmd/quern.
 func (s *source) grammar() (*kong.Node, error) {
-	found, err := s.find("cmd/quern", "commands")
+	found, err := s.find("internal/command", "commands")
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +176,7 @@ func defaultOf(f *kong.Flag) (help, preset string) {
 // least two spaces, and their meaning.
 func exitTable(name string) func(*source) (string, error) {
 	return func(s *source) (string, error) {
-		listed, err := s.constant("cmd/quern", name)
+		listed, err := s.constant("internal/command", name)
 		if err != nil {
 			return "", err
 		}

@@ -23,7 +23,7 @@ const patience = 2 * time.Minute
 
 type object = map[string]any
 
-// Browser controls one tab of a headless Chromium, using the DevTools protocol over a pipe. A
+// Browser controls the tabs of a headless Chromium, using the DevTools protocol over a pipe. A
 // Browser is not safe for concurrent use.
 type Browser struct {
 	*testing.T
@@ -31,7 +31,8 @@ type Browser struct {
 	to, from *os.File
 	reader   *bufio.Reader
 	calls    int
-	session  string
+	session  string // of the current tab
+	profile  string
 	// Set Refusals to true if the test expects failed requests, which the browser logs as errors.
 	Refusals bool
 }
@@ -68,14 +69,36 @@ func New(t *testing.T) *Browser {
 		}
 		must(t, errors.Join(b.to.Close(), b.from.Close()))
 	})
-	tab := b.Call("Target.createTarget", object{"url": "about:blank", "browserContextId": b.Call("Target.createBrowserContext", nil).BrowserContextID})
+	b.profile = b.Call("Target.createBrowserContext", nil).BrowserContextID
+	b.NewTab()
+	return b
+}
+
+// Tab identifies a tab of a Browser.
+type Tab struct{ target, session string }
+
+// NewTab opens a tab, and makes it the current one. All tabs share their cookies and connections.
+func (b *Browser) NewTab() Tab {
+	b.Helper()
+	b.session = ""
+	tab := b.Call("Target.createTarget", object{"url": "about:blank", "browserContextId": b.profile})
 	b.session = b.Call("Target.attachToTarget", object{"targetId": tab.TargetID, "flatten": true}).SessionID
 	b.Call("Runtime.enable", nil)
 	b.Call("Log.enable", nil)
 	b.Call("Emulation.setFocusEmulationEnabled", object{"enabled": true})
 	b.Call("Performance.enable", object{"timeDomain": "threadTicks"})
 	b.SetScreen(Desktop)
-	return b
+	return Tab{tab.TargetID, b.session}
+}
+
+// Switch makes a tab the current one.
+func (b *Browser) Switch(to Tab) { b.session = to.session }
+
+// CloseTab closes a tab. The caller must then switch to another one.
+func (b *Browser) CloseTab(tab Tab) {
+	b.Helper()
+	b.session = ""
+	b.Call("Target.closeTarget", object{"targetId": tab.target})
 }
 
 // Result has the fields that the tests use from any DevTools response.

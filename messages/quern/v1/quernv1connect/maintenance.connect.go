@@ -51,6 +51,8 @@ const (
 	// MaintenanceServicePurgeProcedure is the fully-qualified name of the MaintenanceService's Purge
 	// RPC.
 	MaintenanceServicePurgeProcedure = "/quern.v1.MaintenanceService/Purge"
+	// MaintenanceServiceEditProcedure is the fully-qualified name of the MaintenanceService's Edit RPC.
+	MaintenanceServiceEditProcedure = "/quern.v1.MaintenanceService/Edit"
 	// MaintenanceServiceCompactProcedure is the fully-qualified name of the MaintenanceService's
 	// Compact RPC.
 	MaintenanceServiceCompactProcedure = "/quern.v1.MaintenanceService/Compact"
@@ -84,6 +86,9 @@ type MaintenanceServiceClient interface {
 	// Purge removes the state, the collections, the waiting messages and the contents of the stored
 	// results of a grain of a user-defined kind.
 	Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error)
+	// Edit replaces the state of a grain of a user-defined kind, unless the state has changed since the
+	// caller read it. No handler runs. Repeating an edit is safe.
+	Edit(context.Context, *v1.MaintenanceServiceEditRequest) (*v1.MaintenanceServiceEditResponse, error)
 	// Compact removes everything that was deleted or purged before the call from the disks of all
 	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
 	Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error)
@@ -142,6 +147,12 @@ func NewMaintenanceServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(maintenanceServiceMethods.ByName("Purge")),
 			connect.WithClientOptions(opts...),
 		),
+		edit: connect.NewClient[v1.MaintenanceServiceEditRequest, v1.MaintenanceServiceEditResponse](
+			httpClient,
+			baseURL+MaintenanceServiceEditProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Edit")),
+			connect.WithClientOptions(opts...),
+		),
 		compact: connect.NewClient[v1.MaintenanceServiceCompactRequest, v1.MaintenanceServiceCompactResponse](
 			httpClient,
 			baseURL+MaintenanceServiceCompactProcedure,
@@ -171,6 +182,7 @@ type maintenanceServiceClient struct {
 	diagnose      *connect.Client[v1.MaintenanceServiceDiagnoseRequest, v1.MaintenanceServiceDiagnoseResponse]
 	activity      *connect.Client[v1.MaintenanceServiceActivityRequest, v1.MaintenanceServiceActivityResponse]
 	purge         *connect.Client[v1.MaintenanceServicePurgeRequest, v1.MaintenanceServicePurgeResponse]
+	edit          *connect.Client[v1.MaintenanceServiceEditRequest, v1.MaintenanceServiceEditResponse]
 	compact       *connect.Client[v1.MaintenanceServiceCompactRequest, v1.MaintenanceServiceCompactResponse]
 	countVersions *connect.Client[v1.MaintenanceServiceCountVersionsRequest, v1.MaintenanceServiceCountVersionsResponse]
 	migrate       *connect.Client[v1.MaintenanceServiceMigrateRequest, v1.MaintenanceServiceMigrateResponse]
@@ -230,6 +242,15 @@ func (c *maintenanceServiceClient) Purge(ctx context.Context, req *v1.Maintenanc
 	return nil, err
 }
 
+// Edit calls quern.v1.MaintenanceService.Edit.
+func (c *maintenanceServiceClient) Edit(ctx context.Context, req *v1.MaintenanceServiceEditRequest) (*v1.MaintenanceServiceEditResponse, error) {
+	response, err := c.edit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // Compact calls quern.v1.MaintenanceService.Compact.
 func (c *maintenanceServiceClient) Compact(ctx context.Context, req *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error) {
 	response, err := c.compact.CallUnary(ctx, connect.NewRequest(req))
@@ -279,6 +300,9 @@ type MaintenanceServiceHandler interface {
 	// Purge removes the state, the collections, the waiting messages and the contents of the stored
 	// results of a grain of a user-defined kind.
 	Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error)
+	// Edit replaces the state of a grain of a user-defined kind, unless the state has changed since the
+	// caller read it. No handler runs. Repeating an edit is safe.
+	Edit(context.Context, *v1.MaintenanceServiceEditRequest) (*v1.MaintenanceServiceEditResponse, error)
 	// Compact removes everything that was deleted or purged before the call from the disks of all
 	// nodes. It responds when it has finished, which can take hours. Repeating it is safe.
 	Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error)
@@ -333,6 +357,12 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 		connect.WithSchema(maintenanceServiceMethods.ByName("Purge")),
 		connect.WithHandlerOptions(opts...),
 	)
+	maintenanceServiceEditHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceEditProcedure,
+		svc.Edit,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Edit")),
+		connect.WithHandlerOptions(opts...),
+	)
 	maintenanceServiceCompactHandler := connect.NewUnaryHandlerSimple(
 		MaintenanceServiceCompactProcedure,
 		svc.Compact,
@@ -365,6 +395,8 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 			maintenanceServiceActivityHandler.ServeHTTP(w, r)
 		case MaintenanceServicePurgeProcedure:
 			maintenanceServicePurgeHandler.ServeHTTP(w, r)
+		case MaintenanceServiceEditProcedure:
+			maintenanceServiceEditHandler.ServeHTTP(w, r)
 		case MaintenanceServiceCompactProcedure:
 			maintenanceServiceCompactHandler.ServeHTTP(w, r)
 		case MaintenanceServiceCountVersionsProcedure:
@@ -402,6 +434,10 @@ func (UnimplementedMaintenanceServiceHandler) Activity(context.Context, *v1.Main
 
 func (UnimplementedMaintenanceServiceHandler) Purge(context.Context, *v1.MaintenanceServicePurgeRequest) (*v1.MaintenanceServicePurgeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Purge is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Edit(context.Context, *v1.MaintenanceServiceEditRequest) (*v1.MaintenanceServiceEditResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Edit is not implemented"))
 }
 
 func (UnimplementedMaintenanceServiceHandler) Compact(context.Context, *v1.MaintenanceServiceCompactRequest) (*v1.MaintenanceServiceCompactResponse, error) {

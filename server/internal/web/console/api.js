@@ -1,5 +1,6 @@
 // The requests that the console sends to its node. The token is kept in this tab and sent as a
 // header, so a request from another page cannot carry it.
+import { QuernError, connect } from "../quern.js";
 
 const tokenName = "quern-token";
 
@@ -10,68 +11,37 @@ export function signIn(token) {
   else sessionStorage.removeItem(tokenName);
 }
 
-// Refusal is an error response. Its message comes from the node.
-export class Refusal extends Error {
-  constructor(message, reason, status) {
-    super(message);
-    this.reason = reason;
-    this.status = status;
-  }
-}
+// answered reports whether an error is the node's response, as opposed to a lost connection.
+export const answered = (error) => error instanceof QuernError && error.status !== 0;
+
+export const isDenied = (error) => answered(error) && [401, 403].includes(error.status);
 
 // exact parses a grain's JSON so that JSON.stringify preserves every digit of large numbers. It
 // throws if the browser cannot do that.
 export const exact = (text) => JSON.parse(text, (_, value, context) => {
   if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-  if (!JSON.rawJSON) throw new Refusal("This browser rounds large numbers: use quern grain instead.", "", 0);
+  if (!JSON.rawJSON) throw new QuernError({ message: "This browser rounds large numbers: use quern grain instead." }, 400);
   return JSON.rawJSON(context.source);
 });
 
-async function send(path, options = {}, parse = JSON.parse) {
-  const headers = { ...options.headers };
-  if (signedIn()) headers.Authorization = `Bearer ${sessionStorage.getItem(tokenName)}`;
-  const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(15000) });
-  const text = await response.text();
-  if (response.ok) return parse(text);
-  let message = text.trim() || `the node responded with status ${response.status}`;
-  try {
-    message = JSON.parse(text).message ?? message;
-  } catch {
-    // The response is plain text.
-  }
-  throw new Refusal(message, response.headers.get("Quern-Reason") ?? "", response.status);
+const headers = () => (signedIn() ? { Authorization: `Bearer ${sessionStorage.getItem(tokenName)}` } : {});
+
+const timeout = 15000;
+
+const node = () => connect(undefined, { headers: headers(), parse: exact, timeout });
+
+export async function activity() {
+  const response = await fetch("activity", { headers: headers(), signal: AbortSignal.timeout(timeout) });
+  if (!response.ok) throw new QuernError({ message: (await response.text()).trim() }, response.status);
+  return response.json();
 }
 
-export const activity = () => send("activity");
+// call calls an API method, such as KeyService/List, which must be safe to repeat.
+export const call = (method, request) => node().post(`./quern.v1.${method}`, request);
 
-const post = (path, request, headers) =>
-  send(path, { method: "POST", headers: { "Content-Type": "application/json", ...headers }, body: JSON.stringify(request) }, exact);
-
-// call calls an API method, such as KeyService/List.
-export const call = (method, request) => post(`../quern.v1.${method}`, request);
+// change calls a write method of a built-in kind, which takes its idempotency key in the request.
+export const change = (method, request) =>
+  node().post(`./quern.v1.${method}`, { ...request, idempotencyKey: `console-${crypto.getRandomValues(new Uint32Array(4)).join("-")}` });
 
 // grain calls a method of a grain of a user-defined kind.
-export const grain = (kind, method, key, request, headers) =>
-  post(`../${encodeURIComponent(kind)}/${encodeURIComponent(method)}?${new URLSearchParams({ key })}`, request, headers);
-
-const transient = ["OVERLOADED", "MOVING", "NOT_OWNER", "STOPPING", "STORE_UNAVAILABLE", "OUTCOME_UNKNOWN"];
-
-// once sends a write and retries it after a lost response or a transient failure. All attempts have
-// the same idempotency key, so the write is applied only once.
-async function once(change) {
-  const id = `console-${Array.from(crypto.getRandomValues(new Uint8Array(16)), (b) => b.toString(16).padStart(2, "0")).join("")}`;
-  for (let attempt = 1; ; attempt++) {
-    try {
-      return await change(id);
-    } catch (error) {
-      const retryable = error instanceof Refusal ? transient.includes(error.reason) : true;
-      if (!retryable || attempt === 4) throw error;
-      await new Promise((resolve) => setTimeout(resolve, 300 * attempt));
-    }
-  }
-}
-
-export const change = (method, request) => once((idempotencyKey) => call(method, { ...request, idempotencyKey }));
-
-export const changeGrain = (kind, method, key, request) =>
-  once((id) => grain(kind, method, key, request, { "Idempotency-Key": id }));
+export const grain = (kind, method, key, request) => node().call(`/${kind}/${method}`, key, request);

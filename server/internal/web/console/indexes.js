@@ -1,5 +1,5 @@
 // The view that finds grains by an index.
-import { Refusal, call } from "./api.js";
+import { answered, call } from "./api.js";
 import { h, submitted, table } from "./dom.js";
 import { keyLink, name, plural } from "./format.js";
 
@@ -16,7 +16,7 @@ export async function read(of) {
   try {
     return { query: String(of), kind, ...(await call("KeyService/Find", { kind, index, from: value || from, to: value || to, after, limit: shown })) };
   } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
+    if (!answered(error)) throw error;
     return { query: String(of), error: error.message };
   }
 }
@@ -43,7 +43,7 @@ export function matches(of, page, declared, reload) {
   const { kind, grains, next, error } = page ?? {};
   return h("section", {}, h("h1", {}, "Grains by value"), form(of, declared, reload),
     h("p", { role: "status", class: error && "bad" }, !page ? "Searching …" : error ? name(error) : `${plural(grains.length, "grain")} on this page`),
-    grains?.length > 0 && table("matches", "The grains in the order of their values", ["Key", "Value", "State"],
-      grains.map(({ key, value, state }) => [keyLink(kind, key), name(value), h("span", { class: "short" }, name(state))])),
+    grains?.length > 0 && table("matches", "The grains in the order of their values. Open a key to see its state.", ["Key", "Value"],
+      grains.map(({ key, value }) => [keyLink(kind, key), name(value)])),
     Boolean(next) && h("p", {}, h("a", { href: `#/index?${new URLSearchParams({ ...Object.fromEntries(of), after: next })}` }, "Next page")));
 }

@@ -1,23 +1,25 @@
 // The views for finding a key, showing its state and owner, and changing it.
-import { Refusal, call, change, changeGrain, exact, grain } from "./api.js";
+import { answered, call, change, exact, grain } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
 import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
+const shownOfEach = 10;
 
 export const kindsOf = (activity, declared) =>
   [...new Set([...builtIn, ...declared.map(({ name }) => name), ...(activity?.status.nodes.flatMap((node) => node.kinds) ?? [])])];
 
-// find lists the keys of all kinds that have the prefix text. If the user may not list a kind, find
-// tries to read the exact key instead.
-export async function find(text, kinds) {
-  const results = await Promise.all(kinds.map(async (kind) => {
+// find lists the keys that have the prefix in the query's text: a page of one kind, or the first keys of
+// each kind. It reads no values. If the user may not list a kind, find tries to read the exact key instead.
+export async function find(of, kinds) {
+  const [text, only, after] = ["text", "kind", "after"].map((field) => of.get(field) ?? "");
+  const results = await Promise.all((only ? [only] : kinds).map(async (kind) => {
     try {
-      const { keys, next } = await call("KeyService/List", { kind, prefix: text, limit: shown, values: true });
-      return { kind, keys, more: next !== "" };
+      const { keys, next } = await call("KeyService/List", { kind, prefix: text, after, limit: only ? shown : shownOfEach });
+      return { kind, keys, next };
     } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
+      if (!answered(error)) throw error;
       try {
         return { kind, keys: text ? (await call("KeyService/Get", { kind, keys: [text] })).keys.filter(exists) : [], refused: error.message };
       } catch {
@@ -25,29 +27,29 @@ export async function find(text, kinds) {
       }
     }
   }));
-  return { text, results };
+  return { query: String(of), results };
 }
 
 const exists = ({ counter, map, lock, grain }) => (counter ? counter.value !== "0" : map ? map.found : lock ? lock.held : grain !== undefined);
 
-export function search({ text, results } = { text: "" }) {
-  const found = results?.flatMap(({ kind, keys }) => keys.map((key) => ({ kind, ...key }))) ?? [];
-  const more = results?.filter(({ more }) => more).map(({ kind }) => kind) ?? [];
-  const refused = results?.filter(({ refused }) => refused) ?? [];
+const keysHash = (fields) => `#/keys?${new URLSearchParams(Object.entries(fields).filter(([, value]) => value))}`;
+
+export const keysLink = (fields, ...text) => h("a", { href: keysHash(fields) }, text);
+
+export function search(of, results, kinds) {
+  const [text, only] = [of.get("text") ?? "", of.get("kind") ?? ""];
+  const found = results?.flatMap(({ kind, keys }) => keys.map(({ key }) => [keyLink(kind, key), name(kind)])) ?? [];
+  const toggle = (kind) => h("button", { type: "button", "aria-pressed": String(only === kind), onclick: () => {
+    location.hash = keysHash({ text, kind: only === kind ? "" : kind });
+  } }, name(kind));
   return h("section", {},
     h("h1", {}, text ? ["Keys that begin with ", name(text)] : "Keys"),
-    !results && h("p", {}, "Searching …"),
-    results && h("p", { role: "status" }, found.length ? plural(found.length, "key") : "No keys found.", more.length > 0 && ` There are more matches of kind ${more.join(", ")}; enter a longer prefix.`),
-    found.length > 0 && table("found", "Keys and their values", ["Key", "Kind", "Value"],
-      found.map((one) => [keyLink(one.kind, one.key), name(one.kind), h("span", { class: "short" }, name(brief(one)))])),
-    refused.map(({ kind, refused }) => h("p", { class: "dim" }, name(kind), ": ", refused)));
-}
-
-function brief({ counter, map, lock, grain, collections }) {
-  if (counter) return counter.value;
-  if (map) return map.text ?? `${atob(map.value).length} bytes of binary data`;
-  if (lock) return lock.held ? `held by ${lock.holders[0].owner}` : "free";
-  return [...(collections ?? []).map(({ name, len }) => `${name}: ${len}`), grain ?? "unreadable"].join(", ");
+    h("p", { class: "toggles" }, "Only", kinds.map(toggle)),
+    h("p", { role: "status" }, !results ? "Searching …" : found.length ? `${plural(found.length, "key")} on this page` : "No keys found."),
+    found.length > 0 && table("found", "Open a key to see its state.", ["Key", "Kind"], found),
+    results?.filter(({ next }) => next).map(({ kind, next }) =>
+      h("p", {}, only ? keysLink({ text, kind, after: next }, "Next page") : keysLink({ text, kind }, "All keys of ", name(kind)))),
+    results?.filter(({ refused }) => refused).map(({ kind, refused }) => h("p", { class: "dim" }, name(kind), ": ", refused)));
 }
 
 // read returns a key with its state, its owner and its messages. If page names a collection, the
@@ -161,8 +163,7 @@ function callForm({ kind, key }, methods, act) {
     h("form", { onsubmit: submitted(async (form) => {
       const method = form.get("method").trim();
       await act(async () => {
-        const send = named(method)?.write === false ? grain : changeGrain;
-        const reply = await send(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : undefined);
+        const reply = await grain(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : undefined);
         return `${method} returned ${JSON.stringify(reply)}`;
       });
     }) },

@@ -1,6 +1,8 @@
-// The view of the user-defined kinds: the rate, errors and latency of each method.
+// The view of the user-defined kinds: their sizes, and the runs, errors and latency of each method.
+import { call } from "./api.js";
 import { h, steady, submitted, table } from "./dom.js";
 import { bytes, count, name, plural, rate, took } from "./format.js";
+import { keysLink } from "./keys.js";
 
 const shown = 100; // maximum number of rows
 
@@ -11,36 +13,52 @@ const sources = { message: "as a message", reminder: "as a reminder", refusal: "
 
 const slowest = ({ handler, reply }) => Math.max(handler?.slowest ?? 0, reply?.slowest ?? 0);
 
-const share = (part, all) => (part ? h("span", {}, rate(part), " ", h("span", { class: "dim" }, `(${rate(Math.min(100, (100 * part) / all))}\u00a0%)`)) : "–");
+const percent = (part, all) => h("span", { class: "dim" }, ` (${rate(Math.min(100, (100 * part) / all))}\u00a0% now)`);
+
+// tally shows a total, and its share of the runs in the last minute.
+const tally = (total, lately, all, style) => h("span", { class: Number(total) ? style : undefined }, count(total), lately > 0 && percent(lately, all));
 
 // Each column has a heading, the value to sort by, and the content of a cell.
 const columns = [
   ["Kind", (m) => m.kind, (m) => name(m.kind)],
-  ["Method", (m) => m.method, (m) => h("span", {}, name(m.method), m.note && [" ", h("span", { class: "dim" }, `(${m.note})`)])],
-  ["Runs per second", (m) => m.rate ?? 0, (m) => (m.rate ? rate(m.rate) : "–")],
-  ["Failed per second", (m) => m.failedRate ?? 0, (m) => h("span", { class: m.failedRate ? "bad" : undefined }, share(m.failedRate, m.rate))],
-  ["Refused per second", (m) => m.refusedRate ?? 0, (m) => share(m.refusedRate, m.rate)],
+  ["Method", (m) => m.method, (m) => h("span", {}, name(m.method), sources[m.source] && [" ", h("span", { class: "dim" }, `(${sources[m.source]})`)])],
+  ["Runs", (m) => Number(m.runs), (m) => count(m.runs)],
+  ["Failed", (m) => Number(m.failed), (m) => tally(m.failed, m.failedRate, m.rate, "bad")],
+  ["Refused", (m) => Number(m.refused), (m) => tally(m.refused, m.refusedRate, m.rate)],
+  ["Runs per second", (m) => m.rate, (m) => rate(m.rate)],
   ["Handler p50", (m) => m.handler?.median ?? 0, (m) => took(m.handler?.median)],
   ["Handler p99", (m) => m.handler?.slowest ?? 0, (m) => took(m.handler?.slowest)],
   ["Reply p99", (m) => m.reply?.slowest ?? 0, (m) => took(m.reply?.slowest)],
-  ["State size", (m) => Number(m.stateBytes ?? 0), (m) => (Number(m.stateBytes) ? bytes(Math.round(m.stateBytes)) : "–")],
-  ["Total runs", (m) => Number(m.runs ?? 0), (m) => count(m.runs ?? 0)],
 ];
 
-// rowsOf returns the measured methods, followed by the declared methods that have not run yet.
-function rowsOf(measured, declared) {
-  const seen = new Set(measured.map(({ kind, method }) => `${kind}/${method}`));
+// An idle node has no times, and omits their columns.
+const firstTimed = columns.findIndex(([title]) => title === "Runs per second");
+
+const counted = 10000; // the most keys that one request lists
+
+// countGrains returns the number of stored grains of each kind that the user may list, as text.
+export async function countGrains(declared) {
+  const sizes = await Promise.all(declared.map(({ name: kind }) => call("KeyService/List", { kind, limit: counted })
+    .then(({ keys, next }) => [kind, `${next ? "over " : ""}${count(keys.length)}`], () => [kind, undefined])));
+  return new Map(sizes);
+}
+
+// summary returns the row of one kind.
+function summary(kind, methods, declared, sizes) {
+  const own = methods.filter((m) => m.kind === kind);
+  const sum = (field) => own.reduce((total, m) => total + Number(m[field]), 0);
+  const unused = declared.find((one) => one.name === kind)?.methods.filter((method) => !own.some((m) => m.method === method.name)) ?? [];
+  const size = Number(own[0]?.stateBytes ?? 0);
   return [
-    ...measured.map((m) => ({ ...m, note: sources[m.source] })),
-    ...declared.flatMap((kind) => kind.methods.map((method) => ({ kind: kind.name, method: method.name })))
-      .filter(({ kind, method }) => !seen.has(`${kind}/${method}`)),
+    keysLink({ kind }, name(kind)), sizes?.get(kind) ?? "–", count(sum("runs")), tally(sum("failed"), 0, 0, "bad"), count(sum("refused")),
+    size ? bytes(Math.round(size)) : "", name(unused.map((method) => method.name).join(", ")),
   ];
 }
 
 // order returns the comparison for the chosen column. Numbers are sorted from large to small.
 function order() {
   const value = columns.find(([heading]) => heading === chosen.column)?.[1];
-  if (!value) return (a, b) => (b.failedRate ?? 0) - (a.failedRate ?? 0) || slowest(b) - slowest(a);
+  if (!value) return (a, b) => b.failedRate - a.failedRate || slowest(b) - slowest(a) || Number(b.failed) - Number(a.failed);
   return (a, b) => (chosen.reversed ? -1 : 1) * (typeof value(a) === "string" ? value(a).localeCompare(value(b)) : value(b) - value(a));
 }
 
@@ -55,23 +73,26 @@ function heading([title], i, show) {
   } };
 }
 
-export function kinds({ methods }, declared, show) {
-  const all = rowsOf(methods ?? [], declared);
-  const names = [...new Set(all.map(({ kind }) => kind))].sort();
+export function kinds({ methods: all = [] }, declared, sizes, show) {
+  const names = [...new Set([...all.map(({ kind }) => kind), ...declared.map((kind) => kind.name)])].sort();
   if (!names.length) return h("section", {}, h("h1", {}, "Kinds"), h("p", {}, "The nodes serve only the built-in kinds."));
   const rows = all.filter(({ kind }) => !chosen.kind || kind === chosen.kind).sort(order());
+  const visible = all.some((m) => m.rate > 0) ? columns : columns.slice(0, firstTimed);
   const toggle = (kind) => h("button", { type: "button", "aria-pressed": String(chosen.kind === kind), onclick: () => {
     chosen.kind = chosen.kind === kind ? "" : kind;
     show();
   } }, name(kind));
   return [
     h("section", {}, h("h1", {}, "Kinds"),
+      table("kinds", "The runs on all nodes since they started. A refusal is a method's own answer, and a failure is an error or a panic.",
+        ["Kind", ...["Grains", "Runs", "Failed", "Refused", "State size"].map((title) => ({ title, number: true })), "Methods that have not run"],
+        names.map((kind) => summary(kind, all, declared, sizes)))),
+    all.length > 0 && h("section", {}, h("h2", {}, "Methods"),
       names.length > 1 && h("p", { class: "toggles" }, "Only", names.map(toggle)),
-      table("methods", `The methods on all nodes in about the last minute${chosen.column ? "" : ", with the most failing and then the slowest first"}. ` +
-        "A refusal is a method's own answer, and a failure is an error or a panic.",
-        columns.map((column, i) => heading(column, i, show)),
+      table("methods", `Rates and times cover about the last minute.${chosen.column ? "" : " The most failing and then the slowest methods come first."}`,
+        visible.map((column, i) => heading(column, i, show)),
         steady("methods", rows.slice(0, shown), ({ kind, method, source }) => `${kind}/${method}/${source}`, `${chosen.column}/${chosen.reversed}`)
-          .map((m) => columns.map(([, , cell]) => cell(m)))),
+          .map((m) => visible.map(([, , cell]) => cell(m)))),
       rows.length > shown && h("p", {}, `Showing the first ${shown} of ${plural(rows.length, "row")}.`)),
     h("section", {}, h("h2", {}, "Call a method"),
       h("form", { onsubmit: submitted((form) => (location.hash = `#/key?${new URLSearchParams(form)}`)) },

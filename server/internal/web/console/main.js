@@ -1,11 +1,11 @@
 // The console's entry point: it selects the view and keeps it up to date.
-import { Refusal, activity, call, signIn, signedIn } from "./api.js";
+import { activity, call, isDenied, signIn, signedIn } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
 import { clock, name } from "./format.js";
 import * as indexes from "./indexes.js";
 import * as keys from "./keys.js";
-import { kinds } from "./kinds.js";
+import { countGrains, kinds } from "./kinds.js";
 import * as messages from "./messages.js";
 import * as nodes from "./nodes.js";
 import { overview } from "./overview.js";
@@ -17,8 +17,9 @@ const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
 // methods, denied an authorization error, read the key being viewed, found the latest search results,
-// page a page of stuck messages or of grains found by an index, and said the result of the latest action.
-const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, said: undefined };
+// page a page of stuck messages or of grains found by an index, sizes the number of grains of each kind,
+// and said the result of the latest action.
+const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined, said: undefined };
 const known = { ...unknown };
 
 const route = () => {
@@ -35,7 +36,7 @@ function show() {
     const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
     parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act));
   } else if (path === "/keys") {
-    parts.push(keys.search(found?.text === (of.get("text") ?? "") ? found : { text: of.get("text") ?? "" }), indexes.search(declared));
+    parts.push(keys.search(of, found?.query === String(of) ? found.results : undefined, keys.kindsOf(answer, declared)), indexes.search(declared));
   } else if (path === "/index") {
     parts.push(indexes.matches(of, loaded, declared, reload));
   } else if (path === "/messages") {
@@ -44,7 +45,7 @@ function show() {
     parts.push(h("section", {}, h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
       h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")));
   } else if (answer) {
-    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : path === "/kinds" ? kinds(answer, declared, show) : overview(answer, show));
+    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : path === "/kinds" ? kinds(answer, declared, known.sizes, show) : overview(answer, show));
   } else {
     parts.push(h("p", {}, "Loading …"));
   }
@@ -89,9 +90,8 @@ async function refresh() {
     if (path === "/key") {
       known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of));
     } else if (path === "/keys") {
-      const text = of.get("text") ?? "";
       known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
-      if (known.found?.text !== text) known.found = await keys.find(text, keys.kindsOf(known.answer, known.declared ?? []));
+      if (known.found?.query !== String(of)) known.found = await keys.find(of, keys.kindsOf(known.answer, known.declared ?? []));
     } else if (path === "/messages" || path === "/index") {
       if (known.page?.query !== String(of)) {
         const page = await (path === "/index" ? indexes : messages).read(of);
@@ -99,11 +99,12 @@ async function refresh() {
       }
     } else {
       known.answer = { ...(await activity()), asked: Date.now() };
+      if (path === "/kinds") known.sizes ??= await countGrains(known.declared);
     }
     known.denied = undefined;
     away.textContent = "";
   } catch (error) {
-    if (error instanceof Refusal && [401, 403].includes(error.status)) {
+    if (isDenied(error)) {
       known.denied = error.message;
       away.textContent = "";
     } else if (!away.textContent) {
@@ -120,7 +121,7 @@ async function declaredKinds() {
   try {
     return (await call("KindService/List", {})).kinds;
   } catch (error) {
-    if (error instanceof Refusal && [401, 403].includes(error.status)) return [];
+    if (isDenied(error)) return [];
     throw error;
   }
 }
@@ -141,7 +142,7 @@ async function follow() {
 }
 
 addEventListener("hashchange", () => {
-  Object.assign(known, { said: undefined, page: undefined });
+  Object.assign(known, { said: undefined, page: undefined, sizes: undefined });
   keys.forgetDraft();
   show();
   view.focus();

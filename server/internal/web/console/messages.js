@@ -1,5 +1,5 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
-import { Refusal, call } from "./api.js";
+import { answered, call } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
 import { keyLink, moment, name, plural } from "./format.js";
 
@@ -39,7 +39,7 @@ export async function read(query) {
   try {
     return { query: String(query), ...(await list(filterOf(query), query.get("after") ?? "", shown)) };
   } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
+    if (!answered(error)) throw error;
     return { query: String(query), error: [401, 403].includes(error.status) ? `You need the right ${error.message} to see these messages.` : error.message };
   }
 }

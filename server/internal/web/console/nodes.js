@@ -25,12 +25,13 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
     h("section", {}, h("h1", {}, status.cluster ? ["Nodes of ", name(status.cluster)] : "Node"),
       many && field(`Showing ${listed.length} of ${plural(status.nodes.length, "node")}, starting with those that are not ready. Filter by name `, "node", show),
       table("nodes", `The store is ${status.store}${status.durable ? "" : ", so all data is lost when the last node stops"}.`,
-        ["Node", "State", "Shards", "Operations per second", "p99", "CPU cores", "Memory", "Grains in memory", "Actions"],
+        ["Node", "State", "Release", "Shards", "Operations per second", "p99", "CPU cores", "Memory", "Free disk", "Grains in memory", "Actions"],
         steady("nodes", listed, ({ node }) => node).map((node) => {
           const activity = doing.get(node.node);
           return [
-            page(activity), state(node),
-            count(node.shards), count(activity.operations), took(activity.slowest), processors.get(node.node) ?? "–", bytes(node.memoryBytes), count(activity.grains),
+            page(activity), state(node), name(node.release || "–"),
+            count(node.shards), count(activity.operations), took(activity.slowest), processors.get(node.node) ?? "–", bytes(node.memoryBytes),
+            node.diskFreeBytes === undefined ? "–" : bytes(node.diskFreeBytes), count(activity.grains),
             status.cluster && actions(node, act),
           ];
         }))),

@@ -26,12 +26,22 @@ function headline(findings) {
   return urgent ? plural(urgent, "urgent problem") : `Serving, with ${plural(findings.length, "non-urgent problem")}`;
 }
 
-function finding({ urgent, nodes, what, remedy }) {
+// The view that solves each problem. Other problems concern the nodes.
+const messagesView = ["#/messages", "Open the stuck messages"];
+const kindsView = ["#/kinds", "Open the kinds"];
+const views = { QuernMessagesKept: messagesView, QuernMethodFails: kindsView, QuernHandlerSlow: kindsView, QuernCallsFail: kindsView };
+
+function link({ alert, kind, key }) {
+  const [href, text] = key ? [`#/key?${new URLSearchParams({ kind, key })}`, "Open the grain"] : views[alert] ?? ["#/nodes", "Open the nodes"];
+  return h("a", { href }, text);
+}
+
+function finding({ urgent, nodes, what, remedy, ...subject }) {
   const about = nodes.slice(0, 3).map((node, i) => [i ? ", " : "", name(node)]);
   if (nodes.length > 3) about.push(` and ${nodes.length - 3} more`);
   return h("li", { class: urgent ? "urgent" : "" },
     h("strong", {}, about, nodes.length ? ": " : "", what),
-    h("p", {}, remedy));
+    h("p", {}, remedy, " ", link(subject)));
 }
 
 function summary(status, nodes, points) {

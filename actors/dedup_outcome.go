@@ -1,0 +1,58 @@
+package actors
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Outcome reports what has become of the call with an idempotency key. Like a list, it reads the store, and
+// sees every result that has been acknowledged.
+func (r *Runtime) Outcome(ctx context.Context, kind, key, id string) (*quernv1.CallOutcome, error) {
+	if err := cmp.Or(keyspace.Check(key), checkIdempotencyKey(id)); err != nil {
+		return nil, err
+	}
+	k, err := r.scanKind(kind)
+	if err != nil {
+		return nil, err
+	}
+	reads, err := r.prepareScan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var stored []byte
+	at := append(record.AppendDedupPrefix(nil, k.Name(), key), id...)
+	err = r.scanner.Records.Read(reads, keyspace.Shard(key, uint32(len(r.shards))), [][]byte{at}, func(_ int, value []byte) { stored = bytes.Clone(value) })
+	if err != nil {
+		return nil, scanError(ctx, err)
+	}
+	return describeOutcome(stored, r.scanner.Time().Add(-r.cfg.Dedup.Retention).UnixMilli(), r.cfg.Dedup.Retention.Milliseconds())
+}
+
+// describeOutcome describes the record of an idempotency key, which is empty if there is none.
+func describeOutcome(stored []byte, expiredUntil, retention int64) (*quernv1.CallOutcome, error) {
+	result, err := record.DecodeResult(stored)
+	if err != nil {
+		return nil, failure.Wrap(err, failure.Internal, "cannot decode the stored result")
+	}
+	out := &quernv1.CallOutcome{AtMs: result.At, RetentionMs: retention}
+	switch {
+	case record.DecodeBinding(stored).At > expiredUntil:
+		out.Status, out.AtMs = string(handles.CallStarted), 0
+	case result.At <= expiredUntil && result.KeptFor == "":
+		out.Status, out.AtMs = string(handles.CallNone), 0
+	case result.Refusal == nil:
+		out.Status = string(handles.CallApplied)
+	case result.Refusal.Reason == failure.Purged:
+		out.Status = string(handles.CallErased)
+	default:
+		out.Status, out.Refusal = string(handles.CallRefused), cmp.Or(string(result.Refusal.Refusal()), result.Refusal.Reason.String())
+	}
+	return out, nil
+}

@@ -1,0 +1,116 @@
+package grainstest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Strict is like [New], but the world fails the test if work is lost: if the handler of a message panics,
+// or if a message is stuck when the test ends. A task that is being retried is not lost, and is only logged.
+// Use Strict unless a test is about stuck messages.
+func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
+	tb.Helper()
+	return open(tb, true, kinds)
+}
+
+// StuckMessage is a message, a reminder or a task that has failed and waits for its next attempt, or a message
+// that was refused and has no OnRefusal handler. A message without a recipient is one of the two.
+type StuckMessage struct {
+	// From and To are grains, as KIND/KEY.
+	From, To string
+	// Method is the name of the method or task, and Request is JSON.
+	Method, Request string
+	Refused, Task   bool
+	// Error is the refusal, or the error of the last attempt.
+	Error string
+}
+
+// String describes the message for a test's log.
+func (m StuckMessage) String() string {
+	what := "has failed"
+	if m.Refused {
+		what = "was refused"
+	}
+	return fmt.Sprintf("%s(%s) from %s to %s %s: %s", m.Method, m.Request, m.From, m.To, what, m.Error)
+}
+
+// Stuck waits like [World.Settle], and returns the stuck messages.
+func (w *World) Stuck() []StuckMessage {
+	w.tb.Helper()
+	stuck, err := w.stuck(w.tb.Context())
+	if err != nil {
+		w.tb.Errorf("grainstest: %v", err)
+	}
+	return stuck
+}
+
+func (w *World) stuck(ctx context.Context) (all []StuckMessage, err error) {
+	n := w.node.Load()
+	if err := n.Advance(ctx, 0); err != nil {
+		return nil, fmt.Errorf("grains are still busy: %w", err)
+	}
+	for in := new(quernv1.MessageServiceListRequest); ; {
+		page, err := n.ListStuck(ctx, in)
+		if err != nil {
+			return all, fmt.Errorf("cannot list the stuck messages: %w", err)
+		}
+		for _, m := range page.GetMessages() {
+			all = append(all, StuckMessage{
+				From: m.GetFrom(), To: m.GetTo(), Method: m.GetMethod(), Request: m.GetRequest(),
+				Refused: m.GetStatus() == "refused", Task: m.GetTask(), Error: m.GetError(),
+			})
+		}
+		if in.After = page.GetNext(); len(in.GetAfter()) == 0 {
+			return all, nil
+		}
+	}
+}
+
+// How long the end of a test waits for the messages that are on their way. A world that is not strict may
+// have been left busy on purpose, and waits only briefly.
+const (
+	strictPatience  = 10 * time.Second
+	lenientPatience = 100 * time.Millisecond
+)
+
+// reportStuck is called when the test ends.
+func (w *World) reportStuck() {
+	patience := lenientPatience
+	if w.strict {
+		patience = strictPatience
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.tb.Context()), patience)
+	defer cancel()
+	stuck, err := w.stuck(ctx)
+	if err != nil && w.strict {
+		w.tb.Errorf("grainstest: %v", err)
+	}
+	for _, m := range stuck {
+		if w.strict && !m.Task {
+			w.tb.Errorf("grainstest: a message is stuck: %v", m)
+		} else {
+			w.tb.Logf("grainstest: a message is stuck: %v", m)
+		}
+	}
+}
+
+// checkRefusal fails the test if a method that declares its refusals has returned another one.
+func (k *watched) checkRefusal(method string, err error) {
+	e, _ := err.(*failure.Error) //nolint:errorlint // a wrapped refusal fails the call
+	if e == nil || e.Refusal() == "" {
+		return
+	}
+	api := k.API()
+	at := slices.IndexFunc(api.Methods, func(m kind.Signature) bool { return m.Name == method })
+	if at >= 0 && len(api.Methods[at].Refusals) > 0 && !slices.Contains(api.Methods[at].Refusals, string(e.Refusal())) {
+		k.tb.Errorf("%s/%s was refused with %s, which it does not declare; add it to Refuses", api.Name, method, string(e.Refusal()))
+	}
+}

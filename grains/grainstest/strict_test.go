@@ -1,0 +1,114 @@
+package grainstest_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+// verdicts collects what a world reports.
+type verdicts struct {
+	testing.TB
+
+	mu           sync.Mutex
+	errors, logs string
+}
+
+func (v *verdicts) Errorf(format string, args ...any) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.errors += fmt.Sprintf(format, args...)
+}
+
+func (v *verdicts) Logf(format string, args ...any) { v.logs += fmt.Sprintf(format, args...) }
+
+var (
+	postLetter = grains.Write[string, int]("Mailbox", "Post")
+	openLetter = grains.Write[string, int]("Mailbox", "Open").Refuses("RETURNED")
+	postmark   = grains.Read[int, time.Time]("Mailbox", "Postmark")
+)
+
+// mailboxes declares a kind whose letters say what happens to them.
+func mailboxes() *grains.Kind {
+	var panicked atomic.Bool
+	return grains.New("Mailbox",
+		grains.OnWrite(postLetter, func(_ *int, t *grains.Turn, letter string) (int, error) {
+			if letter == "misdirected" {
+				grains.Write[string, int]("Nobody", "Open").Send(t, "b", letter)
+			} else {
+				openLetter.Send(t, "b", letter)
+			}
+			return 0, nil
+		}),
+		grains.OnWrite(openLetter, func(_ *int, _ *grains.Turn, letter string) (int, error) {
+			if letter == "explosive" && !panicked.Swap(true) {
+				panic("bang")
+			}
+			if letter == strings.ToUpper(letter) {
+				return 0, failure.Refusal(letter)
+			}
+			return 0, nil
+		}),
+		grains.OnRead(postmark, func(_ *int, v *grains.View, _ int) (time.Time, error) { return v.Now(), nil }))
+}
+
+func TestAStrictWorldNoticesLostWork(t *testing.T) {
+	t.Parallel()
+	for letter, want := range map[string]string{
+		"friendly":    "",
+		"explosive":   "the message Open to Mailbox/b panicked: bang", // although its second attempt succeeds
+		"RETURNED":    `Open("RETURNED") from Mailbox/a to Mailbox/b was refused`,
+		"TORN":        "Mailbox/Open was refused with TORN, which it does not declare",
+		"misdirected": "from Mailbox/a to Nobody/b",
+	} {
+		v := new(verdicts)
+		t.Run(letter, func(t *testing.T) {
+			v.TB = t
+			w := grainstest.Strict(v, mailboxes())
+			if _, err := postLetter.Call(t.Context(), w, "a", letter); err != nil {
+				t.Fatal(err)
+			}
+			if letter == "explosive" {
+				w.Advance(time.Hour)
+			}
+		})
+		if !strings.Contains(v.errors, want) || (want == "" && v.errors != "") {
+			t.Errorf("%s: got %q, want %q", letter, v.errors, want)
+		}
+	}
+}
+
+func TestOtherWorldsLogStuckMessages(t *testing.T) {
+	t.Parallel()
+	v := new(verdicts)
+	t.Run("world", func(t *testing.T) {
+		v.TB = t
+		w := grainstest.New(v, mailboxes())
+		_, err := postLetter.Call(t.Context(), w, "a", "RETURNED")
+		if stuck := w.Stuck(); err != nil || len(stuck) != 1 || !stuck[0].Refused || stuck[0].To != "Mailbox/b" {
+			t.Errorf("got %v, %v", stuck, err)
+		}
+	})
+	if v.errors != "" || !strings.Contains(v.logs, "a message is stuck") {
+		t.Errorf("got the errors %q and the log %q", v.errors, v.logs)
+	}
+}
+
+func TestSetTime(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, mailboxes())
+	for _, year := range []int{2001, 2100} {
+		want := time.Date(year, 2, 3, 4, 5, 6, 0, time.UTC)
+		w.SetTime(want)
+		if got, err := postmark.Call(t.Context(), w, "a", 0); !got.Equal(want) || !w.Now().Equal(want) || err != nil {
+			t.Errorf("the grain sees %v, and the test %v, %v; want %v", got, w.Now(), err, want)
+		}
+	}
+}

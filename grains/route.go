@@ -1,0 +1,80 @@
+package grains
+
+import (
+	"slices"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Route opens one method or feed to browsers; see quern.Node.Web. Create routes with [WriteMethod.Allow],
+// [ReadMethod.Allow] and [Feed.Allow]. Its fields are for the engine.
+type Route kind.Route
+
+// Allow returns a route that admits the calls for which the rule returns true. The rule gets the user,
+// who is empty for an anonymous caller, the grain's key, and the request. It must be safe for concurrent
+// use. [Anyone], [LoggedIn] and [Owner] are common rules.
+func (m WriteMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
+	return routeTo(m.to, caller(), rule)
+}
+
+// Allow is like [WriteMethod.Allow]. The route also admits watches, for which the rule runs once per connection.
+func (m ReadMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
+	return routeTo(m.to, caller(), rule)
+}
+
+// Allow is like [ReadMethod.Allow], for the followers of a feed. The feed must be [Feed.Public].
+func (f Feed[V]) Allow(rule func(user, key string, _ struct{}) bool) Route {
+	if f.of == nil || rule == nil {
+		return Route{Site: caller()}
+	}
+	check := func(user, key string) bool { return rule(user, key, struct{}{}) }
+	return Route{Kind: string(f.of.of), Feed: f.of.Name, Site: caller(), Bind: func(*command) (kind.Rule, error) { return check, nil }}
+}
+
+func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bool) Route {
+	if m == nil || rule == nil {
+		return Route{Site: site}
+	}
+	bind := func(q *command) (kind.Rule, error) {
+		at, _, err := m.decode(q, nil) // exactly as the handler will
+		if err != nil {
+			return nil, err
+		}
+		return func(user, key string) bool { return rule(user, key, load[Q](m.request, at)) }, nil
+	}
+	return Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind}
+}
+
+// Anyone is a rule that admits every caller.
+func Anyone[Q any](_, _ string, _ Q) bool { return true }
+
+// LoggedIn is a rule that admits every caller who has a user.
+func LoggedIn[Q any](user, _ string, _ Q) bool { return user != "" }
+
+// Owner is a rule that admits only the user whose name is the grain's key.
+func Owner[Q any](user, key string, _ Q) bool { return user != "" && user == key }
+
+// Refuses declares the refusals with which the method may reject a call, so that OpenAPI lists them. A test
+// world reports any other refusal. Refuses changes the declaration for all copies of m, so call it where m
+// is declared. It returns m.
+func (m WriteMethod[Q, A]) Refuses(refusals ...failure.Refusal) WriteMethod[Q, A] {
+	m.to.addRefusals(refusals)
+	return m
+}
+
+// Refuses is like [WriteMethod.Refuses].
+func (m ReadMethod[Q, A]) Refuses(refusals ...failure.Refusal) ReadMethod[Q, A] {
+	m.to.addRefusals(refusals)
+	return m
+}
+
+func (m *method) addRefusals(refusals []failure.Refusal) {
+	for _, r := range refusals {
+		if r == "" {
+			m.problems = append(m.problems, "a refusal has no name")
+		} else if !slices.Contains(m.refusals, string(r)) {
+			m.refusals = append(m.refusals, string(r))
+		}
+	}
+}

@@ -1,0 +1,128 @@
+package command
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Keys, owners and values can contain arbitrary text from any user, including control characters
+// that a terminal would execute. Such text is therefore quoted as $'…' when it is printed as a
+// field of its own. Shells and "quern txn" read that form back as the same bytes. All other
+// terminal output goes through escapeControls.
+
+const quoteStart = "$'"
+
+// printable formats a field for a line or a table. It returns plain text unchanged, and quotes
+// anything else.
+func printable(text string) string {
+	if utf8.ValidString(text) && !strings.ContainsFunc(text, isInvisible) && !strings.HasPrefix(text, quoteStart) {
+		return text
+	}
+	return quoted(text)
+}
+
+// cell formats a field for a list. If the output is not a terminal, unprintable characters become
+// U+FFFD.
+func (o *output) cell(text string) string {
+	if o.terminal {
+		return printable(text)
+	}
+	return strings.Map(func(r rune) rune {
+		if isInvisible(r) {
+			return utf8.RuneError
+		}
+		return r
+	}, text)
+}
+
+// printableLines is like printable, but allows the value to span several lines.
+func printableLines(text string) string {
+	if lines := strings.ReplaceAll(text, "\r\n", "\n"); escapeControls(lines) == lines && !strings.HasPrefix(text, quoteStart) {
+		return lines
+	}
+	return quoted(text)
+}
+
+func isInvisible(r rune) bool { return !strconv.IsPrint(r) }
+
+// isControl reports whether a terminal would act on a character instead of displaying it. Tabs and
+// line feeds are harmless and do not count.
+func isControl(r rune) bool {
+	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
+}
+
+// escaped is a list of the characters that have a one-letter escape, and escapeLetters lists those
+// letters.
+const escaped, escapeLetters = "\n\r\t\\'", `nrt\'`
+
+// quoted returns text in the $'…' syntax of bash, zsh and POSIX.1-2024.
+func quoted(text string) string {
+	b := []byte(quoteStart)
+	for text != "" {
+		r, size := utf8.DecodeRuneInString(text)
+		switch short := strings.IndexRune(escaped, r); {
+		case short >= 0:
+			b = append(b, '\\', escapeLetters[short])
+		case isInvisible(r), r == utf8.RuneError && size == 1:
+			for _, c := range []byte(text[:size]) {
+				b = fmt.Appendf(b, `\x%02x`, c)
+			}
+		default:
+			b = append(b, text[:size]...)
+		}
+		text = text[size:]
+	}
+	return string(b) + "'"
+}
+
+// cutQuoted unquotes the first word of text if that word is in the syntax of [quoted], and also
+// returns the rest of text. A word such as $'abc', which contains no backslash, is left alone:
+// such a word counts as a dollar sign followed by an ordinary quoted string.
+func cutQuoted(text string) (word, rest string, err error) {
+	rest, found := strings.CutPrefix(text, quoteStart)
+	if at := strings.IndexAny(rest, `\'`); !found || at < 0 || rest[at] == '\'' {
+		return "", text, nil
+	}
+	var b []byte
+	for !strings.HasPrefix(rest, "'") {
+		if rest == "" {
+			return "", "", notClosed('\'')
+		}
+		r, multibyte, tail, err := strconv.UnquoteChar(rest, '\'')
+		if err != nil {
+			return "", "", fmt.Errorf("invalid escape sequence %.4s; examples are \\n and \\x1b", rest)
+		}
+		if rest = tail; multibyte {
+			b = utf8.AppendRune(b, r)
+		} else {
+			b = append(b, byte(r))
+		}
+	}
+	return string(b), rest[1:], nil
+}
+
+// escapeControls replaces control characters with \uXXXX, and invalid UTF-8 bytes with \xXX. The
+// replacement does not change the meaning of JSON, in which such characters occur only inside
+// strings.
+func escapeControls(text string) string {
+	if utf8.ValidString(text) && !strings.ContainsFunc(text, isControl) {
+		return text
+	}
+	var b []byte
+	for text != "" {
+		r, size := utf8.DecodeRuneInString(text)
+		switch {
+		case r == utf8.RuneError && size == 1:
+			b = fmt.Appendf(b, `\x%02x`, text[0])
+		case isControl(r):
+			b = fmt.Appendf(b, `\u%04x`, r)
+		default:
+			b = append(b, text[:size]...)
+		}
+		text = text[size:]
+	}
+	return string(b)
+}

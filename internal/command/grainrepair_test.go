@@ -1,0 +1,154 @@
+package command
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"regexp"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// repairStep is a command line, with its exit code and a pattern for its output.
+type repairStep struct {
+	args []string
+	code int
+	want string
+}
+
+// openRepairs opens a node, and returns a function that runs commands on it.
+func openRepairs(t *testing.T) (*quern.Node, func(...repairStep)) {
+	t.Helper()
+	type stock struct {
+		Left int
+		Bin  string
+	}
+	node := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 4, Kinds: []*grains.Kind{
+		grains.New("Stock",
+			grains.OnWrite(grains.Write[int, int]("Stock", "Add"), func(s *stock, _ *grains.Turn, n int) (int, error) {
+				if s.Left += n; s.Left < 0 {
+					return 0, failure.Refusal("SOLD_OUT")
+				}
+				return s.Left, nil
+			}),
+			grains.OnIndex(grains.NewIndex[stock, string]("Stock", "byBin"), func(s *stock) []string { return []string{s.Bin} })),
+		grains.New("Flag", grains.OnRead(grains.Read[*wrapperspb.BoolValue, *wrapperspb.BoolValue]("Flag", "Get"),
+			func(f *wrapperspb.BoolValue, _ *grains.View, _ *wrapperspb.BoolValue) (*wrapperspb.BoolValue, error) {
+				return f, nil
+			})),
+	}})
+	return node, func(steps ...repairStep) {
+		t.Helper()
+		for _, step := range steps {
+			var out bytes.Buffer
+			code := Run(t.Context(), append(step.args, "--addr", node.GRPCAddr()), &out, &out)
+			if code != step.code || !regexp.MustCompile(step.want).Match(out.Bytes()) {
+				t.Errorf("%v: exit code %d: %s", step, code, &out)
+			}
+		}
+	}
+}
+
+func onGrain(args ...string) []string { return append([]string{"grain"}, args...) }
+
+func TestGrainOutcome(t *testing.T) {
+	node, run := openRepairs(t)
+	txn := node.Txn("home").IdempotencyKey("t")
+	txn.CounterAdd("n", 1)
+	if err := txn.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	run(
+		repairStep{onGrain("outcome", "Stock", "nails", "a"), 0, "^none: .* older than 24h"},
+		repairStep{onGrain("call", "Stock/Add", "nails", "5", "--id", "a"), 0, "^5"}, // the question has not used the key
+		repairStep{onGrain("call", "Stock/Add", "nails", "-9", "--id", "b"), 1, "SOLD_OUT"},
+		repairStep{onGrain("outcome", "Stock/nails", "a"), 0, "^applied at 2"},
+		repairStep{onGrain("outcome", "Stock", "nails", "b", "--json"), 0, `^{"status":"refused","time":"2.*","refusal":"SOLD_OUT"}`},
+		repairStep{onGrain("outcome", "Stock", "screws", "a"), 0, "^none"},
+		repairStep{onGrain("outcome", "transaction", "home", "t"), 0, "^applied"},
+		repairStep{onGrain("outcome", "Stok", "nails", "a"), 1, "UNKNOWN_KIND"},
+		repairStep{onGrain("purge", "Stock", "nails"), 0, "purged"},
+		repairStep{onGrain("call", "Stock/Add", "nails", "5", "--id", "a"), 3, "PURGED"},
+		repairStep{onGrain("outcome", "Stock", "nails", "a"), 0, "erased"},
+	)
+}
+
+func TestGrainEdit(t *testing.T) {
+	node, run := openRepairs(t)
+	const was, edited = `{"Left": 5, "Bin": ""}`, `{"Left":7,"Bin":"B2"}`
+	run(
+		repairStep{onGrain("call", "Stock/Add", "nails", "5"), 0, "^5"},
+		repairStep{onGrain("edit", "Stock", "nails", edited), 2, "--was"},
+		repairStep{onGrain("edit", "Stock", "nails", `{"Lift":7}`, "--was", was), 1, "INVALID_FIELD.*Lift"},
+		repairStep{onGrain("edit", "Stock", "nails", `{"Left":"7"}`, "--was", was), 1, "INVALID_FIELD"},
+		repairStep{onGrain("edit", "Stock", "nails", edited, "--was", `{"Left":4,"Bin":""}`), 1, "CONDITION_FAILED.*has changed"},
+		repairStep{onGrain("edit", "Stock", "nails", edited, "--was", was), 0, "^edited"},
+		repairStep{onGrain("edit", "Stock", "nails", edited, "--was", was), 0, "^edited"}, // a retry
+		repairStep{onGrain("find", "Stock/byBin", "B2"), 0, `"key":"nails"`},
+		repairStep{onGrain("call", "Stock/$edit", "nails"), 1, "DENIED"},
+		repairStep{onGrain("edit", "Flag", "open", "true", "--was", "false"), 0, "^edited"},
+		repairStep{onGrain("call", "Flag/Get", "open", "false"), 0, "^true"},
+	)
+	t.Setenv("TMPDIR", t.TempDir())
+	t.Setenv("VISUAL", `edit() { printf '\357\273\277{"Left": 8}\r\n' >"$1"; }; edit`)
+	run(repairStep{onGrain("edit", "Stock", "nails"), 0, "^edited"}, repairStep{onGrain("call", "Stock/Add", "nails", "1"), 0, "^9"})
+	t.Setenv("VISUAL", "false")
+	run(repairStep{onGrain("edit", "Stock", "nails"), 1, "Your text is in"})
+
+	// The node itself checks for a write that has come in between.
+	c, err := client.Dial(t.Context(), node.GRPCAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Edit(t.Context(), &quernv1.MaintenanceServiceEditRequest{Kind: "Stock", Key: "nails", Was: `{"Left":8,"Bin":""}`, State: "{}"}); err == nil {
+		t.Error("the edit has overwritten a write")
+	}
+}
+
+// enabling answers the first import of keys as a cluster does that is enabling a feature.
+type enabling struct {
+	connection
+
+	enabled *atomic.Bool
+}
+
+func (c enabling) Invoke(ctx context.Context, op *handles.Operation) error {
+	if q, ok := op.Request.(*quernv1.TransferServiceImportRequest); ok && len(q.GetKeys()) > 0 && !c.enabled.Swap(true) {
+		fill(op, &quernv1.TransferServiceImportResponse{Outcomes: make([]quernv1.KeyOutcome, 1), Failures: []*quernv1.AddManyFailure{{Reason: "MOVING"}}})
+		return nil
+	}
+	return c.connection.Invoke(ctx, op)
+}
+
+func TestAnImportWaitsForAFeature(t *testing.T) {
+	node, run := openRepairs(t)
+	file := filepath.Join(t.TempDir(), "keys.jsonl")
+	if err := os.WriteFile(file, []byte(`{"quern_export":1}
+{"kind":"counter","key":"n","value":3}
+{"quern_export":"end"}
+`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var out bytes.Buffer
+	a, enabled := newApp(&out, &out), new(atomic.Bool)
+	dial := a.dial
+	a.dial = func(ctx context.Context, addr string, o client.Options) (connection, error) {
+		c, err := dial(ctx, addr, o)
+		return enabling{c, enabled}, err
+	}
+	if code := a.run(t.Context(), []string{"import", file, "--addr", node.GRPCAddr()}); code != 0 || !enabled.Load() {
+		t.Errorf("exit code %d: %s", code, &out)
+	}
+	run(repairStep{[]string{"counter", "get", "n"}, 0, "^3"})
+}

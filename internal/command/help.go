@@ -1,0 +1,75 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/alecthomas/kong"
+	"golang.org/x/term"
+
+	"github.com/quern-io/quern/docs"
+)
+
+// topics lists the pages of the manual in reading order.
+var topics = []string{
+	"start", "concepts", "grains", "types", "transactions", "queries", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
+	"operations", "observability", "replication", "servers", "upgrade", "backup", "erasure", "guarantees", "benchmarks", "architecture",
+}
+
+// exitCodes documents the exit codes of all commands except "lock run".
+const exitCodes = `
+    0      success
+    1      refused or failed; this includes "map get" if the entry does not exist, and "lock acquire" if it does not get the lock
+    2      usage error
+    3      outcome unknown: the command may have been applied, or it succeeded but its result could not be written
+    4      no node could be reached
+    141    the output pipe was closed by its reader
+`
+
+// printHelp prints the parser's help. For the top-level help it also lists the pages of the manual
+// and the exit codes.
+func printHelp(options kong.HelpOptions, parsed *kong.Context) error {
+	if err := kong.DefaultHelpPrinter(options, parsed); err != nil || parsed.Selected() != nil {
+		return err
+	}
+	w := parsed.Stdout
+	fmt.Fprint(w, "\nPages of the manual, printed by \"quern help TOPIC\":\n\n")
+	for _, name := range topics {
+		if page, err := docs.Pages.ReadFile(name + ".md"); err == nil {
+			title, _, _ := strings.Cut(string(page), "\n")
+			fmt.Fprintf(w, "    %-14s %s\n", name, strings.TrimLeft(title, "# "))
+		}
+	}
+	fmt.Fprint(w, "\nExit codes:\n", exitCodes)
+	return nil
+}
+
+type helpCommand struct {
+	Topic []string `arg:"" optional:"" suggest:"${topics}" help:"A page of the manual, such as 'operations', or a command, such as 'lock run'. If omitted, all pages and commands are listed."`
+}
+
+// Run prints a page of the manual, or the --help output of a command.
+func (k *helpCommand) Run(ctx context.Context, a *app) error {
+	if len(k.Topic) == 1 {
+		if page, err := docs.Pages.ReadFile(k.Topic[0] + ".md"); err == nil {
+			fmt.Fprint(a.stdout, readable(string(page), widthOf(a.out.Writer)))
+			return nil
+		}
+	}
+	return a.execute(ctx, append(k.Topic, "--help"))
+}
+
+// widthOf returns the line width to use for w: the width of the terminal, clamped to a readable
+// range.
+func widthOf(w io.Writer) int {
+	const least, most = 60, 110
+	if f, ok := w.(*os.File); ok {
+		if width, _, err := term.GetSize(int(f.Fd())); err == nil {
+			return min(max(width, least), most)
+		}
+	}
+	return most
+}

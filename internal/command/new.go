@@ -1,0 +1,107 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/machine"
+)
+
+// starter holds the files of a new project. The suffix .txt keeps Go's tools from treating them as a package.
+//
+//go:embed all:starter
+var starter embed.FS
+
+type newCommand struct {
+	Dir    string `arg:"" local:"" help:"The directory to create."`
+	Module string `placeholder:"PATH" help:"The path of the Go module (default: the directory's name)."`
+	From   string `placeholder:"SOURCE" help:"A checkout of Quern or its git URL, from which the last commit is copied into the project. By default, Go downloads Quern."`
+}
+
+// ownCopy is the directory of a project's copy of Quern.
+const ownCopy = "third_party/quern"
+
+// notInModulePath matches the characters that a module's path cannot have.
+var notInModulePath = regexp.MustCompile(`[^\w.~-]+`)
+
+// Run writes the project. If it fails, it leaves the directory as it was.
+func (k *newCommand) Run(ctx context.Context, a *app) error {
+	dir, err := filepath.Abs(k.Dir)
+	if err != nil {
+		return err
+	}
+	before, missing := os.ReadDir(dir)
+	if len(before) > 0 || (missing != nil && !errors.Is(missing, fs.ErrNotExist)) {
+		return cli.Usagef("%s already exists, and is not an empty directory", k.Dir)
+	}
+	if err := k.create(ctx, dir); err != nil {
+		if err := os.RemoveAll(dir); err == nil && missing == nil {
+			_ = os.Mkdir(dir, 0o750) // the first error is the one to report
+		}
+		return err
+	}
+	fmt.Fprintf(a.stdout, "Created %s. In that directory, run:\n\n    go test\n    quern dev\n\nThen open http://localhost:8080.\n", k.Dir)
+	return nil
+}
+
+func (k *newCommand) create(ctx context.Context, dir string) error {
+	err := fs.WalkDir(starter, "starter", func(path string, d fs.DirEntry, _ error) error {
+		to := filepath.Join(dir, strings.TrimSuffix(strings.TrimPrefix(path, "starter"), ".txt"))
+		if d.IsDir() {
+			return os.MkdirAll(to, 0o755) //nolint:gosec // source code, for which the umask decides
+		}
+		content, _ := starter.ReadFile(path)    // an embedded file is always readable
+		return os.WriteFile(to, content, 0o644) //nolint:gosec // as above
+	})
+	if err != nil {
+		return err
+	}
+	name := cmp.Or(strings.Trim(notInModulePath.ReplaceAllString(filepath.Base(dir), "-"), "-."), "app")
+	steps := [][]string{{"go", "mod", "init", "--", cmp.Or(k.Module, name)}}
+	if k.From == "" {
+		steps = append(steps, []string{"go", "get", machine.Module + "@" + downloadable(machine.Release())})
+	} else {
+		if err := runTool(ctx, "", "git", "-c", "advice.detachedHead=false", "clone", "--quiet", "--depth=1", "--", k.From, filepath.Join(dir, ownCopy)); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(filepath.Join(dir, ownCopy, ".git")); err != nil {
+			return err
+		}
+		steps = append(steps, []string{"go", "mod", "edit", "-replace=" + machine.Module + "=./" + ownCopy})
+	}
+	for _, step := range append(steps, []string{"go", "mod", "tidy"}) {
+		if err := runTool(ctx, dir, step...); err != nil && k.From == "" {
+			return fmt.Errorf("%w; to use a checkout of Quern or its git URL, pass it with --from", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// downloadable returns the version of Quern that comes closest to a release, among those that Go can download.
+func downloadable(release string) string {
+	if !strings.HasPrefix(release, "v") || strings.Contains(release, "+") {
+		return "latest"
+	}
+	return release
+}
+
+func runTool(ctx context.Context, dir string, args ...string) error {
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // git or go
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, oneLine(string(out)))
+	}
+	return nil
+}

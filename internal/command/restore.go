@@ -1,0 +1,132 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/internal/cli"
+)
+
+type restoreCommand struct {
+	Data   string   `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" local:"" help:"The data directory to create. It must be empty or not exist yet."`
+	Store  string   `env:"QUERN_STORE" placeholder:"STORE" help:"URL of an empty PostgreSQL store (postgres://…) to restore the backup to, instead of a data directory. Without a backup, the command prepares a store that you have restored with psql: it checks the store, increases its epochs and pauses message delivery."`
+	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
+	DryRun bool     `help:"Verify the whole backup without restoring it."`
+	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
+	format
+	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
+}
+
+// restored is the --json output of a restore.
+type restored struct {
+	Path   string     `json:"path,omitempty"`
+	MadeAt *time.Time `json:"made_at,omitempty"`
+	Bytes  int64      `json:"bytes,omitempty"`
+	// Records is the number of records in a PostgreSQL store.
+	Records int64 `json:"records,omitempty"`
+	DryRun  bool  `json:"dry_run"`
+}
+
+// resumeHint is printed after every restore.
+const resumeHint = "Grains are paused: run quern grain resume to deliver their messages and reminders."
+
+// Run restores a backup.
+func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
+	ctx, release := untilSignal(ctx)
+	defer release()
+	typed := func(flag string) bool {
+		return slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == flag })
+	}
+	if k.postgres() && k.Backup != "" && typed("data") {
+		if typed("store") {
+			return cli.Usagef("--data: cannot be combined with a PostgreSQL store; restore the backup to one or the other")
+		}
+		k.Store = "" // the flag takes precedence over the environment
+	}
+	others, err := k.others()
+	switch {
+	case err != nil:
+		return err
+	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0:
+		return k.prepare(ctx, a)
+	case k.Backup == "":
+		return cli.Usagef("missing <backup>: pass a backup, or a directory of backups")
+	}
+	line := newProgress(a.stderr)
+	defer line.clear()
+	o := quern.RestoreOptions{DryRun: k.DryRun, Progress: func(what string, done, total int64) { line.amount(what, done, total, "B") }}
+	if k.Skip {
+		o.Damaged = func(err error) {
+			line.clear()
+			fmt.Fprintln(a.stderr, "quern: skipped:", oneLine(err.Error()))
+		}
+	}
+	var b quern.Backup
+	if k.postgres() {
+		b, err = quern.RestorePostgres(ctx, k.Backup, k.Store, others, o)
+	} else {
+		b, err = quern.RestoreData(ctx, k.Backup, k.Data, o)
+	}
+	if err != nil {
+		return interrupted(ctx, err)
+	}
+	line.clear()
+	made := b.MadeAt.Local()
+	if b.Replica {
+		fmt.Fprintln(a.stderr, "quern: the last writes may be missing: this node may not have received them before the other nodes were lost")
+	}
+	switch {
+	case k.JSON:
+		a.printJSON(restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun})
+	case k.DryRun:
+		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made.Format(time.DateTime))
+	case k.postgres():
+		fmt.Fprintf(a.stdout, "Restored the PostgreSQL store to its state at %s. In a cluster, run consul kv delete -recurse quern/CLUSTER/ with "+
+			"your cluster's name before you start the nodes.\n%s\n", made.Format(time.DateTime), resumeHint)
+	case b.Replica:
+		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
+			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)
+	default:
+		fmt.Fprintf(a.stdout, "Restored %s to its state at %s. In a cluster, start this node first.\n%s\n", k.Data, made.Format(time.DateTime), resumeHint)
+	}
+	return nil
+}
+
+func (k *restoreCommand) postgres() bool {
+	return strings.HasPrefix(k.Store, "postgres://") || strings.HasPrefix(k.Store, "postgresql://")
+}
+
+// others returns the URLs in --server by name. Its errors omit the URLs, which may contain passwords.
+func (k *restoreCommand) others() (map[string]string, error) {
+	urls := make(map[string]string)
+	for _, server := range k.Server {
+		name, url, found := strings.Cut(server, "=")
+		switch _, twice := urls[name]; {
+		case !k.postgres():
+			return nil, cli.Usagef("--server: requires --store with the URL of the first PostgreSQL server")
+		case !found || strings.ContainsAny(name, ":/@"):
+			return nil, cli.Usagef("--server: must have the form NAME=URL, as in pg2=postgres://quern@pg2/quern")
+		case twice:
+			return nil, cli.Usagef("--server: two servers are named %s", name)
+		}
+		urls[name] = url
+	}
+	return urls, nil
+}
+
+// prepare checks a restored PostgreSQL store and prepares the store for use by nodes.
+func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
+	n, err := quern.RestoredPostgres(ctx, k.Store)
+	if err != nil {
+		return err
+	}
+	plain := fmt.Sprintf("The store is ready, and you can start its nodes. Records: %d.\n%s", n, resumeHint)
+	k.print(a, plain, restored{Records: n})
+	return nil
+}

@@ -1,0 +1,96 @@
+package serving
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// A running node keeps the file nodeFileName in its data directory. The file contains the node's
+// addresses.
+const (
+	nodeFileName = "node.json"
+	nodeFileTemp = "node.json.new"
+)
+
+type nodeFile struct {
+	Node string `json:"node"`
+	GRPC string `json:"grpc"`
+	HTTP string `json:"http"`
+	Web  string `json:"web,omitempty"`
+	PID  int    `json:"pid"`
+}
+
+// write atomically creates the file in dir, replacing any stale file.
+func (f nodeFile) write(dir string) error {
+	text, err := json.Marshal(f)
+	if err != nil {
+		return fmt.Errorf("writing %s: %w", nodeFileName, err)
+	}
+	temp := filepath.Join(dir, nodeFileTemp)
+	if err := os.WriteFile(temp, append(text, '\n'), 0o644); err != nil { //nolint:gosec // other users may read it
+		return fmt.Errorf("writing %s: %w", nodeFileName, err)
+	}
+	if err := os.Rename(temp, filepath.Join(dir, nodeFileName)); err != nil {
+		return errors.Join(fmt.Errorf("writing %s: %w", nodeFileName, err), os.Remove(temp))
+	}
+	return nil
+}
+
+// remove deletes the file, unless another process has replaced the file with that process's own
+// version.
+func (f nodeFile) remove(dir string) error {
+	path := filepath.Join(dir, nodeFileName)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("removing %s: %w", nodeFileName, err)
+	}
+	var there nodeFile
+	if json.Unmarshal(text, &there) == nil && there.PID != f.PID {
+		return nil
+	}
+	if err := os.Remove(path); err != nil {
+		return fmt.Errorf("removing %s: %w", nodeFileName, err)
+	}
+	return nil
+}
+
+// mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups.
+const mirrorDir = "backup.mirror"
+
+// claimDir creates the data directory for a node that stores only node.json and mirrorDir there.
+// claimDir rejects a directory that contains anything else. The returned function removes the
+// directories that were created, if they are still empty.
+func claimDir(dir string) (undo func(), err error) {
+	var made []string
+	for at := filepath.Clean(dir); ; at = filepath.Dir(at) {
+		if _, err := os.Lstat(at); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		made = append(made, at)
+	}
+	undo = func() {
+		for _, at := range made {
+			_ = os.Remove(at) // fails if the directory is not empty
+		}
+	}
+	if err := os.MkdirAll(dir, 0o750); err != nil {
+		undo()
+		return nil, fmt.Errorf("--data %s: cannot create the directory: %w", dir, err)
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("--data %s: cannot read the directory: %w", dir, err)
+	}
+	for _, e := range entries {
+		if name := e.Name(); name != nodeFileName && name != nodeFileTemp && name != mirrorDir {
+			return nil, fmt.Errorf("--data %s: contains %s, which a node with this type of store does not create; use an empty directory", dir, name)
+		}
+	}
+	return undo, nil
+}

@@ -1,0 +1,213 @@
+package web
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"mime"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/admit"
+)
+
+// A browser opens only six HTTP/1.1 connections to a host, so POST /views serves many feeds and watches, or
+// views, in one response of server-sent events. The node keeps nothing between requests: to change its views,
+// a client sends a new request with the cursors that it has reached. Each view is admitted like a GET of its
+// own, and fails alone.
+
+// maxViews limits the views of one request.
+const maxViews = 256
+
+// view is an element of a request.
+type view struct {
+	// Path is the URL of a GET of the same view, from the name of the kind on.
+	Path string `json:"path"`
+	// Cursor takes the place of the header Last-Event-ID.
+	Cursor string `json:"cursor"`
+}
+
+// viewEvent is the data of an event. One that has only the index of its view is a heartbeat.
+type viewEvent struct {
+	View    int             `json:"view"`
+	Entry   json.RawMessage `json:"entry,omitempty"`
+	Cursor  string          `json:"cursor,omitempty"`
+	Reply   json.RawMessage `json:"reply,omitempty"`
+	Failure *streamFailure  `json:"failure,omitempty"`
+}
+
+// serveViews serves the views of a request until they have all failed for good.
+func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.Request) {
+	views, wrong := readViews(r)
+	if wrong != nil {
+		writeError(w, r, wrong)
+		return
+	}
+	ctx, response := rt.streamResponse(r.Context(), w, r.Body, rt.cfg.WriteTimeout)
+	defer response.finish()
+	response.begin(ctx)
+	ctx = admit.OnWatch(ctx, func(watch context.Context) {
+		context.AfterFunc(watch, func() {
+			if errors.Is(context.Cause(watch), admit.ErrStopping) { // must also end a write that is blocked
+				response.cancel(admit.ErrStopping)
+			}
+		})
+	})
+	w.Header().Set("Content-Type", eventsType)
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	shared := &sharedStream{w: response}
+	var running sync.WaitGroup
+	for i, v := range views {
+		s := &viewStream{shared: shared, view: v, index: i, timed: rt.cfg.TimedCursors != nil && rt.cfg.TimedCursors()}
+		running.Go(func() { s.serve(ctx, rt, e.Over(s), r.RemoteAddr) })
+	}
+	running.Wait()
+}
+
+func readViews(r *http.Request) ([]view, *connect.Error) {
+	var in struct {
+		Views []view `json:"views"`
+	}
+	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType {
+		return nil, connectFailure(failure.New(failure.InvalidField, "the views must be sent with Content-Type: %s", jsonType))
+	}
+	body := json.NewDecoder(r.Body)
+	body.DisallowUnknownFields() // a misspelled cursor would repeat the whole feed
+	err := body.Decode(&in)
+	if tooLarge, ok := errors.AsType[*connect.Error](err); ok {
+		return nil, tooLarge
+	}
+	switch {
+	case err != nil:
+		return nil, connectFailure(failure.New(failure.InvalidField, `the request must be {"views":[{"path":…,"cursor":…},…]}: %v`, err))
+	case len(in.Views) == 0:
+		return nil, connectFailure(failure.New(failure.InvalidField, "the request has no views"))
+	case len(in.Views) > maxViews:
+		return nil, connectFailure(failure.New(failure.Limit, "too many views: %d, limit %d", len(in.Views), maxViews))
+	}
+	return in.Views, nil
+}
+
+// sharedStream is the response to which all views of a request write.
+type sharedStream struct {
+	mu sync.Mutex
+	w  *responseStream
+}
+
+func (s *sharedStream) send(events ...viewEvent) error {
+	var b bytes.Buffer
+	lines := json.NewEncoder(&b) // writes no line break except the last
+	for _, e := range events {
+		b.WriteString("data: ")
+		if err := lines.Encode(e); err != nil {
+			return fmt.Errorf("server: the data of an event is not JSON: %w", err)
+		}
+		b.WriteByte('\n')
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, err := b.WriteTo(s.w); err != nil {
+		s.w.cancel(nil)
+		return admit.SendError{Err: err}
+	}
+	s.w.Flush()
+	return nil
+}
+
+// viewStream serves one view, and is its transport.
+type viewStream struct {
+	view
+
+	shared *sharedStream
+	index  int
+	timed  bool // see Config.TimedCursors
+	sent   bool
+}
+
+// serve runs the view, and starts it again after each temporary failure.
+func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, conn string) {
+	for {
+		why, ok := errors.AsType[*failure.Error](s.attempt(ctx, rt, e, conn))
+		if !ok || ctx.Err() != nil {
+			return
+		}
+		if errors.Is(why, admit.ErrStopping) { // the client should find another node
+			s.shared.w.cancel(why)
+			return
+		}
+		report := failureOf(why)
+		if s.shared.send(viewEvent{View: s.index, Failure: &report}) != nil || !report.Retry {
+			return
+		}
+		pause := time.NewTimer(max(why.RetryAfter, reconnectDelay/2) + rand.N(reconnectDelay)) //nolint:gosec // jitter need not be secure
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			pause.Stop()
+			return
+		}
+	}
+}
+
+func (s *viewStream) attempt(ctx context.Context, rt *Routes, e *admit.Endpoint, conn string) error {
+	at, err := url.ParseRequestURI(s.Path)
+	if err != nil || !isOwnKind(at.Path) {
+		return e.Refuse(ctx, failure.New(failure.InvalidField, "the path %.200q is not of the form /Kind/name?key=KEY", s.Path))
+	}
+	q, wrong := parseEventsRequest(&http.Request{Method: http.MethodGet, URL: at}, s.Cursor)
+	if wrong != nil {
+		return e.Refuse(ctx, wrong)
+	}
+	s.sent = false
+	return e.RunWatch(ctx, conn, q.grain(), func(ctx context.Context) error { return q.serve(ctx, rt, s) })
+}
+
+func isOwnKind(path string) bool {
+	_, _, own := wire.OwnKind(path)
+	return own
+}
+
+func (*viewStream) Answered(context.Context, handles.Origin) {}
+
+func (*viewStream) Fail(_ context.Context, e *failure.Error) error { return e }
+
+func (s *viewStream) hasBegun() bool { return s.sent }
+
+func (s *viewStream) sendEntries(u *handles.Update) error {
+	events := make([]viewEvent, 0, len(u.Entries)+1)
+	for _, e := range u.Entries {
+		entry := append(append(appendEntryHead(nil, e.Seq, e.Time), e.Value...), '}')
+		events = append(events, viewEvent{View: s.index, Entry: entry, Cursor: s.cursorAt(e.Seq, e.Time)})
+	}
+	s.Cursor, s.sent = s.cursorAt(u.Cursor, u.CursorTime), true
+	if len(events) == 0 {
+		events = append(events, viewEvent{View: s.index, Cursor: s.Cursor})
+	}
+	return s.shared.send(events...)
+}
+
+func (s *viewStream) cursorAt(seq uint64, at time.Time) string {
+	if !s.timed {
+		at = time.Time{}
+	}
+	return feedpage.FormatCursor(seq, at)
+}
+
+func (s *viewStream) sendReply(u *handles.Update) error {
+	event := viewEvent{View: s.index}
+	if s.sent = true; !u.Heartbeat {
+		event.Reply = u.Reply
+	}
+	return s.shared.send(event)
+}
