@@ -37,8 +37,8 @@ type Caller struct {
 }
 
 // WithUser returns a context whose calls are made on behalf of the given user. The user applies to
-// calls on a node in the same process, and to the requests that quern.Node.Handler serves. A client
-// does not send the user to its node.
+// calls on a node in the same process, and to the requests that quern.Node.Web or Handler serves.
+// A client does not send the user to its node.
 //
 // The calls fail if the name is longer than [MaxUserBytes] or is not valid UTF-8.
 func WithUser(ctx context.Context, user string) context.Context {
@@ -47,6 +47,9 @@ func WithUser(ctx context.Context, user string) context.Context {
 	info.Personal = true
 	return callinfo.With(ctx, &info)
 }
+
+// UserFrom returns the user that [WithUser] has put into a context, or an empty string.
+func UserFrom(ctx context.Context) string { return callinfo.From(ctx).UserName() }
 
 // WithMeta returns a context whose calls carry an entry of metadata, such as a request ID or a
 // language, in addition to the entries in ctx. Handlers read it with [View.Meta]. Metadata travels on

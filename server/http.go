@@ -135,3 +135,8 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	}
 	return routes.Mounted()
 }
+
+// ServeJSON implements quern.JSON. It decodes the request into the pointer in, and sends the result of run.
+func ServeJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
+	web.ServeJSON(w, r, in, run)
+}

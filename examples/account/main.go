@@ -1,4 +1,4 @@
-// Command account runs a node with bank accounts whose state is a Go struct. See docs/grains.md
+// Command account runs a node with bank accounts whose state is a Go struct. See docs/guide/grains.md
 // for a walkthrough.
 package main
 

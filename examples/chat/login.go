@@ -5,8 +5,6 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -93,7 +91,7 @@ func (s sessions) identify(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name, err := s.user(r)
 		if err != nil {
-			fail(w, err)
+			http.Error(w, "cannot check the session", http.StatusServiceUnavailable) // the page retries
 			return
 		}
 		next.ServeHTTP(w, r.WithContext(grains.WithUser(r.Context(), name)))
@@ -114,46 +112,33 @@ func (s sessions) user(r *http.Request) (string, error) {
 }
 
 // me replies with the name of the user.
-func (s sessions) me(w http.ResponseWriter, r *http.Request) {
-	name, err := s.user(r)
-	if err != nil {
-		fail(w, err)
-		return
-	}
-	reply(w, http.StatusOK, name)
+func (s sessions) me(_ http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
+	return s.user(r)
 }
 
 // logIn starts a session, and replies with the name of the user.
-func (s sessions) logIn(w http.ResponseWriter, r *http.Request) {
-	var in struct{ Name, Password string }
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4<<10)).Decode(&in); err != nil {
-		fail(w, BadText.Refuse("the request must be a JSON object with the fields Name and Password: %v", err))
-		return
-	}
+func (s sessions) logIn(w http.ResponseWriter, r *http.Request, in struct{ Name, Password string }) (string, error) {
 	name := strings.Join(strings.Fields(in.Name), " ") // names that differ only in their spaces would look the same
 	if err := checkText("name", name, maxName); err != nil {
-		fail(w, err)
-		return
+		return "", err
 	}
 	token, err := LogIn.Call(r.Context(), s.node, name, in.Password)
 	if err != nil {
-		fail(w, err)
-		return
+		return "", err
 	}
 	setCookie(w, r, token+":"+url.QueryEscape(name), 0)
-	reply(w, http.StatusOK, name)
+	return name, nil
 }
 
 // logOut ends the request's session.
-func (s sessions) logOut(w http.ResponseWriter, r *http.Request) {
+func (s sessions) logOut(w http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
 	if token, name := readCookie(r); name != "" {
 		if _, err := LogOut.Call(r.Context(), s.node, name, token); err != nil {
-			fail(w, err)
-			return
+			return "", err
 		}
 	}
 	setCookie(w, r, "", -1)
-	reply(w, http.StatusOK, "")
+	return "", nil
 }
 
 func setCookie(w http.ResponseWriter, r *http.Request, value string, maxAge int) {
@@ -172,20 +157,4 @@ func readCookie(r *http.Request) (token, name string) {
 		return "", ""
 	}
 	return token, name
-}
-
-// fail sends an error in the form that the node's handler uses.
-func fail(w http.ResponseWriter, err error) {
-	status, message := http.StatusInternalServerError, err.Error()
-	if e, ok := errors.AsType[*failure.Error](err); ok {
-		status, message = e.Reason.HTTP(), e.Message
-	}
-	reply(w, status, map[string]string{"message": message})
-}
-
-func reply(w http.ResponseWriter, status int, value any) {
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	body, _ := json.Marshal(value) // the values hold only strings
-	_, _ = w.Write(body)
 }

@@ -35,11 +35,11 @@ func routes(node handles.Invoker, api http.Handler) http.Handler {
 	login := sessions{node}
 	mux := http.NewServeMux()
 	mux.Handle("/api/", http.StripPrefix("/api", login.identify(api)))
-	mux.HandleFunc("POST /login", login.logIn)
-	mux.HandleFunc("POST /logout", login.logOut)
-	mux.HandleFunc("POST /me", login.me)
+	mux.Handle("POST /login", quern.JSON(login.logIn))
+	mux.Handle("POST /logout", quern.JSON(login.logOut))
+	mux.Handle("POST /me", quern.JSON(login.me))
 	mux.Handle("/", page())
-	return http.NewCrossOriginProtection().Handler(mux) // pages of other sites must not use the cookie
+	return mux
 }
 
 // page serves the web page's files.

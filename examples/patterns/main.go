@@ -1,6 +1,5 @@
-// Command patterns is a node with the kinds of docs/patterns.md: transfers between accounts,
-// a saga with a timeout, periodic work, and a state whose type has changed. It also has the chat
-// room of docs/grains.md and the timelines of docs/live.md.
+// Command patterns is a node with small kinds that the guide shows: transfers by message, periodic work, a chat
+// room with collections, and timelines that subscribe to authors.
 package main
 
 import (
@@ -15,5 +14,5 @@ func main() {
 		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("until", term.To))
 		return id, nil
 	}}
-	serve.Main(accounts, seats, bookings, subscriptions(billing), customers, rooms, authors, timelines)
+	serve.Main(accounts, subscriptions(billing), rooms, authors, timelines)
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -25,7 +26,7 @@ func TestSubscription(t *testing.T) {
 			)
 			w := grainstest.Strict(t, subscriptions(Billing{func(_ context.Context, id, _ string, term Term) (string, error) {
 				if down.Load() {
-					return "", errDown
+					return "", errors.New("the service is down")
 				}
 				mu.Lock()
 				defer mu.Unlock()

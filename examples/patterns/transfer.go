@@ -88,7 +88,6 @@ var accounts = grains.New("Account",
 	grains.OnWrite(Deposit, (*Account).Deposit),
 	grains.OnWrite(Transfer, (*Account).Transfer),
 	grains.OnRefusal(Deposit, (*Account).depositRefused),
-	grains.OnWrite(Charge, (*Account).Charge).Internal(), // for the saga
 	grains.OnRead(Balance, (*Account).Balance))
 
 // pay makes a transfer at most once, however often it is called with the same id.

@@ -43,8 +43,8 @@ type game interface {
 // call those programs. Nothing that a message carries may be lost or duplicated.
 func TestKillExamples(t *testing.T) {
 	t.Parallel()
-	for name, g := range map[string]game{"bank": &banking{charged: make(map[string]int64)}, "cart": new(shopping)} {
-		t.Run(name, func(t *testing.T) {
+	for name, g := range map[string]game{"../../../examples/bank": &banking{charged: make(map[string]int64)}, "./testdata/cart": new(shopping)} {
+		t.Run(filepath.Base(name), func(t *testing.T) {
 			t.Parallel()
 			killExample(t, name, g)
 		})
@@ -53,8 +53,8 @@ func TestKillExamples(t *testing.T) {
 
 func killExample(t *testing.T, name string, g game) {
 	t.Helper()
-	binary := filepath.Join(t.TempDir(), name)
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-o", binary, "../../../examples/"+name).CombinedOutput(); err != nil {
+	binary := filepath.Join(t.TempDir(), filepath.Base(name))
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-o", binary, name).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -210,7 +210,7 @@ func (b *banking) count(ctx context.Context, t *testing.T, c *client.Client) (go
 	return got, want - b.withdrawn.Load()
 }
 
-// These types and methods declare the API of examples/cart, as a caller would.
+// These types and methods declare the API of testdata/cart, as a caller would.
 type (
 	pieces struct {
 		Article string

@@ -1,14 +1,11 @@
-//go:build system
+//go:build system || long
 
 package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"os/exec"
 	"sync"
 	"testing"
 	"time"
@@ -23,36 +20,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// asProgram is the environment variable that makes the test binary run the example.
-const asProgram = "PROJECTION_AS_PROGRAM"
-
 const patience = 3 * time.Minute
-
-func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
-		main()
-		return
-	}
-	m.Run()
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-// start runs the example as a process.
-func start(t *testing.T, data string, args ...string) *nodeproc.Process {
-	t.Helper()
-	cmd := exec.Command(os.Args[0], args...)
-	cmd.Env = append(os.Environ(), asProgram+"=1")
-	p, err := nodeproc.Run(cmd, data)
-	must(t, err)
-	t.Cleanup(p.Kill)
-	return p
-}
 
 // audit records each update of a row.
 const audit = `CREATE TABLE updates (old numeric, new numeric);
@@ -73,13 +41,13 @@ func TestKills(t *testing.T) {
 		return n
 	}
 	startNode := func() *nodeproc.Process {
-		p := start(t, data, "--data", data, "--listen", addr, "--http", "127.0.0.1:0", "--shards", "16")
+		p := run(t, "orders", data, "--data", data, "--listen", addr, "--http", "127.0.0.1:0", "--shards", "16")
 		_, err := p.Ready(t.Context())
 		must(t, err)
 		return p
 	}
 	node := startNode()
-	projectors := []*nodeproc.Process{start(t, "", "project", addr, url), start(t, "", "project", addr, url)}
+	projectors := []*nodeproc.Process{run(t, "projector", "", addr, url), run(t, "projector", "", addr, url)}
 	c, err := client.Dial(t.Context(), addr)
 	must(t, err)
 	defer c.Close()
@@ -99,7 +67,7 @@ func TestKills(t *testing.T) {
 			node = startNode()
 		}
 		projectors[round%2].Kill()
-		projectors[round%2] = start(t, "", "project", addr, url)
+		projectors[round%2] = run(t, "projector", "", addr, url)
 	}
 	stop()
 	writers.Wait()
@@ -117,23 +85,20 @@ func TestKills(t *testing.T) {
 	fresh, err := client.Dial(t.Context(), addr)
 	must(t, err)
 	defer fresh.Close()
-	_, err = Place.Call(t.Context(), fresh, "only", Purchase{"alice", 1})
+	_, err = set.Call(t.Context(), fresh, "only", Order{Customer: "alice", Placed: time.Unix(1, 0)})
 	must(t, err)
-	start(t, "", "project", addr, url)
+	run(t, "projector", "", addr, url)
 	awaitEqual(t, addr, db)
 }
 
 // write changes random orders until ctx ends. Its errors do not matter, because the test reads the orders.
 func write(ctx context.Context, c *client.Client) {
 	for ctx.Err() == nil {
-		switch key := fmt.Sprint("o", rand.N(200)); rand.N(5) {
-		case 0:
-			_, _ = Cancel.Call(ctx, c, key, struct{}{})
-		case 1:
-			_, _ = Pay.Call(ctx, c, key, struct{}{})
-		default:
-			_, _ = Place.Call(ctx, c, key, Purchase{fmt.Sprint("c", rand.N(9)), rand.Int64()})
+		var order Order // an empty state deletes the order
+		if rand.N(5) > 0 {
+			order = Order{Purchase{Cents: rand.Int64()}, fmt.Sprint("c", rand.N(9)), time.Now().Truncate(time.Millisecond), "paid"}
 		}
+		_, _ = set.Call(ctx, c, fmt.Sprint("o", rand.N(200)), order)
 	}
 }
 
@@ -147,9 +112,9 @@ func awaitEqual(t *testing.T, addr string, db *pgx.Conn) {
 		var want, got string
 		for m, err := range grains.All[Order](t.Context(), c, "Order", grains.Range[string]{}) {
 			must(t, err)
-			want += fmt.Sprintf("%s %s %d %t %d;", m.Key, m.State.Customer, m.State.Cents, m.State.Paid, m.State.Placed.UnixMilli())
+			want += fmt.Sprintf("%s %s %d %s %d;", m.Key, m.State.Customer, m.State.Cents, m.State.Status, m.State.Placed.UnixMilli())
 		}
-		must(t, db.QueryRow(t.Context(), `SELECT coalesce(string_agg(concat_ws(' ', key, customer, cents, paid::text,
+		must(t, db.QueryRow(t.Context(), `SELECT coalesce(string_agg(concat_ws(' ', key, customer, cents, status,
 			(extract(epoch FROM placed) * 1000)::bigint) || ';', '' ORDER BY key COLLATE "C"), '') FROM orders`).Scan(&got))
 		return got == want && want != ""
 	})
@@ -165,9 +130,10 @@ func TestOvertakenProjectorChangesNothing(t *testing.T) {
 	var first, second pgx.Batch
 	first.Queue(`INSERT INTO orders (key) VALUES ('a')`)
 	second.Queue(`DELETE FROM orders`)
-	must(t, commit(t.Context(), db, &first, "", "later"))
-	if err := commit(t.Context(), db, &second, "", "earlier"); !errors.Is(err, errOvertaken) {
-		t.Errorf("got %v", err)
+	_, err = commit(t.Context(), db, &first, "", "later")
+	must(t, err)
+	if moved, err := commit(t.Context(), db, &second, "", "earlier"); moved || err != nil {
+		t.Errorf("got %t, %v", moved, err)
 	}
 	must(t, db.QueryRow(t.Context(), `SELECT FROM orders, projections WHERE cursor = 'later'`).Scan())
 }

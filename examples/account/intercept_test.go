@@ -1,0 +1,32 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+// authorize lets anyone read the accounts, and lets users who have logged in write to them.
+func authorize(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+	if call.Kind != "Account" {
+		return errors.New("clients may use only accounts")
+	}
+	if !call.ReadOnly && call.Caller.User == "" {
+		return failure.New(failure.Unauthenticated, "log in first")
+	}
+	return next(ctx)
+}
+
+func TestOnlyUsersWrite(t *testing.T) {
+	w := grainstest.Strict(t, accounts).Intercepted(authorize)
+	if _, err := Deposit.Call(t.Context(), w, "alice", 1); !errors.Is(err, failure.Unauthenticated) {
+		t.Errorf("an anonymous caller got %v", err)
+	}
+	if _, err := Deposit.Call(t.Context(), w.As(grains.Caller{User: "alice"}), "alice", 1); err != nil {
+		t.Error(err)
+	}
+}

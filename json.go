@@ -1,0 +1,24 @@
+package quern
+
+import (
+	"net/http"
+
+	"github.com/quern-io/quern/server"
+)
+
+// JSON turns a function into an HTTP route beside those of [Node.Web], for work that is more than one call,
+// such as a login, a query or a transaction. The JavaScript module calls such a route with post, and repeats
+// a request whose outcome is unknown. So f must be safe to repeat: derive the idempotency keys of its writes
+// from the header Idempotency-Key. The route admits everyone, so f must check [grains.UserFrom].
+//
+// The request must be a POST with up to 1 MiB of JSON that has no unknown fields. An empty body is the zero
+// value. The function may set headers, but must not write a body.
+//
+// A refusal and any error from Quern reach the client as they would from a method. Another error is logged
+// with the default logger of package slog, and the client gets INTERNAL without the error's text.
+func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var in Q
+		server.ServeJSON(w, r, &in, func() (any, error) { return f(w, r, in) })
+	})
+}
