@@ -43,7 +43,7 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 //
 // The restored store's epochs, and therefore its fencing tokens and versions, are higher than any
 // that the lost store could have reached. To ensure that the epochs are higher, RestoreData waits
-// 3 s and relies on the system clock, as docs/backup.md describes. Messages and reminders stay
+// 3 s and relies on the system clock, as docs/reference/backup.md describes. Messages and reminders stay
 // paused until [Node.ResumeGrains] is called.
 //
 // To recover a cluster that has lost the majority of its replicas, set both path arguments to the

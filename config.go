@@ -75,7 +75,7 @@ type Config struct {
 	// printable ASCII characters without spaces.
 	Node string
 	// Access is the path of the access file, which defines who may do what through the gRPC and
-	// HTTP listeners. The file is reloaded when it changes; docs/access.md describes its format.
+	// HTTP listeners. The file is reloaded when it changes; docs/reference/access.md describes its format.
 	// Without an access file, anyone who can reach a listener has full access. Direct calls on the
 	// Node are never restricted.
 	Access string
@@ -135,7 +135,7 @@ type Config struct {
 	MinFreeBytes int64
 	// BackupDir is the directory, or the URL s3://BUCKET/PREFIX, to which the node writes backups
 	// of its store. Remote callers may request backups only in or below it, and not at
-	// all if the field is empty. [Node.Backup] can write anywhere. docs/backup.md describes how to
+	// all if the field is empty. [Node.Backup] can write anywhere. docs/reference/backup.md describes how to
 	// name the S3 server and its credentials.
 	BackupDir string
 	// BackupEvery is the interval between backups to BackupDir, at least one second. In a cluster,

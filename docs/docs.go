@@ -3,7 +3,7 @@ package docs
 
 import "embed"
 
-// Pages are the pages of this folder, by their file names.
+// Pages are the pages of the manual, by their paths in this folder.
 //
-//go:embed *.md
+//go:embed architecture.md guide/*.md reference/*.md
 var Pages embed.FS

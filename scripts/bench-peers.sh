@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # scripts/bench-peers.sh [PATTERN] benchmarks Quern against its peers. It writes two files to
 # bench/results/: the raw output with a description of the machine, and a copy of
-# docs/benchmarks.md with the figures of this run. PATTERN selects tests and rows, like the flag
-# -run of go test. docs/benchmarks.md describes the variables that change a run.
+# docs/reference/benchmarks.md with the figures of this run. PATTERN selects tests and rows, like the flag
+# -run of go test. docs/reference/benchmarks.md describes the variables that change a run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p bench/results
@@ -12,10 +12,10 @@ machine="$(nproc) × $(sed -nE 's/^model name[[:space:]]*: //p' /proc/cpuinfo | 
 rounds="${QUERN_BENCH_PEERS_ROUNDS:-5} rounds of ${QUERN_BENCH_PEERS_ROUND:-1s}"
 
 if [[ -n ${1:-} ]]; then
-	cp docs/benchmarks.md "$page"
+	cp docs/reference/benchmarks.md "$page"
 else
 	# After a full run, a table that could not be measured stays empty instead of showing old figures.
-	sed '/^<!-- measured: /,/^<!-- end -->/{//!d}' docs/benchmarks.md |
+	sed '/^<!-- measured: /,/^<!-- end -->/{//!d}' docs/reference/benchmarks.md |
 		sed "/^<!-- measured: machine -->/a $machine; $rounds." >"$page"
 fi
 

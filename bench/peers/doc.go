@@ -11,7 +11,7 @@
 // etcd, and Quern's locks are compared with locks in Redis, etcd and Consul. This package has small
 // clients for those systems.
 //
-// Each comparison produces tables of docs/benchmarks.md. "make bench-peers" writes a copy of
+// Each comparison produces tables of docs/reference/benchmarks.md. "make bench-peers" writes a copy of
 // that page with all new tables to bench/results.
 //
 // The package needs the build tag long, because the other systems are costly to compile and to run.

@@ -12,13 +12,13 @@ import (
 	"testing"
 )
 
-// pageEnv names a copy of docs/benchmarks.md into which this run writes its tables.
+// pageEnv names a copy of docs/reference/benchmarks.md into which this run writes its tables.
 const pageEnv = "QUERN_BENCH_PEERS_PAGE"
 
 // ratioColumn is the column heading if a table has only one column of ratios.
 const ratioColumn = "throughput ratio"
 
-// table represents a table in docs/benchmarks.md. The table has a row for each combination of
+// table represents a table in docs/reference/benchmarks.md. The table has a row for each combination of
 // load and peer, and a column for each setting.
 type table struct {
 	settings []string
@@ -88,7 +88,7 @@ func (f *table) publishAs(t *testing.T, place string) {
 	if t.Failed() || len(f.rows) == 0 {
 		return
 	}
-	t.Logf("for docs/benchmarks.md:\n%s", f)
+	t.Logf("for docs/reference/benchmarks.md:\n%s", f)
 	name := os.Getenv(pageEnv)
 	if name == "" {
 		return
@@ -167,10 +167,10 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// TestPlacesOfTables checks that docs/benchmarks.md has markers for the table of each comparison.
+// TestPlacesOfTables checks that docs/reference/benchmarks.md has markers for the table of each comparison.
 func TestPlacesOfTables(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/benchmarks.md")
+	page, err := os.ReadFile("../../docs/reference/benchmarks.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestPlacesOfTables(t *testing.T) {
 		for _, test := range regexp.MustCompile(`(?m)^func (TestCompare\w+)\(`).FindAllStringSubmatch(string(source), -1) {
 			filled, ok := fill(string(page), test[1], "new\n")
 			if !ok || !strings.Contains(filled, "<!-- measured: "+test[1]+" -->\nnew\n<!-- end -->") {
-				t.Errorf("docs/benchmarks.md has no place for the table of %s", test[1])
+				t.Errorf("docs/reference/benchmarks.md has no place for the table of %s", test[1])
 			}
 		}
 	}

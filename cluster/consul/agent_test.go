@@ -334,7 +334,7 @@ func services(t *testing.T, server agent) map[string]*api.AgentService {
 }
 
 // TestRights runs against a Consul that denies by default. Errors must name the missing
-// permission. The permissions that docs/operations.md lists must be sufficient.
+// permission. The permissions that docs/reference/operations.md lists must be sufficient.
 func TestRights(t *testing.T) {
 	t.Parallel()
 	p := testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`})

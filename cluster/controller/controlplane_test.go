@@ -14,7 +14,7 @@ var (
 )
 
 // TestControlPlane simulates a large cluster, and logs what each event costs. The flags -nodes and
-// -shards set the size. The figures in docs/operations.md come from this test.
+// -shards set the size. The figures in docs/reference/operations.md come from this test.
 func TestControlPlane(t *testing.T) {
 	t.Parallel()
 	atScale(t, *scaleNodes, uint32(*scaleShards), func(w *largeCluster) {

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// TestBackupAndRestore follows the steps in docs/backup.md, and also tries likely mistakes.
+// TestBackupAndRestore follows the steps in docs/reference/backup.md, and also tries likely mistakes.
 func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	data, backups, restored := filepath.Join(dir, "data"), filepath.Join(dir, "backups"), filepath.Join(dir, "restored")

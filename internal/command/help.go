@@ -13,10 +13,24 @@ import (
 	"github.com/quern-io/quern/docs"
 )
 
-// topics lists the pages of the manual in reading order.
+// topics lists the topics of the manual in reading order.
 var topics = []string{
-	"start", "concepts", "grains", "types", "transactions", "queries", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
-	"operations", "observability", "replication", "servers", "upgrade", "backup", "erasure", "guarantees", "benchmarks", "architecture",
+	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "queries", "live", "web", "go", "http",
+	"testing", "types", "erasure", "production",
+	"concepts", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
+	"replication", "servers", "backup", "upgrade", "formats", "benchmarks", "architecture",
+}
+
+// topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have
+// only one of the two. The text is empty if there is no such topic.
+func topicText(name string) string {
+	var pages []string
+	for _, folder := range []string{"guide/", "reference/", ""} {
+		if page, err := docs.Pages.ReadFile(folder + name + ".md"); err == nil {
+			pages = append(pages, string(page))
+		}
+	}
+	return strings.Join(pages, "\n")
 }
 
 // exitCodes documents the exit codes of all commands except "lock run".
@@ -38,10 +52,8 @@ func printHelp(options kong.HelpOptions, parsed *kong.Context) error {
 	w := parsed.Stdout
 	fmt.Fprint(w, "\nPages of the manual, printed by \"quern help TOPIC\":\n\n")
 	for _, name := range topics {
-		if page, err := docs.Pages.ReadFile(name + ".md"); err == nil {
-			title, _, _ := strings.Cut(string(page), "\n")
-			fmt.Fprintf(w, "    %-14s %s\n", name, strings.TrimLeft(title, "# "))
-		}
+		title, _, _ := strings.Cut(topicText(name), "\n")
+		fmt.Fprintf(w, "    %-14s %s\n", name, strings.TrimLeft(title, "# "))
 	}
 	fmt.Fprint(w, "\nExit codes:\n", exitCodes)
 	return nil
@@ -54,8 +66,8 @@ type helpCommand struct {
 // Run prints a page of the manual, or the --help output of a command.
 func (k *helpCommand) Run(ctx context.Context, a *app) error {
 	if len(k.Topic) == 1 {
-		if page, err := docs.Pages.ReadFile(k.Topic[0] + ".md"); err == nil {
-			fmt.Fprint(a.stdout, readable(string(page), widthOf(a.out.Writer)))
+		if text := topicText(k.Topic[0]); text != "" {
+			fmt.Fprint(a.stdout, readable(text, widthOf(a.out.Writer)))
 			return nil
 		}
 	}

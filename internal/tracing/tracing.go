@@ -28,7 +28,7 @@ import (
 // scope is the instrumentation scope of all spans.
 const scope = "github.com/quern-io/quern"
 
-// These are the attributes of spans; docs/observability.md describes them.
+// These are the attributes of spans; docs/reference/observability.md describes them.
 const (
 	keyNode       attribute.Key = "quern.node"
 	keyOwner      attribute.Key = "quern.owner"

@@ -7,7 +7,7 @@
 //
 // The build tag system selects TestKilledNode, which may share the machine with other tests and
 // therefore only logs its pauses. The tag long selects the other tests. Each of them needs an idle
-// machine, and fails if a pause exceeds the limit in docs/guarantees.md, unless the race detector is on.
+// machine, and fails if a pause exceeds the limit in docs/reference/guarantees.md, unless the race detector is on.
 //
 // If the user has the necessary privileges, as root does, the tests run in network namespaces.
 // Otherwise the network links go through proxies. The output shows whether namespaces or proxies

@@ -64,7 +64,10 @@ var (
 // in the program's source tree.
 func commandLine(t *testing.T, program, tree string) (lines []string) {
 	t.Helper()
-	manual, err := os.ReadFile(filepath.Join(tree, "docs", "configuration.md"))
+	manual, err := os.ReadFile(filepath.Join(tree, "docs", "reference", "configuration.md"))
+	if os.IsNotExist(err) { // a release up to 0.3.0
+		manual, err = os.ReadFile(filepath.Join(tree, "docs", "configuration.md"))
+	}
 	if !os.IsNotExist(err) { // the first release has no such page
 		must(t, err)
 	}

@@ -68,7 +68,7 @@
 // During a restore, the operator forgets to stop one node, if a spare machine can take its place. That
 // node must neither disturb the restored cluster nor acknowledge a write afterwards.
 //
-// The faults stay within the assumptions of docs/guarantees.md. In particular, the operator
+// The faults stay within the assumptions of docs/reference/guarantees.md. In particular, the operator
 // replaces a disk or removes a node only if the cluster's status shows that doing so is safe.
 //
 // # Variations

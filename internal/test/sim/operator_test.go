@@ -280,7 +280,7 @@ func (o *operator) wipe() {
 	o.world.consul.Empty()
 }
 
-// restore restores the cluster from its backup, following the steps in docs/backup.md.
+// restore restores the cluster from its backup, following the steps in docs/reference/backup.md.
 func (o *operator) restore() bool {
 	w := o.world
 	w.log.Info("the operator restores the backup")

@@ -10,7 +10,7 @@ import (
 // TestSettings checks that the manual documents every setting that the files in deploy use.
 func TestSettings(t *testing.T) {
 	t.Parallel()
-	manual := read(t, "../../../../docs/configuration.md")
+	manual := read(t, "../../../../docs/reference/configuration.md")
 	for file, setting := range map[string]*regexp.Regexp{
 		"Containerfile":   regexp.MustCompile(`QUERN_\w+`),
 		"kubernetes.yaml": regexp.MustCompile(`QUERN_\w+`),

@@ -193,7 +193,8 @@ func TestMakeTargets(t *testing.T) {
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	for _, doc := range documents(t) {
-		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(read(t, doc), ""), -1) {
+		prose := span.ReplaceAllString(fence.ReplaceAllString(read(t, doc), ""), "")
+		for _, m := range link.FindAllStringSubmatch(prose, -1) {
 			to, _, _ := strings.Cut(m[1], "#")
 			if to == "" || strings.Contains(to, "://") || strings.HasPrefix(to, "mailto:") {
 				continue

@@ -13,7 +13,7 @@
 //   - hcl is either configuration, with which a Consul agent must start, or ACL rules, which
 //     the tests in cluster/consul must cover.
 //
-// docs/start.md runs as a whole, in one shell and one directory. If a listing on that page begins
+// docs/guide/start.md runs as a whole, in one shell and one directory. If a listing on that page begins
 // with a file name, the listing is saved to that file. A text listing is the expected output of
 // the preceding commands.
 //

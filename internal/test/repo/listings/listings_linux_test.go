@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/quern-io/quern/docs"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
@@ -97,11 +99,11 @@ func enter(m *testing.M) int {
 
 func TestListings(t *testing.T) {
 	needNetwork(t)
-	for _, doc := range []string{"README.md", "docs/go.md", "docs/grains.md", "docs/patterns.md", "docs/background.md", "docs/cli.md", "docs/http.md", "docs/configuration.md", "docs/operations.md", "docs/backup.md", "docs/errors.md", "docs/access.md", "docs/live.md", "docs/embedding.md", "docs/queries.md"} {
+	for _, doc := range pages(t) {
 		t.Run(doc, func(t *testing.T) {
 			database := sync.OnceValue(func() *pgx.Conn { return administrator(t) })
 			node := &sharedNode{t: t}
-			if doc == "docs/backup.md" { // the page assumes an existing database
+			if doc == "docs/reference/backup.md" { // the page assumes an existing database
 				administer(t, database(), createDatabase)
 			}
 			for _, text := range heading.Split(read(t, doc), -1) {
@@ -141,6 +143,22 @@ func TestListings(t *testing.T) {
 			}
 		})
 	}
+}
+
+// pages returns the README and the pages of the manual, except the one that TestStart follows.
+func pages(t *testing.T) []string {
+	t.Helper()
+	found, err := fs.Glob(docs.Pages, "*/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := []string{"README.md"}
+	for _, page := range found {
+		if page != "guide/start.md" {
+			all = append(all, "docs/"+page)
+		}
+	}
+	return all
 }
 
 // needNetwork skips the test unless it runs in its own network namespace.

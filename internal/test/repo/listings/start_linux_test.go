@@ -37,7 +37,7 @@ type -P python3 >/dev/null || python3() { "$LISTINGS_ROOT/.tools/grpcio/python" 
 // fileName matches the comment that names the file to which a listing is saved.
 var fileName = regexp.MustCompile(`^(?://|#) (\w+\.\w+)\n`)
 
-// TestStart follows docs/start.md in one shell, as a reader would. A text listing is the expected
+// TestStart follows docs/guide/start.md in one shell, as a reader would. A text listing is the expected
 // output of the preceding shell listing.
 func TestStart(t *testing.T) {
 	needNetwork(t)
@@ -53,7 +53,7 @@ func TestStart(t *testing.T) {
 
 	saved := t.TempDir()
 	script, printed := clonePrelude, ""
-	for i, listing := range listingsIn(t, read(t, "docs/start.md")) {
+	for i, listing := range listingsIn(t, read(t, "docs/guide/start.md")) {
 		language, text := listing[1], listing[2]
 		file := filepath.Join(saved, strconv.Itoa(i))
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

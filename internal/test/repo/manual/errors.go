@@ -23,10 +23,10 @@ var reasons = []reasonText{
 	{failure.DeadlineExceeded, "Your deadline passed before the reply arrived.", "Retry with the same idempotency key and a longer timeout."},
 	{failure.Canceled, "You canceled the call before the reply arrived.", "If you still want the write, retry with the same idempotency key."},
 	{failure.Internal, "Quern has a bug, or a record is damaged.", "Read the node's log and report the problem. Retry with the same idempotency key."},
-	{failure.Purged, "The call is a retry whose stored result has been [erased](erasure.md). It did not run again.", "Do not retry, and do not repeat the call under a new key."},
+	{failure.Purged, "The call is a retry whose stored result has been [erased](../guide/erasure.md). It did not run again.", "Do not retry, and do not repeat the call under a new key."},
 
 	{failure.Overloaded, "A queue, a table or the disk is full. The message says which.", "Retry after the delay that the error gives, and reduce your load."},
-	{failure.IndexNotReady, "An index is still being built in some shard, so the query could miss grains. The message shows the progress, or names a grain that cannot be indexed.", "Retry. See [queries.md](queries.md#building-an-index)."},
+	{failure.IndexNotReady, "An index is still being built in some shard, so the query could miss grains. The message shows the progress, or names a grain that cannot be indexed.", "Retry. See [Rules for queries](queries.md#building-an-index)."},
 	{failure.TooManyFollowers, "The node or the connection has reached its limit of followers and watchers.", "Retry after the delay that the error gives, or raise `--max-followers`."},
 	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](operations.md#troubleshooting)."},
 	{failure.Moving, "The key's shard is moving to another node, which takes up to 5 s.", "Retry."},

@@ -7,7 +7,6 @@ import (
 	"io"
 	"reflect"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -75,60 +74,6 @@ func commandTable(s *source) (string, error) {
 		rows = append(rows, []string{code(strings.TrimPrefix(strings.Join(words, " "), "quern ")), command.Help})
 	}
 	return table(rows...), nil
-}
-
-// flagTable returns a table of the flags of all commands except "quern serve". Each row lists the
-// commands that accept the flag.
-func flagTable(s *source) (string, error) {
-	root, err := s.grammar()
-	if err != nil {
-		return "", err
-	}
-	rows := [][]string{{"flag", "default", "", "commands"}}
-	owners := [][]*kong.Node{nil} // the commands of each row
-	for _, command := range root.Leaves(true) {
-		if command.Name == "serve" {
-			continue
-		}
-		for _, flag := range command.Flags {
-			help, preset := defaultOf(flag)
-			row := []string{code(flagText(flag)), preset, help}
-			at := slices.IndexFunc(rows, func(r []string) bool { return slices.Equal(r[:3], row) })
-			if at < 0 {
-				at = len(rows)
-				rows, owners = append(rows, append(row, "")), append(owners, nil)
-			}
-			owners[at] = append(owners[at], command)
-		}
-	}
-	for i := range rows[1:] {
-		rows[i+1][3] = namesOf(owners[i+1])
-	}
-	return table(rows...), nil
-}
-
-// namesOf formats a list of commands. Subcommands appear in parentheses after their group's name.
-// If the list has all of a group's subcommands, only the group's name appears.
-func namesOf(commands []*kong.Node) string {
-	var names []string
-	for len(commands) > 0 {
-		group, own := commands[0].Parent, []string(nil)
-		for len(commands) > 0 && commands[0].Parent == group {
-			own, commands = append(own, commands[0].Name), commands[1:]
-		}
-		name := strings.Join(own, ", ")
-		switch {
-		case group.Parent == nil:
-		case len(own) > 1 && len(own) == len(group.Leaves(true)):
-			name = group.Name
-		case len(own) > 1:
-			name = group.Name + " (" + name + ")"
-		default:
-			name = group.Name + " " + name
-		}
-		names = append(names, name)
-	}
-	return strings.Join(names, ", ")
 }
 
 // settingTable returns a table of the flags of the command serve, with their environment variables

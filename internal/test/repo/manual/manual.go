@@ -12,17 +12,12 @@ var tables = map[string]func(*source) (string, error){
 	"decisions":       decisionTable,
 	"errors":          errorTable,
 	"exit-codes":      exitTable("exitCodes"),
-	"flags":           flagTable,
 	"limits":          limitTable,
 	"lock-exit-codes": exitTable("lockExitCodes"),
 	"methods":         methodTable,
 	"metrics":         metricTable,
 	"packages":        packageTable,
 	"settings":        settingTable,
-	"go-client":       fieldTable("client", "Options"),
-	"go-config":       fieldTable("", "Config"),
-	"go-lock":         fieldTable("handles", "LockOptions"),
-	"go-put":          fieldTable("handles", "PutOptions"),
 }
 
 // Generated matches a table including its markers, and captures the table's name and content.

@@ -34,7 +34,6 @@ func TestTables(t *testing.T) {
 	s := newSource(root)
 	for name, rows := range map[string][]string{
 		"commands":        {"| `counter add <key> [<delta>]` | ", "| `serve` | "},
-		"flags":           {"| counter, lock, map, txn, export, import, grain, cluster, store, top, backup, debug |", "| map (put, delete) |"},
 		"settings":        {"| `--node NAME` | `QUERN_NODE` | the host name | "},
 		"decisions":       {"| [0001](adr/0001-turns-on-callers.md) | Turns run on the callers' goroutines |"},
 		"packages":        {"| `internal/test/repo/manual` | generates the manual's tables from the code |", "| `examples/bank/bankv1` | is generated |"},
@@ -44,8 +43,6 @@ func TestTables(t *testing.T) {
 		"errors":          {"| `OUTCOME_UNKNOWN` | unknown |", "| `LIMIT` | no |"},
 		"metrics":         {"| `quern_store_open` | | 1 while"},
 		"limits":          {"| key | 512 bytes | `INVALID_KEY` |", "| request | 1 MiB |", "| lease or wait time of a lock | 24 hours |"},
-		"go-lock":         {"| `Permits` | the number of exclusive owners that can hold the lock at the same time |"},
-		"go-put":          {"| `IfAbsent` | requires that the entry does not exist |"},
 	} {
 		text, err := tables[name](s)
 		if err != nil {

@@ -6,7 +6,7 @@ const former = "deprecated alias of "
 
 // Metrics lists the metrics of nodes and clients.
 var Metrics = []struct{ Name, Labels, Meaning string }{
-	{"quern_server_requests_total", "transport, method, reason", "completed calls; `reason` is `OK` or a reason from [errors.md](errors.md)"},
+	{"quern_server_requests_total", "transport, method, reason", "completed calls; `reason` is `OK` or a reason from [Errors](errors.md)"},
 	{"quern_server_request_seconds", "transport, method", "histogram of the time that a call spends in the node"},
 	{"quern_server_calls_in_flight", "", "calls in progress"},
 	{"quern_server_connections", "transport", "open connections"},
@@ -80,7 +80,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_subscription_entries_total", "", "entries of feeds that subscribers applied or refused"},
 	{"quern_shard_refused_grains", "", "grains that currently hold a refused message for which they have no handler"},
 	{"quern_shard_failing_grains", "", "grains with a message that has failed at least three times"},
-	{"quern_shard_transactions_total", "", "[transactions](transactions.md) that have committed, counted at their homes"},
+	{"quern_shard_transactions_total", "", "[transactions](../guide/transactions.md) that have committed, counted at their homes"},
 	{"quern_shard_transactions_with_holds_total", "", "those of them that have held grains"},
 	{"quern_shard_transaction_retries_total", "", "attempts of transactions that gave way to an older one, or could not reach a grain"},
 	{"quern_shard_held_grains", "", "grains in memory that a transaction holds"},

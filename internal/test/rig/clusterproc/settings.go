@@ -1,6 +1,6 @@
 package clusterproc
 
-// FastConsul is the configuration for Consul servers that docs/operations.md recommends, in HCL.
+// FastConsul is the configuration for Consul servers that docs/reference/operations.md recommends, in HCL.
 // With this configuration, Consul detects a lost machine about as quickly as a lost process, that
 // is, within about the TTL of a member's health check. A partitioned server also regains its vote
 // as soon as it reconnects.

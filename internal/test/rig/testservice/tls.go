@@ -91,7 +91,7 @@ func ConsulRules(tb testing.TB) string {
 		tb.Fatal(err)
 	}
 	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
-		page, err := os.ReadFile(filepath.Join(folder, "docs", "operations.md"))
+		page, err := os.ReadFile(filepath.Join(folder, "docs", "reference", "operations.md"))
 		if err != nil {
 			continue
 		}
@@ -99,6 +99,6 @@ func ConsulRules(tb testing.TB) string {
 			return string(found[1])
 		}
 	}
-	tb.Fatal("found no ACL rules for Consul in docs/operations.md")
+	tb.Fatal("found no ACL rules for Consul in docs/reference/operations.md")
 	return ""
 }
