@@ -67,10 +67,24 @@ func (r *Runtime) StuckInboxes() (shards []*quernv1.StuckInboxes) {
 // called at most once, and returns the results of StuckInboxes on all nodes. ListStuck fails with
 // UNKNOWN_KIND, INVALID_FIELD or STORE_UNAVAILABLE.
 func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest, locate func() []*quernv1.StuckInboxes) (*quernv1.MessageServiceListResponse, error) {
+	return r.listMessages(ctx, in, locate, (*message).stuck)
+}
+
+// ListFailed is like ListStuck, but includes the messages that have failed only once or twice. It reads all
+// pending messages. A test needs it because no retry happens while the test's time stands still.
+func (r *Runtime) ListFailed(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	failed := func(msg *message) bool { return msg.stuck() || msg.GetFailure() != "" }
+	return r.listMessages(ctx, in, func() []*quernv1.StuckInboxes { return nil }, failed)
+}
+
+func (r *Runtime) listMessages(ctx context.Context, in *quernv1.MessageServiceListRequest, locate func() []*quernv1.StuckInboxes,
+	includes func(*message) bool,
+) (*quernv1.MessageServiceListResponse, error) {
 	p, err := r.newStuckPage(in)
 	if err != nil {
 		return nil, err
 	}
+	p.includes = includes
 	ctx, err = r.prepareScan(ctx)
 	if err != nil {
 		return nil, err
@@ -127,8 +141,9 @@ func (r *Runtime) readStuck(ctx context.Context, p *stuckPage, shard uint32, fro
 
 // stuckPage is a page of stuck messages that is being read.
 type stuckPage struct {
-	query *quernv1.MessageServiceListRequest
-	table []byte // the prefix of the records to read in each shard
+	query    *quernv1.MessageServiceListRequest
+	includes func(*message) bool
+	table    []byte // the prefix of the records to read in each shard
 	// The page starts in this shard, at this record.
 	shard uint32
 	from  []byte
@@ -187,7 +202,7 @@ func (p *stuckPage) visit(key, value []byte) {
 		return
 	}
 	msg, err := decodeMessage(0, value)
-	if err != nil || !msg.stuck() || (q.GetMethod() != "" && q.GetMethod() != msg.handler()) {
+	if err != nil || !p.includes(msg) || (q.GetMethod() != "" && q.GetMethod() != msg.handler()) {
 		return
 	}
 	if status, why := msg.trouble(); (q.GetStatus() == "" || q.GetStatus() == status) && strings.Contains(why, q.GetError()) {

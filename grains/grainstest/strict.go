@@ -4,21 +4,37 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/kind"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Strict is like [New], but the world fails the test if work is lost: if the handler of a message panics,
-// or if a message is stuck when the test ends. A task that is being retried is not lost, and is only logged.
+// or if a message or the result of a task is stuck when the test ends.
+// A task that is being retried is not lost, and is only logged.
 // Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
-	return open(tb, true, kinds)
+	return open(tb, new(strictness), kinds)
+}
+
+// strictness holds what a strict world has observed.
+type strictness struct {
+	// resultFailed maps a taskName to whether the latest handler of its result has failed.
+	resultFailed sync.Map
+}
+
+type taskName struct{ grain, task string }
+
+// isLost reports whether a stuck message is more than a task whose attempts are being retried.
+func (s *strictness) isLost(m StuckMessage) bool {
+	stored, _ := s.resultFailed.Load(taskName{m.To, m.Method})
+	failed, _ := stored.(bool)
+	return !m.Task || failed
 }
 
 // StuckMessage is a message, a reminder or a task that has failed and waits for its next attempt, or a message
@@ -57,8 +73,8 @@ func (w *World) stuck(ctx context.Context) (all []StuckMessage, err error) {
 	if err := n.Advance(ctx, 0); err != nil {
 		return nil, fmt.Errorf("grains are still busy: %w", err)
 	}
-	for in := new(quernv1.MessageServiceListRequest); ; {
-		page, err := n.ListStuck(ctx, in)
+	for after := ""; ; {
+		page, err := n.ListFailed(ctx, after)
 		if err != nil {
 			return all, fmt.Errorf("cannot list the stuck messages: %w", err)
 		}
@@ -68,7 +84,7 @@ func (w *World) stuck(ctx context.Context) (all []StuckMessage, err error) {
 				Refused: m.GetStatus() == "refused", Task: m.GetTask(), Error: m.GetError(),
 			})
 		}
-		if in.After = page.GetNext(); len(in.GetAfter()) == 0 {
+		if after = page.GetNext(); after == "" {
 			return all, nil
 		}
 	}
@@ -84,17 +100,17 @@ const (
 // reportStuck is called when the test ends.
 func (w *World) reportStuck() {
 	patience := lenientPatience
-	if w.strict {
+	if w.strict != nil {
 		patience = strictPatience
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.tb.Context()), patience)
 	defer cancel()
 	stuck, err := w.stuck(ctx)
-	if err != nil && w.strict {
+	if err != nil && w.strict != nil {
 		w.tb.Errorf("grainstest: %v", err)
 	}
 	for _, m := range stuck {
-		if w.strict && !m.Task {
+		if w.strict != nil && w.strict.isLost(m) {
 			w.tb.Errorf("grainstest: a message is stuck: %v", m)
 		} else {
 			w.tb.Logf("grainstest: a message is stuck: %v", m)
@@ -104,7 +120,7 @@ func (w *World) reportStuck() {
 
 // checkRefusal fails the test if a method that declares its refusals has returned another one.
 func (k *watched) checkRefusal(method string, err error) {
-	e, _ := err.(*failure.Error) //nolint:errorlint // a wrapped refusal fails the call
+	e, _ := err.(*failure.Error) // a wrapped refusal fails the call
 	if e == nil || e.Refusal() == "" {
 		return
 	}

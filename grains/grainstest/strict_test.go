@@ -1,6 +1,7 @@
 package grainstest_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -51,6 +52,9 @@ func mailboxes() *grains.Kind {
 			if letter == "explosive" && !panicked.Swap(true) {
 				panic("bang")
 			}
+			if letter == "illegible" {
+				return 0, errors.New("cannot read it")
+			}
 			if letter == strings.ToUpper(letter) {
 				return 0, failure.Refusal(letter)
 			}
@@ -66,6 +70,7 @@ func TestAStrictWorldNoticesLostWork(t *testing.T) {
 		"explosive":   "the message Open to Mailbox/b panicked: bang", // although its second attempt succeeds
 		"RETURNED":    `Open("RETURNED") from Mailbox/a to Mailbox/b was refused`,
 		"TORN":        "Mailbox/Open was refused with TORN, which it does not declare",
+		"illegible":   "cannot read it", // although it has failed only once
 		"misdirected": "from Mailbox/a to Nobody/b",
 	} {
 		v := new(verdicts)
@@ -81,6 +86,37 @@ func TestAStrictWorldNoticesLostWork(t *testing.T) {
 		})
 		if !strings.Contains(v.errors, want) || (want == "" && v.errors != "") {
 			t.Errorf("%s: got %q, want %q", letter, v.errors, want)
+		}
+	}
+}
+
+func TestAStrictWorldNoticesALostResult(t *testing.T) {
+	t.Parallel()
+	deliver := grains.NewTask[string, string]("Mailbox", "Deliver")
+	failAt := func(step, letter string) error {
+		if step == letter {
+			return errors.New("failed at the " + step)
+		}
+		return nil
+	}
+	kind := grains.New("Mailbox",
+		grains.OnWrite(postLetter, func(_ *int, t *grains.Turn, letter string) (int, error) {
+			deliver.Start(t, letter)
+			return 0, nil
+		}),
+		grains.OnTask(deliver,
+			func(_ *grains.TaskTurn, letter string) (string, error) { return letter, failAt("attempt", letter) },
+			func(_ *int, _ *grains.Turn, r grains.Result[string, string]) error { return failAt("result", r.Reply) }))
+	for letter, lost := range map[string]bool{"none": false, "attempt": false, "result": true} {
+		v := new(verdicts)
+		t.Run(letter, func(t *testing.T) {
+			v.TB = t
+			if _, err := postLetter.Call(t.Context(), grainstest.Strict(v, kind), "a", letter); err != nil {
+				t.Fatal(err)
+			}
+		})
+		if strings.Contains(v.errors, "failed at the") != lost {
+			t.Errorf("%s: got %q", letter, v.errors)
 		}
 	}
 }

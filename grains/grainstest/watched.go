@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"runtime/debug"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -38,12 +39,12 @@ type watched struct {
 	engine
 
 	tb     testing.TB
-	strict bool
+	strict *strictness // nil if the world is not strict
 	// succeeded holds the identity of each task whose first successful attempt has been discarded.
 	succeeded sync.Map
 }
 
-func watch(tb testing.TB, k kind.Kind, strict bool) kind.Kind {
+func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
 	tb.Helper()
 	e, ok := k.(engine)
 	if !ok {
@@ -176,16 +177,19 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
-	if s.of.strict && t.Message { // a later attempt may succeed, so the end of the test would not notice
+	if s.of.strict != nil && t.Message { // a later attempt may succeed, so the end of the test would not notice
 		defer func() {
 			if reason := recover(); reason != nil {
 				s.of.tb.Errorf("the message %s to %s panicked: %v\n%s", command.GetMethod(), name, reason, debug.Stack())
-				panic(reason)
+				panic(reason) //nolint:forbidigo // the engine must see the handler's panic
 			}
 		}()
 	}
 	t.Cold = t.Outside != nil // a transaction that has missed runs again off the shard, where it must not miss
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
+	if s.of.strict != nil && t.Result != nil {
+		s.of.strict.resultFailed.Store(taskName{name, strings.TrimPrefix(command.GetMethod(), kind.TaskPrefix)}, err != nil)
+	}
 	if first, ok := err.(failing); ok {
 		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
 		if last, ok := err.(kind.Slow); ok {

@@ -76,7 +76,7 @@ import (
 type World struct {
 	tb     testing.TB
 	node   *atomic.Pointer[deployed] // shared by all views
-	strict bool
+	strict *strictness               // nil if the world is not strict
 	// caller and interceptors are set only in the views that As and Intercepted return.
 	caller       grains.Caller
 	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
@@ -94,10 +94,10 @@ type deployed struct {
 // messages that are stuck at the end. Most tests should use [Strict].
 func New(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
-	return open(tb, false, kinds)
+	return open(tb, nil, kinds)
 }
 
-func open(tb testing.TB, strict bool, kinds []*grains.Kind) *World {
+func open(tb testing.TB, strict *strictness, kinds []*grains.Kind) *World {
 	tb.Helper()
 	w := &World{tb: tb, node: new(atomic.Pointer[deployed]), strict: strict}
 	config := w.configure(kinds)

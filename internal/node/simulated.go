@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -45,6 +46,11 @@ func OpenSimulatedAt(ctx context.Context, cfg Config, start time.Time) (*Simulat
 
 // Now returns the time of grains.
 func (s *Simulated) Now() time.Time { return time.UnixMilli(s.clock.now().UnixMilli()) }
+
+// ListFailed returns the page of stuck and failed messages that follows a cursor.
+func (s *Simulated) ListFailed(ctx context.Context, after string) (*quernv1.MessageServiceListResponse, error) {
+	return s.runtime.ListFailed(ctx, &quernv1.MessageServiceListRequest{After: after, Limit: 1000})
+}
 
 // HasGrains reports whether anything has been stored since the first start.
 func (s *Simulated) HasGrains() bool { return s.disk.used.Load() }
