@@ -9,7 +9,8 @@ import (
 // JSON turns a function into an HTTP route beside those of [Node.Web], for work that is more than one call,
 // such as a login, a query or a transaction. The JavaScript module calls such a route with post, and repeats
 // a request whose outcome is unknown. So f must be safe to repeat: derive the idempotency keys of its writes
-// from the header Idempotency-Key. The route admits everyone, so f must check [grains.UserFrom].
+// from the header Idempotency-Key, which is set to a random value if the client has not sent it. Like Web, the
+// route refuses cookies from a page of another origin. It admits everyone else, so f must check the user.
 //
 // The request must be a POST with up to 1 MiB of JSON that has no unknown fields. An empty body is the zero
 // value. The function may set headers, but must not write a body.

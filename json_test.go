@@ -18,6 +18,7 @@ func TestJSON(t *testing.T) {
 	problems := map[string]error{
 		"bare":    noFunds,
 		"refusal": fmt.Errorf("pay: %w", noFunds.Refuse("too little")),
+		"txn":     noFunds.Refuse("operations[1]: too little"),
 		"moving":  failure.New(failure.Moving, "wait"),
 		"plain":   errors.New("a secret"),
 	}
@@ -35,6 +36,7 @@ func TestJSON(t *testing.T) {
 		{jsonType, ``, 200, `""`},
 		{jsonType, `{"Text":"bare"}`, 400, `"refusal":"NO_FUNDS","outcome":"not_done","retry":false`},
 		{jsonType, `{"Text":"refusal"}`, 400, `"refusal":"NO_FUNDS"`},
+		{jsonType, `{"Text":"txn"}`, 400, `"message":"too little"`},
 		{jsonType, `{"Text":"moving"}`, 503, `"reason":"MOVING","outcome":"not_done","retry":true`},
 		{jsonType, `{"Text":"plain"}`, 500, `"reason":"INTERNAL","outcome":"unknown","retry":false`},
 		{jsonType, `{"Txt":"hello"}`, 400, `Txt`},
@@ -48,5 +50,27 @@ func TestJSON(t *testing.T) {
 		if body := got.Body.String(); got.Code != c.status || !strings.Contains(body, c.want) || strings.Contains(body, "secret") {
 			t.Errorf("%.40s: got %d %s, want %d with %s", c.body, got.Code, body, c.status, c.want)
 		}
+	}
+}
+
+func TestJSONChecksHeaders(t *testing.T) {
+	t.Parallel()
+	route := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
+		return r.Header.Get("Idempotency-Key"), nil
+	})
+	post := func(site, key string) string {
+		r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil), httptest.NewRecorder()
+		r.Header = http.Header{"Content-Type": {"application/json"}, "Cookie": {"a=b"}, "Sec-Fetch-Site": {site}, "Idempotency-Key": {key}}
+		route.ServeHTTP(got, r)
+		return got.Body.String()
+	}
+	if got := post("same-site", "a"); !strings.Contains(got, "DENIED") {
+		t.Errorf("a cookie from another origin: got %s", got)
+	}
+	if got := post("same-origin", "a"); got != `"a"` {
+		t.Errorf("the idempotency key is %s", got)
+	}
+	if first, second := post("same-origin", ""), post("same-origin", ""); first == second {
+		t.Errorf("two requests without an idempotency key both have %s", first)
 	}
 }

@@ -23,7 +23,7 @@ type Customer struct {
 type Login struct{ Email, Password string }
 
 const (
-	welcomeGift = 50_00
+	welcomeGift = 50_00 // play money; anyone can open more accounts
 
 	BadLogin = failure.Refusal("BAD_LOGIN")
 	NoFunds  = failure.Refusal("NO_FUNDS")

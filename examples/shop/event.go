@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strconv"
 	"time"
 
@@ -30,15 +31,17 @@ type SeatMap struct {
 
 const (
 	holdTime = 10 * time.Minute
+	maxHolds = 8 // per customer
 
 	SeatTaken  = failure.Refusal("SEAT_TAKEN")
+	TooMany    = failure.Refusal("TOO_MANY")
 	NotHeld    = failure.Refusal("NOT_HELD")
 	WrongPrice = failure.Refusal("WRONG_PRICE")
 )
 
 var (
 	Open = grains.Write[Event, struct{}]("Event", "Open")
-	Hold = grains.Write[int, struct{}]("Event", "Hold").Refuses(SeatTaken)
+	Hold = grains.Write[int, struct{}]("Event", "Hold").Refuses(SeatTaken, TooMany)
 	Sell = grains.Write[Purchase, struct{}]("Event", "Sell").Refuses(NotHeld, WrongPrice)
 	Free = grains.Write[[]int, struct{}]("Event", "Free")
 	Look = grains.Read[struct{}, SeatMap]("Event", "Look")
@@ -65,6 +68,9 @@ func (e *Event) Hold(t *grains.Turn, seat int) (none struct{}, _ error) {
 		return none, SeatTaken.Refuse("seat %d is not free", seat+1)
 	}
 	e.Seats[seat].HeldBy = t.Caller().User
+	if mine := slices.DeleteFunc(slices.Clone(e.Seats), func(s Seat) bool { return s != e.Seats[seat] }); len(mine) > maxHolds {
+		return none, TooMany.Refuse("you can hold at most %d seats", maxHolds) // undoes the change
+	}
 	Free.Send(t, t.Key(), []int{seat}, grains.After(holdTime), grains.Named(strconv.Itoa(seat)))
 	return none, nil
 }

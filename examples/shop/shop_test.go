@@ -111,6 +111,17 @@ func TestAHoldExpires(t *testing.T) {
 	must(t, err)
 }
 
+func TestNobodyHoldsAllSeats(t *testing.T) {
+	w := grainstest.Strict(t, events).As(grains.Caller{User: "alice"})
+	_, err := Open.Call(t.Context(), w, "gala", Event{Seats: make([]Seat, 2*maxHolds)})
+	must(t, err)
+	for seat := range maxHolds + 1 {
+		if _, err := Hold.Call(t.Context(), w, "gala", seat); errors.Is(err, TooMany) != (seat == maxHolds) {
+			t.Errorf("seat %d: got %v", seat, err)
+		}
+	}
+}
+
 func TestAPurchaseSurvivesEachCrash(t *testing.T) {
 	for commit := range 12 {
 		var charges sync.Map

@@ -37,7 +37,7 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer job.OnStop(cancel, func() {})()
@@ -72,7 +72,7 @@ func (k *devCommand) sources(ctx context.Context) ([]string, error) {
 	const format = `{{$dir := .Dir}}{{with .Module}}{{if or .Main (and .Replace (not .Replace.Version))}}{{println .GoMod}}{{println $dir}}` +
 		`{{range $.GoFiles}}{{println (print $dir "/" .)}}{{end}}{{range $.EmbedFiles}}{{println (print $dir "/" .)}}{{end}}{{end}}{{end}}`
 	var problems bytes.Buffer
-	list := exec.CommandContext(ctx, "go", "list", "-e", "-deps", "-f", format, "--", k.Package) //nolint:gosec // the user's own package
+	list := exec.CommandContext(ctx, "go", "list", "-e", "-deps", "-f", format, "--", k.Package)
 	list.Stderr = &problems
 	out, _ := list.Output() // an error leaves the output empty
 	files := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
@@ -111,7 +111,7 @@ func awaitChange(ctx context.Context, files []string, before string) bool {
 
 // build returns the hash of the binary.
 func (k *devCommand) build(ctx context.Context, a *app, binary string) (version [sha256.Size]byte, err error) {
-	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-o", binary, "--", k.Package) //nolint:gosec // the user's own package
+	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-o", binary, "--", k.Package)
 	cmd.Stderr = a.stderr
 	if err := cmd.Run(); err != nil {
 		return version, err
@@ -128,7 +128,7 @@ type devProcess struct {
 }
 
 func (k *devCommand) start(a *app, binary string, version [sha256.Size]byte) (*devProcess, error) {
-	cmd := exec.Command(binary, k.Flags...) //nolint:gosec,noctx // the user's own program, which stop ends
+	cmd := exec.Command(binary, k.Flags...) //nolint:noctx // the user's own program, which stop ends
 	cmd.Stdout, cmd.Stderr = a.out.Writer, a.stderr
 	if err := cmd.Start(); err != nil {
 		return nil, err

@@ -43,6 +43,9 @@ func (k *grainOutcomeCommand) Run(ctx context.Context, a *app) error {
 			handles.CallStarted: "started: its slow handler has no result yet",
 			handles.CallNone:    "none: the call has had no effect so far, or is older than " + duration.Format(o.Retention),
 		}[o.Status]
+		if o.Status == handles.CallNone && k.Kind != handles.KindTransaction {
+			text += "\nIf the call was part of a transaction, ask for the kind transaction and the key of its home."
+		}
 		k.print(a, cmp.Or(text, string(o.Status)), struct {
 			Status  handles.CallStatus `json:"status"`
 			Time    time.Time          `json:"time,omitzero"`
@@ -133,7 +136,7 @@ func openEditor(ctx context.Context, state string) (text []byte, path string, er
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, "", errors.Join(err, os.Remove(file.Name()))
 	}
-	cmd := exec.CommandContext(ctx, "sh", "-c", editor+` "$1"`, "sh", file.Name()) //nolint:gosec // the user's own editor, which may have arguments
+	cmd := exec.CommandContext(ctx, "sh", "-c", editor+` "$1"`, "sh", file.Name())
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
 		return nil, file.Name(), fmt.Errorf("the editor has failed, so nothing was changed: %w", err)

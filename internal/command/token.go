@@ -9,7 +9,7 @@ type tokenCommands struct {
 type tokenNewCommand struct{ format }
 
 // Run prints a new token and its hash. The token is not stored anywhere.
-func (k *tokenNewCommand) Run(a *app) error { //nolint:unparam // kong requires this signature
+func (k *tokenNewCommand) Run(a *app) error {
 	token := access.NewToken()
 	k.print(a, token+"\n"+access.Digest(token), struct {
 		Token  string `json:"token"`

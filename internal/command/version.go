@@ -39,7 +39,7 @@ func thisBuild() build {
 }
 
 // Run prints the version.
-func (k *versionCommand) Run(a *app) error { //nolint:unparam // kong requires this signature
+func (k *versionCommand) Run(a *app) error {
 	b := thisBuild()
 	k.print(a, fmt.Sprintf("quern %s (%s, %s)", b.Version, b.Go, b.Platform), b)
 	return nil

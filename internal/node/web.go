@@ -25,7 +25,7 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 	cfg := n.handlerConfig()
 	for _, r := range routes {
 		if err := w.add(r, cfg.APIs); err != nil {
-			panic(fmt.Sprintf("quern: the route at %s: %v", r.Site, err))
+			panic(fmt.Sprintf("quern: the route at %s: %v", r.Site, err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
 		}
 	}
 	cfg.Closed, cfg.Intercept, cfg.APIs = true, w.intercept, w.exposed(cfg.APIs)

@@ -188,8 +188,10 @@ func TestOtherOriginsCannotUseTheCookie(t *testing.T) {
 	s := newSite(t)
 	for want, requests := range map[string][][]string{
 		"403": {
-			{"Cookie", "a=b", "Sec-Fetch-Site", "cross-site"}, {"Cookie", "a=b", "Sec-Fetch-Site", "same-site"},
-			{"Cookie", "a=b", "Origin", "https://other.example"}, {"Authorization", "Basic YTpi", "Origin", "https://other.example"},
+			{"Cookie", "a=b", "Sec-Fetch-Site", "cross-site"},
+			{"Cookie", "a=b", "Sec-Fetch-Site", "same-site"},
+			{"Cookie", "a=b", "Origin", "https://other.example"},
+			{"Authorization", "Basic YTpi", "Origin", "https://other.example"},
 		},
 		"200": {{"Cookie", "a=b", "Sec-Fetch-Site", "same-origin"}, {"Cookie", "a=b", "Origin", s.URL}, {"Authorization", "Bearer x", "Origin", "https://other.example"}},
 	} {

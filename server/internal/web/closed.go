@@ -12,19 +12,22 @@ import (
 
 // This file has the further checks of a handler that a program opens to the whole web.
 
-var errForged = connectFailure(failure.New(failure.Denied, "a page from another origin may not use this site's cookies"))
+var errForged = failure.New(failure.Denied, "a page from another origin may not use this site's cookies")
+
+var crossOrigin = http.NewCrossOriginProtection()
 
 // SameOrigin rejects a POST from a page of another origin if the browser has added credentials by itself.
 func SameOrigin(next http.Handler) http.Handler {
-	protection := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if hasAmbientCredentials(r) && protection.Check(r) != nil {
-			writeError(w, r, errForged)
+		if isForged(r) {
+			writeError(w, r, connectFailure(errForged))
 			return
 		}
 		next.ServeHTTP(w, r)
 	})
 }
+
+func isForged(r *http.Request) bool { return hasAmbientCredentials(r) && crossOrigin.Check(r) != nil }
 
 func hasAmbientCredentials(r *http.Request) bool {
 	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")

@@ -4,6 +4,7 @@
 const attemptTimeout = 30_000; // milliseconds; a slow handler that outlasts it is joined by the retry
 const silenceLimit = 45_000; // the node sends a heartbeat every 10 s
 const longestPause = 5_000;
+const maxViews = 256; // of one connection; the node would refuse them all
 const nodeDetails = ["code", "outcome", "shard", "node", "addr", "epoch"];
 
 export class QuernError extends Error {
@@ -114,8 +115,9 @@ class Stream {
     for (const [id, view] of this.#views) {
       if (view.tab === tab && !views.some((kept) => kept.id === id)) this.#views.delete(id);
     }
-    for (const view of views) {
-      if (!this.#views.has(view.id)) this.#views.set(view.id, { ...view, tab });
+    for (const view of views.filter(({ id }) => !this.#views.has(id))) {
+      if (this.#views.size < maxViews) this.#views.set(view.id, { ...view, tab });
+      else this.deliver(view.id, { failure: { reason: "LIMIT", message: `too many watches and feeds: limit ${maxViews}` } });
     }
     if (String([...this.#views.keys()]) === before) return;
     this.#connection.abort();
@@ -178,6 +180,7 @@ class Views {
   #channel; // undefined if this page does not share its stream
   #stream; // undefined while another tab runs it
   #started;
+  #announcing = false;
   #status;
 
   constructor(name, send, parse, onStatus) {
@@ -196,7 +199,10 @@ class Views {
   }
 
   async #announce() {
+    if (this.#announcing) return; // that announcement will include this change
+    this.#announcing = true;
     await (this.#started ??= this.#start());
+    this.#announcing = false;
     const views = [...this.#views.values()].map(({ id, path, cursor }) => ({ id, path, cursor }));
     if (this.#stream) this.#stream.update(this.#tab, views);
     else this.#channel.postMessage({ tab: this.#tab, views });

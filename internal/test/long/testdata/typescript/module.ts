@@ -48,6 +48,15 @@ await Promise.all([
 ]);
 same(towns, ["Oslo\n\ndata: x", "Rome", "Kiel"]);
 
+// The watch that exceeds the limit fails alone.
+const stops: (() => void)[] = [];
+const watchOnce = () => new Promise<string>((done) => {
+  stops.push(api.watch("/Depot/Count", key, {}, () => done("reply"), { onError: (error) => done(error.reason) }));
+});
+const outcomes = await Promise.all(Array.from({ length: 257 }, watchOnce));
+same([outcomes.indexOf("LIMIT"), outcomes.lastIndexOf("reply")], [256, 255]);
+for (const stop of stops) stop();
+
 // The compiler must reject each of these lines. The function is never called.
 export async function mistakes() {
   // @ts-expect-error: the method has no such refusal
