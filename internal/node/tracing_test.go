@@ -271,3 +271,36 @@ func TestTraceOfAbandonedTask(t *testing.T) {
 		}
 	})
 }
+
+// TestATraceCoversATransaction commits a transaction whose three grains are on three nodes. A handler may run
+// more than once, so the test counts the methods and not their runs.
+func TestATraceCoversATransaction(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		spans := new(recorder)
+		w.provider = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
+		tracer := w.provider.Tracer("test")
+		w.kinds = []*grains.Kind{tracedChores(tracer)}
+		features := cluster.NewFeatures(actors.Features()...)
+		all := w.openAll(features, features, features)
+		here, second, third := keyAt(w, all[0], 1, "secret"), keyAt(w, all[0], 2, "secret"), keyAt(w, all[0], 3, "secret")
+
+		ctx, root := tracer.Start(w.Context(), "root")
+		txn := handles.NewTxn(all[0], second)
+		choreDo.In(txn, here, "")
+		choreCount.In(txn, second, struct{}{})
+		choreStart.In(txn, third, here)
+		if err := txn.Commit(ctx); err != nil {
+			w.Fatal(err)
+		}
+		root.End()
+		w.pass(3 * time.Second)
+		tree := spans.take(w.T)
+		_, underRoot, _ := strings.Cut(tree, "root\n") // the other traces are sorted before it
+		for _, want := range []string{"handle Chore/Do call", "handle Chore/Count call", "handle Chore/Start call", "handle Chore/Wait message"} {
+			if !strings.Contains(underRoot, want) {
+				w.Errorf("the trace lacks %q:\n%s", want, tree)
+			}
+		}
+	})
+}
