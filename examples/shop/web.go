@@ -64,7 +64,9 @@ func (s site) logIn(w http.ResponseWriter, r *http.Request, in Login) (none stru
 	customer := digest(in.Email)
 	token, err := LogIn.Call(r.Context(), s.node, customer, in)
 	if err == nil {
-		http.SetCookie(w, &http.Cookie{Name: "session", Value: customer + ":" + token, HttpOnly: true, Secure: true, SameSite: http.SameSiteStrictMode})
+		secure := r.Header.Get("X-Forwarded-Proto") == "https"
+		//nolint:gosec // the cookie is secure behind a proxy with TLS
+		http.SetCookie(w, &http.Cookie{Name: "session", Value: customer + ":" + token, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode})
 	}
 	return none, err
 }
