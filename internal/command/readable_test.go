@@ -22,12 +22,12 @@ func TestReadable(t *testing.T) {
 // Every page of the manual is a help topic. Apart from code listings, all lines of a page must fit
 // the output width.
 func TestHelpTopics(t *testing.T) {
-	pages, err := filepath.Glob("../../docs/*.md")
+	pages, err := filepath.Glob("../../docs/[gr]*/*.md") // the guide and the reference
 	if err != nil || len(pages) == 0 {
 		t.Fatal(err)
 	}
 	list := newFake().try(t, "help").stdout
-	for _, path := range pages {
+	for _, path := range append(pages, "../../docs/architecture.md") {
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		page, err := os.ReadFile(path)
 		if err != nil {
@@ -35,7 +35,7 @@ func TestHelpTopics(t *testing.T) {
 		}
 		title, _, _ := strings.Cut(string(page), "\n")
 		got := newFake().try(t, "help", name)
-		if got.code != 0 || !strings.HasPrefix(got.stdout, title+"\n") || !strings.Contains(list, "    "+name+" ") {
+		if got.code != 0 || !strings.Contains(got.stdout, title+"\n") || !strings.Contains(list, "    "+name+" ") {
 			t.Errorf("help %s: %v\n%s", name, got, list)
 		}
 		for line := range strings.Lines(got.stdout) {

@@ -107,7 +107,7 @@ func TestOverview(t *testing.T) {
 	b.Use("Drain n3")
 	b.auditAccessibility("question")
 	b.Use("Drain")
-	b.Shows("#nodes", `n3\s+draining, voter\s+0\s`)
+	b.Shows("#nodes", `n3\s+draining, voter\s+\S+\s+0\s`)
 	b.Shows("#arrivals", "n3 was drained or stopped")
 	b.audit("nodes")
 	b.Fill("[name=shard]", "17")
