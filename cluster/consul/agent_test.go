@@ -106,7 +106,10 @@ func TestJoinAgain(t *testing.T) {
 		if registrations = 0; err == nil {
 			session, err = a.Join(t.Context(), self, time.Second)
 		}
-		if err != nil || registrations != step.registrations {
+		// The agent also repairs the servers' copy, at a random time. If it was first, Join has nothing to
+		// register. The checks below fail if neither has done so.
+		repaired := strings.HasPrefix(step.when, "after the servers") && registrations == 0
+		if err != nil || (registrations != step.registrations && !repaired) {
 			t.Fatalf("%s, the member registered %d times, want %d: %v", step.when, registrations, step.registrations, err)
 		}
 		members, err := a.Members(t.Context(), cluster.Watch{})
