@@ -130,6 +130,9 @@ func TestSmallPagesOfChanges(t *testing.T) {
 				if page, err = r.changes(page.GetCursor(), limit); err != nil || len(page.GetChanges()) > int(limit) {
 					t.Fatalf("got %d changes, %v", len(page.GetChanges()), err)
 				}
+				if len(page.GetChanges()) == 0 {
+					time.Sleep(time.Millisecond) // the index may wait for a timer, which fires only while the test sleeps
+				}
 				for _, c := range page.GetChanges() {
 					if seen[c.GetKey()]++; seen[c.GetKey()] > 1 {
 						t.Fatalf("limit %d: %s came twice", limit, c.GetKey())
