@@ -58,8 +58,12 @@ func repeat(ctx context.Context, pause time.Duration, job func() error) {
 }
 
 // pretend stands in for a payment provider. It takes a second, and declines more than 200 euros.
-func pretend(_ context.Context, _ string, cents int64) error {
-	time.Sleep(time.Second)
+func pretend(ctx context.Context, _ string, cents int64) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(time.Second):
+	}
 	if cents > 200_00 {
 		return Declined
 	}

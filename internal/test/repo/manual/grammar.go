@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/cli"
 )
 
-// grammar returns the parser's model of the commands, arguments and flags of cmd/quern.
+// grammar returns the parser's model of the commands, arguments and flags of internal/command.
 func (s *source) grammar() (*kong.Node, error) {
 	found, err := s.find("internal/command", "commands")
 	if err != nil {
@@ -23,7 +23,7 @@ func (s *source) grammar() (*kong.Node, error) {
 	model := reflect.New(shapeOf(found.Type())).Interface()
 	parser, err := kong.New(model, append(cli.Options(io.Discard, io.Discard), kong.Name("quern"))...)
 	if err != nil {
-		return nil, fmt.Errorf("build the parser of cmd/quern: %w", err)
+		return nil, fmt.Errorf("build the parser of internal/command: %w", err)
 	}
 	return parser.Model.Node, nil
 }
@@ -117,7 +117,7 @@ func defaultOf(f *kong.Flag) (help, preset string) {
 }
 
 // exitTable returns a generator for a table of exit codes. The codes come from the named string
-// constant in cmd/quern, which --help also prints. Each line of the constant has the codes, at
+// constant in internal/command, which --help also prints. Each line of the constant has the codes, at
 // least two spaces, and their meaning.
 func exitTable(name string) func(*source) (string, error) {
 	return func(s *source) (string, error) {
