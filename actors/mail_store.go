@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
 )
 
 // This file stores and loads inboxes, and drops idle ones from memory.
@@ -211,8 +212,42 @@ func (ml *mail) storeUnloaded(g *grain) {
 // delaysLoads reports whether a load that starts now could miss messages; see mail.unloaded.
 func (ml *mail) delaysLoads() bool { return ml.unloaded != 0 }
 
-// readInbox reads a grain's inbox from the store.
+// surveyedMessages is the size of the largest inbox that is read together with others.
+const surveyedMessages = 16
+
+// surveyInboxes reads the small inboxes of a load together. It leaves the other inboxes, and all errors, to
+// readInbox.
+func (r *Runtime) surveyInboxes(ctx context.Context, shard uint32, items []wanted) {
+	var probes []storage.Probe
+	var of []*wanted
+	for i := range items {
+		if w := &items[i]; w.inbox {
+			at := w.grain.address()
+			prefix := record.AppendMailPrefix(nil, at.kind, at.key)
+			probes = append(probes, storage.Probe{Shard: shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})
+			of = append(of, w)
+		}
+	}
+	all, ok := r.store.(storage.Surveyor)
+	if !ok || len(probes) < 2 {
+		return
+	}
+	broken := false
+	err := all.Survey(ctx, probes, func(i int, key, value []byte) {
+		msg, err := decodeInboxRecord(probes[i].From, key, value)
+		of[i].messages = append(of[i].messages, msg)
+		broken = broken || err != nil
+	})
+	for _, w := range of {
+		w.surveyed = err == nil && !broken && len(w.messages) <= surveyedMessages
+	}
+}
+
+// readInbox reads a grain's inbox from the store, unless surveyInboxes has.
 func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err error) {
+	if w.surveyed {
+		return nil
+	}
 	var broken error
 	at := w.grain.address()
 	w.messages, broken, err = r.scanInbox(ctx, shard, at.kind, at.key)
@@ -228,14 +263,20 @@ func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err e
 func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string) (messages []*message, broken, err error) {
 	prefix := record.AppendMailPrefix(nil, kind, key)
 	err = r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
-		if len(key) != len(prefix)+8 {
-			broken = record.ErrKey
+		var msg *message
+		if msg, broken = decodeInboxRecord(prefix, key, value); broken != nil {
 			return false
 		}
-		var msg *message
-		msg, broken = decodeMessage(binary.BigEndian.Uint64(key[len(prefix):]), value)
 		messages = append(messages, msg)
-		return broken == nil
+		return true
 	})
 	return messages, broken, err
+}
+
+// decodeInboxRecord decodes a record of the inbox whose keys have the given prefix.
+func decodeInboxRecord(prefix, key, value []byte) (*message, error) {
+	if len(key) != len(prefix)+8 {
+		return nil, record.ErrKey
+	}
+	return decodeMessage(binary.BigEndian.Uint64(key[len(prefix):]), value)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
@@ -63,4 +64,16 @@ func (s *Store) scan(ctx context.Context, r states.Range, yield func(key, value 
 		return err
 	}
 	return s.reader(ctx).Scan(ctx, r, yield)
+}
+
+// Survey implements storage.Surveyor. It returns the same errors as Read.
+func (s *Store) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	highest := uint32(0)
+	for i := range probes {
+		highest = max(highest, probes[i].Shard)
+	}
+	if err := s.checkRead(ctx, highest); err != nil {
+		return err
+	}
+	return s.reader(ctx).Survey(ctx, probes, found)
 }

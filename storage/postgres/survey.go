@@ -18,19 +18,26 @@ var (
 
 // surveyQuery runs probes. The number n is 0 for a read, and otherwise a limit, which is negative for a
 // backward scan. All probes see the snapshot of the one statement.
-const surveyQuery = `SELECT k.i, s.bytes
-FROM unnest($1::integer[], $2::bytea[], $3::bytea[], $4::integer[]) WITH ORDINALITY AS k(shard, low, high, n, i) CROSS JOIN LATERAL (
-	(SELECT value FROM $states x WHERE k.n = 0 AND x.shard = k.shard AND x.key = k.low LIMIT 1) UNION ALL
-	(SELECT key FROM $states x WHERE x.shard = k.shard AND x.key >= k.low AND x.key < k.high ORDER BY key LIMIT greatest(k.n, 0)) UNION ALL
-	(SELECT key FROM $states x WHERE x.shard = k.shard AND x.key >= k.low AND x.key < k.high ORDER BY key DESC LIMIT greatest(-k.n, 0))) s(bytes)`
+const surveyQuery = `SELECT k.i, s.key, s.value
+FROM unnest($1::integer[], $2::bytea[], $3::bytea[], $4::integer[], $5::boolean[]) WITH ORDINALITY AS k(shard, low, high, n, whole, i) CROSS JOIN LATERAL (
+	(SELECT NULL::bytea, value FROM $states x WHERE k.n = 0 AND x.shard = k.shard AND x.key = k.low LIMIT 1) UNION ALL
+	(SELECT key, CASE WHEN k.whole THEN value END FROM $states x WHERE x.shard = k.shard AND x.key >= k.low AND x.key < k.high ORDER BY key LIMIT greatest(k.n, 0)) UNION ALL
+	(SELECT key, CASE WHEN k.whole THEN value END FROM $states x WHERE x.shard = k.shard AND x.key >= k.low AND x.key < k.high ORDER BY key DESC LIMIT greatest(-k.n, 0))) s(key, value)`
 
-// A survey is a lookup that reads from many shards. Its results are in lookup.values: a read has found a
-// value, and a scan has found keys.
+// A survey is a lookup that reads from many shards.
 type survey struct {
 	shards, limits []int32
 	lows, highs    [][]byte
+	values         []bool
+	rows           []surveyed
 	// errs has an element for each shard of the probes. The reader sets it if the shard cannot be read here.
 	errs map[uint32]error
+}
+
+// surveyed is a record that a probe has found. The key is nil if the probe has asked for that one record.
+type surveyed struct {
+	probe int
+	record
 }
 
 // Survey implements [storage.Surveyor] with one round trip. It returns the same errors as Read.
@@ -47,6 +54,7 @@ func (s *Store) survey(ctx context.Context, probes []storage.Probe, found func(p
 			return slices.Repeat([]error{err}, n)
 		}
 		v.shards[i], v.limits[i], v.lows[i], v.highs[i] = int32(p.Shard), int32(p.Limit), notNil(p.From), p.To
+		v.values = append(v.values, p.Values)
 		if p.Backward {
 			v.limits[i] = -v.limits[i]
 		}
@@ -61,19 +69,19 @@ func (s *Store) survey(ctx context.Context, probes []storage.Probe, found func(p
 		errs[i] = v.errs[p.Shard]
 	}
 	// The statement has no ORDER BY, which would make the server sort the values too.
-	slices.SortFunc(l.values, func(a, b indexed) int {
-		if a.i != b.i {
-			return cmp.Compare(a.i, b.i)
+	slices.SortFunc(v.rows, func(a, b surveyed) int {
+		if a.probe != b.probe {
+			return cmp.Compare(a.probe, b.probe)
 		}
-		return bytes.Compare(a.value, b.value) * int(v.limits[a.i])
+		return bytes.Compare(a.key, b.key) * int(v.limits[a.probe])
 	})
-	for _, row := range l.values {
-		switch p := &probes[row.i]; {
-		case errs[row.i] != nil:
+	for _, row := range v.rows {
+		switch p := &probes[row.probe]; {
+		case errs[row.probe] != nil:
 		case p.Limit == 0:
-			found(row.i, p.From, row.value)
+			found(row.probe, p.From, row.value)
 		default:
-			found(row.i, row.value, nil)
+			found(row.probe, row.key, row.value)
 		}
 	}
 	return errs
@@ -82,12 +90,13 @@ func (s *Store) survey(ctx context.Context, probes []storage.Probe, found func(p
 // queueSurvey adds the query of a lookup's survey.
 func (s *Store) queueSurvey(b *pgx.Batch, l *lookup) {
 	v := l.survey
-	b.Queue(s.sql.survey, v.shards, v.lows, v.highs, v.limits).Query(func(rows pgx.Rows) error {
+	v.rows = nil // the round trip may be a retry
+	b.Queue(s.sql.survey, v.shards, v.lows, v.highs, v.limits, v.values).Query(func(rows pgx.Rows) error {
 		var ordinal int64
-		var value []byte
-		_, err := pgx.ForEachRow(rows, []any{&ordinal, &value}, func() error {
-			l.values = append(l.values, indexed{int(ordinal - 1), value})
-			value = nil
+		var r record
+		_, err := pgx.ForEachRow(rows, []any{&ordinal, &r.key, &r.value}, func() error {
+			v.rows = append(v.rows, surveyed{int(ordinal - 1), r})
+			r = record{}
 			return nil
 		})
 		return err

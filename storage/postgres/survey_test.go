@@ -63,7 +63,7 @@ func (f farm) wantNoSort(t *testing.T) {
 	t.Helper()
 	for _, before := range []string{"", `INSERT INTO SCHEMA.states SELECT 7, ('zz' || n)::bytea, '' FROM generate_series(1, 5000) n; ANALYZE SCHEMA.states, SCHEMA.hot;`} {
 		conn := f.session(t, before+`SET enable_seqscan = off; SET enable_bitmapscan = off; PREPARE survey AS `+strings.ReplaceAll(postgres.SurveyQuery, "$states", "SCHEMA.states"))
-		rows, _ := conn.Query(t.Context(), `EXPLAIN EXECUTE survey('{7}', '{a}', '{zzz}', '{3}')`) // CollectRows returns the error
+		rows, _ := conn.Query(t.Context(), `EXPLAIN EXECUTE survey('{7}', '{a}', '{zzz}', '{3}', '{t}')`) // CollectRows returns the error
 		lines, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if plan := strings.Join(lines, "\n"); err != nil || strings.Contains(plan, "->  Sort") || !strings.Contains(plan, "hot") {
 			t.Errorf("%v\n%s", err, plan)

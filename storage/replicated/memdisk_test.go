@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
 )
@@ -311,6 +312,25 @@ func (d *memDisk) Scan(ctx context.Context, r states.Range, yield func(key, valu
 		}
 	}
 	return ctx.Err()
+}
+
+func (d *memDisk) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	return storage.Survey(ctx, memReader{d}, probes, found)
+}
+
+// memReader is a storage.Reader, but not a Surveyor.
+type memReader struct{ disk *memDisk }
+
+func (r memReader) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
+	return r.disk.Read(ctx, shard, keys, found)
+}
+
+func (r memReader) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return r.disk.Scan(ctx, states.Range{Shard: shard, From: from, To: to}, yield)
+}
+
+func (r memReader) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return r.disk.Scan(ctx, states.Range{Shard: shard, From: from, To: to, Backward: true}, yield)
 }
 
 // memImage implements the two interfaces named "image" and "received".

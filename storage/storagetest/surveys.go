@@ -32,6 +32,7 @@ func testSurvey(f *fixture) {
 				p := storage.Probe{Shard: uint32(shard), From: key()}
 				if random.IntN(2) == 0 {
 					p.To, p.Limit, p.Backward = append(key(), 0), 1+random.IntN(8), random.IntN(2) == 0
+					p.Values = random.IntN(2) == 0
 				}
 				probes = append(probes, p)
 			}
@@ -71,14 +72,18 @@ func (f *fixture) probe(p storage.Probe) (found []string) {
 		return found
 	}
 	var keys [][]byte
-	for key := range f.scan(p.Shard, string(p.From), string(p.To)) {
+	values := f.scan(p.Shard, string(p.From), string(p.To))
+	for key := range values {
 		keys = append(keys, []byte(key))
 	}
 	if slices.SortFunc(keys, bytes.Compare); p.Backward {
 		slices.Reverse(keys)
 	}
 	for _, key := range keys[:min(len(keys), p.Limit)] {
-		found = append(found, string(key)+"=")
+		if !p.Values {
+			clear(values)
+		}
+		found = append(found, string(key)+"="+values[string(key)])
 	}
 	return found
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // keeper returns the kind as a Keeper, or nil if k is nil or cannot have collections.
@@ -46,7 +47,7 @@ func (s *Scanner) readHeads(ctx context.Context, shard uint32, name, key string)
 }
 
 // HasCollections reports whether any grain in a store has a collection.
-func HasCollections(ctx context.Context, store Reader, shards uint32) (found bool, err error) {
+func HasCollections(ctx context.Context, store storage.Reader, shards uint32) (found bool, err error) {
 	for shard := uint32(0); shard < shards && !found && err == nil; shard++ {
 		err = store.Scan(ctx, shard, []byte{record.TableHeads}, []byte{record.TableHeads + 1}, func(_, _ []byte) bool {
 			found = true

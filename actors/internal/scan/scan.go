@@ -10,14 +10,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/storage"
 )
-
-// Reader is the read-only part of a storage.Store.
-type Reader interface {
-	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
-	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
-	ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
-}
 
 // Kind is a kind that this node serves.
 type Kind struct {
@@ -33,7 +27,7 @@ type Kind struct {
 // must not change after the first call.
 type Scanner struct {
 	// Records reads the records of any shard, and Shards is the number of shards.
-	Records Reader
+	Records storage.Reader
 	Shards  int
 	// Store is the ID of the store, which cursors repeat.
 	Store [16]byte

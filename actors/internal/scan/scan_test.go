@@ -22,7 +22,7 @@ import (
 
 const shards = 4
 
-// A table is a scan.Reader that holds one map of records for each shard.
+// A table is a storage.Reader that holds one map of records for each shard.
 type table [shards]map[string][]byte
 
 func (t *table) put(shard uint32, key, value []byte) {

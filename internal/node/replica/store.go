@@ -20,6 +20,7 @@ type renewable struct {
 var _ interface {
 	storage.Witness
 	storage.Lagging
+	storage.Surveyor
 	storage.Compacter
 	backup.Store
 	Clock(ctx context.Context) (time.Time, error)
@@ -46,6 +47,11 @@ func (r *renewable) Scan(ctx context.Context, shard uint32, from, to []byte, yie
 // ScanBackward implements storage.Store.
 func (r *renewable) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
 	return r.Load().ScanBackward(ctx, shard, from, to, yield)
+}
+
+// Survey implements storage.Surveyor.
+func (r *renewable) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	return r.Load().Survey(ctx, probes, found)
 }
 
 // Commit implements storage.Store.

@@ -65,13 +65,6 @@ func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bo
 		return nil
 	}
 	t := d.tails.Load()
-	active := newRun(t.active, r)
-	defer active.end()
-	frozen := new(run)
-	if t.frozen != nil {
-		frozen = newRun(t.frozen.Tail, r)
-		defer frozen.end()
-	}
 	it, err := d.pebble.NewIter(&pebble.IterOptions{
 		LowerBound: appendStateKey(nil, r.Shard, r.From),
 		UpperBound: upperBound(r.Shard, r.To),
@@ -80,7 +73,7 @@ func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bo
 		return fmt.Errorf("scan shard %d: %w", r.Shard, err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
-	return r.merge(ctx, active, frozen, it, yield)
+	return t.scan(ctx, it, r, firstItems, yield)
 }
 
 func upperBound(shard uint32, to []byte) []byte {
@@ -114,9 +107,12 @@ type run struct {
 // runs is a pool of finished runs, whose buffers are reused.
 var runs = sync.Pool{New: func() any { return new(run) }}
 
-func newRun(t *Tail, keys Range) *run {
+// noRun has no records, and is never modified.
+var noRun run
+
+func newRun(t *Tail, keys Range, first int) *run {
 	r, _ := runs.Get().(*run)
-	*r = run{tail: t, keys: keys, page: r.page, most: firstItems}
+	*r = run{tail: t, keys: keys, page: r.page, most: first}
 	r.take()
 	return r
 }

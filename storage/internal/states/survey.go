@@ -1,0 +1,104 @@
+package states
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// Survey implements storage.Surveyor. Consecutive ranges share one iterator, which keeps its tables open.
+// Each record is found only once, even if the DB is replaced meanwhile.
+func (r Reader) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	s := survey{probes: probes, found: found}
+	return r(func(d *DB) error {
+		for s.next < len(probes) {
+			run := s.scanRanges
+			if probes[s.next].Limit == 0 {
+				run = s.readKeys
+			}
+			if err := run(ctx, d); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// survey is the progress of Reader.Survey.
+type survey struct {
+	probes []storage.Probe
+	found  func(probe int, key, value []byte)
+	next   int    // the first probe that is not complete
+	count  int    // the number of records that this probe has found
+	last   []byte // the key of the last of those records
+}
+
+// readKeys runs the next probes, which read single records.
+func (s *survey) readKeys(_ context.Context, d *DB) error {
+	first := s.next
+	keys := storage.AscendingKeys(s.probes[first:])
+	done, err := d.Read(s.probes[first].Shard, keys, func(i int, value []byte) { s.found(first+i, keys[i], value) })
+	s.next += done
+	return err
+}
+
+// scanRanges runs the next probes, up to one that reads a single record.
+func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
+	t := d.tails.Load()
+	it, err := d.pebble.NewIter(nil)
+	if err != nil {
+		return fmt.Errorf("survey: %w", err)
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	if d.tails.Load() != t { // these tails might hide a part of a commit that the iterator has
+		return nil
+	}
+	var lower, upper []byte
+	for ; s.next < len(s.probes) && s.probes[s.next].Limit != 0; s.next++ {
+		p := &s.probes[s.next]
+		keys := Range{Shard: p.Shard, From: p.From, To: p.To, Backward: p.Backward}
+		if s.count > 0 {
+			keys.skip(s.last)
+		}
+		if bytes.Compare(keys.From, keys.To) < 0 {
+			lower = appendStateKey(lower[:0], p.Shard, keys.From)
+			upper = appendStateKey(upper[:0], p.Shard, keys.To)
+			it.SetBounds(lower, upper) // copies the bounds
+			if err := t.scan(ctx, it, keys, min(p.Limit, firstItems), s.yield); err != nil {
+				return err
+			}
+		}
+		s.count = 0
+	}
+	return ctx.Err()
+}
+
+// yield takes a record of the current range.
+func (s *survey) yield(key, value []byte) bool {
+	p := &s.probes[s.next]
+	if !p.Values {
+		value = nil
+	}
+	s.found(s.next, key, value)
+	s.count++
+	s.last = append(s.last[:0], key...)
+	return s.count < p.Limit
+}
+
+// scan yields the records of a range from the tails and from an iterator that has the range's bounds. It first
+// fetches the given number of records from each tail.
+func (t *tails) scan(ctx context.Context, it *pebble.Iterator, r Range, first int, yield func(key, value []byte) bool) error {
+	active := newRun(t.active, r, first)
+	defer active.end()
+	frozen := &noRun
+	if t.frozen != nil {
+		frozen = newRun(t.frozen.Tail, r, first)
+		defer frozen.end()
+	}
+	return r.merge(ctx, active, frozen, it, yield)
+}
