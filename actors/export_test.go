@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/storage"
 )
 
 // SweepSeldom slows down the sweeper for tests that simulate days of waiting, which would take too
@@ -323,4 +324,9 @@ func (r *Runtime) StartAsync(shard uint32, d time.Duration) <-chan string {
 	a.readStore(work("readStore"))
 	a.inBackground(2*d, work("inBackground"))
 	return ran
+}
+
+// SurveyOwners runs probes at the owners of their shards.
+func (r *Runtime) SurveyOwners(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	return atOwners{r}.Survey(ctx, probes, found)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -34,7 +35,7 @@ const (
 	ownerCommitTimeout = time.Second
 )
 
-// atOwners is a scan.Reader that reads each shard from its owner.
+// atOwners is a storage.Surveyor that reads each shard from its owner.
 type atOwners struct{ r *Runtime }
 
 func (a atOwners) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
@@ -120,41 +121,92 @@ func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequ
 	if err := r.checkShard(in.GetShard()); err != nil {
 		return nil, err
 	}
-	s := r.shards[in.GetShard()]
-	term := s.ownership.grantedTerm()
-	served := func() bool {
-		return term != nil && s.ownership.isReady() && s.ownership.grantedTerm() == term && int64(r.cfg.Clock()) < term.until.Load()
-	}
+	terms := r.servedTerms(in)
+	moving := failure.New(failure.Moving, "shard %d is changing owners", in.GetShard())
+	first := r.shards[in.GetShard()]
 	commitCtx, cancel := context.WithTimeout(ctx, ownerCommitTimeout)
 	defer cancel()
-	if served() && r.commitShards(commitCtx, s) == nil {
-		if out, err := r.readStored(ctx, in); served() {
-			return out, err
+	if terms[first] == nil || r.commitShards(commitCtx, slices.Collect(maps.Keys(terms))...) != nil {
+		return nil, moving
+	}
+	room := ownedBytes
+	out, err := r.readStored(ctx, in, &room)
+	if err == nil && !truncated(in, out) {
+		out.Others, err = r.readOthers(ctx, in.GetOthers(), terms, room)
+	}
+	now := r.cfg.Clock()
+	for s, term := range terms {
+		if s.servedTerm(now) != term {
+			return nil, moving
 		}
 	}
-	return nil, failure.New(failure.Moving, "shard %d is changing owners", in.GetShard())
+	return out, err
 }
 
-// readStored reads the requested records from this node's store.
-func (r *Runtime) readStored(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
-	out, size := new(quernv1.PeerServiceReadResponse), 0
+// servedTerms returns the lease terms of those shards of a request that this node serves.
+func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*leaseTerm {
+	terms, now := make(map[*shard]*leaseTerm), r.cfg.Clock()
+	for _, read := range append([]*quernv1.PeerServiceReadRequest{in}, in.GetOthers()...) {
+		if r.checkShard(read.GetShard()) != nil {
+			continue
+		}
+		s := r.shards[read.GetShard()]
+		if term := s.servedTerm(now); term != nil {
+			terms[s] = term
+		}
+	}
+	return terms
+}
+
+// servedTerm returns the lease term under which the shard is serving at the given reading of the clock, or nil.
+func (s *shard) servedTerm(now time.Duration) *leaseTerm {
+	term := s.ownership.grantedTerm()
+	if term == nil || !s.ownership.isReady() || int64(now) >= term.until.Load() {
+		return nil
+	}
+	return term
+}
+
+// readOthers runs the reads of the given shards, until their records have used up the room.
+func (r *Runtime) readOthers(ctx context.Context, reads []*quernv1.PeerServiceReadRequest, served map[*shard]*leaseTerm, room int) (map[uint32]*quernv1.PeerServiceReadResponse, error) {
+	all := make(map[uint32]*quernv1.PeerServiceReadResponse)
+	for i, in := range reads {
+		if r.checkShard(in.GetShard()) != nil || served[r.shards[in.GetShard()]] == nil {
+			continue
+		}
+		out, err := r.readStored(ctx, in, &room)
+		if err != nil {
+			return nil, err
+		}
+		if truncated(in, out) {
+			break
+		}
+		all[uint32(i)] = out
+	}
+	return all, nil
+}
+
+// readStored reads the requested records from this node's store for as long as there is room, from which it
+// subtracts their size.
+func (r *Runtime) readStored(ctx context.Context, in *quernv1.PeerServiceReadRequest, room *int) (*quernv1.PeerServiceReadResponse, error) {
+	out := new(quernv1.PeerServiceReadResponse)
 	if len(in.GetKeys()) == 0 {
 		scan := r.store.Scan
 		if in.GetBackward() {
 			scan = r.store.ScanBackward
 		}
 		err := scan(ctx, in.GetShard(), in.GetFrom(), in.GetTo(), func(key, value []byte) bool {
-			if out.More = size >= ownedBytes || len(out.GetRecords()) >= max(1, int(in.GetLimit())); out.GetMore() {
+			if out.More = *room <= 0 || len(out.GetRecords()) >= max(1, int(in.GetLimit())); out.GetMore() {
 				return false
 			}
 			out.Records = append(out.Records, &quernv1.CopiedRecord{Key: bytes.Clone(key), Value: bytes.Clone(value)})
-			size += len(key) + len(value)
+			*room -= len(key) + len(value)
 			return true
 		})
 		return out, err
 	}
 	for key := range slices.Chunk(in.GetKeys(), 1) {
-		if out.More = size >= ownedBytes; out.GetMore() {
+		if out.More = *room <= 0; out.GetMore() {
 			break
 		}
 		record := &quernv1.CopiedRecord{Deleted: true}
@@ -163,7 +215,7 @@ func (r *Runtime) readStored(ctx context.Context, in *quernv1.PeerServiceReadReq
 			return nil, err
 		}
 		out.Records = append(out.Records, record)
-		size += len(record.GetValue())
+		*room -= len(record.GetValue())
 	}
 	return out, nil
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // If two owners are reported for a shard, the table keeps the owner with the higher epoch. But an
@@ -52,6 +53,7 @@ func (r *Router) mayServe(ctx context.Context, shard uint32, at *route) bool {
 	if at.peer == nil {
 		return at.owner.Node == r.self && r.Serving(shard)
 	}
-	err := r.deliver(ctx, at.peer, shard, shard, nil, nil)
+	in := &quernv1.PeerServiceDeliverRequest{Shard: shard, FromShard: shard}
+	_, err := call[quernv1.PeerServiceDeliverResponse](ctx, r, at.peer.peerKey, quernv1.PeerService_Deliver_FullMethodName, in)
 	return !errors.Is(err, failure.NotOwner) && !errors.Is(err, failure.Unreachable)
 }

@@ -104,6 +104,7 @@ type node struct {
 	name        string
 	local       *local
 	srv         *server.Server
+	deliver     atomic.Pointer[deliveryHook]
 
 	mu      sync.Mutex // guards the fields below
 	wrong   map[uint32]routing.Owner
@@ -358,6 +359,9 @@ func (n *node) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*
 func (n *node) Deliver(_ context.Context, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
 	if _, serves := n.local.Serving(in.GetShard()); !serves {
 		return nil, failure.New(failure.NotOwner, "not here")
+	}
+	if hook := n.deliver.Load(); hook != nil {
+		return (*hook)(in), nil
 	}
 	return &quernv1.PeerServiceDeliverResponse{}, nil
 }

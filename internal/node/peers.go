@@ -108,8 +108,7 @@ func (b memberBackend) Read(ctx context.Context, in *quernv1.PeerServiceReadRequ
 
 // Deliver implements server.Peer.
 func (b memberBackend) Deliver(ctx context.Context, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
-	err := b.member.node.runtime.Deliver(ctx, in.GetShard(), in.GetFromShard(), in.GetNumbers(), in.GetMessages())
-	return &quernv1.PeerServiceDeliverResponse{}, err
+	return b.member.node.runtime.Deliver(ctx, in)
 }
 
 // verifyTarget checks that a peer's request is addressed to this incarnation of the node. It

@@ -179,7 +179,10 @@ type PeerServiceReadRequest struct {
 	To    []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Whether to read that range in descending key order.
-	Backward      bool `protobuf:"varint,6,opt,name=backward,proto3" json:"backward,omitempty"`
+	Backward bool `protobuf:"varint,6,opt,name=backward,proto3" json:"backward,omitempty"`
+	// Further reads, of any shards. The receiver runs them in order, and may leave out a shard's last
+	// ones or all of them. Their own field `others` is ignored.
+	Others        []*PeerServiceReadRequest `protobuf:"bytes,7,rep,name=others,proto3" json:"others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,11 +259,20 @@ func (x *PeerServiceReadRequest) GetBackward() bool {
 	return false
 }
 
+func (x *PeerServiceReadRequest) GetOthers() []*PeerServiceReadRequest {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
 type PeerServiceReadResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A prefix of the requested records. It has at least one record if `more` is set.
-	Records       []*CopiedRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
-	More          bool            `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	Records []*CopiedRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	More    bool            `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	// The responses to the further reads that the receiver has run, by their index.
+	Others        map[uint32]*PeerServiceReadResponse `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -307,6 +319,13 @@ func (x *PeerServiceReadResponse) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *PeerServiceReadResponse) GetOthers() map[uint32]*PeerServiceReadResponse {
+	if x != nil {
+		return x.Others
+	}
+	return nil
 }
 
 type PeerServicePauseShardsRequest struct {
@@ -1088,7 +1107,9 @@ type PeerServiceDeliverRequest struct {
 	// The sequence numbers of the messages in the sending shard, in ascending order.
 	Numbers []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	// The messages, each an encoded quern.store.v1.MessageRecord.
-	Messages      [][]byte `protobuf:"bytes,4,rep,name=messages,proto3" json:"messages,omitempty"`
+	Messages [][]byte `protobuf:"bytes,4,rep,name=messages,proto3" json:"messages,omitempty"`
+	// Further deliveries, to any shards of the receiver. Their own field `more` is ignored.
+	More          []*PeerServiceDeliverRequest `protobuf:"bytes,5,rep,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1151,8 +1172,20 @@ func (x *PeerServiceDeliverRequest) GetMessages() [][]byte {
 	return nil
 }
 
+func (x *PeerServiceDeliverRequest) GetMore() []*PeerServiceDeliverRequest {
+	if x != nil {
+		return x.More
+	}
+	return nil
+}
+
 type PeerServiceDeliverResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set by a receiver that knows the field `more`. Other receivers have ignored those deliveries.
+	TakesMore bool `protobuf:"varint,1,opt,name=takes_more,json=takesMore,proto3" json:"takes_more,omitempty"`
+	// The errors of the deliveries that are not known to be durable, by position: 0 is the request
+	// itself, and 1 the first in `more`. A request without `more` fails as a whole instead.
+	Failures      map[uint32]string `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1187,6 +1220,20 @@ func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
 	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
+func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
+	if x != nil {
+		return x.TakesMore
+	}
+	return false
+}
+
+func (x *PeerServiceDeliverResponse) GetFailures() map[uint32]string {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
@@ -1198,17 +1245,22 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\amigrate\x18\x03 \x01(\tH\x00R\amigrateB\x06\n" +
 	"\x04step\"5\n" +
 	"\x1bPeerServiceMaintainResponse\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"\x98\x01\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"\xd2\x01\n" +
 	"\x16PeerServiceReadRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x1a\n" +
-	"\bbackward\x18\x06 \x01(\bR\bbackward\"_\n" +
+	"\bbackward\x18\x06 \x01(\bR\bbackward\x128\n" +
+	"\x06others\x18\a \x03(\v2 .quern.v1.PeerServiceReadRequestR\x06others\"\x84\x02\n" +
 	"\x17PeerServiceReadResponse\x120\n" +
 	"\arecords\x18\x01 \x03(\v2\x16.quern.v1.CopiedRecordR\arecords\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"7\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12E\n" +
+	"\x06others\x18\x03 \x03(\v2-.quern.v1.PeerServiceReadResponse.OthersEntryR\x06others\x1a\\\n" +
+	"\vOthersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x127\n" +
+	"\x05value\x18\x02 \x01(\v2!.quern.v1.PeerServiceReadResponseR\x05value:\x028\x01\"7\n" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
@@ -1258,14 +1310,21 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\"\x19\n" +
-	"\x17PeerServiceCopyResponse\"\x86\x01\n" +
+	"\x17PeerServiceCopyResponse\"\xbf\x01\n" +
 	"\x19PeerServiceDeliverRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1d\n" +
 	"\n" +
 	"from_shard\x18\x02 \x01(\rR\tfromShard\x12\x18\n" +
 	"\anumbers\x18\x03 \x03(\x04R\anumbers\x12\x1a\n" +
-	"\bmessages\x18\x04 \x03(\fR\bmessages\"\x1c\n" +
-	"\x1aPeerServiceDeliverResponse2\xb7\x05\n" +
+	"\bmessages\x18\x04 \x03(\fR\bmessages\x127\n" +
+	"\x04more\x18\x05 \x03(\v2#.quern.v1.PeerServiceDeliverRequestR\x04more\"\xc8\x01\n" +
+	"\x1aPeerServiceDeliverResponse\x12\x1d\n" +
+	"\n" +
+	"takes_more\x18\x01 \x01(\bR\ttakesMore\x12N\n" +
+	"\bfailures\x18\x02 \x03(\v22.quern.v1.PeerServiceDeliverResponse.FailuresEntryR\bfailures\x1a;\n" +
+	"\rFailuresEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xb7\x05\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -1288,7 +1347,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
 	(*PeerServiceMaintainResponse)(nil),    // 1: quern.v1.PeerServiceMaintainResponse
@@ -1309,37 +1368,44 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceCopyResponse)(nil),        // 16: quern.v1.PeerServiceCopyResponse
 	(*PeerServiceDeliverRequest)(nil),      // 17: quern.v1.PeerServiceDeliverRequest
 	(*PeerServiceDeliverResponse)(nil),     // 18: quern.v1.PeerServiceDeliverResponse
-	(*ClusterNode)(nil),                    // 19: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 20: quern.v1.NodeActivity
+	nil,                                    // 19: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 20: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*ClusterNode)(nil),                    // 21: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 22: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	15, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	19, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	20, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	8,  // 3: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	10, // 4: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	15, // 5: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	9,  // 6: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	12, // 7: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	14, // 8: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	17, // 9: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	6,  // 10: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	4,  // 11: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	2,  // 12: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 13: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	11, // 14: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	13, // 15: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	16, // 16: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	18, // 17: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	7,  // 18: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	5,  // 19: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	3,  // 20: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	1,  // 21: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	14, // [14:22] is the sub-list for method output_type
-	6,  // [6:14] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	2,  // 0: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
+	15, // 1: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	19, // 2: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	21, // 3: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	22, // 4: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	8,  // 5: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	10, // 6: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	15, // 7: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	17, // 8: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	20, // 9: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	3,  // 10: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	9,  // 11: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	12, // 12: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	14, // 13: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	17, // 14: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	6,  // 15: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	4,  // 16: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	2,  // 17: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 18: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	11, // 19: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	13, // 20: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	16, // 21: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	18, // 22: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	7,  // 23: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	5,  // 24: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	3,  // 25: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	1,  // 26: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	19, // [19:27] is the sub-list for method output_type
+	11, // [11:19] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1361,7 +1427,7 @@ func file_quern_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
