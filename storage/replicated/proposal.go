@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"sync/atomic"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -14,6 +13,7 @@ import (
 type proposal struct {
 	number  uint64
 	data    []byte
+	busy    bool // see rounds
 	state   atomic.Int32
 	done    chan struct{} // closed once outcome or err is set
 	outcome outcome
@@ -240,6 +240,9 @@ func (ps *proposals) messages(from, to uint64, list []*proposal, first uint64) [
 			messages, size = append(messages, m), 0
 		}
 		m.Entries = append(m.Entries, &raftpb.Entry{Data: p.data})
+		if p.busy {
+			m.Reject = new(true) // raft does not use this field in proposals
+		}
 		size += len(p.data)
 	}
 	return messages
@@ -249,31 +252,27 @@ func (ps *proposals) messages(from, to uint64, list []*proposal, first uint64) [
 // accepted from that stream. The map lasts for one term, because each term has new streams.
 type admissions map[uint64]uint64
 
-// admit passes the proposals in a message to raft, skipping the proposals that the leader has
-// already accepted. If an earlier proposal of the stream is missing, admit drops the whole
-// message.
-func (d admissions) admit(m *raftpb.Message, raw *raft.RawNode) error {
+// admit accepts and returns the proposals in a message, except those that the leader has already
+// accepted. If an earlier proposal of the stream is missing, admit drops the whole message.
+func (d admissions) admit(m *raftpb.Message) ([]*raftpb.Entry, error) {
 	if len(m.GetContext()) != 8 || m.GetIndex() == 0 {
-		return errEntry
+		return nil, errEntry
 	}
 	stream := binary.LittleEndian.Uint64(m.GetContext())
 	next := d[stream] + 1
 	entries := m.GetEntries()
 	if m.GetIndex() > next || next-m.GetIndex() >= uint64(len(entries)) {
-		return nil
+		return nil, nil
 	}
 	entries = entries[next-m.GetIndex():]
 	for _, e := range entries {
 		if e.GetType() != raftpb.EntryNormal {
-			return errEntry
+			return nil, errEntry
 		}
 		if _, _, err := cutHeader(e.GetData()); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	// If raft drops the proposals, the sender will resend them.
-	if raw.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: m.To, Entries: entries}) == nil {
-		d[stream] += uint64(len(entries))
-	}
-	return nil
+	d[stream] += uint64(len(entries))
+	return entries, nil
 }

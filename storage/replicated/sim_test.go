@@ -278,6 +278,9 @@ func (s *sim) deliver(loss int) {
 func (s *sim) work(m *simMember) {
 	c := m.core
 	switch {
+	case c.rounds.waiting && s.rng.IntN(4) == 0:
+		c.endWait()
+		s.flush(m)
 	case m.saving != nil && s.rng.IntN(2) == 0:
 		s.save(m)
 	case m.apply != nil:
@@ -383,6 +386,7 @@ func (s *sim) use(shard uint32) {
 			{Key: []byte("last"), Value: []byte(o.next)}, {Key: []byte(o.next), Value: []byte(o.value)},
 		}}
 		o.proposal = newProposal(payload.AppendBatch(header{kind: kindCommit}.append(nil), &batch))
+		o.proposal.busy = s.rng.IntN(4) > 0
 		o.core.propose(o.proposal)
 	}
 	if o.core == o.member.core {
