@@ -39,5 +39,5 @@
 // full disk is detected before a frame is started. To keep syncs cheap, an obsolete file is also
 // reused as the next file; the old frames in that file are ignored because they have a different
 // salt. Each file is written and synced before it is published under its final name, so every
-// published file has an intact header.
+// published file has an intact header. Small frames bypass the page cache if the file system allows it.
 package journal

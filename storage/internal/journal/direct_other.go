@@ -1,0 +1,7 @@
+//go:build !linux
+
+package journal
+
+import "errors"
+
+func bypassCache(uintptr, bool) error { return errors.ErrUnsupported }
