@@ -55,7 +55,7 @@ type Command struct {
 	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports."`
 	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas. By default, no origin is allowed."`
-	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64 for the embedded store and 256 for the other stores."`
+	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64, or 256 for the memory store. Choose more for a cluster that may grow beyond eight nodes or 64 processors."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory, minus the store's caches)."`
 	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: 250,000)."`
@@ -110,6 +110,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		}
 	}
 	logMemory(ctx, log)
+	machine.RelaxTimers()
 	defer cli.TidyVariables("CONSUL_", "PG")() // the client libraries read these variables when the node opens
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
