@@ -7,11 +7,11 @@ import (
 )
 
 // job is a unit of work for a worker. A job may end the worker's goroutine, or never return.
-type job interface{ run() }
+type job interface{ Run() }
 
 type jobFunc func()
 
-func (f jobFunc) run() { f() }
+func (f jobFunc) Run() { f() }
 
 // workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
 // a new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
@@ -61,7 +61,7 @@ func (w *workers) run(j job) {
 }
 
 func (w *workers) work(j job) {
-	j.run()
+	j.Run()
 	k := &worker{jobs: make(chan job, 1)}
 	defer k.state.Store(workerEnded)
 	w.mu.Lock()
@@ -76,7 +76,7 @@ func (w *workers) work(j job) {
 		if j = <-k.jobs; j == nil {
 			return
 		}
-		j.run()
+		j.Run()
 	}
 }
 

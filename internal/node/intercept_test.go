@@ -23,9 +23,14 @@ import (
 // openIntercepted returns a node with one shard, and a client of that node.
 func openIntercepted(t *testing.T, kinds []*grains.Kind, chain ...grains.Interceptor) (*node.Node, *client.Client) {
 	t.Helper()
+	return openServed(t, 1, kinds, chain...)
+}
+
+func openServed(t *testing.T, shards uint32, kinds []*grains.Kind, chain ...grains.Interceptor) (*node.Node, *client.Client) {
+	t.Helper()
 	network := memnet.New(1, time.Millisecond)
 	n, err := node.OpenIn(t.Context(), node.Config{
-		Store: node.StoreMemory, Shards: 1, Listen: "10.0.0.1:7411", Kinds: kinds, Interceptors: chain, Logger: slog.New(slog.DiscardHandler),
+		Store: node.StoreMemory, Shards: shards, Listen: "10.0.0.1:7411", Kinds: kinds, Interceptors: chain, Logger: slog.New(slog.DiscardHandler),
 	}, node.Environment{Bind: network.Host("10.0.0.1").Listen})
 	if err != nil {
 		t.Fatal(err)

@@ -162,7 +162,7 @@ func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 	n, shards := len(in.Requests), s.service.backend.Shards()
 	b.stream, b.id, b.bytes = s, in.ID, len(b.encoded)
 	b.answered, b.finished = 0, b.finished[:0]
-	b.Hops, b.Deadline = in.Hops, s.deadline(in.TimeoutMS)
+	b.Hops, b.Deadline, b.Host = in.Hops, s.deadline(in.TimeoutMS), s
 	b.resize(n)
 	numbered, traces := true, s.service.control.Tracer != nil
 	info, invalid := s.infoOf(in.Info)
@@ -304,7 +304,7 @@ func (b *batch) complete() {
 	}
 	if size <= keptBatch {
 		pool := &b.stream.service.batches
-		b.stream = nil
+		b.stream, b.Host = nil, nil
 		clear(b.spans)
 		pool.Put(b)
 	}

@@ -37,6 +37,7 @@ func (s *stream) begin(bytes int) error { return s.beginSome(1, bytes) }
 
 // beginSome is like begin for n operations that arrived together.
 func (s *stream) beginSome(n, bytes int) error {
+	s.passJob()
 	s.yield(n)
 	if s.asked += n; s.asked-s.waited > s.most {
 		return errOverWindow

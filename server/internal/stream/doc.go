@@ -8,5 +8,5 @@
 // Work reaches the backend in one of two forms: as a command of a batch (batch.go), or as a single
 // operation (submit.go). A command that has to wait becomes a single operation (deferred.go). An
 // intercepted operation gets a goroutine (intercept.go), and becomes a command once it has been
-// allowed (interceptbatch.go).
+// allowed (interceptbatch.go). The reader runs the handlers of a frame's last batch itself (host.go).
 package stream

@@ -78,6 +78,7 @@ type Service struct {
 	open     sync.Map       // the set of streams that have sent their hello, keyed by *stream
 	bursts   admit.Pacer
 	sessions sessionRefs
+	hosts    hostWatch
 	batches  sync.Pool // holds *batch values
 }
 
@@ -99,7 +100,7 @@ func (g *Service) Serve(f wire.Stream) error {
 	defer g.streams.Add(-1)
 	s := &stream{
 		service: g, frames: f, fromNode: g.control.FromNode(f.Context()), most: streamWindow + 2*int(g.backend.Shards()),
-		wake: make(chan struct{}, 1), room: make(chan struct{}, 1), read: make(chan error, 1),
+		wake: make(chan struct{}, 1), room: make(chan struct{}, 1), read: make(chan error, 1), readerDone: make(chan struct{}),
 	}
 	s.beginAccess()
 	if c, ok := f.(idleNotifier); ok {
@@ -112,16 +113,13 @@ func (g *Service) Serve(f wire.Stream) error {
 	g.open.Store(s, nil)
 	defer g.open.Delete(s)
 
-	if s.notifier != nil { // this goroutine is the reader, and a writer is started on demand
-		defer s.forgetSessions()
-		s.read <- s.readAll()
-		s.wakeWriter()
+	g.running.Add(1)
+	if s.notifier != nil { // this goroutine is the first reader, and a writer is started on demand
+		s.runReader(&reader{serves: true})
+		<-s.readerDone
 		return <-s.result
 	}
-	g.running.Go(func() {
-		defer s.forgetSessions()
-		s.read <- s.readAll()
-	})
+	go s.runReader(&reader{})
 	err := s.write()
 	s.end()
 	return err

@@ -84,7 +84,10 @@ type stream struct {
 	wake chan struct{} // capacity 1; signals that there is something to send
 	room chan struct{} // capacity 1; signals that the reader may continue
 	read chan error    // receives the reader's result when it exits
+	// readerDone is closed when the last reader has exited.
+	readerDone chan struct{}
 	lazyWriter
+	host host
 
 	mu      sync.Mutex // guards the fields below
 	pending int        // unanswered operations
@@ -185,18 +188,39 @@ func (*stream) signal(c chan struct{}) {
 	}
 }
 
-// readAll reads frames until the stream ends. It recovers from panics, because a bug must not
+// reader is a goroutine that reads a stream, until the stream ends or another goroutine replaces it.
+type reader struct {
+	serves   bool // it is the goroutine of Serve
+	replaced bool
+}
+
+// runReader reads frames, and passes the result to the writer. It recovers from panics, because a bug must not
 // crash the process. After a panic, the client gets no replies to the operations in flight.
-func (s *stream) readAll() (err error) {
-	finished := false
+func (s *stream) runReader(r *reader) {
+	var err error
+	returned := false
 	defer func() {
-		if !finished {
-			err = s.cutOff(recover())
+		reason := recover()
+		if r.replaced {
+			if reason != nil {
+				_ = s.panicked(reason) // logs the panic
+			}
+			return
+		}
+		if !returned {
+			err = s.cutOff(reason)
+		}
+		s.read <- err
+		s.wakeWriter()
+		s.forgetSessions()
+		close(s.readerDone)
+		s.service.running.Done()
+		if r.serves && !returned && reason == nil { // Serve will not return, so the transport closes after this
+			<-s.result
 		}
 	}()
-	err = s.readFrames()
-	finished = true
-	return err
+	err = s.readFrames(r)
+	returned = true
 }
 
 // cutOff ends a stream whose reader has panicked. A nil reason means that the reader has not
@@ -204,20 +228,13 @@ func (s *stream) readAll() (err error) {
 // runtime.Goexit.
 func (s *stream) cutOff(reason any) error {
 	e := s.panicked(cmp.Or[any](reason, "the goroutine exited through runtime.Goexit"))
+	s.passJob()
 	s.cork(false) // the writer flushes the buffers on learning that the reader has ended
-	err := refuse(e)
-	if reason == nil {
-		s.read <- err // readAll will not return, so deliver the reader's result here
-		s.wakeWriter()
-		if s.notifier != nil {
-			err = <-s.result
-		}
-	}
-	return err
+	return refuse(e)
 }
 
 // readFrames reads one frame at a time and starts its operations.
-func (s *stream) readFrames() error {
+func (s *stream) readFrames(r *reader) error {
 	for {
 		if !s.waitForRoom(0) {
 			return nil
@@ -236,6 +253,12 @@ func (s *stream) readFrames() error {
 		s.cork(true)
 		err = wire.ReadRequest(b, s)
 		s.openLate()
+		if err != nil {
+			s.passJob()
+		}
+		if s.runJob(r); r.replaced {
+			return nil
+		}
 		s.cork(false)
 		if err == errOverWindow { //nolint:errorlint // begin returns it unwrapped
 			s.wait(overWindowPause)

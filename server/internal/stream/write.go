@@ -46,6 +46,7 @@ func (s *stream) flushEarly(now time.Time, after time.Duration) {
 	if !s.corked || now.Sub(s.flushed) < after { // only the reader sets s.corked, so no lock is needed
 		return
 	}
+	s.passJob()
 	s.cork(false)
 	_ = s.flush() // if this flush fails, so does the flush at the end of the frame
 	s.cork(true)
