@@ -99,8 +99,8 @@ type Config struct {
 	// allowed. The pages of an allowed origin can make every call that Access permits.
 	AllowOrigins []string
 	// Shards is the number of shards in a new store, a power of two up to 65,536. The default is
-	// 256, or 64 for the embedded store and for a memory store without Listen. With fewer shards,
-	// each batch holds more operations. The number of shards cannot be changed later: Open fails
+	// 64, or 256 for a memory store with Listen. Choose more for a cluster that may grow beyond eight
+	// nodes or 64 processors. The number of shards cannot be changed later: Open fails
 	// if an existing store has a different number, unless Shards is 0.
 	Shards uint32
 	// ResidentLimit is the maximum number of grains to keep in memory. Beyond the limit, the least

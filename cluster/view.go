@@ -183,12 +183,15 @@ func (r Record) FitStore(own Record) error {
 	}
 }
 
-// Complete fills zero fields with the defaults for a new record: a random ID, 256 shards, a
-// lock-delay of 2 s, and format and protocol 1. Complete returns ErrRecord if a field of the
-// result is out of range.
+// Complete fills zero fields with the defaults for a new record: a random ID, the store's default
+// number of shards, a lock-delay of 2 s, and format and protocol 1. Complete returns ErrRecord if a
+// field of the result is out of range.
 func (r Record) Complete() (Record, error) {
 	if r.ClusterID == [16]byte{} {
 		r.ClusterID = uuid.New()
+	}
+	if r.Store == "replicated" { // PostgreSQL has its shards before the cluster has a record
+		r.Shards = cmp.Or(r.Shards, keyspace.DurableShards)
 	}
 	r.Shards = cmp.Or(r.Shards, keyspace.DefaultShards)
 	r.LockDelay = cmp.Or(r.LockDelay, DefaultLockDelay)

@@ -112,7 +112,7 @@ func TestFound(t *testing.T) {
 			w.Errorf("one gave up: %v", w.errs["n0"])
 		}
 		for _, name := range []string{"n1", "n2", "n3", "a"} {
-			if r := w.found[name]; r.Founders != [3]uint64{1, 1 << 63, 3} || r.Shards != 256 || w.errs[name] != nil {
+			if r := w.found[name]; r.Founders != [3]uint64{1, 1 << 63, 3} || r.Shards != 64 || w.errs[name] != nil {
 				w.Errorf("%s found %+v, %v", name, r, w.errs[name])
 			}
 		}

@@ -16,7 +16,7 @@ import (
 
 // Defaults and fixed limits.
 const (
-	defaultShards     = keyspace.SingleNodeShards
+	defaultShards     = keyspace.DurableShards
 	defaultMaxBatch   = 16 << 20
 	defaultMaxFrame   = 64 << 20
 	defaultGrowBytes  = 1 << 20

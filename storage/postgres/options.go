@@ -50,7 +50,7 @@ type Options struct {
 	// OpenSpread also accepts several URLs, separated by spaces.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
-	// schema, or 256 for a new schema. Open returns ErrShards if the schema has a different
+	// schema, or 64 for a new schema. Open returns ErrShards if the schema has a different
 	// number.
 	Shards uint32
 	// Lone reserves the store for this process as a single node, that is, a node without a
