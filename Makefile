@@ -160,12 +160,16 @@ instructions: ## Count the instructions of one write in the runtime (needs valgr
 	@scripts/instructions.sh
 
 .PHONY: bench-peers
-bench-peers: build redis etcd consul ## Benchmark Quern against its peers in alternating rounds and write bench/results/
+bench-peers: build redis etcd consul postgres alternatives ## Benchmark Quern against its peers in alternating rounds and write bench/results/
 	@scripts/bench-peers.sh
 
 .PHONY: redis
 redis: ## Find or fetch Redis, for the benchmarks
 	@scripts/redis.sh
+
+.PHONY: alternatives
+alternatives: ## Fetch workerd and Restate, for the benchmarks
+	@scripts/alternatives.sh
 
 .PHONY: etcd
 etcd: ## Find or fetch etcd, for the benchmarks

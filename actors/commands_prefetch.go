@@ -41,15 +41,13 @@ const (
 )
 
 // begin prepares for a batch that has been resolved, and whose commands still belong to the pass.
-// It takes the first command's shard and kind to be typical. The turns of user-defined kinds touch so much
-// memory that even few grains leave the cache. A build with invariants always prefetches, so that small
-// tests cover it.
+// It takes the first command's shard and kind to be typical. A build with invariants always prefetches,
+// so that small tests cover it.
 func (f *prefetcher) begin(b *commandBatch) {
 	first, shards := &b.slices[0].shard.published.Load().residents, len(b.rt.shards)
 	m := b.calls[0].method
-	always := invariants.Enabled || b.pass.timed
-	f.sessions = always || first.sessions().grains.Slots()*shards >= cachedSessions
-	f.grains = always || (m != nil && first.ofKind(m.kind).grains.Slots()*shards >= cachedGrains)
+	f.sessions = invariants.Enabled || first.sessions().grains.Slots()*shards >= cachedSessions
+	f.grains = invariants.Enabled || (m != nil && first.ofKind(m.kind).grains.Slots()*shards >= cachedGrains)
 	if !f.active() {
 		return
 	}

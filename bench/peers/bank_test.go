@@ -63,8 +63,12 @@ func (b grainBank) balance(ctx context.Context, account string) (int64, error) {
 	return readBalance.Call(ctx, b.to, account, struct{}{})
 }
 
-// sqlBank has a row for each account, and a row for each ID. It is tuned so that a write takes one round trip.
-type sqlBank struct{ pool *pgxpool.Pool }
+// sqlBank has a row for each account, and a row for each ID. If it is tuned, a write takes one round trip.
+// Otherwise each statement takes one, and so do the start and the end of the transaction.
+type sqlBank struct {
+	pool  *pgxpool.Pool
+	tuned bool
+}
 
 const (
 	bankSchema = `CREATE TABLE accounts (name text PRIMARY KEY, cents bigint NOT NULL CHECK (cents >= 0));
@@ -78,33 +82,67 @@ func keepingResult(statement string) string {
 	return `WITH changed AS (` + statement + `) INSERT INTO results SELECT $3, cents FROM changed`
 }
 
-// startSQLBank starts a PostgreSQL server with default settings.
-func startSQLBank(t *testing.T) (name string, b sqlBank) {
+// startPostgres starts a server with default settings, and returns its name and a function that returns the URL of
+// a new schema with the bank's tables.
+func startPostgres(t *testing.T) (name string, newSchema func(name string) string) {
 	t.Helper()
 	server := testservice.Postgres(t, "shared_buffers=128MB")
-	pool, err := pgxpool.New(t.Context(), server.URL("pool_max_conns=32"))
+	conn, err := pgx.Connect(t.Context(), server.URL())
 	must(t, err)
-	t.Cleanup(pool.Close)
-	_, err = pool.Exec(t.Context(), bankSchema)
-	must(t, err)
+	t.Cleanup(func() { _ = conn.Close(context.WithoutCancel(t.Context())) })
 	var major int
-	must(t, pool.QueryRow(t.Context(), `SELECT current_setting('server_version_num')::int / 10000`).Scan(&major))
-	return fmt.Sprintf("PostgreSQL %d, tuned", major), sqlBank{pool}
+	must(t, conn.QueryRow(t.Context(), `SELECT current_setting('server_version_num')::int / 10000`).Scan(&major))
+	return fmt.Sprintf("PostgreSQL %d", major), func(name string) string {
+		_, err := conn.Exec(t.Context(), "CREATE SCHEMA "+name+"; SET search_path = "+name+"; "+bankSchema)
+		must(t, err)
+		return server.URL("search_path=" + name)
+	}
+}
+
+// tunedConnections is the size of a tuned pool. That of pgx is 4 on a small machine.
+const tunedConnections = 32
+
+func openSQLBank(ctx context.Context, url string, tuned bool) (sqlBank, error) {
+	config, err := pgxpool.ParseConfig(url)
+	if err != nil {
+		return sqlBank{}, err
+	}
+	if tuned {
+		config.MaxConns = tunedConnections
+	}
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	return sqlBank{pool, tuned}, err
+}
+
+// run runs statements in one transaction.
+func (b sqlBank) run(ctx context.Context, statements *pgx.Batch) error {
+	if b.tuned {
+		return b.pool.SendBatch(ctx, statements).Close()
+	}
+	return pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
+		for _, s := range statements.QueuedQueries {
+			if _, err := tx.Exec(ctx, s.SQL, s.Arguments...); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 func (b sqlBank) deposit(ctx context.Context, id, account string, cents int64) error {
-	_, err := b.pool.Exec(ctx, keepingResult(upsertAccount), account, cents, id)
-	return err
+	var batch pgx.Batch
+	batch.Queue(keepingResult(upsertAccount), account, cents, id)
+	return b.run(ctx, &batch)
 }
 
 func (b sqlBank) transfer(ctx context.Context, id, from, to string, cents int64) error {
-	var batch pgx.Batch // is one transaction
+	var batch pgx.Batch
 	batch.Queue(keepingResult(updateAccount), from, -cents, id)
 	batch.Queue(updateAccount, to, cents)
 	if to < from { // locking the rows in one order prevents deadlocks
 		slices.Reverse(batch.QueuedQueries)
 	}
-	return b.pool.SendBatch(ctx, &batch).Close()
+	return b.run(ctx, &batch)
 }
 
 func (b sqlBank) balance(ctx context.Context, account string) (cents int64, err error) {

@@ -4,9 +4,14 @@ package peers
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +20,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
@@ -27,17 +33,18 @@ const (
 // bankLoad is one sort of write. It chooses the indexes of the accounts; from is negative for a deposit.
 type bankLoad struct {
 	name, load string
+	transfers  bool
 	choose     func(chance *rand.Rand) (from, to int)
 }
 
 var bankLoads = []bankLoad{
-	{"deposits", "deposits, 1,000 accounts", func(chance *rand.Rand) (int, int) { return -1, chance.IntN(bankAccounts) }},
-	{"hot-deposits", "deposits, one account", func(*rand.Rand) (int, int) { return -1, hotAccount }},
-	{"transfers", "transfers, 1,000 accounts", func(chance *rand.Rand) (int, int) {
+	{"deposits", "deposits, 1,000 accounts", false, func(chance *rand.Rand) (int, int) { return -1, chance.IntN(bankAccounts) }},
+	{"hot-deposits", "deposits, one account", false, func(*rand.Rand) (int, int) { return -1, hotAccount }},
+	{"transfers", "transfers, 1,000 accounts", true, func(chance *rand.Rand) (int, int) {
 		from := chance.IntN(bankAccounts)
 		return from, (from + 1 + chance.IntN(bankAccounts-1)) % bankAccounts
 	}},
-	{"hot-transfers", "transfers to one account", func(chance *rand.Rand) (int, int) { return 1 + chance.IntN(bankAccounts-1), hotAccount }},
+	{"hot-transfers", "transfers to one account", true, func(chance *rand.Rand) (int, int) { return 1 + chance.IntN(bankAccounts-1), hotAccount }},
 }
 
 // auditedBank is a bank together with the balances that it must have.
@@ -47,33 +54,61 @@ type auditedBank struct {
 	name     string
 	accounts []string
 	want     [bankAccounts]atomic.Int64
+	// depositsOnly is set for a bank that has neither transfers nor idempotency keys.
+	depositsOnly bool
 }
 
-// openAccounts funds the accounts of a bank, and compares their balances when the test ends.
-func openAccounts(t *testing.T, name string, of bank) *auditedBank {
+// open funds the accounts of a bank, and compares their balances when the test ends. Banks that share a server need
+// different prefixes.
+func (b *auditedBank) open(t *testing.T, prefix string) {
 	t.Helper()
-	b := &auditedBank{bank: of, name: name, accounts: Keys("account", bankAccounts)}
-	for i, account := range b.accounts {
-		must(t, b.deposit(t.Context(), "open "+account, account, openingCents))
+	b.accounts = Keys(prefix, bankAccounts)
+	b.eachAccount(t, func(i int, account string) error {
 		b.want[i].Store(openingCents)
+		return b.deposit(t.Context(), "open-"+account, account, openingCents)
+	})
+	if !b.depositsOnly { // a retry may fail, but the balances show that it is not applied
+		_ = b.deposit(t.Context(), "open-"+b.accounts[0], b.accounts[0], openingCents)
 	}
 	t.Cleanup(func() {
-		for i, account := range b.accounts {
-			if got, err := b.balance(context.WithoutCancel(t.Context()), account); err != nil || got != b.want[i].Load() {
-				t.Fatalf("%s: %s has %d cents, want %d: %v", name, account, got, b.want[i].Load(), err)
+		b.eachAccount(t, func(i int, account string) error {
+			got, err := b.balance(context.WithoutCancel(t.Context()), account)
+			if want := b.want[i].Load(); err == nil && got != want {
+				return fmt.Errorf("it has %d cents, want %d", got, want)
 			}
-		}
+			return err
+		})
 	})
-	return b
 }
 
-// under returns the bank as a contender with 64 callers.
-func (b *auditedBank) under(l bankLoad) Contender {
+// eachAccount visits all accounts, several at a time.
+func (b *auditedBank) eachAccount(t *testing.T, visit func(i int, account string) error) {
+	t.Helper()
+	var callers sync.WaitGroup
+	for first := range overLoopback {
+		callers.Go(func() {
+			for i := first; i < bankAccounts; i += overLoopback {
+				if err := visit(i, b.accounts[i]); err != nil {
+					t.Errorf("%s: %s: %v", b.name, b.accounts[i], err)
+					return
+				}
+			}
+		})
+	}
+	callers.Wait()
+}
+
+// under returns the bank as a contender with 64 callers. Each run appends the disk's flushes per write to a list.
+func (b *auditedBank) under(l bankLoad, flushes *[]float64) Contender {
 	return Contender{b.name, func(ctx context.Context, d time.Duration) (float64, error) {
+		var writes atomic.Int64
+		before := diskFlushes()
+		defer func() { *flushes = append(*flushes, float64(diskFlushes()-before)/float64(writes.Load())) }()
 		return loop(overLoopback, d, func(chance *rand.Rand, _ int) func() (int, error) {
 			return func() (int, error) {
 				id := strconv.FormatUint(chance.Uint64(), 36)
 				from, to := l.choose(chance)
+				writes.Add(1)
 				b.want[to].Add(1)
 				if from < 0 {
 					return 1, b.deposit(ctx, id, b.accounts[to], 1)
@@ -85,30 +120,109 @@ func (b *auditedBank) under(l bankLoad) Contender {
 	}}
 }
 
-// startBanks starts a node with the embedded store, and a cluster of three with the replicated store.
-func startBanks(t *testing.T) (one, three *client.Client) {
+// diskFlushes returns the number of cache flushes that the machine's disks have completed. Each sync causes one,
+// unless it shares the flush of a concurrent sync. The result is 0 on systems other than Linux.
+func diskFlushes() (sum int) {
+	const flushField = 15 // see Linux's Documentation/block/stat.rst
+	disks, _ := filepath.Glob("/sys/block/*/stat")
+	for _, name := range disks {
+		stat, _ := os.ReadFile(name)
+		if fields := strings.Fields(string(stat)); len(fields) > flushField {
+			n, _ := strconv.Atoi(fields[flushField])
+			sum += n
+		}
+	}
+	return sum
+}
+
+// quernBank is a node or a cluster that serves the bank's kind.
+type quernBank struct {
+	client *client.Client
+	nodes  []*nodeproc.Process
+}
+
+// startQuernBank starts one node, or three for the replicated store.
+func startQuernBank(t *testing.T, store string) (b quernBank) {
 	t.Helper()
 	self, err := os.Executable()
 	must(t, err)
-	one = connect(t, startQuern(t, self, t.TempDir(), quern.StoreEmbedded), client.Options{})
-	three, _ = threeNodes(t, self, testservice.Consul(t, consulproc.Options{}).Addr(), "a", quern.StoreReplicated)
-	return one, three
+	if store == quern.StoreReplicated {
+		b.client, b.nodes = threeNodes(t, self, testservice.Consul(t, consulproc.Options{}).Addr(), "a", store)
+		return b
+	}
+	node := serve(t, self, t.TempDir(), "--store", store)
+	return quernBank{connect(t, addrOf(t, node), client.Options{}), []*nodeproc.Process{node}}
 }
 
-// TestCompareBank runs the same bank on Quern and on PostgreSQL, each through its own Go client.
+func (b quernBank) overHTTP(t *testing.T) bank {
+	t.Helper()
+	var addrs []string
+	for _, node := range b.nodes {
+		at, err := node.Ready(t.Context())
+		must(t, err)
+		addrs = append(addrs, at.HTTP)
+	}
+	return newHTTPBank(t, quernRoutes, addrs...)
+}
+
+// startBanks starts all systems. The first is the one that the others are compared with.
+func startBanks(t *testing.T) []*auditedBank {
+	t.Helper()
+	restateName, restate := startRestate(t)
+	workerdName, workerd := startWorkerd(t)
+	postgres, newSchema := startPostgres(t)
+	direct, err := openSQLBank(t.Context(), newSchema("direct"), true)
+	must(t, err)
+	t.Cleanup(direct.pool.Close)
+	one, three := startQuernBank(t, quern.StoreEmbedded), startQuernBank(t, quern.StoreReplicated)
+	banks := []*auditedBank{
+		{name: postgres + ", tuned", bank: startBank(t, tunedSQL, newSchema("tuned"))},
+		{name: postgres + ", plain", bank: startBank(t, plainSQL, newSchema("plain"))},
+		{name: workerdName, bank: workerd},
+		{name: restateName, bank: restate},
+		{name: "Quern, one node", bank: one.overHTTP(t)},
+		{name: "Quern, three replicated nodes", bank: three.overHTTP(t)},
+		{name: "Go client: " + postgres + ", tuned", bank: direct},
+		{name: "Go client: Quern, one node", bank: grainBank{one.client}},
+		{name: "Go client: Quern, three replicated nodes", bank: grainBank{three.client}},
+		{name: "not durable: Proto.Actor's cluster", bank: startBank(t, protoActor, ""), depositsOnly: true},
+		{name: "not durable: Quern, memory store", bank: startQuernBank(t, quern.StoreMemory).overHTTP(t)},
+	}
+	for i, b := range banks {
+		b.open(t, fmt.Sprintf("bank%d-", i))
+	}
+	_, err = direct.pool.Exec(t.Context(), "ANALYZE") // PostgreSQL would do that only after a minute
+	must(t, err)
+	return banks
+}
+
+// TestCompareBank runs the same bank on Quern and on its alternatives.
 func TestCompareBank(t *testing.T) {
 	rounds, d := comparison(t)
-	one, three := startBanks(t)
-	name, tuned := startSQLBank(t)
-	banks := []*auditedBank{openAccounts(t, "one node", grainBank{one}), openAccounts(t, "three replicated nodes", grainBank{three}), openAccounts(t, name, tuned)}
-	var figures table
+	all := startBanks(t)
+	figures := table{subject: "system"}
+	flushesOf := make(map[string][]string)
 	for _, l := range bankLoads {
 		t.Run(l.name, func(t *testing.T) {
-			result, err := Compare(t.Context(), rounds, d, banks[0].under(l), banks[1].under(l), banks[2].under(l))
+			banks := slices.DeleteFunc(slices.Clone(all), func(b *auditedBank) bool { return b.depositsOnly && l.transfers })
+			contenders, flushes := make([]Contender, len(banks)), make([][]float64, len(banks))
+			for i, b := range banks {
+				contenders[i] = b.under(l, &flushes[i])
+			}
+			result, err := Compare(t.Context(), rounds, d, contenders...)
 			report(t, result, err)
-			figures.compare(l.load, banks[0].name, result, 0, 2)
-			figures.compare(l.load, banks[1].name, result, 1, 2)
+			for i, b := range banks {
+				cell := perSecond(result.Rate(i).Median)
+				if i > 0 {
+					cell = result.Ratio(i, 0).cell() + ", " + cell
+				}
+				figures.set(b.name, "", l.load, cell)
+				flushesOf[b.name] = append(flushesOf[b.name], short(spread(flushes[i][1:]).Median))
+			}
 		})
+	}
+	for _, b := range all {
+		figures.set(b.name, "", "syncs per write", strings.Join(flushesOf[b.name], ", "))
 	}
 	figures.publish(t)
 }
@@ -117,7 +231,7 @@ func TestCompareBank(t *testing.T) {
 func TestCompareTransactions(t *testing.T) {
 	const accounts = 10_000
 	rounds, d := comparison(t)
-	one, three := startBanks(t)
+	one, three := startQuernBank(t, quern.StoreEmbedded).client, startQuernBank(t, quern.StoreReplicated).client
 	anyKey := func(chance *rand.Rand) string { return strconv.Itoa(chance.IntN(accounts)) }
 	rows := []struct {
 		name string

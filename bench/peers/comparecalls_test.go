@@ -130,9 +130,7 @@ func (row callRow) start(t *testing.T) (node *nodeproc.Process, addr string) {
 	if row.durable {
 		data = t.TempDir()
 	}
-	node, err = nodeproc.Run(exec.Command(self, embedArgument, data, strconv.FormatBool(row.intercept)), data)
-	must(t, err)
-	t.Cleanup(node.Kill)
+	node = run(t, exec.Command(self, embedArgument, data, strconv.FormatBool(row.intercept)))
 	must(t, node.Until(t.Context(), func() bool { return strings.HasSuffix(node.Stdout(), "\n") }))
 	return node, strings.TrimSpace(node.Stdout())
 }
@@ -143,8 +141,9 @@ const embedArgument = "embed"
 // embedNode prints the address of a new node, and serves until the process is killed. Without a data
 // directory, it uses the memory store.
 func embedNode(data string, intercept bool) {
-	machine.TuneGC()
-	cfg := quern.Config{DataDir: data, Shards: allShards, Listen: "127.0.0.1:0", Kinds: workloadKinds()}
+	machine.TuneGC() // as serve.Main does
+	machine.RelaxTimers()
+	cfg := quern.Config{DataDir: data, Listen: "127.0.0.1:0", Kinds: workloadKinds()}
 	if data == "" {
 		cfg.Store = quern.StoreMemory
 	}

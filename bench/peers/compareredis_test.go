@@ -28,8 +28,6 @@ import (
 )
 
 const (
-	// skipEnv is a comma-separated list of contenders to leave out: "redis" and "shards".
-	skipEnv = "QUERN_BENCH_PEERS_SKIP"
 	// otherEnv is the absolute path of another quern binary, which joins each row as both the node
 	// and the load generator.
 	otherEnv = "QUERN_BENCH_PEERS_OTHER"
@@ -37,9 +35,6 @@ const (
 	// generator. Each row takes them in a separate run after its rounds.
 	profilesEnv = "QUERN_BENCH_PEERS_PROFILES"
 
-	// allShards is the default number of shards in a cluster. It is also used for the embedded
-	// store, whose default is lower.
-	allShards      = 256
 	profileSeconds = 4
 )
 
@@ -49,13 +44,13 @@ func TestCompareRedis(t *testing.T) {
 	compareWithRedis(t, []redisRow{
 		{name: "adds-1", load: "adds, 1 caller", workload: add, callers: 1, pipeline: 1},
 		{name: "adds-64", load: "adds, 64 callers", workload: add, callers: 64, pipeline: 1},
-		{name: "adds-50x16", load: "adds, 50 connections × 16", workload: add, callers: 50, connections: 50, pipeline: 16, shards: true},
-		{name: "adds-50x128", load: "adds, 50 connections × 128", workload: add, callers: 50, connections: 50, pipeline: 128, shards: true},
+		{name: "adds-50x16", load: "adds, 50 connections × 16", workload: add, callers: 50, connections: 50, pipeline: 16},
+		{name: "adds-50x128", load: "adds, 50 connections × 128", workload: add, callers: 50, connections: 50, pipeline: 128},
 		{name: "adds-100k", load: "adds to 100,000 counters, 50 connections × 128", workload: add, keys: 100_000, callers: 50, connections: 50, pipeline: 128},
 		{name: "reads-50x128", load: "reads, 50 connections × 128", workload: "counter-get", callers: 50, connections: 50, pipeline: 128},
 		{name: "durable-adds-1", load: "durable adds, 1 caller", workload: add, durable: true, callers: 1, pipeline: 1},
 		{name: "durable-adds-64", load: "durable adds, 64 callers", workload: add, durable: true, callers: 64, pipeline: 1},
-		{name: "durable-adds-50x128", load: "durable adds, 50 connections × 128", workload: add, durable: true, callers: 50, connections: 50, pipeline: 128, shards: true},
+		{name: "durable-adds-50x128", load: "durable adds, 50 connections × 128", workload: add, durable: true, callers: 50, connections: 50, pipeline: 128},
 		{name: "clients-50x16", load: "adds, 50 clients × 16", workload: add, callers: 50, clients: 50, pipeline: 16},
 		{name: "clients-50x128", load: "adds, 50 clients × 128", workload: add, callers: 50, clients: 50, pipeline: 128},
 		{name: "durable-clients-50x128", load: "durable adds, 50 clients × 128", workload: add, durable: true, callers: 50, clients: 50, pipeline: 128},
@@ -68,7 +63,7 @@ func TestCompareRedis(t *testing.T) {
 func TestCompareMap(t *testing.T) {
 	const put = "map-put"
 	compareWithRedis(t, []redisRow{
-		{name: "puts-50x128", load: "puts, 50 connections × 128", workload: put, callers: 50, connections: 50, pipeline: 128, shards: true},
+		{name: "puts-50x128", load: "puts, 50 connections × 128", workload: put, callers: 50, connections: 50, pipeline: 128},
 		{name: "puts-1x128", load: "puts, 1 caller × 128", workload: put, callers: 1, pipeline: 128},
 		{name: "gets-50x128", load: "reads, 50 connections × 128", workload: "map-get", callers: 50, connections: 50, pipeline: 128},
 		{name: "durable-puts-50x128", load: "durable puts, 50 connections × 128", workload: put, durable: true, callers: 50, connections: 50, pipeline: 128},
@@ -99,52 +94,30 @@ type redisRow struct {
 	// Each caller sends pipeline operations at once. Quern's callers share one client with one
 	// connection, unless clients or connections is set.
 	callers, pipeline, clients, connections int
-	shards                                  bool // adds a node that has only two shards
 }
 
-// compareWithRedis measures each row on servers of its own, and publishes two tables. The second
-// table has the comparisons of Quern with itself.
+// compareWithRedis measures each row on servers of its own.
 func compareWithRedis(t *testing.T, rows []redisRow) {
 	t.Helper()
 	rounds, d := comparison(t)
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	must(t, err)
-	skip := strings.Split(os.Getenv(skipEnv), ",")
-	var figures, variants table
+	var figures table
 	for _, row := range rows {
 		t.Run(row.name, func(t *testing.T) {
 			row.keys = cmp.Or(row.keys, 1000)
-			var all []*measured
-			join := func(m *measured) int {
-				all = append(all, m)
-				return len(all) - 1
-			}
-			load := row.start(t, binary, allShards)
-			join(load.contender("quern"))
-			var redis, few int // the indexes of the optional contenders, or 0
-			if !slices.Contains(skip, "redis") {
-				redis = join(row.redis(t))
-			}
-			if row.shards && !slices.Contains(skip, "shards") {
-				few = join(row.start(t, binary, 2).contender("quern, 2 shards"))
-			}
+			load := row.start(t, binary)
+			all := []*measured{load.contender("quern"), row.redis(t)}
 			if other := os.Getenv(otherEnv); other != "" {
-				join(row.start(t, other, allShards).contender(filepath.Base(other)))
+				all = append(all, row.start(t, other).contender(filepath.Base(other)))
 			}
-			result := compareMeasured(t, rounds, d, all...)
-			if redis > 0 {
-				figures.compareCosts(row.load, result, all[0], all[redis])
-			}
-			if few > 0 {
-				variants.set(row.load, "", "256 shards to 2", result.Ratio(0, few).cell())
-			}
+			figures.compareCosts(row.load, compareMeasured(t, rounds, d, all...), all[0], all[1])
 			if dir := os.Getenv(profilesEnv); dir != "" {
 				load.profile(t, filepath.Join(dir, row.name))
 			}
 		})
 	}
 	figures.publish(t)
-	variants.publishAs(t, t.Name()+" variants")
 }
 
 // redis starts a Redis server, and returns the contender that applies the row's load to it.
@@ -177,13 +150,13 @@ type quernLoad struct {
 }
 
 // start starts a node from a binary, which also generates the load.
-func (row redisRow) start(t *testing.T, binary string, shards int) quernLoad {
+func (row redisRow) start(t *testing.T, binary string) quernLoad {
 	t.Helper()
 	store := quern.StoreMemory
 	if row.durable {
 		store = quern.StoreEmbedded
 	}
-	addr := addrOf(t, serve(t, binary, t.TempDir(), "--store", store, "--shards", strconv.Itoa(shards)))
+	addr := addrOf(t, serve(t, binary, t.TempDir(), "--store", store))
 	// Each run starts new clients. Each client opens a session in every shard, which takes about 100
 	// rounds of 16 operations. Many keys also take time to load.
 	warmup := 200 * time.Millisecond

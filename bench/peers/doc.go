@@ -3,6 +3,9 @@
 // systems alike. The meaningful result is the throughput ratio of two systems within a round,
 // because absolute figures vary between machines and over time.
 //
+// The same bank runs on Quern, PostgreSQL, workerd, Restate and Proto.Actor's cluster. The programs for
+// workerd and Restate are in testdata, and "make alternatives" fetches those systems.
+//
 // In process, Quern is compared with a map protected by sharded mutexes, which is the upper bound
 // for a single node. Quern is also compared with two ways of using Proto.Actor: an actor that
 // replies through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are

@@ -3,6 +3,7 @@
 package peers
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -21,6 +22,7 @@ const ratioColumn = "throughput ratio"
 // table represents a table in docs/reference/benchmarks.md. The table has a row for each combination of
 // load and peer, and a column for each setting.
 type table struct {
+	subject  string // the heading of the first column; the default is "load"
 	settings []string
 	rows     [][2]string          // load and peer
 	cells    map[[3]string]string // by load, peer and setting
@@ -56,7 +58,7 @@ func (f *table) set(load, peer, setting, text string) {
 
 // String returns the table in Markdown. The column for peers is omitted if the table has no peers.
 func (f *table) String() string {
-	head := []string{"load"}
+	head := []string{cmp.Or(f.subject, "load")}
 	if slices.ContainsFunc(f.rows, func(row [2]string) bool { return row[1] != "" }) {
 		head = append(head, "compared with")
 	}
@@ -78,13 +80,6 @@ func (f *table) String() string {
 // names.
 func (f *table) publish(t *testing.T) {
 	t.Helper()
-	f.publishAs(t, t.Name())
-}
-
-// publishAs is like publish, for a test with several tables. The argument place is the name in the
-// table's marker.
-func (f *table) publishAs(t *testing.T, place string) {
-	t.Helper()
 	if t.Failed() || len(f.rows) == 0 {
 		return
 	}
@@ -97,9 +92,9 @@ func (f *table) publishAs(t *testing.T, place string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	filled, ok := fill(string(page), place, f.String())
+	filled, ok := fill(string(page), t.Name(), f.String())
 	if !ok {
-		t.Fatalf("%s has no place for the table of %s", name, place)
+		t.Fatalf("%s has no place for the table of %s", name, t.Name())
 	}
 	if err := os.WriteFile(name, []byte(filled), 0o600); err != nil {
 		t.Fatal(err)

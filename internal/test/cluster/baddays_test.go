@@ -55,7 +55,7 @@ func (b *badDays) beside(t *testing.T) {
 		code int
 		says string // a regular expression
 	}{
-		{"another number of shards", []string{"--shards", "512"}, 1, `512.*256|256.*512`},
+		{"another number of shards", []string{"--shards", "512"}, 1, `512.*64|64.*512`},
 		{"another cluster's store", []string{"--cluster", "d"}, 1, `cluster`},
 		{"another store", []string{"--store", b.pg.URL("schema=other")}, 1, `cluster`},
 		{"a store of one's own", []string{"--store", "memory"}, 1, `cluster`},

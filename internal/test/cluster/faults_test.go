@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -244,7 +245,7 @@ func stop(w *testCluster, o *observed) {
 // deleteLocks deletes the Consul locks of a few random shards.
 func deleteLocks(w *testCluster, _ *observed) {
 	for range 3 {
-		shard := w.chance.IntN(256)
+		shard := w.chance.IntN(keyspace.DurableShards)
 		w.t.Logf("the lock of shard %d is deleted", shard)
 		w.check(w.consul.Delete(soon(w.t), fmt.Sprintf("quern/c/shards/%05d", shard)))
 	}

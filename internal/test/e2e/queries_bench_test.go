@@ -23,7 +23,7 @@ import (
 )
 
 // In these benchmarks, one iteration is one round of each case, and each ratio is a median over the rounds.
-// The nodes have the default settings.
+// The nodes have the default settings, unless a benchmark says otherwise.
 
 var tiny = flag.Bool("tiny", false, "run the benchmarks of queries on a hundredth of the data")
 
@@ -42,9 +42,9 @@ func parcelKinds() []*grains.Kind {
 }
 
 // openParcels opens nodes with n indexed parcels, ten in each depot, and returns the first node.
-func openParcels(b *testing.B, store string, nodes, n int) *quern.Node {
+func openParcels(b *testing.B, store string, shards uint32, nodes, n int) *quern.Node {
 	b.Helper()
-	node := openStore(b, nodes, quern.Config{Store: store, Kinds: parcelKinds()})[0]
+	node := openStore(b, nodes, quern.Config{Store: store, Shards: shards, Kinds: parcelKinds()})[0]
 	writeParcels(b, node, "Indexed", 4000, n, n, func(i int) int { return i % (n / 10) })
 	for ready := false; !ready; {
 		for _, err := range byDepot.Find(b.Context(), node, 0) {
@@ -85,7 +85,7 @@ func (r rounds) report(b *testing.B) {
 // BenchmarkIndexedWrites compares the rates of durable writes by 64 callers with the rate of plain writes.
 func BenchmarkIndexedWrites(b *testing.B) {
 	keys, r := scaled(10_000), rounds{}
-	node := openParcels(b, quern.StoreEmbedded, 1, keys)
+	node := openParcels(b, quern.StoreEmbedded, 0, 1, keys)
 	write := func(name grains.Name, depot int) float64 {
 		return writeParcels(b, node, name, 64, keys, keys, func(i int) int { return depot + i%1000 })
 	}
@@ -105,7 +105,7 @@ func BenchmarkIndexedWrites(b *testing.B) {
 // grains. All go through a client.
 func BenchmarkIndexScan(b *testing.B) {
 	n, r := scaled(100_000), rounds{}
-	c := dialNode(b, openParcels(b, quern.StoreEmbedded, 1, n), client.Options{})
+	c := dialNode(b, openParcels(b, quern.StoreEmbedded, 0, 1, n), client.Options{})
 	for b.Loop() {
 		keys := timeAll(b, n, handles.Keys(b.Context(), c, "Indexed", handles.KeyOptions{}))
 		scan := timeAll(b, n, byDepot.Scan(b.Context(), c, grains.Range[int]{}))
@@ -126,8 +126,8 @@ func findTen(b *testing.B, node *quern.Node, n int) float64 {
 // BenchmarkFindAmongMany compares the rates at which ten matches are found among 1,000,000 and 10,000 grains.
 func BenchmarkFindAmongMany(b *testing.B) {
 	few, many, r := scaled(10_000), scaled(1_000_000), rounds{}
-	small, large := openParcels(b, quern.StoreEmbedded, 1, few), openParcels(b, quern.StoreEmbedded, 1, many)
-	compacted := openParcels(b, quern.StoreEmbedded, 1, few) // unlike small, it has its entries in Pebble
+	small, large := openParcels(b, quern.StoreEmbedded, 0, 1, few), openParcels(b, quern.StoreEmbedded, 0, 1, many)
+	compacted := openParcels(b, quern.StoreEmbedded, 0, 1, few) // unlike small, it has its entries in Pebble
 	for _, node := range []*quern.Node{large, compacted} {
 		in := &quernv1.MaintenanceServiceCompactRequest{GraceMs: 1}
 		if _, err := dialNode(b, node, client.Options{}).CompactStore(b.Context(), in); err != nil {
@@ -148,7 +148,7 @@ func BenchmarkFindAmongMany(b *testing.B) {
 // to another grain, so the follower skips none.
 func BenchmarkFollower(b *testing.B) {
 	n, r := scaled(20_000), rounds{}
-	node := openParcels(b, quern.StoreEmbedded, 1, 10)
+	node := openParcels(b, quern.StoreEmbedded, 0, 1, 10)
 	next, stop := iter.Pull2(grains.Changes[parcel](b.Context(), dialNode(b, node, client.Options{}), "Tracked", ""))
 	defer stop()
 	for b.Loop() {
@@ -185,7 +185,7 @@ func onEachStore(b *testing.B, n int, run func(b *testing.B, node *quern.Node, c
 				server := testservice.Postgres(b)
 				store, cpu = server.URL(), func() time.Duration { return machine.CPUTime() + server.CPU() }
 			}
-			run(b, openParcels(b, store, nodes, n), cpu)
+			run(b, openParcels(b, store, 256, nodes, n), cpu)
 		})
 	}
 }
