@@ -210,7 +210,7 @@ func TestWritesContinueWithoutTheFeature(t *testing.T) {
 		r.deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
-		wantError(t, err, failure.IndexNotReady, "every node must run")
+		wantError(t, err, failure.IndexNotReady, "if every node runs")
 		if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 || r.records('s')[0].Value[0] == 0 {
 			t.Error("the node has stored a form that another cannot read")
 		}
