@@ -132,6 +132,10 @@ linters:
       - path: ^actors/commands_resolve\.go
         linters: [gosec]
         text: G103
+      # A direct write needs a buffer with an aligned address.
+      - path: ^storage/internal/journal/direct\.go
+        linters: [gosec]
+        text: G103
       # Prefetching takes addresses; see package prefetch.
       - path: ^actors/(commands_prefetch|internal/index/index|internal/session/window)\.go
         linters: [gosec]

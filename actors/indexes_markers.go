@@ -269,7 +269,8 @@ func (ix *indexes) retry() {
 }
 
 // Migrate starts to rewrite the states and entries of a kind that have earlier versions, in the shards
-// that this node serves. It returns the shards in which the migration has been requested; the request is
+// that this node serves. It also recomputes the index entries of every grain, in case an earlier release has
+// written without them. It returns the shards in which the migration has been requested; the request is
 // durable with their next commit. A migration that is in progress continues. [Runtime.Passes] reports
 // the progress.
 func (r *Runtime) Migrate(ctx context.Context, name string) (shards []uint32, err error) {
@@ -307,7 +308,7 @@ func (ix *indexes) migrate(k kind.Indexer, began chan<- bool) {
 			return
 		}
 		if m := ix.markers[at]; m.GetPass().GetMigratesTo() == "" {
-			m.restart(m.GetPass().GetReindexes(), k.Versions())
+			m.restart(m.GetPass().GetReindexes() || len(m.GetIndexes()) > 0, k.Versions())
 			s.gate.force()
 			ix.advance()
 		}

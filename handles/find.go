@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"time"
 
@@ -86,6 +87,7 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 	return func(yield func(*quernv1.KeyServiceChangesResponse, error) bool) {
 		after, pause := in.GetAfter(), firstPause
 		caughtUp, yielded := false, time.Now()
+		var retried error // the failure of the last request
 		for {
 			began := time.Now()
 			page, err := readChanges(ctx, to, in, after)
@@ -93,10 +95,15 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 			if err == nil {
 				lastPause = min(max(idleFactor*time.Since(began), usualPause), longestPause)
 			}
-			if err != nil && (ctx.Err() != nil || !mayPass(err)) {
-				yield(nil, cmp.Or(ctx.Err(), err))
+			if err != nil && ctx.Err() != nil {
+				yield(nil, followerEnded(ctx, retried))
 				return
 			}
+			if err != nil && !mayPass(err) {
+				yield(nil, err)
+				return
+			}
+			retried = err
 			changed := len(page.GetChanges()) > 0
 			if err == nil {
 				after = page.GetCursor()
@@ -119,10 +126,23 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 				pause = min(2*pause, lastPause)
 			case <-ctx.Done():
 				timer.Stop()
-				yield(nil, ctx.Err())
+				yield(nil, followerEnded(ctx, retried))
 				return
 			}
 		}
+	}
+}
+
+// followerEnded returns the error for a follower whose context is done. If its deadline has passed while it
+// was repeating a request, the error includes the failure of that request.
+func followerEnded(ctx context.Context, retried error) error {
+	switch {
+	case !errors.Is(context.Cause(ctx), context.DeadlineExceeded):
+		return ctx.Err()
+	case retried == nil:
+		return context.DeadlineExceeded
+	default:
+		return fmt.Errorf("%w; the last request failed: %w", context.DeadlineExceeded, retried)
 	}
 }
 

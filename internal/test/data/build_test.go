@@ -2,6 +2,7 @@ package data_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"strconv"
@@ -15,7 +16,9 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -217,6 +220,61 @@ func TestWritesContinueWithoutTheFeature(t *testing.T) {
 		r.env.Features = ""
 		r.deploy(orders(cities))
 		r.wantIn("Oslo", "a")
+	})
+}
+
+// TestMigrationRepairsTheIndexes stands for a standalone node that was rolled back to a release without indexes,
+// which stores states but leaves the markers alone.
+func TestMigrationRepairsTheIndexes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders())
+		r.set("unlisted", order{City: "Oslo"})
+		unlisted := r.records('s')
+		r.remove("unlisted")
+		r.deploy(orders(cities).TrackChanges())
+		r.set("a", order{City: "Oslo"})
+		r.wantIn("Oslo", "a")
+		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			c.Batches[0].Records = append(c.Batches[0].Records, unlisted...)
+			unlisted = nil
+			return c.Do()
+		})
+		r.set("a", order{City: "Oslo", Cents: 1})
+		r.deploy(orders(cities).TrackChanges())
+		if _, err := r.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"}); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		r.wantIn("Oslo", "a unlisted")
+		if page, err := r.changes("", 0); err != nil || len(page.GetChanges()) != 2 {
+			t.Errorf("got the changes %v, %v", page.GetChanges(), err)
+		}
+	})
+}
+
+// outdatedNode stands for a node that cannot read a grain yet.
+type outdatedNode struct{}
+
+func (outdatedNode) Invoke(context.Context, *handles.Operation) error {
+	return failure.New(failure.StateTooNew, "Order/a was stored by version 2 of the kind")
+}
+
+// TestFollowerSaysWhatItWaitedFor checks the error of a follower whose deadline passes while it repeats a request.
+func TestFollowerSaysWhatItWaitedFor(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		time.AfterFunc(time.Minute, func() { cancel(context.DeadlineExceeded) }) // as the command's --timeout does
+		var last error
+		for _, err := range grains.Changes[order](ctx, outdatedNode{}, "Order", "") {
+			last = err
+		}
+		wantError(t, last, failure.StateTooNew, "Order/a")
+		if !errors.Is(last, context.DeadlineExceeded) {
+			t.Errorf("got %v, want an error that reports the deadline", last)
+		}
 	})
 }
 
