@@ -65,6 +65,8 @@ type testCluster struct {
 	mu    sync.Mutex
 	nodes map[cluster.Incarnation]*node
 	parts map[string]bool // names of the nodes that are cut off from their peers
+	// returned has the time at which a node, by name, last became reachable again.
+	returned map[string]time.Time
 }
 
 func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *testCluster {
@@ -72,7 +74,8 @@ func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *test
 	w := &testCluster{
 		T: t, consul: clustertest.New(), rng: rand.New(rand.NewPCG(seed, 7)), seed: seed, began: time.Now(),
 		shards: shards, shared: shared, protocol: 1, store: newRows(), nodes: make(map[cluster.Incarnation]*node),
-		parts: make(map[string]bool), lookEvery: 5 * time.Millisecond, log: slog.New(slog.DiscardHandler),
+		parts: make(map[string]bool), returned: make(map[string]time.Time),
+		lookEvery: 5 * time.Millisecond, log: slog.New(slog.DiscardHandler),
 	}
 	w.consul.Latency = time.Millisecond
 	if testing.Verbose() {
@@ -192,6 +195,9 @@ func (n *node) resume() {
 		n.gate = nil
 	}
 	n.mu.Unlock()
+	n.w.mu.Lock()
+	n.w.returned[n.member.Name] = time.Now()
+	n.w.mu.Unlock()
 	n.client.Resume()
 }
 
@@ -587,15 +593,22 @@ func (v *witness) fail(format string, args ...any) {
 	}
 }
 
-// known returns the highest epoch of a shard that is known to n or to a node that n can
-// reach. It ignores the epochs that n itself wrote.
+// askingTime is how long before it serves a shard a node may have asked its peers about that shard.
+const askingTime = 600 * time.Millisecond
+
+// known returns the highest epoch of a shard that is known to n, or to a live member that n could reach for
+// all of askingTime. It ignores the epochs that n itself wrote.
 func (w *testCluster) known(n *node, shard uint32) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	known := uint64(0)
-	for _, other := range w.nodes {
-		alive, gate := other.reachable()
-		if other == n || alive && gate == nil && !w.parts[n.member.Name] && !w.parts[other.member.Name] {
+	connected := func(name string) bool { return !w.parts[name] && time.Since(w.returned[name]) > askingTime }
+	known := n.controller.Highest(n.member.Incarnation, []uint32{shard})[0]
+	for _, m := range n.controller.View().Members {
+		other := w.nodes[m.Incarnation]
+		if other == nil || !m.Passing {
+			continue
+		}
+		if alive, gate := other.reachable(); alive && gate == nil && connected(n.member.Name) && connected(m.Name) {
 			known = max(known, other.controller.Highest(n.member.Incarnation, []uint32{shard})[0])
 		}
 	}
@@ -620,14 +633,15 @@ func (v *witness) serves(n *node, s controller.Serving) {
 	defer n.store.mu.Unlock()
 	if !n.w.shared {
 		// The store must hold the shard's latest states. Older states are acceptable only if no
-		// reachable node knows that newer states exist.
+		// reachable node knows that newer states exist. Nobody can know that of states with a lower
+		// epoch, which occur only after the authority has lost data.
 		switch written := n.store.written[s.Shard]; {
 		case written.epoch == 0 && was.epoch != 0:
 			v.lost++
 		case written.epoch == 0:
 		case written == was:
 			v.kept++
-		case known >= was.epoch:
+		case known >= max(was.epoch, written.epoch):
 			v.fail("%s serves %d#%d with states of #%d, and %d was served under #%d meanwhile", n.member.Name, s.Shard, s.Epoch, written.epoch, s.Shard, was.epoch)
 		}
 		n.store.written[s.Shard] = *last

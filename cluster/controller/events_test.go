@@ -165,7 +165,7 @@ func (w *testCluster) keepNoOthers(nodes []*node) {
 func (w *testCluster) cutPeers(name string, cut bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.parts[name] = cut
+	w.parts[name], w.returned[name] = cut, time.Now()
 }
 
 // session returns a node's session, as shown by the node's locks.
