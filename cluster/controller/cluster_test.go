@@ -633,8 +633,8 @@ func (v *witness) serves(n *node, s controller.Serving) {
 	defer n.store.mu.Unlock()
 	if !n.w.shared {
 		// The store must hold the shard's latest states. Older states are acceptable only if no
-		// reachable node knows that newer states exist. Nobody can know that of states with a lower
-		// epoch, which occur only after the authority has lost data.
+		// reachable node knows that newer states exist. No node can tell that states with a lower
+		// epoch are newer. Such states occur only after the authority has lost data.
 		switch written := n.store.written[s.Shard]; {
 		case written.epoch == 0 && was.epoch != 0:
 			v.lost++

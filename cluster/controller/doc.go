@@ -163,7 +163,8 @@
 //
 // Outdated states are therefore served again only if neither the authority nor any responding
 // member has a trace of the newer states. For that to happen, the node with the newer states must
-// be gone, and the other members must have been cut off from the authority.
+// be gone, and the other members must have been cut off from the authority. If the authority has lost
+// data, the newer states may also have a lower epoch, and then no node can tell that they are newer.
 //
 // A move transfers the states with the shard ([Copies]). Most of the states are copied while the
 // shard is still being served, and the remaining changes are copied after the shard has been

@@ -40,7 +40,7 @@ const (
 // read from the files, using a sparse index of marks to find the frame to start at.
 //
 // After a failed write or sync, the next save first copies the last file. Reads of that file still
-// succeed, perhaps from the page cache, but it is unknown how much of the file is on disk. For the same
+// succeed, and may come from the page cache, so it is unknown how much of the file is on disk. For the same
 // reason, the last file is also copied at every start.
 type entryLog struct {
 	o         logOptions
