@@ -4,6 +4,7 @@ import (
 	"slices"
 	"unsafe"
 
+	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/internal/invariants"
 	"github.com/quern-io/quern/internal/op"
@@ -20,6 +21,7 @@ type prefetcher struct {
 	// hints holds the commands by position, between two margins of prefetchAhead empty hints.
 	hints []prefetchHint
 	steps int
+	links []unsafe.Pointer // scratch space for prefetchResults
 }
 
 // prefetchHint holds the starts of a command's chains. Each pointer may be nil.
@@ -45,9 +47,9 @@ const (
 // so that small tests cover it.
 func (f *prefetcher) begin(b *commandBatch) {
 	first, shards := &b.slices[0].shard.published.Load().residents, len(b.rt.shards)
-	m := b.calls[0].method
+	m, keyed := b.calls[0].method, b.calls[0].id != ""
 	f.sessions = invariants.Enabled || first.sessions().grains.Slots()*shards >= cachedSessions
-	f.grains = invariants.Enabled || (m != nil && first.ofKind(m.kind).grains.Slots()*shards >= cachedGrains)
+	f.grains = invariants.Enabled || keyed || (m != nil && first.ofKind(m.kind).grains.Slots()*shards >= cachedGrains)
 	if !f.active() {
 		return
 	}
@@ -62,6 +64,31 @@ func (f *prefetcher) begin(b *commandBatch) {
 			h.keyHash = c.keyHash
 		}
 	}
+	if keyed {
+		f.prefetchResults()
+	}
+}
+
+// prefetchResults follows the chains from the grains to their tables of results and their filters. Each
+// new result pushes these out of the cache, however few the grains are. The chains are too long for
+// advance, so it follows each link for the whole batch.
+func (f *prefetcher) prefetchResults() {
+	f.links = f.links[:0]
+	for i := range f.hints {
+		if h := &f.hints[i]; h.index != nil {
+			f.links = append(f.links, unsafe.Pointer(h.index.Guess(h.keyHash)))
+		}
+	}
+	prefetch.Follow(f.links, unsafe.Offsetof(grain{}.extra))
+	prefetch.Follow(f.links, unsafe.Offsetof(extra{}.dedup))
+	for _, link := range f.links {
+		if t := (*dedupTable)(link); t != nil {
+			prefetch.Lines(prefetch.Pointer(unsafe.Pointer(&t.entries)), prefetch.Pointer(unsafe.Pointer(&t.changed)))
+		}
+	}
+	prefetch.Follow(f.links, unsafe.Offsetof(dedupTable{}.filter))
+	prefetch.Follow(f.links, filter.LayersOffset)
+	prefetch.Lines(f.links...)
 }
 
 func (f *prefetcher) active() bool { return f.sessions || f.grains }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/prefetch"
 )
 
 // dedup is the part that keeps the results of operations under their idempotency keys. Each result
@@ -297,6 +299,9 @@ func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
 		middle := len(f.arena)
 		f.arena = append(f.arena, value...)
 		f.add(start, middle, value == nil)
+	}
+	for _, e := range t.changed { // they have left the cache if the commit was postponed
+		prefetch.Lines(unsafe.Pointer(unsafe.StringData(e.id)), unsafe.Pointer(unsafe.SliceData(e.record)))
 	}
 	for _, id := range t.expired {
 		add(id, nil)

@@ -15,3 +15,13 @@ func Pointer(p unsafe.Pointer) unsafe.Pointer { return *(*unsafe.Pointer)(p) }
 
 // Boxed is like Pointer for an interface that holds a pointer or is nil.
 func Boxed(p unsafe.Pointer) unsafe.Pointer { return Pointer(unsafe.Add(p, unsafe.Sizeof(p))) }
+
+// Follow replaces each address of a struct, unless it is nil, by the [Pointer] at an offset in that
+// struct. The loads do not depend on each other, so the processor overlaps them.
+func Follow(structs []unsafe.Pointer, offset uintptr) {
+	for i, p := range structs {
+		if p != nil {
+			structs[i] = Pointer(unsafe.Add(p, offset))
+		}
+	}
+}

@@ -2,7 +2,11 @@
 // The package is part of Quern's engine; programs do not import it.
 package filter
 
-import "github.com/cespare/xxhash/v2"
+import (
+	"unsafe"
+
+	"github.com/cespare/xxhash/v2"
+)
 
 // Filter is an approximate set of idempotency keys. It can have false positives, but no false
 // negatives. It consists of layers, each of which is a split block Bloom filter (Putze, Sanders
@@ -17,6 +21,9 @@ type Filter struct {
 	room     int // how many more keys fit in the last layer
 	maxBytes int
 }
+
+// LayersOffset is the offset of the slice that a lookup reads first; see package prefetch.
+const LayersOffset = unsafe.Offsetof(Filter{}.layers)
 
 // block is one block of a layer. Each key in the block sets one bit in each half of each of the
 // block's words.

@@ -19,7 +19,7 @@ type Item[T any] interface {
 }
 
 // Table is a set of items with different keys. The zero value is empty. A table has one owner, but
-// any goroutine may call Slots, Start and Guess.
+// any goroutine may call Slots, Start and Guess. A Table is a single pointer, which may be prefetched.
 type Table[T any, P Item[T]] struct {
 	array atomic.Pointer[array[T]] // nil or replaced as a whole
 }
