@@ -2,6 +2,7 @@ package actors_test
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -49,6 +51,7 @@ func TestDeliveriesOfOneRequestFailAlone(t *testing.T) {
 			}
 			if len(failing) > 1 {
 				close(free)
+				synctest.Wait()
 			}
 		}
 		for i, key := range keys {
@@ -58,6 +61,37 @@ func TestDeliveriesOfOneRequestFailAlone(t *testing.T) {
 		}
 		if _, err := r.Deliver(t.Context(), in.GetMore()[1]); err == nil { // earlier releases look only at the error
 			t.Error("a single delivery to a shard that does not exist has succeeded")
+		}
+	})
+}
+
+// TestRepeatedDeliveriesDoNotPileUp repeats a delivery to a shard that is stuck. Only the first copy may wait there.
+func TestRepeatedDeliveriesDoNotPileUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, faultstore.Durable(8), withInboxes(t))
+		key, free := r.keysApart(1)[0], make(chan struct{})
+		go r.Block(r.shardOf(key), free)
+		synctest.Wait()
+		deliver := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := r.Deliver(ctx, deliveryOf(t, r, key, 1))
+			return err
+		}
+		if err := deliver(); err == nil {
+			t.Error("a delivery to a blocked shard has succeeded")
+		}
+		if err := deliver(); !errors.Is(err, failure.Overloaded) {
+			t.Errorf("the repetition has got %v, want OVERLOADED", err)
+		}
+		close(free)
+		synctest.Wait()
+		if err := deliver(); err != nil {
+			t.Errorf("after the first delivery has ended: %v", err)
+		}
+		if got, err := gotNumbers.Call(t.Context(), r, key, struct{}{}); err != nil || !slices.Equal(got, []int{1}) {
+			t.Errorf("got %v, %v; want one message", got, err)
 		}
 	})
 }
