@@ -54,7 +54,9 @@ func TestKillExamples(t *testing.T) {
 func killExample(t *testing.T, name string, g game) {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), filepath.Base(name))
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-o", binary, name).CombinedOutput(); err != nil {
+	build := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-o", binary, name)
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // as in other builds, whose cached packages it then shares
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
