@@ -217,6 +217,7 @@ type Runtime struct {
 	gated          bool       // replies wait for their commit
 	openWatches    bool       // watch events do not wait for their commit
 	ignoreLeaseEnd bool       // for tests: replies are sent even after the lease has ended
+	foundEpochs    []uint64   // the shards' epochs before this process served them, or nil; see ReadEpochs
 	life           life
 
 	// The shards share these resources.

@@ -12,6 +12,9 @@ import (
 
 // claim acquires all shards for a standalone node.
 func (n *Node) claim(ctx context.Context) error {
+	if err := n.runtime.ReadEpochs(ctx); err != nil {
+		return err
+	}
 	epoch := 1 + cluster.BaseEpoch(clock.TimeOfDay(time.Now()), 0) // raised further if the store has a higher epoch
 	claims := make([]actors.Claim, n.info.Shards)
 	for i := range claims {

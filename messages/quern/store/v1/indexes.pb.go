@@ -27,7 +27,9 @@ type Marker struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Indexes []*MarkedIndex         `protobuf:"bytes,1,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	// Absent if the pass has finished.
-	Pass          *Pass `protobuf:"bytes,2,opt,name=pass,proto3" json:"pass,omitempty"`
+	Pass *Pass `protobuf:"bytes,2,opt,name=pass,proto3" json:"pass,omitempty"`
+	// The latest epoch under which a standalone node has maintained the indexes. It is 0 in a cluster.
+	Epoch         uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +76,13 @@ func (x *Marker) GetPass() *Pass {
 		return x.Pass
 	}
 	return nil
+}
+
+func (x *Marker) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // MarkedIndex is one index in a marker. The changes of a kind are the index "$changes".
@@ -244,10 +253,11 @@ var File_quern_store_v1_indexes_proto protoreflect.FileDescriptor
 
 const file_quern_store_v1_indexes_proto_rawDesc = "" +
 	"\n" +
-	"\x1cquern/store/v1/indexes.proto\x12\x0equern.store.v1\"i\n" +
+	"\x1cquern/store/v1/indexes.proto\x12\x0equern.store.v1\"\x7f\n" +
 	"\x06Marker\x125\n" +
 	"\aindexes\x18\x01 \x03(\v2\x1b.quern.store.v1.MarkedIndexR\aindexes\x12(\n" +
-	"\x04pass\x18\x02 \x01(\v2\x14.quern.store.v1.PassR\x04pass\"p\n" +
+	"\x04pass\x18\x02 \x01(\v2\x14.quern.store.v1.PassR\x04pass\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"p\n" +
 	"\vMarkedIndex\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
