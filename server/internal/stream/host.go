@@ -14,8 +14,8 @@ import (
 // never return. Another goroutine then becomes the reader, and the old one never touches the stream again.
 
 const (
-	// After a job has taken longer than longJob, workers run the stream's jobs for hostPause times as long.
-	// So slow handlers use all processors, and hold up the stream for only a small part of the time.
+	// After a job has taken longer than longJob plus its allowance, workers run the stream's jobs for hostPause
+	// times as long. So slow handlers use all processors, and hold up the stream for only a small part of the time.
 	longJob   = 500 * time.Microsecond
 	hostPause = 20
 	// hostCheck is the interval at which the readers are checked. A job holds up its stream for at most
@@ -65,7 +65,7 @@ func (s *stream) runJob(r *reader) {
 		return
 	}
 	h.job = nil
-	run := h.runs.Add(1)
+	allowance, run := job.Allowance(), h.runs.Add(1)
 	if !h.watched.Load() {
 		s.service.hosts.add(s)
 	}
@@ -74,18 +74,18 @@ func (s *stream) runJob(r *reader) {
 		return
 	}
 	r.replaced = false
-	s.pauseAfterLongJob()
+	s.pauseAfterLongJob(allowance)
 }
 
-func (s *stream) pauseAfterLongJob() {
-	if took := time.Since(s.now); took > longJob {
+func (s *stream) pauseAfterLongJob(allowance time.Duration) {
+	if took := time.Since(s.now); took > longJob+allowance {
 		s.host.from = s.now.Add(took + hostPause*took)
 	}
 }
 
 // replaceReader ends the current frame, and continues as the stream's reader.
 func (s *stream) replaceReader() {
-	s.pauseAfterLongJob()
+	s.pauseAfterLongJob(0)
 	s.cork(false)
 	s.wakeWriter()
 	s.runReader(&reader{})
