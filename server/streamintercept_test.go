@@ -3,9 +3,14 @@ package server_test
 import (
 	"context"
 	"runtime"
+	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -97,5 +102,104 @@ func TestInterceptedCallsRunAsCommands(t *testing.T) {
 		if err := s.Stop(t.Context()); err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+// interceptedGets opens a stream to a server whose interceptor sleeps for the durations that a key names, before
+// and after its call. It returns a function that reads entries, whose replies may be large.
+func interceptedGets(t *testing.T, b *together) (k *testStream, get func(keys ...string)) {
+	t.Helper()
+	sleep := func(text string) {
+		d, _ := time.ParseDuration(text)
+		<-time.After(d)
+	}
+	s := server.New(server.Config{Backend: b, Intercept: func(ctx context.Context, to server.Target, next func(context.Context) error) error {
+		before, after, _ := strings.Cut(to.Key, " ")
+		defer sleep(after)
+		sleep(before)
+		return next(ctx)
+	}})
+	f := &frames{up: make(chan []byte), down: make(chan []byte)}
+	f.ctx, f.end = context.WithCancel(context.WithoutCancel(t.Context()))
+	over := make(chan error)
+	go func() { over <- s.ServeStream(f) }()
+	t.Cleanup(func() {
+		close(f.up)
+		<-over
+		if err := s.Stop(context.WithoutCancel(t.Context())); err != nil {
+			t.Error(err)
+		}
+	})
+	k = &testStream{t: t, link: f}
+	k.receive() // the hello
+	k.send(batchMethods)
+	id := uint64(0)
+	return k, func(keys ...string) {
+		frame := operations()
+		for _, key := range keys {
+			id++
+			request, _ := proto.Marshal(&quernv1.MapServiceGetRequest{Key: key})
+			frame.Operations = append(frame.Operations, &quernv1.StreamOperation{Id: id, Method: refMapGet, Request: request})
+		}
+		k.send(frame)
+	}
+}
+
+// awaitReplies receives n replies, none of which may be an error.
+func awaitReplies(t *testing.T, k *testStream, n int) {
+	t.Helper()
+	for n > 0 {
+		for _, reply := range k.receive().GetReplies() {
+			if n--; reply.GetError() != nil {
+				t.Error(reply.GetError())
+			}
+		}
+	}
+}
+
+// TestBlockedInterceptorsLeaveRoom blocks more calls than a stream has room for large replies.
+func TestBlockedInterceptorsLeaveRoom(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"1s 0s", "0s 1s"} {
+		synctest.Test(t, func(t *testing.T) {
+			const blocked = 1000
+			k, get := interceptedGets(t, new(together))
+			began := time.Now()
+			get(slices.Repeat([]string{key}, blocked)...)
+			synctest.Wait()
+			get("0s 0s")
+			if awaitReplies(t, k, 1); time.Since(began) != 0 {
+				t.Errorf("%q: another call has waited for %v", key, time.Since(began))
+			}
+			if awaitReplies(t, k, blocked); time.Since(began) != time.Second {
+				t.Errorf("%q: the blocked calls have taken %v", key, time.Since(began))
+			}
+		})
+	}
+}
+
+// TestAllowedCallsWaitForRoom allows calls one by one, while the backend answers none of them.
+func TestAllowedCallsWaitForRoom(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const calls, room = 1000, 256
+		b := &together{held: make(chan heldBatch, calls)}
+		defer close(b.held)
+		k, get := interceptedGets(t, b)
+		var keys []string
+		for i := range calls {
+			keys = append(keys, strconv.Itoa(1+i)+"ms 0s")
+		}
+		get(keys...)
+		<-time.After(2 * time.Second)
+		if n := len(b.held); n != room {
+			t.Errorf("%d calls are running, want %d", n, room)
+		}
+		go func() {
+			for c := range b.held {
+				b.answer(c)
+			}
+		}()
+		awaitReplies(t, k, calls)
 	})
 }

@@ -20,6 +20,9 @@ const (
 // costs the node at most 16 MiB.
 const streamReply = 16 << 10
 
+// streamReplies is the number of potentially large replies for which a stream has room.
+const streamReplies = streamBytes / streamReply
+
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
 type credit struct {
 	operations, bytes int

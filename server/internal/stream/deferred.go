@@ -1,6 +1,8 @@
 package stream
 
 import (
+	"context"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
@@ -11,7 +13,48 @@ import (
 // room for their replies. They count against the stream's window. The stream's mu guards the fields.
 type deferredOps struct {
 	waiting []*operation
-	large   int // the number of started operations whose replies may be large and have not arrived
+	large   int // the number of replies that have room reserved, apart from the reader's reservations
+	// roomMade is closed when there may be more room. It is nil unless an interceptor waits for that.
+	roomMade chan struct{}
+}
+
+// hasReplyRoom reports whether another large reply may be expected. The argument is the result of
+// stream.buffered.
+func (d *deferredOps) hasReplyRoom(buffered int) bool {
+	return buffered/streamReply+d.large < streamReplies
+}
+
+// reserve reserves room for the operation's reply. s.mu must be held.
+func (o *operation) reserve() {
+	s := o.stream
+	s.deferred.large++
+	o.reserved, o.bytes, s.bytes = true, o.bytes+streamReply, s.bytes+streamReply
+}
+
+// awaitReplyRoom waits until another large reply may be expected, or until the stream or ctx ends. s.mu
+// must be held, and is released while waiting.
+func (s *stream) awaitReplyRoom(ctx context.Context) {
+	d := &s.deferred
+	for !s.ended && !d.hasReplyRoom(s.buffered()) && ctx.Err() == nil {
+		if d.roomMade == nil {
+			d.roomMade = make(chan struct{})
+		}
+		made := d.roomMade
+		s.mu.Unlock()
+		select {
+		case <-made:
+		case <-ctx.Done():
+		}
+		s.mu.Lock()
+	}
+}
+
+// wakeInterceptors makes the callers of awaitReplyRoom look again.
+func (d *deferredOps) wakeInterceptors() {
+	if d.roomMade != nil {
+		close(d.roomMade)
+		d.roomMade = nil
+	}
 }
 
 // startDeferred starts commands as single operations. Their requests have been charged to the stream.
@@ -40,18 +83,18 @@ func (b *batch) startDeferred(places []uint32) {
 // this method unlocks it.
 func (s *stream) resumeDeferred() {
 	d := &s.deferred
+	d.wakeInterceptors()
 	if len(d.waiting) == 0 {
 		s.mu.Unlock()
 		return
 	}
 	n, buffered, ended := 0, s.buffered(), s.ended
 	for _, o := range d.waiting {
-		if o.spec.large && !ended {
-			if buffered+d.large*streamReply >= streamBytes {
+		if o.reservesAtStart() && !ended {
+			if !d.hasReplyRoom(buffered) {
 				break
 			}
-			d.large++
-			o.reserved, o.bytes, s.bytes = true, o.bytes+streamReply, s.bytes+streamReply
+			o.reserve()
 		}
 		n++
 	}

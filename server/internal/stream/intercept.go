@@ -111,7 +111,11 @@ func (s *stream) intercept(sub *submission) context.CancelCauseFunc {
 	all := &s.service.interceptors
 	ctx, end := context.WithCancelCause(all.life)
 	sub.op.Passage.Request = nil // the bytes belong to the stream's frame
-	all.take().calls <- interceptedCall{submission: sub, stream: s, ctx: ctx, end: end}
+	call := interceptedCall{submission: sub, stream: s, ctx: ctx, end: end}
+	if o, ok := sub.done.(*operation); ok && o.spec.large {
+		call.large = o
+	}
+	all.take().calls <- call
 	return end
 }
 
@@ -128,6 +132,7 @@ type interceptor struct {
 type interceptedCall struct {
 	*submission
 
+	large  *operation // the operation, if its reply may be large
 	stream *stream
 	ctx    context.Context
 	end    context.CancelCauseFunc
@@ -166,7 +171,8 @@ func (i *interceptor) next(ctx context.Context) error {
 		if cancel := backend.SubmitWait(&i.op, i.deadline, i); cancel != nil {
 			defer context.AfterFunc(ctx, func() { cancel(!errors.Is(context.Cause(ctx), errMayRetry)) })()
 		}
-	} else if !i.runInBatch() {
+	} else if !i.runInBatch(ctx) {
+		i.reserve(ctx)
 		backend.Submit(&i.op, i.deadline, i)
 	}
 	<-i.ended
@@ -177,10 +183,20 @@ func (i *interceptor) next(ctx context.Context) error {
 	return i.err
 }
 
+// reserve reserves room for the reply of an operation that is submitted by itself.
+func (i *interceptor) reserve(ctx context.Context) {
+	if s := i.stream; i.large != nil && !i.large.reserved {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.awaitReplyRoom(ctx)
+		i.large.reserve()
+	}
+}
+
 // runInBatch runs the operation as a command, and passes its result to i.Completed. It returns false
 // if the operation has to be submitted by itself. The request is encoded again, so the command is
 // exactly what the interceptor has allowed.
-func (i *interceptor) runInBatch() bool {
+func (i *interceptor) runInBatch(ctx context.Context) bool {
 	s, o := i.stream, &i.op
 	if s.service.commands == nil || o.Method.Many {
 		return false
@@ -195,7 +211,7 @@ func (i *interceptor) runInBatch() bool {
 		cmd.Session, cmd.Number = i.session, o.Session.Number
 		cmd.Settled, cmd.SettledOther = o.Session.Settled, o.Session.SettledOther
 	}
-	ran := s.allowed.run(s.service.commands, cmd, i.deadline, i.ended)
+	ran := s.runAllowed(ctx, cmd, i)
 	switch o.Origin.Node = ran.Node; {
 	case ran.Left:
 		o.Passage.MaybeApplied = ran.MaybeApplied

@@ -141,13 +141,19 @@ func (s *stream) start(in *wire.Operation, spec *Method) error {
 	case refused != nil:
 	case o.op.MayWait():
 		return s.beginWait(o)
-	case spec.large && !s.expect(o):
+	case o.reservesAtStart() && !s.expect(o):
 		refused = ErrCutOff
 		return errEnded
 	default:
 		s.submit(&o.submission)
 	}
 	return nil
+}
+
+// reservesAtStart reports whether the operation needs room for its reply before it starts. An intercepted
+// operation needs it only once it has been allowed, so that an interceptor which blocks takes no room.
+func (o *operation) reservesAtStart() bool {
+	return o.spec.large && !o.stream.service.intercepts(o.passage.Hops)
 }
 
 // deadline returns the time by which the operation must have had its turn, or zero if the
