@@ -137,7 +137,7 @@ linters:
         linters: [gosec]
         text: G103
       # Prefetching takes addresses; see package prefetch.
-      - path: ^actors/(commands_prefetch|internal/index/index|internal/session/window)\.go
+      - path: ^actors/(commands_prefetch|dedup|internal/index/index|internal/session/window)\.go
         linters: [gosec]
         text: G103
       # The simulation logs its own steps only for the reader of a failure.

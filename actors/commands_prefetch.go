@@ -82,8 +82,8 @@ func (f *prefetcher) prefetchResults() {
 	prefetch.Follow(f.links, unsafe.Offsetof(grain{}.extra))
 	prefetch.Follow(f.links, unsafe.Offsetof(extra{}.dedup))
 	for _, link := range f.links {
-		if t := (*dedupTable)(link); t != nil {
-			prefetch.Lines(prefetch.Pointer(unsafe.Pointer(&t.entries)), prefetch.Pointer(unsafe.Pointer(&t.changed)))
+		if link != nil {
+			(*dedupTable)(link).prefetch()
 		}
 	}
 	prefetch.Follow(f.links, unsafe.Offsetof(dedupTable{}.filter))

@@ -99,6 +99,11 @@ func (t *dedupTable) bytes() int {
 	return n
 }
 
+// prefetch loads the memory to which a new result is added. Any goroutine may call it.
+func (t *dedupTable) prefetch() {
+	prefetch.Lines(prefetch.Pointer(unsafe.Pointer(&t.entries)), prefetch.Pointer(unsafe.Pointer(&t.changed)))
+}
+
 // newEntry adds an entry for a key that has no entry. The caller must take a hold on the new entry.
 func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
 	e := &dedupEntry{table: t, id: id, known: known}
