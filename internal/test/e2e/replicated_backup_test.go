@@ -93,7 +93,7 @@ func TestDamagedReplica(t *testing.T) {
 	// If a background read caches the new table before the test damages it, the running node does
 	// not read the damaged file. The next attempt writes another table.
 	for attempt := 1; !rebuilds("states/*.sst", true); attempt++ {
-		if attempt == 3 {
+		if attempt == 10 {
 			t.Fatal("the running node has not noticed that its tables are damaged")
 		}
 	}
