@@ -115,6 +115,7 @@ func (k *grainMigrateCommand) Run(ctx context.Context, a *app) error {
 		if slices.ContainsFunc(counts, func(c versionCount) bool { return c.migrates && c.Version != c.Current }) {
 			return failure.New(failure.ConditionFailed, "some states or entries have another version; deploy the program on all nodes, and migrate again")
 		}
+		fmt.Fprintln(a.stderr, "the migration has ended: all states and entries have their current versions")
 		return nil
 	})
 }
