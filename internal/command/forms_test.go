@@ -68,7 +68,7 @@ func TestFormsOfArguments(t *testing.T) {
 		{`grain versions Event`, 0, `seats +1 +1 +4\nstate +1 +1 +2\n$`},
 		{`grain versions counter`, 1, `built-in kind`},
 		{`grain migrate Evnet`, 1, `UNKNOWN_KIND`},
-		{`grain migrate Event --wait`, 0, `state +1 +1 +2\n$`},
+		{`grain migrate Event --wait`, 0, `state +1 +1 +2\nthe migration has ended`},
 		{`grain purge Event/x/y`, 0, `^purged`},
 		{`grain versions Event --json`, 0, `"place":"state","version":1,"records":1,`},
 		{`store compact --grace 2h`, 2, `must be between`},
