@@ -131,6 +131,15 @@ func (r *rig) put(value uint64, from, n, filler int) {
 	}
 }
 
+// settle merges the store's tables. Otherwise a compaction in the background could replace them
+// between two backups, and the second backup could not reuse them.
+func (r *rig) settle() {
+	r.Helper()
+	if err := r.store.Compact(r.Context()); err != nil {
+		r.Fatal(err)
+	}
+}
+
 func (r *rig) backup() (*backup.Backup, int64) {
 	r.Helper()
 	made, added, err := backup.Write(r.Context(), r.store, backup.Options{Dir: "/backups", FS: r.fs})
@@ -187,6 +196,7 @@ func TestGenerations(t *testing.T) {
 	r := newRig(t)
 	const keys, filler = 2000, 500
 	r.put(1, 0, keys, filler)
+	r.settle()
 	first, added := r.backup()
 	if added < keys*shards*filler || added != first.Bytes {
 		t.Errorf("the first backup has %d bytes and took %d", first.Bytes, added)

@@ -161,6 +161,7 @@ func TestUploads(t *testing.T) {
 	r, b := newRig(t), &bucket{objects: objects{}}
 	const keys, filler = 200, 500
 	r.put(1, 0, keys, filler)
+	r.settle()
 	first, _, added := r.upload(b)
 	if added < keys*shards*filler || added != first.Bytes {
 		t.Errorf("the first backup has %d bytes and uploaded %d", first.Bytes, added)
