@@ -106,7 +106,7 @@ func TestInterceptedCallsRunAsCommands(t *testing.T) {
 }
 
 // interceptedGets opens a stream to a server whose interceptor sleeps for the durations that a key names, before
-// and after its call. It returns a function that reads entries, whose replies may be large.
+// and after its call. The call has a timeout of one minute. The function get reads entries, whose replies may be large.
 func interceptedGets(t *testing.T, b *together) (k *testStream, get func(keys ...string)) {
 	t.Helper()
 	sleep := func(text string) {
@@ -117,6 +117,8 @@ func interceptedGets(t *testing.T, b *together) (k *testStream, get func(keys ..
 		before, after, _ := strings.Cut(to.Key, " ")
 		defer sleep(after)
 		sleep(before)
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
 		return next(ctx)
 	}})
 	f := &frames{up: make(chan []byte), down: make(chan []byte)}
@@ -145,13 +147,13 @@ func interceptedGets(t *testing.T, b *together) (k *testStream, get func(keys ..
 	}
 }
 
-// awaitReplies receives n replies, none of which may be an error.
-func awaitReplies(t *testing.T, k *testStream, n int) {
+// awaitReplies receives n replies, which must be errors with the given reason, or successes if that is empty.
+func awaitReplies(t *testing.T, k *testStream, n int, reason string) {
 	t.Helper()
 	for n > 0 {
 		for _, reply := range k.receive().GetReplies() {
-			if n--; reply.GetError() != nil {
-				t.Error(reply.GetError())
+			if n--; reply.GetError().GetReason() != reason {
+				t.Fatalf("got the error %v, want the reason %q", reply.GetError(), reason)
 			}
 		}
 	}
@@ -168,38 +170,42 @@ func TestBlockedInterceptorsLeaveRoom(t *testing.T) {
 			get(slices.Repeat([]string{key}, blocked)...)
 			synctest.Wait()
 			get("0s 0s")
-			if awaitReplies(t, k, 1); time.Since(began) != 0 {
+			if awaitReplies(t, k, 1, ""); time.Since(began) != 0 {
 				t.Errorf("%q: another call has waited for %v", key, time.Since(began))
 			}
-			if awaitReplies(t, k, blocked); time.Since(began) != time.Second {
+			if awaitReplies(t, k, blocked, ""); time.Since(began) != time.Second {
 				t.Errorf("%q: the blocked calls have taken %v", key, time.Since(began))
 			}
 		})
 	}
 }
 
-// TestAllowedCallsWaitForRoom allows calls one by one, while the backend answers none of them.
+// TestAllowedCallsWaitForRoom allows calls one by one, while the backend answers none of them. The calls
+// that find no room must run once there is room, or fail without running if they time out before that.
 func TestAllowedCallsWaitForRoom(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const calls, room = 1000, 256
-		b := &together{held: make(chan heldBatch, calls)}
-		defer close(b.held)
-		k, get := interceptedGets(t, b)
-		var keys []string
-		for i := range calls {
-			keys = append(keys, strconv.Itoa(1+i)+"ms 0s")
-		}
-		get(keys...)
-		<-time.After(2 * time.Second)
-		if n := len(b.held); n != room {
-			t.Errorf("%d calls are running, want %d", n, room)
-		}
-		go func() {
-			for c := range b.held {
-				b.answer(c)
+	const calls, room = 1000, 256
+	for wait, timedOut := range map[time.Duration]int{2 * time.Second: 0, 62 * time.Second: calls - room} {
+		synctest.Test(t, func(t *testing.T) {
+			b := &together{held: make(chan heldBatch, calls)}
+			defer close(b.held)
+			k, get := interceptedGets(t, b)
+			var keys []string
+			for i := range calls {
+				keys = append(keys, strconv.Itoa(1+i)+"ms 0s")
 			}
-		}()
-		awaitReplies(t, k, calls)
-	})
+			get(keys...)
+			<-time.After(wait)
+			if n := len(b.held); n != room {
+				t.Errorf("after %v, %d calls are running, want %d", wait, n, room)
+			}
+			awaitReplies(t, k, timedOut, "DEADLINE_EXCEEDED")
+			go func() {
+				for c := range b.held {
+					b.answer(c)
+				}
+			}()
+			awaitReplies(t, k, calls-timedOut, "")
+		})
+	}
 }

@@ -31,12 +31,17 @@ func (o *operation) reserve() {
 	o.reserved, o.bytes, s.bytes = true, o.bytes+streamReply, s.bytes+streamReply
 }
 
-// awaitReplyRoom waits until another large reply may be expected, or until the stream or ctx ends. s.mu
-// must be held, and is released while waiting.
-func (s *stream) awaitReplyRoom(ctx context.Context) {
+// awaitReplyRoom waits until another large reply may be expected. It fails if the stream or ctx ends
+// first. s.mu must be held, and is released while waiting.
+func (s *stream) awaitReplyRoom(ctx context.Context) *failure.Error {
 	d := &s.deferred
-	for !s.ended && !d.hasReplyRoom(s.buffered()) && ctx.Err() == nil {
-		if d.roomMade == nil {
+	for !d.hasReplyRoom(s.buffered()) {
+		switch {
+		case s.ended:
+			return ErrCutOff
+		case ctx.Err() != nil:
+			return failure.Wrap(ctx.Err(), failure.Canceled, "canceled while the connection had too many calls in flight")
+		case d.roomMade == nil:
 			d.roomMade = make(chan struct{})
 		}
 		made := d.roomMade
@@ -47,6 +52,7 @@ func (s *stream) awaitReplyRoom(ctx context.Context) {
 		}
 		s.mu.Lock()
 	}
+	return nil
 }
 
 // wakeInterceptors makes the callers of awaitReplyRoom look again.

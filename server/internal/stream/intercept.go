@@ -172,8 +172,11 @@ func (i *interceptor) next(ctx context.Context) error {
 			defer context.AfterFunc(ctx, func() { cancel(!errors.Is(context.Cause(ctx), errMayRetry)) })()
 		}
 	} else if !i.runInBatch(ctx) {
-		i.reserve(ctx)
-		backend.Submit(&i.op, i.deadline, i)
+		if err := i.reserve(ctx); err != nil {
+			i.Completed(0, err)
+		} else {
+			backend.Submit(&i.op, i.deadline, i)
+		}
 	}
 	<-i.ended
 	i.busy = false
@@ -184,13 +187,18 @@ func (i *interceptor) next(ctx context.Context) error {
 }
 
 // reserve reserves room for the reply of an operation that is submitted by itself.
-func (i *interceptor) reserve(ctx context.Context) {
-	if s := i.stream; i.large != nil && !i.large.reserved {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.awaitReplyRoom(ctx)
-		i.large.reserve()
+func (i *interceptor) reserve(ctx context.Context) *failure.Error {
+	if i.large == nil || i.large.reserved {
+		return nil
 	}
+	s := i.stream
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.awaitReplyRoom(ctx); err != nil {
+		return err
+	}
+	i.large.reserve()
+	return nil
 }
 
 // runInBatch runs the operation as a command, and passes its result to i.Completed. It returns false

@@ -30,7 +30,10 @@ type allowedBatch struct {
 func (s *stream) runAllowed(ctx context.Context, cmd *op.Command, i *interceptor) *op.Command {
 	s.mu.Lock()
 	if i.large != nil {
-		s.awaitReplyRoom(ctx)
+		if cmd.Err = s.awaitReplyRoom(ctx); cmd.Err != nil {
+			s.mu.Unlock()
+			return cmd
+		}
 	}
 	b, place := s.allowed.add(cmd, i.deadline, i)
 	if i.large != nil {
