@@ -12,7 +12,8 @@ import (
 // rejects such a node, but nothing stops it from opening the store on its own. A standalone node therefore
 // writes each of its epochs into the markers. If it later finds a higher epoch in the store, another
 // program has owned the shard, and a pass adds any missing entries. The indexes stay in use meanwhile,
-// because a restore or a crash during the start has the same effect.
+// because a restore or a crash during the start has the same effect. A cluster's markers have no epoch, so
+// between two runs of a cluster such a program goes unnoticed, and only a migration adds the entries.
 
 // ReadEpochs tells the runtime that it belongs to a standalone node. It must be called before any shard
 // is served.
@@ -28,10 +29,14 @@ func (r *Runtime) ReadEpochs(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("actors: cannot read the epochs of the shards: %w", err)
 	}
-	r.foundEpochs = make([]uint64, len(refused))
-	for i := range refused {
-		r.foundEpochs[i] = refused[i].Epoch
+	found := make([]uint64, len(refused))
+	for i, row := range refused {
+		if row.Err != nil {
+			return fmt.Errorf("actors: cannot read the epoch of shard %d: %w", i, row.Err)
+		}
+		found[i] = row.Epoch
 	}
+	r.foundEpochs = found
 	return nil
 }
 

@@ -204,7 +204,6 @@ func (ix *indexes) changed() bool { return ix.commitDue }
 func (ix *indexes) encode(f *pendingCommit) {
 	ix.commitDue = false
 	for _, m := range ix.markers {
-		ix.updateEpoch(m) // an import raises the epoch without ending the activation
 		if m.unstored && ix.lineage == lineageMissing && m.tracks() {
 			ix.lineage = lineageCommitting
 			f.batch.Records = append(f.batch.Records, storage.Record{Key: []byte{record.TableLineage}, Value: []byte(rand.Text())})
@@ -274,7 +273,8 @@ func (ix *indexes) retry() {
 }
 
 // Migrate starts to rewrite the states and entries of a kind that have earlier versions, in the shards
-// that this node serves. It returns the shards in which the migration has been requested; the request is
+// that this node serves. It also recomputes the index entries of every grain, in case an earlier release has
+// written without them. It returns the shards in which the migration has been requested; the request is
 // durable with their next commit. A migration that is in progress continues. [Runtime.Passes] reports
 // the progress.
 func (r *Runtime) Migrate(ctx context.Context, name string) (shards []uint32, err error) {
@@ -312,7 +312,7 @@ func (ix *indexes) migrate(k kind.Indexer, began chan<- bool) {
 			return
 		}
 		if m := ix.markers[at]; m.GetPass().GetMigratesTo() == "" {
-			m.restart(m.GetPass().GetReindexes(), k.Versions())
+			m.restart(m.GetPass().GetReindexes() || len(m.GetIndexes()) > 0, k.Versions())
 			s.gate.force()
 			ix.advance()
 		}

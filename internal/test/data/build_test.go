@@ -222,49 +222,6 @@ func TestWritesContinueWithoutTheFeature(t *testing.T) {
 	})
 }
 
-// TestIndexesAreRepairedAfterARollback stands for a standalone node that was rolled back to a release without
-// indexes, which stores states but leaves the markers alone. An ordinary restart must visit no grain.
-func TestIndexesAreRepairedAfterARollback(t *testing.T) {
-	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		var visits atomic.Int64
-		counted := grains.OnIndex(byCity, func(o *order) []string {
-			visits.Add(1)
-			return []string{o.City}
-		})
-		restart := func() {
-			r.deploy(orders(counted).TrackChanges())
-			pass(time.Second)
-		}
-		r.deploy(orders())
-		r.set("unlisted", order{City: "Oslo"})
-		unlisted := r.records('s')
-		r.remove("unlisted")
-		restart()
-		r.set("a", order{City: "Oslo"})
-		visits.Store(0)
-		restart()
-		restart()
-		if n := visits.Load(); n != 0 {
-			t.Errorf("two restarts have visited %d grains", n)
-		}
-
-		r.stop()
-		const epoch = 1 << 62
-		if _, err := r.store.Raise(t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
-			t.Fatal(err)
-		}
-		if v := r.store.Commit(t.Context(), []storage.Batch{{Epoch: epoch, Records: unlisted}}); v[0].Status != storage.Done {
-			t.Fatal(v[0].Err)
-		}
-		restart()
-		r.wantIn("Oslo", "a unlisted")
-		if page, err := r.changes("", 0); err != nil || len(page.GetChanges()) != 2 {
-			t.Errorf("got the changes %v, %v", page.GetChanges(), err)
-		}
-	})
-}
-
 // outdatedNode stands for a node that cannot read a grain yet.
 type outdatedNode struct{}
 

@@ -117,13 +117,17 @@ func (r *rig) stop() {
 	r.Node = nil
 }
 
+func (r *rig) config(kinds ...*grains.Kind) node.Config {
+	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: r.store.Info().Shards, Kinds: kinds}
+	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
+	return cfg
+}
+
 // deploy starts the node, after stopping the previous one.
 func (r *rig) deploy(kinds ...*grains.Kind) {
 	r.t.Helper()
 	r.stop()
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: r.store.Info().Shards, Kinds: kinds}
-	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	n, err := node.OpenIn(r.t.Context(), cfg, r.env)
+	n, err := node.OpenIn(r.t.Context(), r.config(kinds...), r.env)
 	if err != nil {
 		r.t.Fatal(err)
 	}

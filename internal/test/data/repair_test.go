@@ -1,0 +1,156 @@
+package data_test
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// rollback stands for a release without indexes, which stores states but leaves the markers alone.
+type rollback struct {
+	*rig
+
+	unlisted []storage.Record // the grain "unlisted", as that release stores it
+	visits   atomic.Int64     // counts the calls of the index function
+}
+
+// beforeRollback deploys an indexed and tracked kind, and creates the grain "a".
+func beforeRollback(r *rig) *rollback {
+	r.t.Helper()
+	r.deploy(orders())
+	r.set("unlisted", order{City: "Oslo"})
+	b := &rollback{rig: r, unlisted: r.records('s')}
+	r.remove("unlisted")
+	b.restart()
+	r.set("a", order{City: "Oslo"})
+	return b
+}
+
+// restart starts the node again, lets its passes end, and returns the number of grains that they have visited.
+func (b *rollback) restart() (visits int64) {
+	b.t.Helper()
+	b.visits.Store(0)
+	b.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+		b.visits.Add(1)
+		return []string{o.City}
+	})).TrackChanges())
+	pass(time.Second)
+	return b.visits.Load()
+}
+
+// write stops the node, and stores the unlisted grain under a new epoch.
+func (b *rollback) write() {
+	b.t.Helper()
+	b.stop()
+	const epoch = 1 << 62
+	if _, err := b.store.Raise(b.t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
+		b.t.Fatal(err)
+	}
+	if v := b.store.Commit(b.t.Context(), []storage.Batch{{Epoch: epoch, Records: b.unlisted}}); v[0].Status != storage.Done {
+		b.t.Fatal(v[0].Err)
+	}
+}
+
+func (b *rollback) wantRepaired() {
+	b.t.Helper()
+	b.wantIn("Oslo", "a unlisted")
+	if page, err := b.changes("", 0); err != nil || len(page.GetChanges()) != 2 {
+		b.t.Errorf("got the changes %v, %v", page.GetChanges(), err)
+	}
+}
+
+func TestIndexesAreRepairedAfterARollback(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		b := beforeRollback(r)
+		b.write()
+		b.restart()
+		b.wantRepaired()
+	})
+}
+
+// TestOwnEpochsStartNoRepair raises the epoch by restarts and by an import.
+func TestOwnEpochsStartNoRepair(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		b := beforeRollback(r)
+		if n := b.restart() + b.restart(); n != 0 {
+			t.Errorf("two restarts have visited %d grains", n)
+		}
+
+		exported, err := r.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Order"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.remove("a")
+		if err := r.PauseGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		ahead := uint64(time.Now().Add(time.Hour).Unix())
+		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys(), Epoch: ahead}
+		if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.ResumeGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if n := b.restart(); n != 0 {
+			t.Errorf("a restart after an import has visited %d grains", n)
+		}
+		r.wantIn("Oslo", "a")
+	})
+}
+
+// TestUnknownEpochFailsTheStart checks that a node which cannot read an epoch does not serve the shard,
+// because its markers would then hide the rollback from later starts.
+func TestUnknownEpochFailsTheStart(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		b := beforeRollback(r)
+		b.write()
+		errServer := errors.New("the shard's server is down")
+		r.store.OnRaise(func(c faultstore.Raise) ([]storage.Raised, error) {
+			if c.Requests[0].Epoch == 0 {
+				return []storage.Raised{{Unknown: true, Err: errServer}}, nil
+			}
+			return c.Do()
+		})
+		var err error
+		if r.Node, err = node.OpenIn(t.Context(), r.config(orders(cities).TrackChanges()), r.env); !errors.Is(err, errServer) {
+			t.Errorf("the start returned %v", err)
+		}
+		r.store.OnRaise(nil)
+		b.restart()
+		b.wantRepaired()
+	})
+}
+
+// TestMigrationRepairsTheIndexes stores the unlisted grain without a new epoch, so that no node notices it.
+// A cluster is in that position if the earlier release has run between two of its own runs.
+func TestMigrationRepairsTheIndexes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		b := beforeRollback(r)
+		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			c.Batches[0].Records = append(c.Batches[0].Records, b.unlisted...)
+			b.unlisted = nil
+			return c.Do()
+		})
+		r.set("a", order{City: "Oslo", Cents: 1})
+		b.restart()
+		r.wantIn("Oslo", "a")
+		if _, err := r.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"}); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		b.wantRepaired()
+	})
+}
