@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"strings"
@@ -216,8 +217,8 @@ func countTrips(t *testing.T, server *pgproc.Server, trips *tripCounter) string 
 	return "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable"
 }
 
-// TestRoundTripsOfQueries counts on the wire. It takes the lowest of several counts, because nodes also check
-// their server in the background.
+// TestRoundTripsOfQueries counts on the wire. It takes the lowest of many counts, because nodes also use
+// their server in the background, and do so without a break while their shards start.
 func TestRoundTripsOfQueries(t *testing.T) {
 	t.Parallel()
 	var trips tripCounter
@@ -227,22 +228,21 @@ func TestRoundTripsOfQueries(t *testing.T) {
 		for i := range 10 {
 			succeeded(moveResident.Call(t.Context(), n, fmt.Sprint(i), "Oslo"))(t)
 		}
-		fewest := func(query func()) int64 {
-			var counts []int64
-			for range 20 {
+		wantTrips := func(want int64, name string, query func()) {
+			fewest := int64(math.MaxInt64)
+			for i := 0; i < 1000 && fewest > want; i++ {
 				before := trips.Load()
 				query()
-				counts = append(counts, trips.Load()-before)
+				fewest = min(fewest, trips.Load()-before)
 			}
-			return slices.Min(counts)
+			if fewest != want {
+				t.Errorf("%d nodes: %s takes %d round trips, want %d", nodes, name, fewest, want)
+			}
 		}
 		var cursor grains.Cursor
-		find := fewest(func() { succeeded(residentsOf(t.Context(), n, "Oslo"))(t) })
-		changes := fewest(func() { cursor = succeeded(catchUp(t.Context(), n, "", map[string]string{}))(t) })
-		idle := fewest(func() { succeeded(catchUp(t.Context(), n, cursor, nil))(t) })
-		if find != 2 || changes != 2 || idle != 1 {
-			t.Errorf("%d nodes: %d round trips to find, %d for changes, and %d for none", nodes, find, changes, idle)
-		}
+		wantTrips(2, "a query", func() { succeeded(residentsOf(t.Context(), n, "Oslo"))(t) })
+		wantTrips(2, "reading changes", func() { cursor = succeeded(catchUp(t.Context(), n, "", map[string]string{}))(t) })
+		wantTrips(1, "finding no changes", func() { succeeded(catchUp(t.Context(), n, cursor, nil))(t) })
 	}
 }
 
