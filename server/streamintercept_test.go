@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -107,11 +108,13 @@ func TestInterceptedCallsRunAsCommands(t *testing.T) {
 
 // interceptedGets opens a stream to a server whose interceptor sleeps for the durations that a key names, before
 // and after its call. The call has a timeout of one minute. The function get reads entries, whose replies may be large.
-func interceptedGets(t *testing.T, b *together) (k *testStream, get func(keys ...string)) {
+func interceptedGets(t *testing.T, b server.Backend) (k *testStream, get func(keys ...string)) {
 	t.Helper()
 	sleep := func(text string) {
-		d, _ := time.ParseDuration(text)
-		<-time.After(d)
+		// The race detector can crash if goroutines of one bubble receive from expired timers at the same time.
+		if d, _ := time.ParseDuration(text); d > 0 {
+			<-time.After(d)
+		}
 	}
 	s := server.New(server.Config{Backend: b, Intercept: func(ctx context.Context, to server.Target, next func(context.Context) error) error {
 		before, after, _ := strings.Cut(to.Key, " ")
@@ -180,32 +183,67 @@ func TestBlockedInterceptorsLeaveRoom(t *testing.T) {
 	}
 }
 
+// heldSingles is a backend without batches. It sends a function that answers each operation to a channel.
+type heldSingles struct {
+	fake
+
+	held chan<- func()
+}
+
+func (b *heldSingles) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
+	b.held <- func() { b.fake.Submit(o, deadline, done) }
+}
+
+// heldBatches is like heldSingles, but takes batches.
+type heldBatches struct {
+	together
+
+	answers chan<- func()
+}
+
+func (b *heldBatches) SubmitCommands(c *op.Commands, places []uint32) {
+	b.answers <- func() { b.answer(heldBatch{c, places}) }
+}
+
 // TestAllowedCallsWaitForRoom allows calls one by one, while the backend answers none of them. The calls
 // that find no room must run once there is room, or fail without running if they time out before that.
 func TestAllowedCallsWaitForRoom(t *testing.T) {
 	t.Parallel()
 	const calls, room = 1000, 256
-	for wait, timedOut := range map[time.Duration]int{2 * time.Second: 0, 62 * time.Second: calls - room} {
+	for _, c := range []struct {
+		batches  bool
+		wait     time.Duration
+		timedOut int
+	}{
+		{true, 2 * time.Second, 0},
+		{true, 62 * time.Second, calls - room},
+		{false, 2 * time.Second, 0},
+		{false, 62 * time.Second, calls - room},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := &together{held: make(chan heldBatch, calls)}
-			defer close(b.held)
+			held := make(chan func(), calls)
+			defer close(held)
+			var b server.Backend = &heldSingles{held: held}
+			if c.batches {
+				b = &heldBatches{answers: held}
+			}
 			k, get := interceptedGets(t, b)
 			var keys []string
 			for i := range calls {
 				keys = append(keys, strconv.Itoa(1+i)+"ms 0s")
 			}
 			get(keys...)
-			<-time.After(wait)
-			if n := len(b.held); n != room {
-				t.Errorf("after %v, %d calls are running, want %d", wait, n, room)
+			<-time.After(c.wait)
+			if n := len(held); n != room {
+				t.Errorf("%+v: %d calls are running, want %d", c, n, room)
 			}
-			awaitReplies(t, k, timedOut, "DEADLINE_EXCEEDED")
+			awaitReplies(t, k, c.timedOut, "DEADLINE_EXCEEDED")
 			go func() {
-				for c := range b.held {
-					b.answer(c)
+				for answer := range held {
+					answer()
 				}
 			}()
-			awaitReplies(t, k, calls-timedOut, "")
+			awaitReplies(t, k, calls-c.timedOut, "")
 		})
 	}
 }
