@@ -218,7 +218,7 @@ func (s *Store) mayHeat(ctx context.Context, conn *pgx.Conn) bool {
 	ELSE ` + hasTrigger + ` AND has_table_privilege(hot, 'INSERT') AND pg_stat_get_dead_tuples(hot) < $1 AND pg_relation_size(hot) < $2 END
 	FROM pg_class, to_regclass('$hot') hot WHERE oid = '$states'::regclass`
 	var exists, allowed bool
-	err := conn.QueryRow(ctx, s.expand(query), hotVersions, hotTableBytes).Scan(&exists, &allowed)
+	err := conn.QueryRow(ctx, s.expand(query), hotVersions, int64(hotTableBytes)).Scan(&exists, &allowed)
 	if err == nil && allowed && !exists {
 		_ = s.addTables(ctx, conn, hotTable, "hot") // commits are only slower without it, and the next check tries again
 	}
