@@ -53,6 +53,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	facts := health.Facts{
 		Activity: out, Metrics: n.cfg.Metrics, Postgres: n.cfg.postgres(), ReservesSpace: n.cfg.MinFreeBytes >= 0,
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
+		Logged: n.problems.Current(),
 	}
 	if s, ok := n.store.(interface{ Warnings() []string }); ok {
 		facts.StoreWarnings = s.Warnings()

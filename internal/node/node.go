@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/node/health"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -59,6 +60,7 @@ type Node struct {
 	backups      *backups.Service
 	recordings   recordings
 	monitor      health.Monitor
+	problems     *problem.List // collects from cfg.Logger
 
 	sourceMu sync.Mutex
 	source   string // caches backupSource for the embedded store
@@ -81,8 +83,9 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		return nil, err
 	}
 	log := new(health.RecentLog)
-	cfg.Logger = log.Remember(cfg.Logger)
-	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation()}
+	watched, problems := problem.Watched(cfg.Logger)
+	cfg.Logger = log.Remember(watched)
+	n := &Node{cfg: cfg, log: log, problems: problems, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation()}
 	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}

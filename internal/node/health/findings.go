@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -58,6 +59,7 @@ type Facts struct {
 	Runaways      []actors.Runaway
 	OldestHold    kind.Hold
 	StuckPass     string // see actors.Runtime.StuckPass
+	Logged        []problem.Problem
 }
 
 // Findings returns the problems of the node.
@@ -95,6 +97,9 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			found.add(false, "QuernAccessFileRefused", `Run "quern access check FILE" to see the error.`, "the access file is invalid; the previous version remains in effect")
 		}
 	})
+	for _, p := range f.Logged {
+		found.add(p.Urgent, "", p.Remedy, "%s", p.What)
+	}
 	for _, warning := range f.StoreWarnings {
 		found.add(false, "", "See the requirements for PostgreSQL in the manual.", "a check of the store is off: %s", warning)
 	}
