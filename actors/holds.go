@@ -118,6 +118,13 @@ func (hs *holds) dropped(g *grain) {
 // attemptOf returns the attempt that holds a grain.
 func (*holds) attemptOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
 
+// cancels reports whether a grain has a hold that may cancel one of its tasks.
+func (*holds) cancels(g *grain) bool {
+	return g.is(held) && slices.ContainsFunc(g.extra.hold.GetEffects().GetMessages(), func(m *storev1.SentMessage) bool {
+		return m.GetCancel() || m.GetName() != ""
+	})
+}
+
 // needsGrain reports whether a call would run a handler on its grain, or reveal the state.
 func (c *call) needsGrain() bool {
 	return !c.finished && !c.asksRuntime() && (c.purpose == callOperation || c.purpose == callWatch || c.purpose == callPolled)

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -157,10 +158,11 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		s.mail.awaitInbox(g, c)
 		return
 	}
+	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: c.hold.request.GetPrepare().GetAttempt(), Effects: &k.effects}
 	if c.finished {
+		h.Number = c.slow.number // a purge spares the messages that have arrived during the run
 		s.waits.leaveSlow(c.slow)
 	}
-	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: c.hold.request.GetPrepare().GetAttempt(), Effects: &k.effects}
 	var encoded []byte
 	err := k.err
 	if err == nil {
@@ -208,11 +210,11 @@ func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 		return
 	}
 	if found {
-		state := g.extra.hold.state
+		h := g.extra.hold
 		hs.release(g)
 		s.indexes.setHold(g, nil, nil)
 		if e != nil {
-			s.transactions.adopt(g, e, state)
+			s.transactions.adopt(g, e, h.state, kind.Moment{Number: h.GetNumber(), At: h.GetAtMs()})
 		}
 		s.grainFreed(g, c.kindIndex)
 		c.wrote = true

@@ -149,7 +149,7 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 				s.locals.delete(g)
 			}
 			if sent.Purge {
-				ml.purge(g, ib)
+				ml.purge(g, ib, sent.Ran.Number)
 				s.dedup.purge(g)
 			}
 			continue

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"bytes"
+	"cmp"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -30,7 +31,7 @@ const scheduleRetry = 60_000
 func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
 	s := ml.shard
 	named := ib.agenda.appendNamed(nil, sent.Name)
-	if len(named) != 1 || !named[0].hasTicksOf(sent, s.now()) {
+	if len(named) != 1 || !named[0].hasTicksOf(sent, cmp.Or(sent.Ran.At, s.now())) {
 		return false
 	}
 	msg, method := named[0], kind.TickPrefix+sent.Method

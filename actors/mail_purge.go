@@ -4,13 +4,18 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/internal/fanout"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // purge removes the messages in the inbox of a grain that the running turn has purged. It keeps the
-// messages that only steer subscriptions, because other grains wait for their effects.
-func (ml *mail) purge(g *grain, ib *inbox) {
+// messages that only steer subscriptions, because other grains wait for their effects. If ran is not 0, it
+// also keeps those with higher numbers, which have arrived since the handler began.
+func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
 	s := ml.shard
 	for _, msg := range slices.Collect(ib.all) {
+		if ran != 0 && msg.number > ran {
+			continue
+		}
 		if msg.ofFeed() && msg.GetMethod() != fanout.MethodEntry {
 			continue
 		}
@@ -21,5 +26,13 @@ func (ml *mail) purge(g *grain, ib *inbox) {
 			ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
 		}
 		ml.remove(g, ib, msg)
+	}
+}
+
+// backdate notes in the messages of the running turn that its handler ran earlier.
+func (ml *mail) backdate(ran kind.Moment) {
+	sent := ml.shard.turnArg.Sent
+	for i := range sent {
+		sent[i].Ran = ran
 	}
 }

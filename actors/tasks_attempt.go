@@ -142,6 +142,9 @@ func (ts *tasks) turn(g *grain, c *call) {
 		ts.note(taskStep{a, g, stepFinish})
 		s.meter.attemptEnded(a)
 		s.mail.endTaskAttempt(g, msg, a.reply, a.err)
+	case s.holds.cancels(g): // the transaction may already have been acknowledged
+		s.holds.await(g, c)
+		return
 	case ts.mayStart():
 		ts.claim(a, g, msg)
 	}

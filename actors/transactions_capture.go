@@ -289,8 +289,8 @@ func newState(g *grain, e *storev1.Effects) (State, error) {
 }
 
 // adopt applies effects to their grain, whose guards and inbox must be loaded if the effects concern them.
-// state is the new state, or nil.
-func (tx *transactions) adopt(g *grain, e *storev1.Effects, state State) {
+// state is the new state, or nil, and ran is the moment of the capture.
+func (tx *transactions) adopt(g *grain, e *storev1.Effects, state State, ran kind.Moment) {
 	s, before := tx.shard, g.size()
 	if state != nil {
 		g.state = state
@@ -305,6 +305,7 @@ func (tx *transactions) adopt(g *grain, e *storev1.Effects, state State) {
 	for _, m := range e.GetMessages() {
 		s.turnArg.Sent = append(s.turnArg.Sent, kind.DecodeMessage(m))
 	}
+	s.mail.backdate(ran)
 	s.indexes.adopt(g, e.GetListing())
 	s.collections.adopt(g, e.GetCollections())
 	s.finishTurn(g, e.GetChanged() || len(e.GetGuards()) > 0, before)

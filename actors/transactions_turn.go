@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -122,9 +123,10 @@ func (t *transaction) gatherResults(c *call) {
 // reply must wait for a decision.
 func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
+	ran := kind.Moment{Number: s.numbers.latest()} // so that a purge spares the messages of its transaction
 	for i := range captures {
 		if k := &captures[i]; writes(&k.effects) {
-			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects, k.changedState())
+			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects, k.changedState(), ran)
 			c.wrote = true
 		}
 	}

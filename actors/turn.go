@@ -235,6 +235,9 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 	}
 	if err == nil && len(s.turnArg.Sent) > 0 {
 		err = s.mail.refuseSend(g, c.message)
+		if c.finished {
+			s.mail.backdate(kind.Moment{Number: c.slow.number})
+		}
 	}
 	if err != nil && c.finished {
 		err = c.outcome(err) // must happen before the error is kept for retries

@@ -46,6 +46,16 @@ type Message struct {
 	// time of the first tick.
 	Schedule string
 	Start    Start
+	// Ran is set by the runtime if the message takes effect later than its handler ran.
+	Ran Moment
+}
+
+// Moment is a point in the history of a shard. A zero field stands for the present.
+type Moment struct {
+	// Number is lower than the number of each message that arrives later.
+	Number uint64
+	// At is the shard's clock, in Unix milliseconds.
+	At int64
 }
 
 // Start says whether a periodic reminder continues an existing one with the same name and schedule.
