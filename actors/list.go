@@ -116,7 +116,7 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 // prepareScan waits until a scan will see every write that has been acknowledged, and returns the
 // context for the scan's reads. No wait is needed with a durable store, unless it reads from a replica.
 // Nor is a wait needed if the records are read from the shards' owners, because an owner commits
-// before it responds.
+// before it responds. The reads report nothing that a failover could undo.
 func (r *Runtime) prepareScan(ctx context.Context) (context.Context, error) {
 	switch replica, lags := r.store.(storage.Lagging); {
 	case r.life.stopping.Load():
@@ -125,7 +125,7 @@ func (r *Runtime) prepareScan(ctx context.Context) (context.Context, error) {
 		caughtUp, err := replica.CatchUp(ctx)
 		return caughtUp, scanError(ctx, err)
 	case r.gated || r.scattered():
-		return ctx, nil
+		return storage.Settled(ctx), nil
 	default:
 		return ctx, r.commitShards(ctx, r.shards...)
 	}

@@ -215,7 +215,6 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 	}
 	s.queueTimes(&b, items)
 	b.Queue("commit")
-	warned := warnings(conn)
 	results := conn.SendBatch(ctx, &b)
 	if s.options.hooks.sent != nil {
 		s.options.hooks.sent()
@@ -232,11 +231,9 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 	case err != nil && notCommitted(err):
 		return err
 	case err != nil:
+		err = withWarning(conn, err)
 	case tag.String() == "ROLLBACK":
 		return committed(tag)
-	case warnings(conn) != warned:
-		// The wait for a synchronous standby was interrupted.
-		err = errWarned
 	default:
 		err = committed(tag)
 	}
@@ -275,7 +272,7 @@ func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 		return err
 	}
 	for _, it := range items {
-		it.settle(storage.Unclear, fmt.Errorf("%w: the connection was lost during the commit: %w", ErrUnavailable, err))
+		it.settle(storage.Unclear, fmt.Errorf("%w: the connection was lost during the commit: %w", ErrUnavailable, withWarning(conn, err)))
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -11,9 +10,6 @@ import (
 )
 
 var _ storage.Witness = (*Store)(nil)
-
-// errWarned means that a commit's wait for a synchronous standby was interrupted.
-var errWarned = errors.New("postgres: the server sent a warning during the commit")
 
 // Confirm implements [storage.Witness] in one round trip. Confirm locks the shards' rows FOR SHARE
 // and commits. A standby cannot take such a lock, and a primary that has lost its synchronous
@@ -50,16 +46,13 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, epochs []storage.Sh
 	for i, e := range epochs {
 		shards[i] = int32(e.Shard)
 	}
-	found, warned := make(map[uint32]uint64, len(epochs)), warnings(conn)
+	found := make(map[uint32]uint64, len(epochs))
 	var b pgx.Batch
 	b.Queue("begin")
 	queueEpochs(&b, query, shards, found)
 	b.Queue("commit").Exec(committed)
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, err
-	}
-	if warnings(conn) != warned {
-		return nil, errWarned
 	}
 	return found, nil
 }

@@ -82,8 +82,15 @@ func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 	if err != nil {
 		return err
 	}
+	pooled := f.process > 0 && f.process != int64(conn.PID())
 	conn.CustomData()[timelineKey] = f.timeline
-	conn.CustomData()[pooledKey] = f.process > 0 && f.process != int64(conn.PID())
+	conn.CustomData()[pooledKey] = pooled
+	if pooled {
+		if err := s.refresh(ctx, conn, &f); err != nil {
+			discard(ctx, conn)
+			return err
+		}
+	}
 	var unchecked string
 	if !s.checkFsync && f.fsync == "off" {
 		f.fsync = ""
@@ -92,11 +99,18 @@ func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 		unchecked = "the server does not report fsync and synchronous_commit, so commits are durable only if the provider makes them so"
 	}
 	if err := f.check(); err != nil {
+		discard(ctx, conn)
 		return err
 	}
 	s.warn(ctx, "durability", unchecked)
 	return s.optional(ctx, noTimeline, "a failover that loses commits can go unnoticed",
 		"EXECUTE ON FUNCTION pg_control_system(), pg_current_wal_lsn(), pg_walfile_name(pg_lsn)")
+}
+
+// discard keeps a pooler from reusing the session of a rejected connection. A pooler ends a session that its
+// client has left inside a transaction.
+func discard(ctx context.Context, conn *pgconn.PgConn) {
+	_ = conn.Exec(ctx, "begin").Close() // a session that fails is not reused either
 }
 
 func readFacts(ctx context.Context, conn *pgconn.PgConn, query string) (facts, error) {
@@ -119,21 +133,6 @@ func readFacts(ctx context.Context, conn *pgconn.PgConn, query string) (facts, e
 		f.timeline = string(row[6])
 	}
 	return f, nil
-}
-
-// warningsKey is the key in a connection's custom data that counts the server's warnings.
-const warningsKey = "quern warnings"
-
-func onNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
-	if n.SeverityUnlocalized == "WARNING" {
-		count, _ := conn.CustomData()[warningsKey].(int)
-		conn.CustomData()[warningsKey] = count + 1
-	}
-}
-
-func warnings(conn *pgx.Conn) int {
-	count, _ := conn.PgConn().CustomData()[warningsKey].(int)
-	return count
 }
 
 // timelineOf returns the timeline of a validated connection.

@@ -43,8 +43,19 @@
 //     transaction by itself. That shard is Refused, with an error that names the record.
 //   - If COMMIT was not sent, or the server reports a rollback, the commit is retried for
 //     Options.Patience and then Refused.
-//   - If the reply to COMMIT is lost or comes with a warning, the verdict is Unclear. A
-//     warning means that the wait for a synchronous standby was interrupted.
+//   - If the reply to COMMIT is lost or comes with a warning, the verdict is Unclear.
+//
+// # Standbys
+//
+// The server commits locally, and then waits for its synchronous standbys. If that wait is canceled, the session
+// is terminated or the server restarts, the commit becomes visible although a failover can still undo it. Three
+// rules keep callers from relying on such a commit:
+//
+//   - A warning closes its connection, so no statement succeeds after an interrupted wait.
+//   - A raise locks rows, so its commit waits for the standbys even if it changes nothing. They receive commits in
+//     order, so an owner loads only what they have.
+//   - A read with [storage.Settled] is followed by a transaction that only locks a row. Concurrent reads share
+//     that transaction, and it is left out if the server has no synchronous standbys.
 //
 // # Times
 //

@@ -88,6 +88,7 @@ var (
 // SQLSTATE codes and classes that the store distinguishes.
 const (
 	codeUndefinedTable   = "42P01"
+	codeNoUniqueKey      = "42P10"
 	codeNoFunction       = "42883"
 	codeNoPrivilege      = "42501"
 	codeNoDatabase       = "3D000"
@@ -189,6 +190,9 @@ func (s *Store) explain(err error) error {
 		return fmt.Errorf("%w: %s: ask the database owner to run CREATE SCHEMA %s AUTHORIZATION for this role, or to grant the role CREATE on the database: %w", ErrDenied, at, s.schema, err)
 	case code == codeUndefinedTable:
 		return fmt.Errorf("%w: %s: a table of the schema %q is missing; restore it from a backup: %w", ErrUnavailable, at, s.schema, err)
+	case code == codeNoUniqueKey:
+		return fmt.Errorf("%w: %s: the table %s.states lacks its primary key, as in a copy that was made with CREATE TABLE: "+
+			"copy the whole schema with pg_dump: %w", ErrUnavailable, at, s.schema, err)
 	case strings.HasPrefix(code, classNoResources) && code != "53300":
 		return fmt.Errorf("%w: %s: free some space for the server's data and write-ahead log: %w", ErrFull, at, err)
 	case loginAdvice(err) != "":

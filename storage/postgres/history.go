@@ -175,6 +175,9 @@ func (s *Store) tend(ctx context.Context, conn *pgx.Conn) error {
 	if err := s.checkSettings(ctx, conn); err != nil {
 		return err
 	}
+	if err := s.checkLogged(ctx, conn); err != nil {
+		return err
+	}
 	return s.checkHorizon(ctx, conn)
 }
 

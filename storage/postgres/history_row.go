@@ -158,14 +158,10 @@ func (s *Store) beat(ctx context.Context, seen map[string]int64) (beat int64) {
 		if s.inMemory(v.table) || !s.admitted(conn) || v.table != s.rowTable() {
 			return nil
 		}
-		warned := warnings(conn)
 		statement := `UPDATE ` + v.table + ` SET beat = beat + 1, seen = seen || $1::text::jsonb, synchronous = ` + synchronous + `
 	WHERE beat >= $2 AND lost = '' RETURNING beat`
 		if err := conn.QueryRow(ctx, s.expand(statement), encode(seen), s.history.read.Load()).Scan(&beat); err != nil {
 			return err
-		}
-		if warnings(conn) != warned {
-			return errWarned
 		}
 		s.history.own.Store(&ownBeat{table: v.table, timeline: timelineOf(conn), beat: beat})
 		return nil

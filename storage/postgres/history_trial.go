@@ -97,6 +97,7 @@ func (t *trial) read(ctx context.Context) (err error) {
 	if t.row, err = s.readRow(ctx, t.conn, t.table); err != nil {
 		return err
 	}
+	s.barrier.needed.Store(t.row.waits)
 	var era int64 // a new table starts in era 0
 	if h.table == t.table {
 		era = h.read.Load() >> eraShift

@@ -39,18 +39,31 @@ func (h *hotSet) hasMark() bool {
 	return h.marked
 }
 
-// checkHot returns an error if hot records are missing or would not be moved back.
+// checkHot returns an error if hot records are missing or duplicated, or would not be found or moved back.
 func (s *Store) checkHot(ctx context.Context, conn *pgx.Conn) error {
-	const query = `SELECT to_regclass('$hot') IS NULL OR ` + hasTrigger + `, count(*) FROM $shards s
-	WHERE ` + isMarked + ` AND (SELECT true FROM $states r WHERE r.shard = s.shard AND r.key = ` + markedKey + ` LIMIT 1) IS NULL`
-	var cools bool
-	var lacking int
-	switch err := conn.QueryRow(ctx, s.expand(query)).Scan(&cools, &lacking); {
+	// Counting visits every old version of a hot record, so it is done only if the table states itself has the key.
+	const marked = ` r WHERE r.shard = s.shard AND r.key = ` + markedKey
+	const query = `SELECT to_regclass('$hot') IS NULL OR ` + hasTrigger + `,
+	to_regclass('$hot') IS NULL OR EXISTS (SELECT FROM pg_inherits WHERE inhrelid = to_regclass('$hot') AND inhparent = to_regclass('$states')),
+	count(*) FILTER (WHERE (SELECT true FROM $states` + marked + ` LIMIT 1) IS NULL),
+	count(*) FILTER (WHERE CASE WHEN (SELECT true FROM ONLY $states` + marked + ` LIMIT 1) THEN (SELECT count(*) FROM $states` + marked + `) > 1 END)
+	FROM $shards s WHERE ` + isMarked
+	var cools, inherits bool
+	var lacking, doubled int
+	err := conn.QueryRow(ctx, s.expand(query)).Scan(&cools, &inherits, &lacking, &doubled)
+	switch {
 	case err != nil:
 		return err
+	case !inherits:
+		return fmt.Errorf("%w: the table %s.hot does not inherit from the table states, as in a copy that was made with CREATE TABLE: "+
+			"copy the whole schema with pg_dump --schema=%[2]s; see quern help backup", ErrHalf, s.schema)
 	case lacking > 0:
 		return fmt.Errorf("%w: records that were in the table hot are missing from %d of the shards, as in a dump of only some tables: "+
 			"restore a dump of the whole schema (pg_dump --schema=%s); see quern help backup", ErrHalf, lacking, s.schema)
+	case doubled > 0:
+		return fmt.Errorf("%w: %d of the shards have records in both tables states and hot, as in a store that was copied with SELECT instead of SELECT FROM ONLY: "+
+			"copy the whole schema with pg_dump --schema=%s; or if all tables were copied from one snapshot, run %s", ErrHalf, doubled, s.schema,
+			s.expand(`DELETE FROM ONLY $states s USING $hot h WHERE (s.shard, s.key) = (h.shard, h.key)`))
 	case !cools:
 		return fmt.Errorf("%w: the table hot exists, but the trigger cool on %s.shards is missing or does not fire: "+
 			"if a dump was loaded over the store, as by pg_restore --clean, run DROP SCHEMA %s CASCADE and load it again; "+

@@ -12,11 +12,14 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
+// manyTransactions makes every open snapshot old.
+var manyTransactions = strings.Repeat(`BEGIN; SET LOCAL synchronous_commit = off; SELECT txid_current(); COMMIT;`, 100)
+
 // oldSnapshot opens a snapshot on the farm's first server, and makes s notice it.
 func (f farm) oldSnapshot(t *testing.T, s *postgres.Spread) (end func()) {
 	t.Helper()
 	conn := f.session(t, openSnapshot)
-	f.exec(t, 0, strings.Repeat(`BEGIN; SET LOCAL synchronous_commit = off; SELECT txid_current(); COMMIT;`, 100))
+	f.exec(t, 0, manyTransactions)
 	must(t, problem(t, s, "main"))
 	return func() {
 		_, err := conn.Exec(t.Context(), `ROLLBACK`)

@@ -177,7 +177,7 @@ func (k *lockKeeper) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) err
 		}
 	}
 	_, err := conn.Exec(ctx, s.expand(`UPDATE $meta SET owner = $1`), k.owner[:])
-	return s.explain(err)
+	return s.explain(withWarning(conn, err))
 }
 
 // holder describes the session that holds the lock.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage"
 )
 
 const (
@@ -44,10 +46,11 @@ type lookup struct {
 	// If survey is not nil, the fields above are unused.
 	survey *survey
 
-	values []indexed
-	page   []record
-	err    error
-	done   chan struct{}
+	values   []indexed
+	page     []record
+	timeline string // on which the result was read
+	err      error
+	done     chan struct{}
 
 	// abandoned is set if the caller has stopped waiting. The flag named "alone" is set if the
 	// lookup must not share a round trip. Both flags are guarded by lookups.mu.
@@ -86,7 +89,10 @@ func (s *Store) lookup(ctx context.Context, l *lookup) error {
 	}
 	select {
 	case <-l.done:
-		return l.err
+		if l.err != nil || !storage.WantsSettled(ctx) {
+			return l.err
+		}
+		return s.settle(ctx, l.timeline)
 	case <-ctx.Done():
 		s.lookups.mu.Lock()
 		l.abandoned = true
@@ -262,6 +268,7 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 		return s.noRow(shard)
 	}
 	for _, l := range group {
+		l.timeline = timeline
 		if l.survey == nil {
 			l.err = verdict(l.shard)
 			continue

@@ -125,3 +125,39 @@ func TestPoolerThatKeepsNoSessions(t *testing.T) {
 		})
 	}
 }
+
+// TestSettingsBehindAPooler changes the settings of a database while PgBouncer keeps server sessions that
+// started with the earlier ones.
+func TestSettingsBehindAPooler(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	operator := f.session(t, `SET default_transaction_read_only = off`)
+	alter := func(change string) {
+		_, err := operator.Exec(t.Context(), `ALTER DATABASE quern `+change)
+		must(t, err)
+	}
+	alter(`SET synchronous_commit = local`)
+	o := postgres.Hasty(postgres.Options{URL: bouncer(t, f.servers[0], "pool_mode=session").URL()})
+	s := opened(t, o)
+	own(t, s, 1)
+	for _, step := range []struct{ change, want string }{
+		{`RESET synchronous_commit`, "on"},
+		{`SET synchronous_commit = remote_apply`, "remote_apply"},
+	} {
+		alter(step.change)
+		eventually(t, func() bool {
+			value, _ := postgres.Setting(t.Context(), s, "synchronous_commit")
+			return value == step.want
+		})
+	}
+
+	b := batch(1, 5, "k", "w")
+	b.Time = 100
+	commit := func() error { return s.Commit(t.Context(), []storage.Batch{b})[0].Err }
+	alter(`SET default_transaction_read_only = true`)
+	uses(t, o, postgres.ErrStandby, "default_transaction_read_only is on")
+	eventually(t, func() bool { return errors.Is(commit(), postgres.ErrStandby) })
+	wantError(t, commit(), postgres.ErrStandby, "default_transaction_read_only is on")
+	alter(`RESET default_transaction_read_only`)
+	eventually(t, func() bool { return commit() == nil })
+}

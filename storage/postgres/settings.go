@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -91,47 +90,18 @@ func (s *Store) logIgnored(ctx context.Context, parameters map[string]string) {
 			log.WarnContext(ctx, "ignoring a parameter of the PostgreSQL URL that has a semicolon or an invalid % escape; separate parameters with &")
 		}
 	}
-	options := strings.ReplaceAll(parameters["options"], "-", "_") // PostgreSQL accepts --lock-timeout=1s
-	named := func(name string) bool { return parameters[name] != "" || strings.Contains(options, name+"=") }
 	for _, one := range s.settings() {
-		if named(one.name) && parameters[one.name] != one.value {
+		if named(parameters, one.name) && parameters[one.name] != one.value {
 			log.WarnContext(ctx, "overriding a parameter of the PostgreSQL URL", slog.String("parameter", one.name), slog.String("value", one.value))
 		}
 	}
-	if named("search_path") {
+	if named(parameters, "search_path") {
 		log.WarnContext(ctx, "search_path does not choose the schema of the store; use schema=NAME in the URL", slog.String("schema", s.schema))
 	}
 }
 
-// newSettings selects the values of default_transaction_read_only and synchronous_commit that a new session
-// would get, and the synchronous_commit of this session.
-const newSettings = `SELECT coalesce(max(value) FILTER (WHERE name <> 'synchronous_commit'), 'off')::boolean,
-	coalesce(max(value) FILTER (WHERE name = 'synchronous_commit'), ''), coalesce(current_setting('synchronous_commit', true), '')
-FROM (SELECT name, coalesce((SELECT split_part(c, '=', 2) FROM pg_db_role_setting, unnest(setconfig) c
-		WHERE source <> 'client' AND split_part(c, '=', 1) = name
-		AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-		AND setrole IN (0, quote_ident(session_user)::regrole::oid) ORDER BY setrole DESC, setdatabase DESC LIMIT 1), reset_val) AS value
-	FROM pg_settings WHERE name IN ('default_transaction_read_only', 'synchronous_commit')) AS s`
-
-// checkSettings replaces the store's connections if an operator has made the database read-only or has changed
-// synchronous_commit. ALTER DATABASE and ALTER ROLE do not affect open sessions, which can last for an hour.
-func (s *Store) checkSettings(ctx context.Context, conn *pgx.Conn) error {
-	var readOnly bool
-	var next, current string
-	failed := conn.QueryRow(ctx, newSettings).Scan(&readOnly, &next, &current)
-	err := s.optional(ctx, failed, "open connections keep writing after the database is made read-only", "SELECT ON pg_settings, pg_db_role_setting")
-	if failed != nil {
-		return err
-	}
-	if readOnly {
-		s.reconnect()
-		return errReadOnly
-	}
-	if last := s.synchronous.Swap(&next); last != nil {
-		current = *last
-	}
-	if next != current && next != "off" { // the open sessions are safe, and new ones would be rejected
-		s.reconnect()
-	}
-	return nil
+// named reports whether the URL or PGOPTIONS sets a parameter of the session.
+func named(parameters map[string]string, name string) bool {
+	options := strings.ReplaceAll(parameters["options"], "-", "_") // PostgreSQL accepts --lock-timeout=1s
+	return parameters[name] != "" || strings.Contains(options, name+"=")
 }

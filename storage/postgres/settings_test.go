@@ -82,13 +82,32 @@ func TestReadOnlyFence(t *testing.T) {
 // TestStricterCommitsApply checks that open sessions do not keep a weaker synchronous_commit.
 func TestStricterCommitsApply(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t, "synchronous_commit=local")
+	server := testservice.Postgres(t, "synchronous_commit=remote_write")
+	admin(t, server, `ALTER ROLE quern SET synchronous_commit = local`)
 	s := opened(t, postgres.Options{URL: server.URL("pool_max_conns=1")})
-	admin(t, server, `ALTER ROLE quern SET synchronous_commit = remote_apply`)
-	eventually(t, func() bool {
-		value, _ := postgres.Setting(t.Context(), s, "synchronous_commit")
-		return value == "remote_apply"
-	})
+	for _, step := range []struct{ change, want string }{
+		{`RESET synchronous_commit`, "remote_write"},
+		{`SET synchronous_commit = remote_apply`, "remote_apply"},
+	} {
+		admin(t, server, `ALTER ROLE quern `+step.change)
+		eventually(t, func() bool {
+			value, _ := postgres.Setting(t.Context(), s, "synchronous_commit")
+			return value == step.want
+		})
+	}
+}
+
+// TestUnloggedTable checks the warning about a table that the server empties after a crash.
+func TestUnloggedTable(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	s := openSpread(t, f.options(nil))
+	f.exec(t, 0, `ALTER TABLE SCHEMA.states SET UNLOGGED`)
+	f.exec(t, 0, grantIn(t, s))
+	must(t, problem(t, s, "main"))
+	if got := s.Warnings(); len(got) > 0 {
+		t.Errorf("warnings after the advice was followed: %q", got)
+	}
 }
 
 // TestParameters checks that each parameter of a URL either has its effect or is named in the log.

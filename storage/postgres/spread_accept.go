@@ -78,7 +78,7 @@ func (v *server) unchecked(ctx context.Context, f func(ctx context.Context, stor
 	ctx, cancel := context.WithTimeout(ctx, store.options.Timeout)
 	defer cancel()
 	err := store.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
-		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, store.expand(`SELECT FROM $server FOR UPDATE`)); err != nil {
 				return err
 			}
@@ -88,6 +88,7 @@ func (v *server) unchecked(ctx context.Context, f func(ctx context.Context, stor
 			}
 			return f(ctx, store, tx, r)
 		})
+		return withWarning(conn.Conn(), err)
 	})
 	if err != nil && !errors.Is(err, ErrChange) {
 		return fmt.Errorf("%w %s: %w", ErrServer, v.name, store.explain(err))

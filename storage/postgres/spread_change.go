@@ -188,10 +188,8 @@ func (s *Spread) checkElsewhere(ctx context.Context, w *view, name string) error
 			return fmt.Errorf("%w: %s does not have the current list of servers yet; try again", ErrChange, v.name)
 		}
 		err := v.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) (err error) {
-			if tables[v.name], err = store.readHomes(ctx, tx.Conn()); err != nil || v.name == name {
-				return err
-			}
-			return store.awaitStandby(ctx, tx, 0)
+			tables[v.name], err = store.readHomes(ctx, tx.Conn())
+			return err
 		})
 		if err != nil {
 			return err

@@ -132,13 +132,8 @@ func (s *Spread) locate(ctx context.Context, from *server, shards []uint32, hops
 	var homes []homeRow
 	err = from.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) (err error) {
 		rows, _ := tx.Query(ctx, store.expand(`SELECT `+homeColumns+` FROM $homes WHERE shard = ANY($1) ORDER BY shard`), shards) // CollectRows returns the error
-		if homes, err = pgx.CollectRows(rows, pgx.RowToStructByPos[homeRow]); err != nil {
-			return err
-		}
-		if i := slices.IndexFunc(homes, func(h homeRow) bool { return h.Home != from.name }); i >= 0 {
-			return store.awaitStandby(ctx, tx, homes[i].Shard)
-		}
-		return nil
+		homes, err = pgx.CollectRows(rows, pgx.RowToStructByPos[homeRow])
+		return err
 	})
 	if err != nil {
 		return false, err

@@ -18,17 +18,12 @@ func (s *Store) expand(statement string) string {
 }
 
 // inTransaction runs f in a transaction, and commits unless f fails. It retries like Store.do, so f
-// must be safe to run again even if its transaction has committed.
+// must be safe to run again even if its transaction has committed. After a success, a failover to a synchronous
+// standby undoes neither what f has written nor what it has read.
 func (s *Store) inTransaction(ctx context.Context, f func(ctx context.Context, tx pgx.Tx) error) error {
+	options := pgx.TxOptions{CommitQuery: s.sql.awaitStandby + `; COMMIT`}
 	return s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
-		warned := warnings(conn)
-		if err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return f(ctx, tx) }); err != nil {
-			return err
-		}
-		if warnings(conn) != warned {
-			return errWarned
-		}
-		return nil
+		return pgx.BeginTxFunc(ctx, conn, options, func(tx pgx.Tx) error { return f(ctx, tx) })
 	})
 }
 
@@ -108,16 +103,8 @@ func keepNewest(newest, homes []homeRow) {
 	}
 }
 
-// awaitStandby makes the commit of tx wait until the synchronous standbys have everything that tx has
-// read. A commit whose wait was canceled is visible, but a failover can still undo it. Only a transaction
-// that writes waits, so awaitStandby rewrites a shard's row in the table of homes.
-func (s *Store) awaitStandby(ctx context.Context, tx pgx.Tx, shard uint32) error {
-	_, err := tx.Exec(ctx, s.expand(`UPDATE $homes SET copy = copy WHERE shard = $1`), shard)
-	return err
-}
-
 // arrive completes the moves that the given rows describe, by creating the shards' rows on this
-// server. Any process may call arrive once a failover cannot undo the rows; see Store.awaitStandby.
+// server. Any process may call arrive once a failover cannot undo the rows; see Store.inTransaction.
 // It skips a move unless that move made the server's current copy of the shard.
 func (s *Store) arrive(ctx context.Context, moves []homeRow) error {
 	statement := s.expand(`WITH h AS (UPDATE $homes SET generation = $2, home = $3, copy = false

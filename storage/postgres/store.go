@@ -31,6 +31,7 @@ type Store struct {
 	claims      []claim     // indexed by shard
 	history     history
 	times       times
+	barrier     barrier
 	bare        atomic.Bool // the role may not use the tables of addedTables
 	hot         []hotSet    // indexed by shard
 	heating     atomic.Bool // records may become hot
@@ -38,10 +39,11 @@ type Store struct {
 	skipped     skipped
 	role        string // quoted, for advice
 	checkFsync  bool
-	synchronous atomic.Pointer[string] // the synchronous_commit of new sessions at the last check
-	unwatch     func()                 // ends Store.watch and waits for it
-	lone        *lockKeeper            // nil unless Options.Lone is set
-	server      atomic.Pointer[server] // nil unless the store is one of several servers
+	followed    string                        // an array of the settings that checkSettings follows
+	synchronous atomic.Pointer[commitSetting] // at the last check
+	unwatch     func()                        // ends Store.watch and waits for it
+	lone        *lockKeeper                   // nil unless Options.Lone is set
+	server      atomic.Pointer[server]        // nil unless the store is one of several servers
 	closed      atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context // it lasts as long as the store
@@ -87,9 +89,11 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	}
 	s := &Store{options: o, schema: own.schema, checkFsync: own.checkFsync, sql: newStatements(own.schema, o.hooks.rowLock)}
 	s.role = quote(cfg.ConnConfig.User)
+	s.followed = followed(cfg.ConnConfig.RuntimeParams)
 	s.unwatch = func() {}
 	s.skipped.byCheck = make(map[string]string)
 	s.history.admitting = make(turnstile, 1)
+	s.barrier.turn = make(turnstile, 1)
 	s.history.verdict.Store(new(verdict))
 	s.logIgnored(ctx, cfg.ConnConfig.RuntimeParams)
 	s.working.init()
@@ -248,11 +252,11 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 		return err
 	}
 	defer conn.Release()
-	err = f(ctx, conn.Conn())
+	err = withWarning(conn.Conn(), f(ctx, conn.Conn()))
 	if sqlState(err) == codeReadOnly {
 		s.reconnect() // another host in the URL may accept writes
 	}
-	if conn.Conn().IsClosed() && caller.Err() == nil && !errors.Is(err, errSlow) {
+	if conn.Conn().IsClosed() && caller.Err() == nil && !errors.Is(err, errSlow) && !warned(conn.Conn()) {
 		// The other connections were probably lost too.
 		s.pool.Reset()
 		if s.lone != nil {

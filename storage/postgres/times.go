@@ -58,14 +58,18 @@ func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
 // checkHorizon finds out whether a snapshot, an open transaction or a standby keeps the server from removing
 // old row versions.
 func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
+	// A plain VACUUM has a snapshot, but the server ignores it. The same holds for its parallel workers, which an
+	// ordinary role can recognize only by what they have in common with it.
 	const query = `SELECT x::text::bigint, age(x) > $1 FROM (
-	SELECT backend_xmin FROM pg_stat_activity WHERE coalesce(datname = current_database(), true)
+	SELECT backend_xmin FROM pg_stat_activity a WHERE coalesce(datname = current_database(), true) AND NOT EXISTS (
+		SELECT FROM pg_stat_progress_vacuum JOIN pg_stat_activity v USING (pid)
+		WHERE v.backend_xmin = a.backend_xmin AND v.application_name = a.application_name AND v.usesysid IS NOT DISTINCT FROM a.usesysid)
 	UNION ALL SELECT xmin FROM pg_replication_slots) AS held(x) WHERE x IS NOT NULL ORDER BY age(x) DESC LIMIT 1`
 	var horizon int64
 	var old bool
 	rows, _ := conn.Query(ctx, query, oldHorizon) // ForEachRow returns the error
 	_, err := pgx.ForEachRow(rows, []any{&horizon, &old}, func() error { return nil })
-	err = s.optional(ctx, err, "commits slow down more than necessary during a backup", "SELECT ON pg_stat_activity, pg_replication_slots")
+	err = s.optional(ctx, err, "commits slow down more than necessary during a backup", "SELECT ON pg_stat_activity, pg_stat_progress_vacuum, pg_replication_slots")
 	var others peers
 	if err == nil && old {
 		others, err = s.readPeers(ctx, conn)
