@@ -48,6 +48,9 @@ func TestCompactLeavesNothing(t *testing.T) {
 		for i := range commits {
 			commit(1, storage.Record{Key: fmt.Append(nil, "z-secret", i), Delete: true}, storage.Record{Key: fmt.Append(nil, i), Value: []byte("innocent")})
 		}
+		if len(find("secret")) == 0 {
+			t.Errorf("%d commits: the search does not find the secret before the compaction", commits)
+		}
 		var ended atomic.Bool
 		var writer sync.WaitGroup
 		written := 0
@@ -56,11 +59,17 @@ func TestCompactLeavesNothing(t *testing.T) {
 				commit(0, storage.Record{Key: fmt.Append(nil, written), Value: make([]byte, 100)})
 			}
 		})
-		before := find("secret")
 		err = s.Compact(ctx)
 		ended.Store(true)
-		if writer.Wait(); err != nil || len(before) == 0 || len(find("secret")) > 0 || len(find("innocent")) == 0 {
-			t.Errorf("%d commits: %v; the text was in %v, and is in %v", commits, err, before, find("secret"))
+		writer.Wait()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found := find("secret"); len(found) > 0 {
+			t.Errorf("%d commits: the secret is still in %v", commits, found)
+		}
+		if len(find("innocent")) == 0 {
+			t.Errorf("%d commits: the search does not find the text that was kept", commits)
 		}
 		if err := s.Close(ctx); err != nil {
 			t.Fatal(err)

@@ -3,52 +3,111 @@ package faultfs
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Find returns the files below a path that contain the text. It also decodes Pebble's tables, which are
-// compressed, and then includes their deleted keys. It skips files that disappear meanwhile.
-func Find(fs vfs.FS, path, text string) (found []string, err error) {
-	info, err := fs.Stat(path)
-	if err != nil {
-		return nil, unlessGone(err)
-	}
-	if info.IsDir() {
-		names, err := fs.List(path)
-		for _, name := range names {
-			more, failed := Find(fs, fs.PathJoin(path, name), text)
-			found, err = append(found, more...), errors.Join(err, failed)
+// Find gives up after searching maxSearches times, with a pause after each search.
+const (
+	maxSearches = 10_000
+	searchPause = time.Millisecond
+)
+
+// errUnsettled means that a search may have missed the text, because the files were changing.
+var errUnsettled = errors.New("the files are changing")
+
+// Find returns the files below a directory that contain the text. It also decodes Pebble's tables, which
+// are compressed, and then includes their deleted keys.
+//
+// A store moves data between its files in the background, where one search could miss it. Find therefore
+// repeats the search until no file has appeared or disappeared meanwhile, and all tables are complete.
+// It returns the files that any of the searches has found.
+func Find(fs vfs.FS, dir, text string) (found []string, err error) {
+	for range maxSearches {
+		var more []string
+		more, err = search(fs, dir, []byte(text))
+		found = append(found, more...)
+		if !errors.Is(err, errUnsettled) && !errors.Is(err, os.ErrNotExist) {
+			break
 		}
-		return found, err
+		time.Sleep(searchPause)
 	}
-	f, err := fs.Open(path)
+	slices.Sort(found)
+	return slices.Compact(found), err
+}
+
+// search searches the files once. It returns the files that it has found, even with an error.
+func search(fs vfs.FS, dir string, text []byte) (found []string, err error) {
+	before, err := listFiles(fs, dir)
 	if err != nil {
-		return nil, unlessGone(err)
+		return nil, err
 	}
-	content, err := io.ReadAll(f)
-	if err = errors.Join(err, f.Close()); err == nil && strings.HasSuffix(path, ".sst") && bytes.HasSuffix(content, []byte(tableMagic)) {
-		content, err = appendRecords(bytes.Clone(content), content)
+	for _, path := range before {
+		content, err := readDecoded(fs, path)
+		if err != nil {
+			return found, err
+		}
+		if bytes.Contains(content, text) {
+			found = append(found, path)
+		}
 	}
-	if bytes.Contains(content, []byte(text)) {
-		found = []string{path}
+	after, err := listFiles(fs, dir)
+	if err == nil && !slices.Equal(before, after) {
+		err = errUnsettled
 	}
 	return found, err
+}
+
+// listFiles returns the paths of all files below a path, in order.
+func listFiles(fs vfs.FS, path string) (files []string, err error) {
+	info, err := fs.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		return []string{path}, nil
+	}
+	names, err := fs.List(path)
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(names)
+	for _, name := range names {
+		more, err := listFiles(fs, fs.PathJoin(path, name))
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, more...)
+	}
+	return files, nil
 }
 
 // tableMagic ends a table that has been written completely.
 const tableMagic = "\xf0\x9f\xaa\xb3\xf0\x9f\xaa\xb3"
 
-func unlessGone(err error) error {
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
+// readDecoded returns the content of a file, followed by its keys and values if it is a table.
+func readDecoded(fs vfs.FS, path string) ([]byte, error) {
+	f, err := fs.Open(path)
+	if err != nil {
+		return nil, err
 	}
-	return err
+	content, err := io.ReadAll(f)
+	err = errors.Join(err, f.Close())
+	if err != nil || !strings.HasSuffix(path, ".sst") {
+		return content, err
+	}
+	if !bytes.HasSuffix(content, []byte(tableMagic)) {
+		return nil, fmt.Errorf("%w: the table %s is incomplete", errUnsettled, path)
+	}
+	return appendRecords(bytes.Clone(content), content)
 }
 
 func appendRecords(b, table []byte) (_ []byte, err error) {
