@@ -59,6 +59,7 @@ func (b *bank) crash(node int) {
 // TestRollingUpgrade upgrades three nodes from the last release to the current code,
 // one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
+// Vaults exchange coins in transactions too, and an index and a follower of changes must agree with them.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
@@ -69,6 +70,7 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	t.Helper()
 	t.Parallel()
 	b := newBank(t, s, releasedBank)
+	v := b.startTellers()
 	b.awaitPayments(1000)
 	for _, program := range []string{presentBank, releasedBank} {
 		for node := 1; node <= b.nodes; node++ {
@@ -89,8 +91,10 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 			b.awaitPayments(1000)
 			t.Logf("n%d runs %s; acked=%d retries=%d", node, program, b.total(), b.retries.Load())
 			b.audit()
+			v.audit()
 		}
 	}
 	b.stopPayers()
 	b.audit()
+	v.close()
 }

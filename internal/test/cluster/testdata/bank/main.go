@@ -1,4 +1,4 @@
-// Command bank is a node that serves the kind in package ledger. The tests build this command
+// Command bank is a node that serves the kinds in package ledger. The tests build this command
 // against both the current code and a release.
 package main
 
@@ -7,4 +7,4 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-func main() { serve.Main(ledger.Kind) }
+func main() { serve.Main(ledger.Kind, ledger.Vaults) }
