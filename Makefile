@@ -83,7 +83,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race $(ENGINE) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: services redis etcd chromium shells typescript ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
+test-long: services redis etcd chromium shells ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
 	@scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
@@ -91,7 +91,7 @@ sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat 
 	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
 
 .PHONY: services
-services: consul postgres grpcio grpcurl prometheus seaweedfs
+services: consul postgres grpcio grpcurl prometheus seaweedfs typescript
 
 .PHONY: consul
 consul: ## Find or fetch Consul, for the cluster tests
@@ -112,7 +112,7 @@ lint-proto: buf ## Check the style and formatting of the protobuf files
 	$(BUF) format --diff --exit-code
 
 .PHONY: breaking
-breaking: ## Check that protocol, Go API, command line and routes are compatible with every release (AGAINST=REF)
+breaking: ## Check that protocol, Go API, command line, routes and JavaScript module are compatible with every release (AGAINST=REF)
 	@scripts/breaking.sh $(AGAINST)
 
 .PHONY: released
@@ -200,7 +200,7 @@ seaweedfs: ## Find or fetch SeaweedFS, the S3 server for the backup tests
 	@scripts/seaweedfs.sh
 
 .PHONY: typescript
-typescript: ## Fetch Node.js and a TypeScript generator, for the test of the OpenAPI document
+typescript: ## Fetch Node.js and a TypeScript generator, for the tests of the OpenAPI document and the JavaScript module
 	@scripts/typescript.sh
 
 .PHONY: grpcurl

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# scripts/breaking.sh [REF] checks that the protocol, the Go API, the command line and the HTTP
-# routes are compatible with every release. The releases are recorded in internal/test/compat, so
-# the check needs no Git history. If REF is given, the protocol is compared with that commit instead.
+# scripts/breaking.sh [REF] checks that the protocol, the Go API, the command line, the HTTP routes
+# and the JavaScript module are compatible with every release. The releases are recorded in
+# internal/test/compat, so the check needs no Git history. If REF is given, the protocol is compared
+# with that commit instead.
 set -euo pipefail
 shopt -s nullglob
 cd "$(dirname "$0")/.."
 
-make -s buf build
+make -s buf build typescript
 PATH=$PWD/.tools/bin:$PATH
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-breaking.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -19,7 +20,8 @@ fi
 code=0
 
 # Programs import the Go code generated from the public files, so its names must not change either.
-names='{"version":"v2","breaking":{"use":["PACKAGE"],"ignore":["quern/store","quern/cluster","quern/v1/peer.proto"]}}'
+# The ignored files are only for nodes.
+names='{"version":"v2","breaking":{"use":["PACKAGE"],"ignore":["quern/store","quern/cluster","quern/v1/peer.proto","quern/v1/hold.proto"]}}'
 for against in "${protocols[@]}"; do
 	(cd proto && buf breaking --against "$against") || code=1
 	(cd proto && buf breaking --against "$against" --config "$names") || code=1
@@ -40,5 +42,5 @@ scripts/apidiff.sh check "$releases"/* || code=1
 
 # The package uses every released name, including those in generated code and behind aliases, which
 # apidiff does not see. Compiling the package checks those uses.
-QUERN_TEST_BINARY=$PWD/bin/quern go test -vet=off -count=1 -tags=system -run='^(TestReleasedCommands|TestReleasedRoutes)$' ./internal/test/compat || code=1
+QUERN_TEST_BINARY=$PWD/bin/quern go test -vet=off -count=1 -tags=system -run='^(TestReleasedCommands|TestReleasedRoutes|TestReleasedModule)$' ./internal/test/compat || code=1
 exit "$code"

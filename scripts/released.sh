@@ -34,7 +34,8 @@ done
 trap finish EXIT
 trap 'exit 1' INT TERM
 
-writer=$notes/full
+writer=$notes/latest
+[[ -f $RELEASED_TREE/grains/index.go ]] || writer=$notes/full # the third release has no indexes or transactions
 [[ -f $RELEASED_TREE/grains/task.go ]] || writer=$notes # the second release has no collections or tasks
 [[ -d $RELEASED_TREE/serve ]] || writer=cmd/quern # the first release has no user kinds
 go build -C "$RELEASED_TREE" -buildvcs=false -o "$RELEASED_QUERN" ./cmd/quern

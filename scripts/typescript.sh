@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# scripts/typescript.sh provides the tools for the test of the OpenAPI document. It installs Node.js
-# from conda-forge into .tools/node. If micromamba is missing, the Node.js on PATH is used instead.
-# It then installs the npm packages that the test's package-lock.json pins into .tools/typescript.
+# scripts/typescript.sh provides the tools for the tests of the OpenAPI document and the JavaScript
+# module. It installs Node.js from conda-forge into .tools/node. If micromamba is missing, the Node.js
+# on PATH is used instead. It then installs the npm packages that package-lock.json pins into
+# .tools/typescript.
 set -uo pipefail
 . "$(dirname "$0")/debian.sh"
 

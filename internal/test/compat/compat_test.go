@@ -20,7 +20,9 @@ import (
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
+	"github.com/quern-io/quern/internal/test/compat/testdata/notes/ledger"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -48,25 +50,25 @@ func TestEmbedded(t *testing.T) {
 			t.Run(end, func(t *testing.T) {
 				t.Parallel()
 				c, cfg := r.load(t, "embedded.json"), quern.Config{DataDir: r.unpack(t, "embedded-"+end+".tar.gz")}
-				withNode(t, cfg, c.check)
-				withNode(t, cfg, c.check, c.deliver)
+				withNode(t, cfg, c.check, c.resume)
+				withNode(t, cfg, c.check, c.resume, c.deliver)
 			})
 		}
 	})
 }
 
 // TestCluster loads a release's PostgreSQL schema and Consul keys. The data is opened first by a
-// single node, and then by a cluster member.
+// single node, and then by a cluster member. A dump in another server counts as a restored copy.
 func TestCluster(t *testing.T) {
 	eachRelease(t, releases(t), func(t *testing.T, r release) {
 		t.Helper()
 		server := testservice.Postgres(t)
 		execute(t, server.URL(), string(r.read(t, "postgres.sql")))
 		c, cfg := r.load(t, "postgres.json"), quern.Config{Store: server.URL()}
-		withNode(t, cfg, c.check)
+		withNode(t, cfg, c.check, c.refuseCursor)
 
 		cfg.Consul, cfg.Cluster = r.consul(t, "consul.json"), cluster
-		withNode(t, cfg, c.check, c.deliver)
+		withNode(t, cfg, c.check, c.refuseCursor, c.deliver)
 	})
 }
 
@@ -92,6 +94,7 @@ func TestReplicatedStore(t *testing.T) {
 		must(t, errors.Join(errs...))
 		c := r.load(t, "replicated.json")
 		c.check(t, nodes[0].GRPCAddr())
+		c.resume(t, nodes[2].GRPCAddr())
 		c.deliver(t, nodes[1].GRPCAddr())
 	})
 }
@@ -102,7 +105,7 @@ func TestBackup(t *testing.T) {
 		t.Helper()
 		c, data := r.load(t, "embedded.json"), filepath.Join(t.TempDir(), "data")
 		run(t, present(t), "restore", r.unpack(t, "backup.tar.gz"), "--data", data)
-		withNode(t, quern.Config{DataDir: data}, c.check, c.deliver)
+		withNode(t, quern.Config{DataDir: data}, c.check, c.refuseCursor, c.deliver)
 	})
 }
 
@@ -119,7 +122,7 @@ func TestExport(t *testing.T) {
 			t.Helper()
 			run(t, present(t), "import", file, "--addr", addr)
 		}
-		withNode(t, quern.Config{DataDir: t.TempDir(), Shards: 4}, load, c.check, c.deliver)
+		withNode(t, quern.Config{DataDir: t.TempDir(), Shards: 4}, load, c.check, c.refuseCursor, c.deliver)
 	})
 }
 
@@ -136,7 +139,11 @@ func madeNow(t *testing.T, export []byte) []byte {
 	}
 	shift := time.Since(parse(timestamp.Find(export))).Truncate(time.Second)
 	return timestamp.ReplaceAllFunc(export, func(text []byte) []byte {
-		return parse(text).Add(shift).AppendFormat(nil, time.RFC3339Nano)
+		at := parse(text)
+		if at.Equal(opened("").Opened) { // a value in a state
+			return text
+		}
+		return at.Add(shift).AppendFormat(nil, time.RFC3339Nano)
 	})
 }
 
@@ -157,8 +164,13 @@ func openNode(t *testing.T, cfg quern.Config) (*quern.Node, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	cfg.Listen = "127.0.0.1:0"
-	cfg.Kinds = append(notebook.Kinds(false), gazette.Kind(false))
+	cfg.Kinds = kinds()
 	return quern.Open(ctx, cfg)
+}
+
+// kinds returns the kinds of the program that opens the recorded data.
+func kinds() []*grains.Kind {
+	return append(notebook.Kinds(false), gazette.Kind(false), ledger.Kind(false))
 }
 
 func closeNode(t *testing.T, node *quern.Node) {

@@ -30,6 +30,8 @@ type conversation struct {
 	Reads []operation `json:"reads"`
 	// The grains of a user-defined kind, by key. The first release has no such grains.
 	Notebooks map[string]shown `json:"notebooks,omitempty"`
+	// The cursors of queries, from the fourth release on.
+	Cursors cursors `json:"cursors,omitzero"`
 
 	release  release
 	protocol *protoregistry.Files
@@ -207,6 +209,9 @@ func (c *conversation) check(t *testing.T, addr string) {
 	}
 	if !c.release.early() {
 		checkGazettes(t, dial(t, addr))
+	}
+	if c.release.hasLedgers() {
+		checkLedgers(t, dial(t, addr))
 	}
 }
 

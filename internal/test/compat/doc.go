@@ -11,6 +11,8 @@
 //	generated/               the output of protoc-gen-quern, which "make breaking" compiles
 //	commands.txt             commands, flags and variables
 //	routes.txt               HTTP and gRPC routes, with their responses to an empty request
+//	module/                  the JavaScript module, with which testdata/page is compiled and run
+//	types.json               a file of grainstest.CheckTypes
 //	embedded.json            a client's requests to a node, and the replies
 //	embedded-killed.tar.gz   that node's data directory after kill -9
 //	embedded-stopped.tar.gz  the same directory after a clean shutdown
@@ -26,12 +28,16 @@
 //	replicated.json          like embedded.json, on three replicated nodes
 //	replicated.tar.gz        their data directories after kill -9
 //	replicated-consul.json   their Consul keys
+//	holds-embedded.tar.gz    a data directory after kill -9 in the middle of two transactions
+//	holds-postgres.sql       the same on PostgreSQL, with records in the table hot
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
 // with messages that are paused, were refused or have failed. From the third release on, it contains
 // a table, a feed with subscribers, tasks in every state and periodic reminders. The tests resume the
-// grains and check that each message, entry, task result and tick arrives once.
+// grains and check that each message, entry, task result and tick arrives once. From the fourth release
+// on, it contains indexes, tracked changes with their cursors, recorded types, a transaction's stored
+// result and a purged grain.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

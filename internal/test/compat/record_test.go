@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -49,8 +50,11 @@ var (
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
 )
 
-// TestRecordSurface writes commands.txt and routes.txt.
+// TestRecordSurface writes commands.txt and routes.txt, and copies the JavaScript module.
 func TestRecordSurface(t *testing.T) {
+	if recorded.hasLedgers() {
+		must(t, os.CopyFS(recorded.path("module"), os.DirFS(filepath.Join(tree, moduleDir))))
+	}
 	recorded.write(t, "commands.txt", []byte(strings.Join(commandLine(t, program, tree), "\n")+"\n"))
 	recorded.write(t, "routes.txt", []byte(strings.Join(recorded.routes(t, program), "\n")+"\n"))
 }
@@ -257,6 +261,9 @@ func record(t *testing.T, addr, name string) {
 		}
 	}
 	c.Reads = c.ask(t, addr, nil, reads(t, c.Writes))
+	if recorded.hasLedgers() {
+		c.Cursors = recordLedgers(t, dial(t, addr))
+	}
 	if recorded != first {
 		c.Notebooks = recordGrains(t, dial(t, addr))
 	}

@@ -33,10 +33,15 @@ const (
 	first release = "f27e645"
 	// second has no collections, background work, buckets or stores of several servers.
 	second release = "0fd7b4d"
+	// third has no indexes, recorded types, purges, transactions across shards or JavaScript module.
+	third release = "30079193"
 )
 
 // early reports whether r is one of the first two releases.
 func (r release) early() bool { return r == first || r == second }
+
+// hasLedgers reports whether r is later than the third release.
+func (r release) hasLedgers() bool { return !r.early() && r != third }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
@@ -83,6 +88,12 @@ func recentReleases(t *testing.T) []release {
 		t.Fatal("no recent release is recorded")
 	}
 	return recent
+}
+
+// ledgerReleases returns all recorded releases except the first three.
+func ledgerReleases(t *testing.T) []release {
+	t.Helper()
+	return slices.DeleteFunc(releases(t), func(r release) bool { return !r.hasLedgers() })
 }
 
 // eachRelease runs a subtest for each release, in parallel.

@@ -35,8 +35,8 @@ func TestSpreadStore(t *testing.T) {
 		}
 		c := r.load(t, "postgres.json")
 		cfg := quern.Config{Store: urls[0], Consul: r.consul(t, "servers-consul.json"), Cluster: cluster}
-		withNode(t, cfg, c.check)
-		withNode(t, cfg, c.check, c.deliver)
+		withNode(t, cfg, c.check, c.resume)
+		withNode(t, cfg, c.check, c.resume, c.deliver)
 	})
 }
 
@@ -54,7 +54,7 @@ func TestBucket(t *testing.T) {
 		data := filepath.Join(t.TempDir(), "data")
 		run(t, present(t), "restore", "s3://"+s3.Bucket+"/"+string(r), "--data", data)
 		c := r.load(t, "postgres.json")
-		withNode(t, quern.Config{DataDir: data}, c.check, c.deliver)
+		withNode(t, quern.Config{DataDir: data}, c.check, c.refuseCursor, c.deliver)
 	}
 }
 

@@ -108,6 +108,9 @@ func (r release) routes(t *testing.T, program string) (lines []string) {
 	if !r.early() {
 		paths = append(paths, "/openapi.json", "/Kind/feed?key=k")
 	}
+	if r.hasLedgers() {
+		paths = append(paths, "/quern.js")
+	}
 	for _, path := range paths {
 		lines = append(lines, askHTTP(t, http.MethodGet, node.HTTP, path))
 	}

@@ -7,8 +7,6 @@ import (
 	"math/big"
 	"net/netip"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -18,7 +16,6 @@ import (
 	"github.com/quern-io/quern/examples/bank/bankv1"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -85,25 +82,14 @@ func typeScriptKinds() []*grains.Kind {
 // and runs testdata/typescript/client.ts, which calls a struct kind and a protobuf kind, and module.ts,
 // which uses the JavaScript module.
 func TestTypeScriptClient(t *testing.T) {
-	modules := filepath.Join(nodeproc.Tools(), "typescript", "node_modules")
-	node, err := exec.LookPath(filepath.Join(nodeproc.Tools(), "node", "bin", "node"))
-	if err != nil {
-		node, err = exec.LookPath("node")
-	}
-	if _, missing := os.Stat(modules); err != nil || missing != nil {
-		testservice.Lacking(t, "typescript", "make typescript fetches it")
-	}
-	testservice.Used(t, "typescript", "openapi-typescript")
+	js := testservice.TypeScript(t)
 	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, HTTP: "127.0.0.1:0", Kinds: typeScriptKinds()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer n.Close(t.Context())
-	dir, url := t.TempDir(), "http://"+n.HTTPAddr()
+	dir, url := js.Dir, "http://"+n.HTTPAddr()
 	if err := os.CopyFS(dir, os.DirFS("testdata/typescript")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(modules, filepath.Join(dir, "node_modules")); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.CopyFS(dir, os.DirFS("../../../server/internal/web/module")); err != nil {
@@ -116,10 +102,6 @@ func TestTypeScriptClient(t *testing.T) {
 		{"client.js", url},
 		{"module.js", url},
 	} {
-		cmd := exec.CommandContext(t.Context(), node, args...)
-		cmd.Dir = dir
-		if output, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("node %v: %v\n%s", args, err, output)
-		}
+		js.Run(t, args...)
 	}
 }
