@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/textfile"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -43,8 +44,8 @@ type Control struct {
 	following sync.Mutex // guards Control.file and Control.warned, because Hold may be called while the file is polled
 	file      file
 	warned    time.Time
-	// waits, if set, is a function that returns true while enforcement of the policy must be
-	// suspended; see HoldWhile.
+	// waits, if set, is a function that returns false once a suspension of the policy may end; see
+	// HoldWhile.
 	waits atomic.Pointer[func() bool]
 
 	mu      sync.Mutex // guards the fields below
@@ -112,17 +113,17 @@ func (c *Control) Close() {
 
 // poll applies the changes since the last poll: a modified file, or users that have expired.
 func (c *Control) poll(now time.Time) {
-	held := false
 	waits := c.waits.Load()
-	if waits != nil {
-		held = (*waits)()
-	}
+	released := waits != nil && !(*waits)()
 	c.following.Lock()
 	defer c.following.Unlock()
-	if waits != nil {
-		c.hold(held)
+	if released {
+		c.hold(false)
 	}
 	policy, err := c.file.poll()
+	if policy != nil && !policy.statesEnforce && c.Policy().Enforce {
+		err = errEnforceMissing
+	}
 	switch {
 	case err != nil:
 		c.log.Error("access file is invalid; keeping the previous policy", slog.String("path", c.file.path), slog.Any("err", err))
@@ -136,6 +137,9 @@ func (c *Control) poll(now time.Time) {
 		c.warn(now)
 	}
 }
+
+// errEnforceMissing keeps an edit that loses one line from opening the node to everyone.
+var errEnforceMissing = errors.New("the field enforce is missing: write 'enforce: true', or 'enforce: false' to allow all requests")
 
 // A file tracks the contents of the access file.
 type file struct {
@@ -186,6 +190,9 @@ func (p *Policy) endsBetween(from, to time.Time) bool {
 // Policy returns the current policy.
 func (c *Control) Policy() *Policy { return c.state.Load().policy }
 
+// unenforced names the problem of a policy that allows everything.
+const unenforced = "access not enforced"
+
 // adopt makes p the current policy.
 func (c *Control) adopt(p *Policy, now time.Time) {
 	before := c.state.Load()
@@ -199,8 +206,9 @@ func (c *Control) adopt(p *Policy, now time.Time) {
 	}
 	about := []any{slog.String("path", c.file.path), slog.String("version", p.Version), slog.Int("users", len(p.users)), slog.Bool("enforce", p.Enforce)}
 	if c.Enforced() {
-		c.log.Info("access file loaded and enforced", about...)
+		c.log.Info("access file loaded and enforced", append(about, problem.Solved(unenforced))...)
 	} else {
+		about = append(about, problem.Until(unenforced, "Give every node an access file that has 'enforce: true'."))
 		c.log.Warn("access file loaded but not enforced, because enforce is false or some nodes have no access file yet; all requests are allowed, and missing rights are logged", about...)
 	}
 	c.warn(now)
@@ -251,7 +259,7 @@ func (c *Control) hold(on bool) {
 }
 
 // HoldWhile makes the Control call the given function several times per second from now on, and
-// pass each result to Hold.
+// resume enforcement when it returns false. A later result of true does not suspend enforcement again.
 func (c *Control) HoldWhile(waits func() bool) { c.waits.Store(&waits) }
 
 // Check returns nil if a caller may make a request, and otherwise the error to send to the caller.

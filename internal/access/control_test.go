@@ -420,3 +420,29 @@ func TestHoldWhileTheFileIsFollowed(t *testing.T) {
 		t.Error("it is enforced though it is held")
 	}
 }
+
+// The cluster's record goes back to a time without access files if an old snapshot of Consul is restored.
+func TestHoldDoesNotReturn(t *testing.T) {
+	t.Parallel()
+	c, _, _ := opened(t, good)
+	waits := true
+	c.Hold(true)
+	c.HoldWhile(func() bool { return waits })
+	for i, step := range []struct{ waits, enforced bool }{{true, false}, {false, true}, {true, true}} {
+		waits = step.waits
+		later(c, start)
+		if c.Enforced() != step.enforced {
+			t.Errorf("step %d: enforced is %t", i, c.Enforced())
+		}
+	}
+}
+
+func TestLostLineDoesNotEndEnforcement(t *testing.T) {
+	t.Parallel()
+	c, path, log := opened(t, good)
+	replace(t, path, strings.Replace(good, "enforce: true", "", 1))
+	later(c, start)
+	if !c.Enforced() || !strings.Contains(log.String(), "enforce: false") {
+		t.Errorf("enforced is %t, and the log has:\n%s", c.Enforced(), log)
+	}
+}

@@ -48,6 +48,7 @@ func Parse(text []byte) (*Policy, error) {
 			if v.ShortTag() != "!!bool" || v.Decode(&p.Enforce) != nil {
 				return errorAt(v, "enforce must be true or false")
 			}
+			p.statesEnforce = true
 			return nil
 		},
 		"users": func(v *yaml.Node) error { return entries(v, "users", p.parseUser) },

@@ -183,7 +183,7 @@ func (m *member) start(ctx context.Context) error {
 		return fmt.Errorf("quern: join the cluster %s: %w", n.cfg.Cluster, err)
 	}
 	if n.access != nil {
-		n.access.HoldWhile(func() bool { return m.seen().Record.Protocol == clusterProtocol })
+		n.access.HoldWhile(func() bool { return m.seen().Record.Protocol < accessProtocol })
 	}
 	m.router.Start()
 	if m.replica != nil {

@@ -94,7 +94,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		case name == "quern_access_remaining_seconds" && remaining < soon:
 			found.add(false, "QuernAccessEnds", "Give that user a later expiry date or a new token in the access file.", "access for %s %s", label, ends(remaining))
 		case name == "quern_access_file_refused" && value > 0:
-			found.add(false, "QuernAccessFileRefused", `Run "quern access check FILE" to see the error.`, "the access file is invalid; the previous version remains in effect")
+			found.add(false, "QuernAccessFileRefused", `The log has the error. "quern access check FILE" checks a corrected file.`, "the access file is invalid; the previous version remains in effect")
 		}
 	})
 	for _, p := range f.Logged {
