@@ -8,15 +8,17 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/textfile"
 )
 
 // The token file is read for every request, about six times per second, so a request that is sent
 // after the file was replaced uses the new token. If the new token cannot be used, the previous
-// token stays in effect and the problem is logged once.
+// token stays in effect and the problem is reported.
 
 const tokenHeader = "X-Consul-Token" //nolint:gosec // not a credential
 
@@ -33,6 +35,7 @@ type tokens struct {
 	accepted bool   // whether Consul has accepted the current token
 	previous string // the last token that Consul accepted before the current one, or empty
 	warning  string // the last warning that was logged
+	warnedAt time.Time
 }
 
 // newTokens returns nil unless the token in conf comes from a token file. The Consul library must
@@ -163,11 +166,15 @@ func (t *tokens) noteAccepted(token string) {
 
 func (t *tokens) warn(message string, err error) {
 	t.mu.Lock()
-	said := t.warning == message
-	t.warning = message
+	said := t.warning == message && time.Since(t.warnedAt) < problem.RepeatEvery
+	if !said {
+		t.warning = message
+		t.warnedAt = time.Now()
+	}
 	t.mu.Unlock()
 	if !said {
-		t.log.Warn(message, slog.String("file", t.path), slog.Any("err", err)) //nolint:sloglint // all callers pass constants
+		remedy := problem.Recent("Put a valid token in the file before the previous token expires or the node restarts.")
+		t.log.Warn(message, slog.String("file", t.path), slog.Any("err", err), remedy) //nolint:sloglint // all callers pass constants
 	}
 }
 

@@ -97,6 +97,7 @@ type node struct {
 	shards     *fakeShards
 	store      *rows
 	skew       time.Duration
+	skewErr    error
 	failing    error // the error that the node's store reports
 
 	mu   sync.Mutex
@@ -127,8 +128,12 @@ func (w *testCluster) bootAt(name, addr string) *node {
 		Filling: w.filling,
 		Seed:    w.seed<<16 + w.boots.Add(1),
 		Failing: func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
-		Skew:    func(context.Context) (time.Duration, error) { n.mu.Lock(); defer n.mu.Unlock(); return n.skew, nil },
-		Logger:  w.log.With(slog.String("node", name)),
+		Skew: func(context.Context) (time.Duration, error) {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			return n.skew, n.skewErr
+		},
+		Logger: w.log.With(slog.String("node", name)),
 	}
 	if w.shared || w.earlier {
 		cfg.Copies = nil
@@ -205,6 +210,13 @@ func (n *node) setSkew(d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.skew = d
+}
+
+// failSkew makes the measurements of the clock fail with err, unless it is nil.
+func (n *node) failSkew(err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.skewErr = err
 }
 
 // kill stops the node without notifying anyone.

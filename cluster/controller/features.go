@@ -46,9 +46,10 @@ func (ctl *Controller) UseFeature(name string) error {
 }
 
 // Supports reports whether all known nodes support a feature now. Unless the feature is recorded, a
-// node that lacks it can still join.
+// node that lacks it can still join. The result is false until the members have been read.
 func (v *View) Supports(name string) bool {
-	return !slices.ContainsFunc(v.Nodes(), func(m cluster.Member) bool { return !m.Features.Has(name) })
+	nodes := v.Nodes()
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return !m.Features.Has(name) })
 }
 
 // allHave returns nil if every node in the view supports the given features. It also checks nodes

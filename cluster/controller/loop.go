@@ -75,6 +75,7 @@ func newCore(ctl *Controller) (*core, error) {
 		clocks: make([]int64, n), storedEpoch: make([]uint64, n), routes: make([]Route, n),
 	}
 	c.status.filling = ctl.cfg.Filling
+	c.status.unmeasured = ctl.cfg.Skew != nil
 	c.placement.known = placement.New(n)
 	c.placement.missing.reset(0)
 	c.moves.inProgress, c.moves.offered, c.moves.setbacks = make(map[uint32]string), make(map[uint32]time.Duration), make(map[uint32]setback)

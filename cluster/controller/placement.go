@@ -164,7 +164,7 @@ func (c *core) applyPlacement() {
 
 // acceptsShards reports whether this node accepts new shards.
 func (c *core) acceptsShards() bool {
-	return !c.status.skewed && !c.status.filling && c.moves.leaving == nil && c.recordErr == nil
+	return !c.status.skewed && !c.status.unmeasured && !c.status.filling && c.moves.leaving == nil && c.recordErr == nil
 }
 
 // lead writes the cluster record if the record is missing, and writes the placement if this node

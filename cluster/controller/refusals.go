@@ -4,35 +4,43 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/problem"
 )
 
+// deniedCall is the message of a denial, and therefore the name of its problem.
+const deniedCall = "Consul denied a call that this node needs"
+
 // refusals tracks which calls the authority is denying, so that each denied call is logged only
-// once.
+// as often as it takes to keep the problem visible.
 type refusals struct {
 	mu    sync.Mutex
-	calls map[string]bool
+	calls map[string]time.Time // when each denied call was last logged
 }
 
-// loggedElsewhere lists the calls whose errors are logged by their callers.
-var loggedElsewhere = map[string]bool{"establish": true, "join": true, "announce": true, "sessions": true, "place": true}
+// loggedElsewhere lists the calls whose errors are logged by their callers. A node whose join is denied
+// reports that Consul is away.
+var loggedElsewhere = map[string]bool{"establish": true, "join": true}
 
-// note logs the first denial of each call, and logs again once no call is being denied.
+// note logs the denials of each call, and logs again once no call is being denied.
 func (r *refusals) note(log *slog.Logger, call string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	logged, denied := r.calls[call]
 	switch {
-	case errors.Is(err, cluster.ErrDenied) && !r.calls[call] && !loggedElsewhere[call]:
+	case errors.Is(err, cluster.ErrDenied) && time.Since(logged) >= problem.RepeatEvery && !loggedElsewhere[call]:
 		if r.calls == nil {
-			r.calls = make(map[string]bool)
+			r.calls = make(map[string]time.Time)
 		}
-		r.calls[call] = true
-		log.Error("Consul denied a call that this node needs", slog.String("call", call), slog.Any("err", err))
-	case err == nil && r.calls[call]:
+		r.calls[call] = time.Now()
+		log.Error(deniedCall, slog.String("call", call), slog.Any("err", err),
+			problem.Recent("Give the node's Consul token the permission that the error names."))
+	case err == nil && denied:
 		delete(r.calls, call)
 		if len(r.calls) == 0 {
-			log.Info("Consul access restored")
+			log.Info("Consul access restored", problem.Solved(deniedCall))
 		}
 	}
 }

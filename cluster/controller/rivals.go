@@ -74,6 +74,19 @@ func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Memb
 	return other, members.Index, err
 }
 
+// findNow is like find without a watch, but retries until the read succeeds or ctx is done.
+func (r *rivals) findNow(ctx context.Context) (*cluster.Member, error) {
+	for again := (backoff{}); ; {
+		other, _, err := r.find(ctx, cluster.Watch{})
+		if err == nil {
+			return other, nil
+		}
+		if !again.wait(ctx, r.ctl.jitter) {
+			return nil, fmt.Errorf("controller: read the members: %w", errors.Join(ctx.Err(), err))
+		}
+	}
+}
+
 // runs examines a rival whose health check was just seen passing, and reports whether the rival is
 // certainly running. If the rival has certainly exited, this method marks the rival as exited.
 //

@@ -109,9 +109,10 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		if err != nil {
 			return "", err
 		}
-		// If this read fails, assume that there is no rival. The locks still keep two processes
-		// from serving the same shard.
-		other, _, _ := others.find(ctx, cluster.Watch{})
+		other, err := others.findNow(ctx)
+		if err != nil {
+			return "", err
+		}
 		if other == nil {
 			return session, nil
 		}

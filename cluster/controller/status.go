@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/problem"
 )
 
 const (
@@ -14,6 +15,8 @@ const (
 	skewRetry = 2 * time.Second
 	// skewTimeout bounds one measurement.
 	skewTimeout = 2 * time.Second
+	// skewFailures is the number of failed measurements in a row that are reported as a problem.
+	skewFailures = 3
 	// announceRetry is the pause after a failed announcement.
 	announceRetry = 250 * time.Millisecond
 )
@@ -36,17 +39,19 @@ type nodeStatus struct {
 
 	skew   time.Duration
 	skewed bool
+	// unmeasured is set until the skew has been measured once, unless there is no way to measure it.
+	unmeasured bool
 	// The field "incompatible" is set if the cluster record is incompatible with this node. The
 	// field "filling" is set while this node's replica of the store is catching up.
 	incompatible, filling bool
 }
 
-// state returns the state to announce. A node with too much clock skew, an incompatible cluster
-// record or an incomplete replica must not get new shards, so such a node announces that it is
+// state returns the state to announce. A node with too much or unknown clock skew, an incompatible
+// cluster record or an incomplete replica must not get new shards, so such a node announces that it is
 // cordoned or still joining.
 func (m *nodeStatus) state() cluster.State {
 	switch {
-	case m.requested != cluster.Ready || (!m.skewed && !m.incompatible && !m.filling):
+	case m.requested != cluster.Ready || (!m.skewed && !m.unmeasured && !m.incompatible && !m.filling):
 		return m.requested
 	case m.announced == cluster.Joining:
 		return cluster.Joining
@@ -179,23 +184,36 @@ func (c *core) announceDone(session cluster.Session, state cluster.State, err er
 	}
 }
 
-// skewedAtStart reports whether the clock skew is too large, before this node joins. If the
-// measurement fails, the clock is assumed to be correct.
+// skewedAtStart reports whether the clock skew is too large or unknown, before this node joins.
 func (ctl *Controller) skewedAtStart(ctx context.Context) (skewed bool) {
 	if ctl.cfg.Skew == nil || ctl.cfg.Filling { // if the replica is still catching up, Filled measures the skew later
 		return false
 	}
 	skew, err := ctl.measureSkew(ctx)
-	return err == nil && skew.Abs() > MaxSkew
+	return err != nil || skew.Abs() > MaxSkew
 }
 
 // watchSkew measures the clock skew periodically until ctx is done.
 func (ctl *Controller) watchSkew(ctx context.Context) {
+	const unmeasured = "clock not measured"
+	failures := 0
 	for next := skewRetry; sleep(ctx, next, nil); {
 		next = skewEvery
 		skew, err := ctl.measureSkew(ctx)
 		if err != nil || skew.Abs() > MaxSkew {
 			next = skewRetry
+		}
+		if err == nil {
+			if failures >= skewFailures {
+				ctl.cfg.Logger.InfoContext(ctx, "measured this node's clock skew", problem.Solved(unmeasured))
+			}
+			failures = 0
+			continue
+		}
+		failures++
+		if failures == skewFailures && ctx.Err() == nil {
+			ctl.cfg.Logger.WarnContext(ctx, "cannot measure this node's clock skew", slog.Any("err", err),
+				problem.Until(unmeasured, "Check that the node can reach the store, or a majority of the replicas. A node accepts no shards before its first measurement."))
 		}
 	}
 }
@@ -217,6 +235,12 @@ func (c *core) applySkew(skew time.Duration) {
 	m, skewed := &c.status, skew.Abs() > MaxSkew
 	c.dirty = c.dirty || m.skew.Round(time.Second) != skew.Round(time.Second)
 	m.skew = skew
+	if m.unmeasured {
+		m.unmeasured = false
+		m.announceAt = 0
+		c.placement.reapply = true
+		defer c.setState()
+	}
 	if skewed == m.skewed {
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -76,7 +77,8 @@ func (d *nodeDialer) connect(ctx context.Context, addr string, protocols ...stri
 func (d *nodeDialer) connectPlain(ctx context.Context, addr string, reason error) (net.Conn, error) {
 	if _, known := d.plain.LoadOrStore(addr, nil); !known {
 		d.log.WarnContext(ctx, "TLS connection to another node failed; falling back to plaintext",
-			slog.String("addr", addr), slog.Any("err", reason))
+			slog.String("addr", addr), slog.Any("err", reason),
+			problem.Until(plaintextTo(addr), "Give that node a valid certificate, and then restart the nodes without --allow-plaintext."))
 	}
 	conn, err := d.dial(ctx, addr)
 	if err != nil {
@@ -84,6 +86,16 @@ func (d *nodeDialer) connectPlain(ctx context.Context, addr string, reason error
 	}
 	return conn, nil
 }
+
+// noteSecured records that a connection with TLS has succeeded.
+func (d *nodeDialer) noteSecured(ctx context.Context, addr string) {
+	if _, known := d.plain.LoadAndDelete(addr); known {
+		d.log.InfoContext(ctx, "TLS connection to another node succeeded", slog.String("addr", addr), problem.Solved(plaintextTo(addr)))
+	}
+}
+
+// plaintextTo names the problem of a fallback to plaintext.
+func plaintextTo(addr string) string { return "plaintext to " + addr }
 
 // stream is the default for Config.Dial.
 func (d *nodeDialer) stream(ctx context.Context, addr string) (wire.Stream, error) {
@@ -94,7 +106,7 @@ func (d *nodeDialer) stream(ctx context.Context, addr string) (wire.Stream, erro
 	f, err := begin(ctx, conn)
 	if explained := certs.Explain(err); !errors.Is(explained, certs.ErrRefused) {
 		if _, secured := conn.(*tls.Conn); secured && err == nil {
-			d.plain.Delete(addr)
+			d.noteSecured(ctx, addr)
 		}
 		return f, err
 	} else if !d.plaintext {

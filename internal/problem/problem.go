@@ -21,6 +21,9 @@ import (
 	"github.com/quern-io/quern/internal/secret"
 )
 
+// RepeatEvery is how often code should log a [Recent] problem that keeps occurring.
+const RepeatEvery = 10 * time.Minute
+
 const (
 	// recentFor is how long a List keeps a recent problem after its last record.
 	recentFor = time.Hour
