@@ -109,7 +109,7 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 }
 
 // list prints one line for each key. The function "show" formats a key's value, both as text and as
-// a value for --json.
+// a value for --json. A key whose value cannot be read gets no line, and makes the command fail at the end.
 func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quernv1.ListedKey) (string, any)) error {
 	c, err := k.connect(ctx, a)
 	if err != nil {
@@ -120,6 +120,7 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 	defer lines.Flush() //nolint:errcheck // a.out records the error
 	a.stdout = lines
 	shown := 0
+	var unreadable []string
 	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix, Values: !k.KeysOnly, PageSize: min(k.Limit, entriesPage)}) {
 		if err != nil {
 			return err
@@ -133,6 +134,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 			fmt.Fprintln(a.stdout, printable(one.GetKey()))
 		case k.KeysOnly:
 			fmt.Fprintln(a.stdout, one.GetKey())
+		case one.GetValue() == nil:
+			unreadable = append(unreadable, one.GetKey())
 		case k.JSON:
 			a.printJSON(result)
 		case one.Collections != nil:
@@ -141,8 +144,11 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
 		}
 		if shown++; shown == k.Limit || a.out.err != nil {
-			return a.out.err
+			break
 		}
 	}
-	return nil
+	if a.out.err == nil && len(unreadable) > 0 {
+		return fmt.Errorf("left out %d keys, such as %q, because the node cannot read their values; read one by itself to see why, or use --keys-only", len(unreadable), unreadable[0])
+	}
+	return a.out.err
 }

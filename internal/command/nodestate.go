@@ -81,9 +81,13 @@ func (a *app) awaitDrained(ctx context.Context, c connection, name string) error
 		if err != nil {
 			return err
 		}
-		remaining := shardsOf(s, name)
+		node := nodeNamed(s, name)
+		remaining := node.GetShards()
 		if remaining == 0 {
 			return nil
+		}
+		if node.GetState() == "unreachable" {
+			return fmt.Errorf("%s stopped responding before it had handed over %d shards; the other nodes will take them over", name, remaining)
 		}
 		if remaining != last {
 			fmt.Fprintf(a.stderr, "%s has %d shards left\n", name, remaining)
@@ -97,13 +101,14 @@ func (a *app) awaitDrained(ctx context.Context, c connection, name string) error
 	}
 }
 
-func shardsOf(s *quernv1.ClusterServiceStatusResponse, name string) uint32 {
+// nodeNamed returns nil if the node has left the cluster.
+func nodeNamed(s *quernv1.ClusterServiceStatusResponse, name string) *quernv1.ClusterNode {
 	for _, n := range s.GetNodes() {
-		if n.GetNode() == name && n.GetState() != "unreachable" {
-			return n.GetShards()
+		if n.GetNode() == name {
+			return n
 		}
 	}
-	return 0
+	return nil
 }
 
 // Run stops the assignment of new shards to a node.

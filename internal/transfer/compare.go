@@ -131,11 +131,16 @@ func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 // maxIdempotencyKey is the maximum length of an idempotency key in bytes.
 const maxIdempotencyKey = 128
 
-// checkRest validates the fields of a record that Compare does not send to the node.
+// checkRest validates the fields of a record that the node does not check for Compare.
 func checkRest(record *quernv1.KeyRecord) error {
 	for _, a := range record.GetAnswers() {
 		if id := a.GetIdempotencyKey(); id == "" || len(id) > maxIdempotencyKey {
 			return fmt.Errorf("invalid idempotency key in the field answers: %d bytes, want 1 to %d", len(id), maxIdempotencyKey)
+		}
+	}
+	for _, g := range record.GetGuards() {
+		if g.GetLock() == "" || g.GetToken() == 0 || g.GetUsedAtMs() < 0 {
+			return fmt.Errorf("invalid guard with the lock %.512q and the token %d: a guard needs both, and its time must not be negative", g.GetLock(), g.GetToken())
 		}
 	}
 	if sizeOf(record)-len(record.GetState()) < batchBytes {

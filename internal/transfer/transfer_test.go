@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"testing"
 
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -90,5 +93,34 @@ func TestImportShowsProgressWithinAKey(t *testing.T) {
 	})
 	if err != nil || i.read != 1 {
 		t.Errorf("read %d keys, %v; want 1 key", i.read, err)
+	}
+}
+
+// denying is a cluster with four shards in which the importing user has no rights beyond its own keys.
+type denying struct{ Target }
+
+func (denying) Shards() uint32 { return 4 }
+
+func (denying) Invoke(context.Context, *handles.Operation) error {
+	return failure.New(failure.Denied, "write lock 0")
+}
+
+func TestImportWarnsOfEpochsThatItCannotRaise(t *testing.T) {
+	t.Parallel()
+	var warned string
+	i := Importer{Target: denying{}, Warn: func(message string) { warned = message }}
+	i.head.Epoch = 7
+	if err := i.raiseEpochs(t.Context()); err != nil || !strings.Contains(warned, "4 of 4 shards") {
+		t.Errorf("got %v, with the warning %q", err, warned)
+	}
+}
+
+// A node leaves out such a guard, so the key would accept the writes of a former holder of the lock.
+func TestImportRefusesIncompleteGuards(t *testing.T) {
+	t.Parallel()
+	for _, guard := range []*storev1.GuardMark{{Lock: "job"}, {Token: 7}, {Lock: "job", Token: 7, UsedAtMs: -1}} {
+		if err := checkRest(&quernv1.KeyRecord{Guards: []*storev1.GuardMark{guard}}); err == nil {
+			t.Errorf("the guard {%v} was accepted", guard)
+		}
 	}
 }

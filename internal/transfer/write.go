@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -217,10 +218,18 @@ func (i *Importer) raiseEpochs(ctx context.Context) error {
 		}
 	}
 	handles.InvokeAll(ctx, i, ops)
+	denied := 0
 	for _, op := range ops {
-		if op.Err != nil && !errors.Is(op.Err, failure.Denied) {
+		switch {
+		case errors.Is(op.Err, failure.Denied):
+			denied++
+		case op.Err != nil:
 			return op.Err
 		}
+	}
+	if denied > 0 {
+		i.Warn(fmt.Sprintf("you lack the right to raise the epochs of %d of %d shards, so keys that are not in the file may get lower fencing tokens "+
+			"and versions than they had in the exporting cluster; import the file again with the right 'write %s %s*'", denied, shards, like.kind, prefix))
 	}
 	return nil
 }
