@@ -120,7 +120,7 @@ func (cs *collections) sweepStep(found *entries.Garbage, err error) {
 		return
 	}
 	if found.Malformed > 0 {
-		s.rt.log.Error("ignored malformed records of deleted entries", slog.Any("shard", s.id), slog.Int("records", found.Malformed))
+		s.rt.log.Error("ignored malformed records of deleted entries", slog.Any("shard", s.id), slog.Int("records", found.Malformed), damaged)
 	}
 	size, held := cs.entries.Sweep(found)
 	if size > 0 {

@@ -51,14 +51,19 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 // sessionsWithResults returns the highest numbers of each stored session that has results to erase.
 func (r *Runtime) sessionsWithResults(ctx context.Context, shard uint32) (map[string]session.Numbers, error) {
 	found, prefix := make(map[string]session.Numbers), record.AppendStateKey(nil, session.KindName, "")
+	var broken error
 	err := r.scanRecords(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		var ses session.Session
-		if ses.Decode(value) == nil && ses.Erase(ses.Highest()) {
+		if err := ses.Decode(value); err != nil {
+			broken = failure.New(failure.Internal, "a session in shard %d cannot be decoded, so its results cannot be erased: %v", shard, err)
+			return false
+		}
+		if ses.Erase(ses.Highest()) {
 			found[string(key[len(prefix):])] = ses.Highest()
 		}
 		return true
 	})
-	return found, err
+	return found, cmp.Or(err, broken)
 }
 
 // eraseSessions gives each session a turn that erases its results, and waits until those turns are durable.

@@ -109,8 +109,7 @@ func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error
 }
 
 // surveyPage visits one page of messages, starting at the given key. It returns the first key of
-// the next page, or nil after the last page. It skips corrupt records, which are reported when
-// their grain is loaded.
+// the next page, or nil after the last page. It reports and skips corrupt records.
 func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, visit func(keyID, *message)) (next []byte, err error) {
 	records, size := 0, 0
 	err = r.scanRecords(ctx, shard, from, []byte{record.TableMail + 1}, func(key, value []byte) bool {
@@ -119,11 +118,16 @@ func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, vis
 			return false
 		}
 		size += len(value)
-		if msg, err := decodeMessage(0, value); err == nil {
-			if kind, key, ok := record.ParseMailKey(key); ok {
-				visit(keyID{kind, key}, msg)
-			}
+		msg, err := decodeMessage(0, value)
+		kind, grainKey, ok := record.ParseMailKey(key)
+		if !ok {
+			err = record.ErrKey
 		}
+		if err != nil {
+			r.log.ErrorContext(ctx, "message record ignored", slog.Any("shard", shard), slog.String("kind", kind), slog.String("key", grainKey), slog.Any("err", err), damaged)
+			return true
+		}
+		visit(keyID{kind, grainKey}, msg)
 		return true
 	})
 	return next, err

@@ -131,7 +131,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 	s := sb.shard
 	e, err := fanout.Open(&envelope.MessageRecord)
 	if err != nil {
-		s.rt.log.Error("malformed message dropped", slog.String("from", envelope.GetFromKind()+"/"+envelope.GetFromKey()), slog.Any("err", err))
+		s.rt.log.Error("malformed message dropped", slog.String("from", envelope.GetFromKind()+"/"+envelope.GetFromKey()), slog.Any("err", err), damaged)
 		return
 	}
 	// All messages are added before any handler runs, because a handler may never return.

@@ -153,7 +153,7 @@ func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64)
 		if entry, ok := record.ParseQueuedTask(key, value); ok {
 			page = append(page, entry)
 		} else {
-			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey))
+			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey), damaged)
 		}
 		return len(page) < taskPage
 	})

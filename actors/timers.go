@@ -184,7 +184,7 @@ func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now
 	err = r.scanRecords(ctx, shard, from, record.PrefixEnd(table), func(key, _ []byte) bool {
 		t, err := record.ParseTimerKey(key)
 		if err != nil {
-			r.log.ErrorContext(ctx, "timer record ignored", slog.Any("shard", shard), slog.Any("err", err))
+			r.log.ErrorContext(ctx, "timer record ignored", slog.Any("shard", shard), slog.Any("err", err), damaged)
 			return true
 		}
 		switch {

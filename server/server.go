@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -139,6 +140,9 @@ func (s *Server) Start(ctx context.Context) error {
 	return nil
 }
 
+// restart marks the failure of a listener, which then accepts no further connections.
+var restart = problem.Lasting("Restart the node.")
+
 // serveGRPC starts serving gRPC on lis. s.mu must be held.
 func (s *Server) serveGRPC(ctx context.Context, lis *listen.Listener) {
 	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(lis), lis, lis.Addr().String()
@@ -146,8 +150,8 @@ func (s *Server) serveGRPC(ctx context.Context, lis *listen.Listener) {
 	s.countConns("frames", s.framedConns.Load)
 	g := s.life.grpc
 	s.serving.Go(func() {
-		if err := g.Serve(lis); err != nil {
-			s.cfg.Logger.Error("gRPC listener failed", slog.Any("err", err)) //nolint:sloglint // outlives Start's context
+		if err := g.Serve(lis); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+			s.cfg.Logger.Error("gRPC listener failed", slog.Any("err", err), restart) //nolint:sloglint // outlives Start's context
 		}
 	})
 	s.cfg.Logger.InfoContext(ctx, "serving gRPC", slog.String("addr", s.life.grpcAddr))
@@ -162,7 +166,7 @@ func (s *Server) serveHTTP(ctx context.Context, lis *listen.Listener, origins []
 	accepting := lis.ForHTTP(&s.serving)
 	s.serving.Go(func() {
 		if err := h.Serve(accepting); !errors.Is(err, http.ErrServerClosed) {
-			s.cfg.Logger.Error("HTTP listener failed", slog.Any("err", err)) //nolint:sloglint // outlives Start's context
+			s.cfg.Logger.Error("HTTP listener failed", slog.Any("err", err), restart) //nolint:sloglint // outlives Start's context
 		}
 	})
 	s.cfg.Logger.InfoContext(ctx, "serving HTTP", slog.String("addr", s.life.webAddr))

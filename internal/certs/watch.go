@@ -5,9 +5,12 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
+
+	"github.com/quern-io/quern/internal/problem"
 )
 
 const (
@@ -48,9 +51,8 @@ func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 		// Files that are replaced one after the other are briefly inconsistent, so log an error
 		// only if two polls in a row see the same error.
 		if wrong != said && wrong == before {
-			if said = wrong; wrong != "" {
-				log.WarnContext(ctx, "cannot use the certificate files; keeping the previous certificates", slog.String("err", wrong))
-			}
+			said = wrong
+			s.report(ctx, log, wrong)
 		}
 		before = wrong
 		now, at := s.current(), time.Now()
@@ -63,6 +65,17 @@ func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 			now.warn(ctx, log, at)
 		}
 	}
+}
+
+// report logs why the files cannot be used, or that they can be used again if the reason is empty.
+func (s *Source) report(ctx context.Context, log *slog.Logger, wrong string) {
+	name := strings.Join(slices.Concat(s.pair.paths, s.ca.paths), " ")
+	if wrong == "" {
+		log.InfoContext(ctx, "the certificate files are usable again", problem.Solved(name))
+		return
+	}
+	log.WarnContext(ctx, "cannot use the certificate files; keeping the previous certificates", slog.String("err", wrong),
+		problem.Until(name, "Correct the files. Until then, an authority that you meant to remove may still be trusted, and the node cannot restart."))
 }
 
 // leaf returns a slice with the leaf certificate, or nil if there is none.

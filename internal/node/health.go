@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -20,13 +20,12 @@ func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivi
 // survey implements health.Monitor.Survey.
 func (n *Node) survey(ctx context.Context, after map[string]int64) health.Survey {
 	self := n.cfg.Node
-	others := askOthers(n.member, func(to cluster.Member) health.Report {
-		activity, err := n.member.router.AskActivity(ctx, to.Name, to.Addr, after[to.Name])
-		return health.Report{Node: to.Name, Activity: activity, Err: err}
-	})
+	s := health.Survey{Asker: self, Consoles: make(map[string]string), Shards: make(map[string][]uint32)}
+	var asking sync.WaitGroup
+	asking.Go(func() { s.Status, s.Reports = n.surveyOthers(ctx, after) })
 	own := health.Report{Node: self, Activity: n.activityHere(ctx, after[self])}
-	s := health.Survey{Asker: self, Status: n.status(ctx), Consoles: make(map[string]string), Shards: make(map[string][]uint32)}
-	s.Reports = append(others(), own)
+	asking.Wait()
+	s.Reports = append(s.Reports, own)
 	if n.member == nil {
 		s.Consoles[self], s.Shards[self] = n.HTTPAddr(), n.servedShards()
 		return s
@@ -43,6 +42,24 @@ func (n *Node) survey(ctx context.Context, after map[string]int64) health.Survey
 		}
 	}
 	return s
+}
+
+// surveyOthers returns the status, and a report for each other running node in it. A node's details and its
+// activity come from one call, so the report has an error if the details are missing.
+func (n *Node) surveyOthers(ctx context.Context, after map[string]int64) (*quernv1.ClusterServiceStatusResponse, []health.Report) {
+	if n.member == nil {
+		return n.status(ctx), nil
+	}
+	var mu sync.Mutex
+	var reports []health.Report
+	status := n.member.statusFrom(func(node, addr string) (*quernv1.ClusterNode, error) {
+		answer, err := n.member.router.AskActivity(ctx, node, addr, after[node])
+		mu.Lock()
+		defer mu.Unlock()
+		reports = append(reports, health.Report{Node: node, Activity: answer.GetActivity(), Err: err})
+		return answer.GetNode(), err
+	})
+	return status, reports
 }
 
 // activityHere returns this node's activity, with only the data points that are newer than the

@@ -19,18 +19,18 @@ import (
 // describeTimeout limits the wait for other nodes to describe themselves.
 const describeTimeout = 500 * time.Millisecond
 
-// describe asks each node for the details that only that node knows, and fills them in. describe
-// skips nodes that do not respond in time.
-func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
+// describer asks another node for the details that only that node knows. It must be safe for concurrent use.
+type describer func(node, addr string) (*quernv1.ClusterNode, error)
+
+// describe fills in the details of the other running nodes. It skips a node for which ask fails.
+func (m *member) describe(nodes []*quernv1.ClusterNode, ask describer) {
 	var all sync.WaitGroup
 	for _, to := range nodes {
 		if to.GetNode() == m.node.cfg.Node || to.GetState() == wire.StateUnreachable {
 			continue
 		}
 		all.Go(func() {
-			if reported, err := m.router.Describe(ctx, to.GetNode(), to.GetAddr()); err == nil {
+			if reported, err := ask(to.GetNode(), to.GetAddr()); err == nil {
 				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
 				to.Access, to.AccessEnforced, to.ShardsPaused = reported.GetAccess(), reported.GetAccessEnforced(), reported.GetShardsPaused()
 				to.AccessUnknown = false
@@ -64,6 +64,13 @@ func (m *member) describeMoves(to *quernv1.ClusterNode) {
 
 // status returns the state of all nodes.
 func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	return m.statusFrom(func(node, addr string) (*quernv1.ClusterNode, error) { return m.router.Describe(ctx, node, addr) })
+}
+
+// statusFrom is like status, with the given source of the other nodes' details.
+func (m *member) statusFrom(ask describer) *quernv1.ClusterServiceStatusResponse {
 	v := m.seen()
 	out := &quernv1.ClusterServiceStatusResponse{
 		Cluster: m.node.cfg.Cluster, Store: m.node.info.Name, Durable: m.node.info.Durable, ShardsTotal: m.node.info.Shards,
@@ -84,7 +91,7 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 		}
 		out.Nodes = append(out.Nodes, c)
 	}
-	m.describe(ctx, out.GetNodes())
+	m.describe(out.GetNodes(), ask)
 	m.replica.DescribeCluster(out)
 	return out
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/cli"
 	"github.com/quern-io/quern/internal/job"
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/secret"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -95,10 +96,14 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	if err := k.check(); err != nil {
 		return err
 	}
-	log := k.logger(parsed.Stderr)
+	log, _ := problem.Watched(k.logger(parsed.Stderr)) // the node reports the problems
 	k.ignoreClientCA(ctx, log, parsed)
 	for _, name := range unknownVariables(command, os.Environ()) {
-		log.WarnContext(ctx, "unknown environment variable ignored", slog.String("name", name))
+		about := []any{slog.String("name", name)}
+		if !serviceLink.MatchString(name) {
+			about = append(about, problem.Lasting(`Correct or remove the variable, and restart the node. "quern help configuration" lists the settings.`))
+		}
+		log.WarnContext(ctx, "unknown environment variable ignored", about...)
 	}
 	warnAboutPasswords(ctx, log, parsed)
 	for _, addr := range []string{k.Listen, k.HTTP} {

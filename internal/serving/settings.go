@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"math"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -146,6 +147,9 @@ func (s *settings) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	}
 	return value, nil
 }
+
+// serviceLink matches the variables that Kubernetes sets for the services in a pod's namespace.
+var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|PORT|PORT_.*)$`)
 
 // unknownVariables returns the names of the QUERN_ variables that Quern does not use.
 func unknownVariables(serve *kong.Node, environ []string) []string {

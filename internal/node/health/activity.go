@@ -87,6 +87,7 @@ func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActiv
 	for _, node := range nodes {
 		m.take(node)
 	}
+	m.answer.Findings = append(m.answer.GetFindings(), survey.unlistedFindings()...)
 	m.answer.Points = m.hour(time.Now())
 	m.answer.Methods = sumMethods(nodes)
 	sumTroubles(m.answer)
@@ -163,11 +164,33 @@ func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
 				Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", s.Asker, r.Err),
 				Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
 			})
+		} else if r.Activity == nil && of.GetState() != wire.StateUnreachable {
+			node.Findings = append(node.Findings, &quernv1.Finding{What: "the node does not report its problems", Remedy: "Upgrade the node."})
 		}
 		node.Node, node.Http, node.Shards = name, s.Consoles[name], rangesOf(s.Shards[name])
 		nodes = append(nodes, node)
 	}
 	return nodes
+}
+
+// unlistedFindings returns the findings of the asker if the status does not list it as running. A node that
+// has not joined the cluster, or has been expelled from it, is the only one that knows why.
+func (s *Survey) unlistedFindings() (found []*quernv1.Finding) {
+	listed := slices.ContainsFunc(s.Status.GetNodes(), func(n *quernv1.ClusterNode) bool {
+		return n.GetNode() == s.Asker && n.GetState() != wire.StateUnreachable
+	})
+	if listed {
+		return nil
+	}
+	for _, r := range s.Reports {
+		if r.Node == s.Asker {
+			found = r.Activity.GetFindings()
+		}
+	}
+	for _, f := range found {
+		f.Nodes = []string{s.Asker}
+	}
+	return found
 }
 
 // rangesOf formats sorted numbers as ranges, such as "0-21 64". The number of ranges is limited to
