@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
@@ -276,6 +278,47 @@ func testReplicaCopied(t *testing.T) {
 	w.ready("renamed")
 	refused("n2", "copy", "renamed")
 	w.ready("renamed")
+}
+
+// TestReplicaFileIsReported checks that the checks which depend on the file replica.json are not skipped silently
+// while that file is lost or cannot be written.
+func TestReplicaFileIsReported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, testReplicaFileIsReported)
+}
+
+func testReplicaFileIsReported(t *testing.T) {
+	w := newReplicas(t)
+	var full atomic.Bool
+	w.disk = faultfs.Wrap(w.disk, func(_, path string) error {
+		if full.Load() && strings.Contains(path, "n2/replica.json.new") {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	reported := func(text string) bool {
+		activity, err := w.nodes["n1"].Activity(t.Context(), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.Contains(fmt.Sprint(activity.GetFindings()), text)
+	}
+	w.open("n1", "n2", "n3")
+	if reported("replica.json") {
+		t.Error("a healthy cluster has a finding")
+	}
+	w.close("n2")
+	if err := w.disk.Remove("n2/replica.json"); err != nil {
+		t.Fatal(err)
+	}
+	full.Store(true)
+	w.open("n2")
+	w.until("the failed write is reported", func() bool { return reported("cannot write") })
+	full.Store(false)
+	w.until("the write has succeeded", func() bool { return !reported("cannot write") })
+	if !reported("lacks the founders") {
+		t.Error("the lost file is not reported")
+	}
 }
 
 // TestReplicaWaitsForPeers checks that a node that is waiting for its peers reports why it is not

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage/postgres"
 )
 
@@ -16,7 +15,7 @@ import (
 // on the same machine.
 func TestClock(t *testing.T) {
 	t.Parallel()
-	s := open(t, postgres.Options{URL: testservice.Postgres(t).URL(schema())})
+	s := open(t, postgres.Options{URL: commonServer(t).URL(schema())})
 	before := time.Now()
 	at, err := s.Clock(t.Context())
 	const slack = time.Millisecond // allows for rounding

@@ -84,9 +84,21 @@ func Lenient(o Options) Options {
 	return o
 }
 
-// Impatient returns o for a Spread that notices a silent server in the usual time, in spite of Lenient.
+// Impatient returns o for a Spread that notices a silent server within a second, in spite of Lenient.
 func Impatient(o Options) Options {
-	o.hooks.probeTimeout = probeTimeout
+	o.hooks.probeTimeout = time.Second
+	return o
+}
+
+// Watchful returns o for a store that reviews its only server, and beats, ten times a second.
+func Watchful(o Options) Options {
+	o.hooks.reviewEvery = 100 * time.Millisecond
+	return o
+}
+
+// Abrupt returns o for a store that waits only briefly for the server to end a closed session.
+func Abrupt(o Options) Options {
+	o.hooks.endTimeout = 100 * time.Millisecond
 	return o
 }
 

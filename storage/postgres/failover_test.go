@@ -41,7 +41,7 @@ func TestLaggingStandby(t *testing.T) {
 	f.withStandby(t, false)
 	admin(t, f.servers[0], `ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'`)
 	must(t, f.servers[0].Reload(t.Context()))
-	o := postgres.Options{URL: url}
+	o := postgres.Watchful(postgres.Options{URL: url})
 	failing, survivor := openSpread(t, o), openSpread(t, o)
 	own(t, failing, 1)
 	f.lag(t, lagging)

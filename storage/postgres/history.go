@@ -185,13 +185,13 @@ func (s *Store) tend(ctx context.Context, conn *pgx.Conn) error {
 // no beat, because its process knows every commit.
 func (s *Store) watch(ctx context.Context) {
 	logged := false
-	for wake.After(probeEvery, ctx.Done()) {
+	for wake.After(s.options.hooks.reviewEvery, ctx.Done()) {
 		v, err := s.review(ctx, false)
 		if err != nil {
 			continue // Store.failed logs an outage
 		}
 		if v.good() {
-			_ = s.attempt(ctx, s.checked(s.noteSynchronous)) // the next round tries again
+			s.noteBeat(ctx, s.attempt(ctx, s.checked(s.noteSynchronous)))
 			s.sweep(ctx)
 		} else if !logged {
 			s.options.Logger.ErrorContext(ctx, "cannot use the PostgreSQL server", slog.Any("err", s.objection(v)))

@@ -44,8 +44,8 @@ func awaitBeats(t *testing.T, f farm) {
 // TestBeatGoesBack simulates a restore that loses none of the member's own commits.
 func TestBeatGoesBack(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 1)
-	s := openSpread(t, postgres.Options{URL: f.url(0)})
+	f := commonFarm(t)
+	s := openSpread(t, postgres.Watchful(postgres.Options{URL: f.url(0)}))
 	awaitBeats(t, f)
 	f.exec(t, 0, `UPDATE SCHEMA.history SET beat = 0`)
 	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "at an earlier time")
@@ -55,7 +55,7 @@ func TestBeatGoesBack(t *testing.T) {
 // directions.
 func TestVerdictsOfEarlierRelease(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 1)
+	f := commonFarm(t)
 	s := openSpread(t, f.options(nil))
 	own(t, s, 1)
 	f.session(t, holding(s, "lone node"))

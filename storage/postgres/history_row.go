@@ -166,10 +166,23 @@ func (s *Store) beat(ctx context.Context, seen map[string]int64) (beat int64) {
 		s.history.own.Store(&ownBeat{table: v.table, timeline: timelineOf(conn), beat: beat})
 		return nil
 	}))
+	s.noteBeat(ctx, err)
 	if err != nil {
 		return 0 // the next admission shows whether the server is down
 	}
 	return beat
+}
+
+// noteBeat warns while the server rejects the regular writes to its row. Other errors mean that the server is
+// down, which is reported anyway.
+func (s *Store) noteBeat(ctx context.Context, err error) {
+	switch {
+	case err == nil:
+		s.warn(ctx, "beat", "")
+	case refused(err):
+		s.warn(ctx, "beat", fmt.Sprintf("a failover that loses commits can go unnoticed, because the server rejects updates of %s (%v): "+
+			"remove the lock, constraint or trigger that prevents them", s.expand(s.rowTable()), err))
+	}
 }
 
 // noteSynchronous keeps serverRow.synchronous up to date in a store that has no beat.

@@ -181,7 +181,7 @@ func testOpenOnWrongStandby(t *testing.T, f farm) {
 // own commits have all survived it.
 func TestAddAfterAsynchronousFailover(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	s := openSpread(t, f.options(nil))
 	own(t, s, 1)
 	must(t, errors.Join(f.servers[0].Stop(), f.servers[0].StartAs(t.Context(), "recovery.signal")))

@@ -161,7 +161,7 @@ func TestErasureAsDocumented(t *testing.T) {
 
 func TestOtherServerWithoutHotRecords(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	s := f.grow(t, f.options(nil))
 	own(t, s, 1)
 	f.oldSnapshot(t, s)
@@ -204,7 +204,7 @@ func TestHotTableOff(t *testing.T) {
 
 func TestLossAcceptedAtStartIsReported(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 1)
+	f := commonFarm(t)
 	for _, want := range []bool{false, true} {
 		s, err := postgres.Open(t.Context(), postgres.Options{URL: f.url(0), Lone: true})
 		must(t, err)

@@ -42,7 +42,7 @@ func (f farm) heat(t *testing.T, s *postgres.Spread, epoch uint64) {
 // raised and the shard moves.
 func TestHotRecords(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	s := f.grow(t, f.options(nil))
 	f.exec(t, 0, `ALTER TABLE SCHEMA.states ADD CHECK (value <> 'bad')`)
 	own(t, s, 1)

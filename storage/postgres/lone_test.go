@@ -25,16 +25,16 @@ import (
 // time.
 func TestSecondLoneNodeIsRefused(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	log, waited := delays()
-	options := postgres.Hasty(postgres.Options{URL: server.URL(), Lone: true, Logger: log})
+	options := postgres.Hasty(postgres.Options{URL: server.URL(schema()), Lone: true, Logger: log})
 	first := open(t, options)
 	_, err := postgres.Open(t.Context(), options)
 	if !errors.Is(err, postgres.ErrTaken) || !strings.Contains(err.Error(), "quern from a local socket") {
 		t.Errorf("second: %v", err)
 	}
 	beside := options
-	beside.URL = server.URL("schema=beside")
+	beside.URL = server.URL(schema())
 	if err := open(t, beside).Close(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -176,14 +176,14 @@ func TestSuccessionThatIsCutOff(t *testing.T) {
 // TestLockLostToAnother checks that the owner does not terminate another node's session.
 func TestLockLostWithoutAWord(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	url, path := pathTo(t, server, time.Hour)
 	lost := make(chan error, 1)
 	log, waited := delays()
-	options := postgres.Hasty(postgres.Options{URL: url, Lone: true, Logger: log, OnLost: func(err error) { lost <- err }})
+	options := postgres.Abrupt(postgres.Hasty(postgres.Options{URL: url + "&" + schema(), Lone: true, Logger: log, OnLost: func(err error) { lost <- err }}))
 	options.Patience = time.Minute
 	s := open(t, options)
-	defer func() { _ = s.Close(context.WithoutCancel(t.Context())) }()
+	t.Cleanup(func() { _ = s.Close(context.WithoutCancel(t.Context())) }) // by then, the path is no longer silent
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	for epoch := uint64(2); epoch < 4; epoch++ {
 		path.lose()

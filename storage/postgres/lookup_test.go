@@ -22,7 +22,7 @@ import (
 // that gives up must not delay the other callers.
 func TestLookupsAreBatched(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	var mu sync.Mutex
 	var sizes []int
 	begun, goOn := make(chan struct{}, 200), make(chan struct{})

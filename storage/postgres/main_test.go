@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"errors"
 	"flag"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -20,7 +21,24 @@ func TestMain(m *testing.M) {
 	if dir := memoryDir(); dir != "" && !measuring && os.Getenv("TMPDIR") == "" {
 		_ = os.Setenv("TMPDIR", dir) // the name and the value are valid
 	}
-	goleak.VerifyTestMain(m)
+	goleak.VerifyTestMain(suite{m})
+}
+
+// afterAll holds the functions that release what the tests share.
+var afterAll []func() error
+
+// A suite runs the tests, and then the functions in afterAll.
+type suite struct{ *testing.M }
+
+func (s suite) Run() int {
+	code := s.M.Run()
+	for _, release := range afterAll {
+		if err := release(); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			code = 1
+		}
+	}
+	return code
 }
 
 func must(tb testing.TB, err error) {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage/postgres"
 )
 
@@ -16,8 +15,8 @@ import (
 // nodes cannot use that store at the same time.
 func TestMembersShareAStore(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
-	member := postgres.Hasty(postgres.Options{URL: server.URL(), Cluster: "blue"})
+	server := commonServer(t)
+	member := postgres.Hasty(postgres.Options{URL: server.URL(schema()), Cluster: "blue"})
 	first, second := open(t, member), open(t, member)
 	if first.Info() != second.Info() {
 		t.Errorf("%+v and %+v", first.Info(), second.Info())
@@ -47,12 +46,12 @@ func TestMembersShareAStore(t *testing.T) {
 // column.
 func TestSchemaWithoutClusters(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
-	o := postgres.Hasty(postgres.Options{URL: server.URL()})
+	f := commonFarm(t)
+	o := postgres.Hasty(postgres.Options{URL: f.url(0)})
 	if err := open(t, o).Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	admin(t, server, `ALTER TABLE quern.meta DROP COLUMN cluster`)
+	f.exec(t, 0, `ALTER TABLE SCHEMA.meta DROP COLUMN cluster`)
 	o.Cluster = "blue"
 	for range 2 {
 		if err := open(t, o).Close(t.Context()); err != nil {

@@ -126,8 +126,10 @@ type hooks struct {
 	cutLag func(server string)
 	// still keeps a Spread from moving shards and from watching its only server by itself.
 	still bool
-	// probeTimeout and confirmTimeout replace the constants of those names.
-	probeTimeout, confirmTimeout time.Duration
+	// probeTimeout, confirmTimeout and endTimeout replace the constants of those names.
+	probeTimeout, confirmTimeout, endTimeout time.Duration
+	// reviewEvery replaces probeEvery for a store's only server.
+	reviewEvery time.Duration
 }
 
 func (o Options) withDefaults() Options {
@@ -146,6 +148,8 @@ func (o Options) withDefaults() Options {
 	o.cold = o.cold || slices.ContainsFunc(splitURLs(o.URL), turnsHotOff)
 	o.hooks.probeTimeout = cmp.Or(o.hooks.probeTimeout, probeTimeout)
 	o.hooks.confirmTimeout = cmp.Or(o.hooks.confirmTimeout, confirmTimeout)
+	o.hooks.endTimeout = cmp.Or(o.hooks.endTimeout, endTimeout)
+	o.hooks.reviewEvery = cmp.Or(o.hooks.reviewEvery, probeEvery)
 	o.Patience = cmp.Or(o.Patience, defaultPatience)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
 	o.LockTimeout = cmp.Or(o.LockTimeout, defaultLockTimeout)

@@ -102,7 +102,7 @@ func TestRestartBehindAPooler(t *testing.T) {
 // advice.
 func TestPoolerThatKeepsNoSessions(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	for settings, want := range map[string]error{
 		"pool_mode=session":     nil,
 		"pool_mode=transaction": postgres.ErrUnfit,
@@ -138,7 +138,7 @@ func TestSettingsBehindAPooler(t *testing.T) {
 	}
 	alter(`SET synchronous_commit = local`)
 	o := postgres.Hasty(postgres.Options{URL: bouncer(t, f.servers[0], "pool_mode=session").URL()})
-	s := opened(t, o)
+	s := opened(t, postgres.Watchful(o))
 	own(t, s, 1)
 	for _, step := range []struct{ change, want string }{
 		{`RESET synchronous_commit`, "on"},

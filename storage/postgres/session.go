@@ -22,7 +22,8 @@ const endTimeout = 2 * time.Second
 // the connection. Until then, the next process to open the store would find the store locked.
 type sessions struct {
 	dial    pgconn.DialFunc
-	locking workers // counts the sessions that may hold a lock
+	timeout time.Duration // endTimeout, except in tests
+	locking workers       // counts the sessions that may hold a lock
 }
 
 // connect dials with pgx's dialer and wraps the connection in a session.
@@ -55,7 +56,7 @@ func (s *sessions) lock(conn *pgx.Conn) bool {
 // wait blocks until the server has ended all sessions that held locks, or until endTimeout. The
 // method ignores the cancellation of ctx.
 func (s *sessions) wait(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout)
 	defer cancel()
 	_ = s.locking.wait(ctx)
 }
@@ -86,7 +87,7 @@ func (c *session) waitForEnd() {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
 		return
 	}
-	if c.SetReadDeadline(time.Now().Add(endTimeout)) == nil {
+	if c.SetReadDeadline(time.Now().Add(c.of.timeout)) == nil {
 		_, _ = io.Copy(io.Discard, c.Conn)
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/storage/postgres"
 )
 
@@ -20,7 +19,7 @@ import (
 // server learns late that the sessions have ended.
 func TestCloseGivesTheStoreBack(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	late := lateToEnd(t, server, 700*time.Millisecond)
 	for name, lone := range map[string][2]bool{
 		"a single node after a member": {false, true}, "a member after a single node": {true, false}, "a single node after another": {true, true},
@@ -48,11 +47,11 @@ func TestCloseGivesTheStoreBack(t *testing.T) {
 // TestCloseWithoutTheServer checks that Close returns even if the server never ends the sessions.
 func TestCloseWithoutTheServer(t *testing.T) {
 	t.Parallel()
-	server := testservice.Postgres(t)
+	server := commonServer(t)
 	deaf := lateToEnd(t, server, time.Hour)
 	for _, o := range []postgres.Options{{Lone: true}, {Cluster: "blue"}} {
 		o.URL = deaf + "&" + schema()
-		s := open(t, postgres.Hasty(o))
+		s := open(t, postgres.Abrupt(postgres.Hasty(o)))
 		began := time.Now()
 		if err := s.Close(t.Context()); err != nil {
 			t.Error(err)
@@ -78,10 +77,9 @@ func pathTo(t *testing.T, server *pgproc.Server, late time.Duration) (string, *l
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &latePath{to: server.Socket(), late: late, stop: make(chan struct{})}
+	p := &latePath{to: server.Socket(), late: late, stop: t.Context().Done()}
 	p.running.Go(func() { p.accept(lis) })
 	t.Cleanup(func() {
-		close(p.stop)
 		_ = lis.Close()
 		p.running.Wait()
 	})
@@ -93,7 +91,7 @@ func pathTo(t *testing.T, server *pgproc.Server, late time.Duration) (string, *l
 type latePath struct {
 	to      string
 	late    time.Duration
-	stop    chan struct{}
+	stop    <-chan struct{} // ends the delays, before the cleanups of the test close its stores
 	running sync.WaitGroup
 	// This is the number of simulated outages. Connections opened before the latest outage pass no
 	// more data to the server.

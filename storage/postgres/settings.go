@@ -87,7 +87,8 @@ func (s *Store) logIgnored(ctx context.Context, parameters map[string]string) {
 	log := s.options.Logger
 	if u, err := url.Parse(s.options.URL); err == nil {
 		if _, err := url.ParseQuery(u.RawQuery); err != nil { // the error may quote a password
-			log.WarnContext(ctx, "ignoring a parameter of the PostgreSQL URL that has a semicolon or an invalid % escape; separate parameters with &")
+			s.warn(ctx, "URL", "a parameter of the PostgreSQL URL is ignored, even if it is sslmode, because it has a semicolon or an invalid % escape: "+
+				"separate parameters with &")
 		}
 	}
 	for _, one := range s.settings() {

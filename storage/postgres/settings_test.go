@@ -6,11 +6,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -66,11 +69,16 @@ func TestReadOnlyFence(t *testing.T) {
 	}
 	for _, scope := range []string{"DATABASE quern", "ROLE quern", "SYSTEM"} {
 		o := postgres.Hasty(postgres.Options{URL: f.fresh().url(0) + "&target_session_attrs=read-write"})
-		s := opened(t, o)
+		measured := postgres.Watchful(o)
+		measured.Metrics = metrics.NewSet()
+		s := opened(t, measured)
 		own(t, s, 1)
 		commit := func() error { return s.Commit(t.Context(), []storage.Batch{batch(1, 5, "k", "w")})[0].Err }
 		alter(`ALTER ` + scope + ` SET default_transaction_read_only = true`)
 		eventually(t, func() bool { return errors.Is(commit(), postgres.ErrStandby) })
+		if measured.Metrics.GetOrCreateGauge("quern_store_open", nil).Get() != 0 {
+			t.Error("a read-only store counts as open")
+		}
 		uses(t, o, postgres.ErrStandby, "default_transaction_read_only is on")
 		uses(t, postgres.Options{URL: f.fresh().url(0) + "&default_transaction_read_only=off"}, nil, "")
 		alter(`ALTER ` + scope + ` RESET default_transaction_read_only`)
@@ -84,7 +92,7 @@ func TestStricterCommitsApply(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t, "synchronous_commit=remote_write")
 	admin(t, server, `ALTER ROLE quern SET synchronous_commit = local`)
-	s := opened(t, postgres.Options{URL: server.URL("pool_max_conns=1")})
+	s := opened(t, postgres.Watchful(postgres.Options{URL: server.URL("pool_max_conns=1")}))
 	for _, step := range []struct{ change, want string }{
 		{`RESET synchronous_commit`, "remote_write"},
 		{`SET synchronous_commit = remote_apply`, "remote_apply"},
@@ -100,7 +108,7 @@ func TestStricterCommitsApply(t *testing.T) {
 // TestUnloggedTable checks the warning about a table that the server empties after a crash.
 func TestUnloggedTable(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 1)
+	f := commonFarm(t)
 	s := openSpread(t, f.options(nil))
 	f.exec(t, 0, `ALTER TABLE SCHEMA.states SET UNLOGGED`)
 	f.exec(t, 0, grantIn(t, s))
@@ -108,6 +116,18 @@ func TestUnloggedTable(t *testing.T) {
 	if got := s.Warnings(); len(got) > 0 {
 		t.Errorf("warnings after the advice was followed: %q", got)
 	}
+}
+
+// TestRejectedBeat checks the warning while the server accepts commits, but not the writes by which a failover
+// is judged.
+func TestRejectedBeat(t *testing.T) {
+	t.Parallel()
+	f := commonFarm(t)
+	s := openSpread(t, postgres.Watchful(postgres.Options{URL: f.url(0)}))
+	f.exec(t, 0, `ALTER TABLE SCHEMA.history ADD CONSTRAINT frozen CHECK (false) NOT VALID`)
+	eventually(t, func() bool { return strings.Contains(fmt.Sprint(s.Warnings()), "frozen") })
+	f.exec(t, 0, `ALTER TABLE SCHEMA.history DROP CONSTRAINT frozen`)
+	eventually(t, func() bool { return len(s.Warnings()) == 0 })
 }
 
 // TestParameters checks that each parameter of a URL either has its effect or is named in the log.
@@ -123,6 +143,9 @@ func TestParameters(t *testing.T) {
 		}
 	}
 	log.wantOnce(t, "parameter=lock_timeout", "parameter=statement_timeout", "use schema=NAME", "has a semicolon")
+	if got := s.Warnings(); len(got) != 1 || !strings.Contains(got[0], "has a semicolon") {
+		t.Errorf("warnings %q, want one about the ignored sslmode", got)
+	}
 }
 
 func TestDurableWithoutFsync(t *testing.T) {

@@ -201,7 +201,7 @@ func (s *Spread) survey(ctx context.Context, servers []*server) {
 
 // run watches the only server until the store has several, and then moves shards until the store is closed.
 func (s *Spread) run() {
-	tick := time.NewTicker(probeEvery)
+	tick := time.NewTicker(s.options.hooks.reviewEvery)
 	defer tick.Stop()
 	m := mover{spread: s, setbacks: make([]int, s.info.Shards)}
 	for {

@@ -54,6 +54,8 @@ func startHangingProxy(t *testing.T, server *pgproc.Server) *hangingProxy {
 		if err != nil {
 			return
 		}
+		// Otherwise closing a store would wait 15 s for each silent connection.
+		context.AfterFunc(t.Context(), func() { _ = far.Close() })
 		era := s.era.Load()
 		works := func() bool { return era%2 == 0 && s.era.Load() == era }
 		running.Go(func() {
@@ -105,6 +107,7 @@ func testHang(t *testing.T, f farm, url string, busy bool, hang func() (resume f
 	// With these limits, a call that waited for the server would outlast the test. On a busy machine, the
 	// other server may count as down for a moment too, so the calls that must succeed are repeated.
 	o := postgres.Impatient(postgres.Still(postgres.Options{URL: f.url(0), Patience: time.Hour, Timeout: time.Hour}, nil))
+	o = postgres.Abrupt(o)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	commits := func(s storage.Store, shard uint32, key string) {
@@ -168,7 +171,7 @@ func testHang(t *testing.T, f farm, url string, busy bool, hang func() (resume f
 // that had just logged in.
 func TestHangWhileConnecting(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	var hangs atomic.Bool
 	url := startRelay(t, f.servers[1], func(said []answer) ([]answer, bool) {
 		if hangs.Load() && slices.ContainsFunc(said, func(a answer) bool { return bytes.Contains(a.body, []byte("pg_try_advisory_lock_shared")) }) {
@@ -178,7 +181,10 @@ func TestHangWhileConnecting(t *testing.T) {
 	})
 	must(t, openSpread(t, f.options(nil)).Add(t.Context(), "pg2", url+"&schema="+f.schema, allow))
 	hangs.Store(true)
-	s := openSpread(t, postgres.Impatient(f.options(nil)))
+	o := f.options(nil)
+	o.Timeout = 2 * time.Second // after which the silent connection is given up
+	o.Patience = time.Minute
+	s := openSpread(t, postgres.Impatient(o))
 	wantError(t, problem(t, s, "pg2"), postgres.ErrServer, "server pg2")
 	hangs.Store(false)
 	eventually(t, func() bool { return problem(t, s, "pg2") == nil })

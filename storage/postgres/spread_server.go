@@ -199,6 +199,8 @@ func (v *server) beat(ctx context.Context) {
 		beat := store.beat(ctx, seen)
 		v.observe(beat)
 		read = max(read, beat)
+	} else {
+		store.noteBeat(ctx, nil) // another process has succeeded
 	}
 	v.waited = read
 	store.sweep(ctx)

@@ -163,11 +163,14 @@ func TestConformanceWhileMoving(t *testing.T) {
 				must(tb, postgres.Move(tb.Context(), s, shard, serverNames[shard%3]))
 			}
 		}
-		must(tb, s.Close(tb.Context()))
 		return func(tb testing.TB) storage.Store {
 			tb.Helper()
+			if s == nil { // the suite is reopening the store
+				s = openSpread(tb, f.options(nil))
+			}
 			ctx, stop := context.WithCancel(tb.Context())
-			r := &restless{Spread: openSpread(tb, f.options(nil)), stop: stop}
+			r := &restless{Spread: s, stop: stop}
+			s = nil
 			r.mover.Go(func() {
 				for ctx.Err() == nil {
 					shard := rand.Uint32N(storagetest.Shards)
@@ -567,7 +570,7 @@ func testRestoredServer(t *testing.T, f farm) {
 // starts meanwhile, and that a move that the crash interrupts finishes afterwards.
 func TestServerDown(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	var crash atomic.Bool
 	s := f.grow(t, f.options(func(step string) error {
 		if step == "left" && crash.Load() {
@@ -629,7 +632,8 @@ func TestStandbyPromoted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFarm(t, 2)
+			f := commonFarm(t)
+			f.servers = append(f.servers, testservice.Postgres(t))
 			standby, err := f.servers[1].Standby(t.Context())
 			must(t, err)
 			t.Cleanup(func() { must(t, standby.Close()) })
@@ -671,7 +675,7 @@ func TestStandbyPromoted(t *testing.T) {
 // and the server does not count as having lost commits.
 func TestUnreplicatedCommits(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	standby, err := f.servers[0].Standby(t.Context())
 	must(t, err)
 	t.Cleanup(func() { must(t, standby.Close()) })
@@ -731,7 +735,7 @@ func TestUnreplicatedCommits(t *testing.T) {
 // first server after the failover.
 func TestAddAfterFailover(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	s := openSpread(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
 	b := batch(1, 1, "k", "v")
@@ -749,7 +753,7 @@ func TestAddAfterFailover(t *testing.T) {
 // the password can be replaced, and that no password is stored.
 func TestAddedServerLogins(t *testing.T) {
 	t.Parallel()
-	f, g := newFarm(t, 1), newGuarded(t)
+	f, g := commonFarm(t), newGuarded(t)
 	s := openSpread(t, postgres.Still(postgres.Options{URL: f.servers[0].URLAs("quern", "hunter2", "quern", "schema="+f.schema), Secure: true}, nil))
 	must(t, s.Add(t.Context(), "pg2", g.url(), allow))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})

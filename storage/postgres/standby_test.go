@@ -156,7 +156,7 @@ func TestSettledReadAcrossFailover(t *testing.T) {
 // an interrupted attempt has made it visible.
 func TestRepeatedChangeWaitsForStandby(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	s := f.grow(t, postgres.Hasty(f.options(nil)))
 	own(t, s, 1)
 	f.interruptWaits(t, "pg_cancel_backend")

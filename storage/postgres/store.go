@@ -107,6 +107,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	}
 	cfg.ConnConfig.ValidateConnect, cfg.ConnConfig.OnNotice = s.validate, onNotice
 	s.sessions.dial = cfg.ConnConfig.DialFunc
+	s.sessions.timeout = o.hooks.endTimeout
 	s.sessions.locking.init()
 	s.logins.options = o
 	cfg.BeforeConnect, cfg.AfterConnect, cfg.ConnConfig.DialFunc = s.logins.renew, s.afterConnect, s.sessions.connect
@@ -223,7 +224,7 @@ func (s *Store) failed(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 	}
 	err = s.explain(err)
-	if errors.Is(err, ErrUnavailable) && s.open.Swap(0) == 1 {
+	if isAny(err, ErrUnavailable, ErrStandby, ErrUnsafe) && s.open.Swap(0) == 1 {
 		s.options.Logger.WarnContext(ctx, "the PostgreSQL server is not responding", slog.Any("err", err))
 	}
 	return err

@@ -19,7 +19,7 @@ import (
 // shards.
 func TestSurvey(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, 2)
+	f := newFarm(t, 1).andCommon(t)
 	owner := f.grow(t, f.options(nil))
 	var trips atomic.Int64
 	reader := openSpread(t, postgres.WithReading(f.options(nil), func(int) { trips.Add(1) }))
@@ -75,7 +75,7 @@ func (f farm) wantNoSort(t *testing.T) {
 func TestAcceptEndsTheLineages(t *testing.T) {
 	t.Parallel()
 	const key = string(storage.LineageKey)
-	all := newFarm(t, 2)
+	all := newFarm(t, 1).andCommon(t)
 	for table, f := range map[string]farm{"history": farm{servers: all.servers[:1]}.fresh(), "server": all} {
 		s, last := f.grow(t, f.options(nil)), len(f.servers)-1
 		for shard := range uint32(2) {

@@ -117,6 +117,28 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	return o.refound(dir, identity{cluster, member, d.id.shards})
 }
 
+// Check reads the log and all records of a replica that is not running, as Recover and the new store would. It
+// returns ErrCorrupt if any of them is damaged.
+func Check(ctx context.Context, o Options) (err error) {
+	d, err := openDir(o.withDefaults().dirOptions())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Close()) }()
+	for shard := range d.id.shards {
+		err := d.Scan(ctx, states.Range{Shard: shard}, func(_, _ []byte) bool { return true })
+		select {
+		case damage := <-d.Damaged():
+			return damage
+		default:
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // applyLog applies all entries in a disk's log. Some of the entries may never have been committed.
 // Applying those entries is safe, because no proposer was ever told that its entry had failed.
 func applyLog(ctx context.Context, d disk) error {

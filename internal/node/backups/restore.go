@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/postgres"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 // RestoreOptions mirrors node.RestoreOptions, which documents the fields.
@@ -110,7 +111,7 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former 
 		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: pass the same directory as --data (to keep the original, work on a copy)", ErrConfig, from)
 	}
 	if dryRun {
-		return found, nil
+		return found, replicated.Check(ctx, replicated.Options{Dir: from, FS: fsys})
 	}
 	s, err := replica.Recover(ctx, fsys, from, wire.SuccessorID(former))
 	if err != nil {

@@ -90,6 +90,7 @@ func (r *Replica) follow(ctx context.Context) {
 				r.cfg.Logger.DebugContext(ctx, "cannot record the list of replicas", slog.Any("err", err))
 				retry.Reset(retryDelay)
 			}
+			r.store.warnings.Store(new(r.warnings(v)))
 		}
 		select {
 		case <-v.Changed():
@@ -99,6 +100,20 @@ func (r *Replica) follow(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// warnings describes the checks that are off, as of the last call of Replica.learn.
+func (r *Replica) warnings(v *controller.View) (all []string) {
+	path := r.cfg.FS.PathJoin(r.cfg.Dir, fileName)
+	if r.unsaved != nil {
+		all = append(all, fmt.Sprintf("cannot write %s, so a start without Consul would rely on an outdated list of peers and features: "+
+			"free some disk space, or repair the disk (%v)", path, r.unsaved))
+	}
+	if r.Record().Founders[0] == 0 && v.Record.Founders[0] != 0 {
+		all = append(all, fmt.Sprintf("%s was lost and lacks the founders of the store, so the node cannot tell whether its data is from before a restore: "+
+			"restart the node with an empty data directory", path))
+	}
+	return all
 }
 
 // learn registers this replica in Consul if necessary, and then copies Consul's list of replicas
@@ -143,10 +158,9 @@ func (r *Replica) learn(ctx context.Context, v *controller.View) error {
 	}
 	file := r.file // write a copy of r.file after releasing the lock, because health checks and dials must not wait for the disk
 	r.mu.Unlock()
-	if !changed && !r.unsaved {
+	if !changed && r.unsaved == nil {
 		return nil
 	}
-	err := file.write(r.cfg.FS, r.cfg.Dir)
-	r.unsaved = err != nil
-	return err
+	r.unsaved = file.write(r.cfg.FS, r.cfg.Dir)
+	return r.unsaved
 }

@@ -79,9 +79,9 @@ type Replica struct {
 	// reopened is when the replica was last reopened. Only the goroutine that runs Replica.fill
 	// accesses this field.
 	reopened time.Time
-	// unsaved is true if the last write of the replica file failed. Only the goroutine that runs
+	// unsaved is the error of the last write of the replica file. Only the goroutine that runs
 	// Replica.follow accesses this field.
-	unsaved bool
+	unsaved error
 
 	mu         sync.Mutex
 	file       replicaFile

@@ -15,6 +15,8 @@ import (
 // current replicated.Store, which is replaced when the replica is reopened or rebuilt.
 type renewable struct {
 	atomic.Pointer[replicated.Store]
+
+	warnings atomic.Pointer[[]string] // set by Replica.follow
 }
 
 var _ interface {
@@ -25,6 +27,14 @@ var _ interface {
 	backup.Store
 	Clock(ctx context.Context) (time.Time, error)
 } = (*renewable)(nil)
+
+// Warnings describes the checks that the replica cannot make, and how to turn them on. It does not block.
+func (r *renewable) Warnings() []string {
+	if all := r.warnings.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
 
 // Info implements storage.Store.
 func (r *renewable) Info() storage.Info { return r.Load().Info() }

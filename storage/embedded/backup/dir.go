@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"syscall"
 	"time"
 
@@ -77,37 +78,49 @@ func writeDir(ctx context.Context, common *writer) (_ *Backup, err error) {
 	return Find(w.FS, w.dir)
 }
 
-// findPrevious records the tables of the latest backup and of any interrupted backup.
+// findPrevious records the tables of the latest readable backup and of any interrupted backup.
 func (w *dirWriter) findPrevious() error {
 	all, err := names(w.FS, w.Dir)
 	if err != nil {
 		return err
 	}
 	if len(all) > 0 {
-		all = all[len(all)-1:]
-		w.follow(all[0])
+		w.follow(all[len(all)-1])
 	}
-	for _, name := range append(all, unfinished) {
-		dir := w.FS.PathJoin(w.Dir, name)
-		l, err := readList(w.FS, dir)
-		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
-			continue
-		}
+	for _, name := range slices.Backward(all) {
+		readable, err := w.readPrevious(name)
 		if err != nil {
 			return err
 		}
-		if name != unfinished || l.Cluster != w.header.Cluster {
-			if err := w.admit(&l.header, w.Dir, dir); err != nil {
-				return err
-			}
-		}
-		for _, e := range l.entries {
-			if e.isTable() {
-				w.had[e.table()] = storedFile{e, dir}
-			}
+		if readable {
+			break
 		}
 	}
-	return nil
+	_, err = w.readPrevious(unfinished)
+	return err
+}
+
+// readPrevious checks that the new backup may follow an earlier one, and records that one's tables.
+func (w *dirWriter) readPrevious(name string) (readable bool, err error) {
+	dir := w.FS.PathJoin(w.Dir, name)
+	l, err := readList(w.FS, dir)
+	if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	if name != unfinished || l.Cluster != w.header.Cluster {
+		if err := w.admit(&l.header, w.Dir, dir); err != nil {
+			return false, err
+		}
+	}
+	for _, e := range l.entries {
+		if e.isTable() {
+			w.had[e.table()] = storedFile{e, dir}
+		}
+	}
+	return true, nil
 }
 
 // write fills the backup's directory and gives the directory its final name.

@@ -200,6 +200,9 @@ func (s *bucketShelf) sweep(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if len(now.names) == 0 && len(s.sizes) > 0 { // Prune always keeps a backup, so the listing cannot be trusted
+		return fmt.Errorf("cannot tell which files are still needed: %s lists %d files, but no manifest", s.Bucket, len(s.sizes))
+	}
 	var unused []string
 	for name := range s.catalog.done {
 		if !now.has(name) {
