@@ -62,6 +62,7 @@ type Client struct {
 	upkeep   sync.WaitGroup
 	closing  sync.Once
 	closed   atomic.Bool
+	checking atomic.Bool // set during checkNode
 	closeErr error
 }
 
@@ -93,7 +94,7 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 	}
 	c := &Client{options: o.withDefaults(), tokens: all, addrs: strings.Join(addrs, ", "), targets: addrs, cancel: func() {}}
 	for range c.options.Connections {
-		d := &dialer{options: &c.options, errors: &c.dials}
+		d := &dialer{options: &c.options, errors: &c.dials, conns: make(map[string]net.Conn)}
 		c.dialers = append(c.dialers, d)
 		conn, err := grpc.NewClient("quern:///"+addrs[0], c.dialOptions(addrs, d)...)
 		if err != nil {
@@ -325,12 +326,14 @@ type dialErrors struct {
 	err error // guarded by mu; nil after a success
 }
 
-// dialer opens the network connections of one grpc.ClientConn, one at a time.
+// dialer opens the network connections of one grpc.ClientConn.
 type dialer struct {
 	options *Options
 	errors  *dialErrors
 	mu      sync.Mutex
-	conn    net.Conn // the latest connection; guarded by mu
+	// conns holds the latest connection to each address, because gRPC may try several at once and keep any
+	// one of them. It is guarded by mu.
+	conns map[string]net.Conn
 }
 
 func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -341,19 +344,23 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil || d.options.TLS == nil { // with TLS, success is not known until the first read
 		d.errors.note(err)
 	}
+	if err != nil {
+		return nil, err
+	}
 	d.mu.Lock()
-	d.conn = c
-	d.mu.Unlock()
-	return c, err
+	defer d.mu.Unlock()
+	d.conns[addr] = c
+	return c, nil
 }
 
 // closeConn closes the connection, so that the next stream uses a new connection.
 func (d *dialer) closeConn() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.conn != nil {
-		_ = d.conn.Close()
+	for _, conn := range d.conns {
+		_ = conn.Close()
 	}
+	clear(d.conns)
 }
 
 func (d *dialErrors) note(err error) {

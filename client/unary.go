@@ -34,6 +34,9 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	if op.Method.Kind == handles.KindKey { // the JSON of a page can be much larger than its stored states
 		options = append(options, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	}
+	if !op.Method.Write {
+		defer c.watchSilence()()
+	}
 	err := c.conn.Invoke(ctx, op.Method.Procedure, op.Request, op.Reply, options...)
 	header, sent := f.header, f.node.Addr != nil
 	f.header, f.node = nil, peer.Peer{}
@@ -241,6 +244,7 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 	if c.conn == nil {
 		return errNoCalls
 	}
+	defer c.watchSilence()()
 	var node peer.Peer
 	if err := c.conn.Invoke(ctx, procedure, in, out, append(options, grpc.Peer(&node))...); err != nil {
 		return c.failure(ctx, err, node.Addr != nil, false)
