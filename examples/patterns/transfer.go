@@ -92,6 +92,7 @@ var accounts = grains.New("Account",
 
 // pay makes a transfer at most once, however often it is called with the same id.
 // If it returns nil, the money was sent. If it returns a refusal, nothing was sent.
+// PURGED means that an earlier attempt has run, and that its result was erased.
 // After any other error, an earlier attempt may have succeeded, so keep the id
 // and call it again later.
 func pay(ctx context.Context, cluster handles.Invoker, id, from string, p Payment) error {
@@ -112,6 +113,9 @@ func pay(ctx context.Context, cluster handles.Invoker, id, from string, p Paymen
 
 // worthRetrying reports whether the outcome is unknown or the failure is temporary.
 func worthRetrying(err error) bool {
+	if errors.Is(err, failure.Purged) { // every retry would get the same error
+		return false
+	}
 	if e, ok := errors.AsType[*failure.Error](err); ok && e.Retryable() {
 		return true
 	}

@@ -121,3 +121,19 @@ func TestTransferGivesUp(t *testing.T) {
 		}
 	})
 }
+
+// Every retry would get the same answer, although the outcome is unknown.
+func TestTransferStopsAfterAPurge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		attempts := 0
+		purged := invokerFunc(func(context.Context, *handles.Operation) error {
+			attempts++
+			return failure.New(failure.Purged, "the result has been erased")
+		})
+		if err := pay(ctx, purged, "rent", "alice", Payment{"bob", 30}); !errors.Is(err, failure.Purged) || attempts != 1 {
+			t.Errorf("got %v after %d attempts, want PURGED after 1", err, attempts)
+		}
+	})
+}
