@@ -3,6 +3,7 @@ package actors
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -31,9 +32,14 @@ const (
 
 // FindGrains implements KeyService.Find.
 func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequest) (*quernv1.KeyServiceFindResponse, error) {
-	k, err := r.queriedKind(in.GetKind(), in.GetLimit())
+	k, err := r.queriedKind(in)
 	if err != nil {
 		return nil, err
+	}
+	if in.GetIndex() != "" {
+		if err := r.awaitSample(ctx, k); err != nil {
+			return nil, err
+		}
 	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultFound)
@@ -62,7 +68,7 @@ func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequ
 
 // ListChanges implements KeyService.Changes.
 func (r *Runtime) ListChanges(ctx context.Context, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
-	k, err := r.queriedKind(in.GetKind(), in.GetLimit())
+	k, err := r.queriedKind(in)
 	if err != nil {
 		return nil, err
 	}
@@ -101,10 +107,32 @@ func (r *Runtime) HasIndexes() bool {
 	return false
 }
 
-// queriedKind checks the kind and the limit of a query.
-func (r *Runtime) queriedKind(name string, limit uint32) (kind.Indexer, error) {
-	if limit > maxFound {
-		return nil, failure.New(failure.InvalidField, "the page is too large: %d grains, limit %d", limit, maxFound)
+// queryRequest is a request of KeyService.Find or KeyService.Changes.
+type queryRequest interface {
+	GetKind() string
+	GetLimit() uint32
+	GetBinary() bool
+	GetStateVersions() []uint32
+}
+
+// queriedKind checks the kind and the limit of a query, and that its caller can read the states.
+func (r *Runtime) queriedKind(in queryRequest) (kind.Indexer, error) {
+	if in.GetLimit() > maxFound {
+		return nil, failure.New(failure.InvalidField, "the page is too large: %d grains, limit %d", in.GetLimit(), maxFound)
 	}
-	return r.indexerOf(name)
+	k, err := r.indexerOf(in.GetKind())
+	if err != nil {
+		return nil, err
+	}
+	version, readable := k.StateVersion(), in.GetStateVersions()
+	switch {
+	case len(readable) == 0 || slices.Contains(readable, version):
+		return k, nil
+	case version < slices.Max(readable):
+		return nil, failure.New(failure.StateTooNew, "the caller has version %d of the state of %s, but this node has version %d; retry after the node is upgraded",
+			slices.Max(readable), in.GetKind(), version).After(time.Second)
+	default:
+		return nil, failure.New(failure.InvalidField, "this node has version %d of the state of %s, but the caller has version %d; upgrade the caller",
+			version, in.GetKind(), slices.Max(readable))
+	}
 }

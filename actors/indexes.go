@@ -2,7 +2,9 @@ package actors
 
 import (
 	"bytes"
+	"encoding/binary"
 	"math"
+	"slices"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
@@ -15,7 +17,8 @@ import (
 
 // indexes is the part that maintains the indexes and the changes of kinds. This file keeps the entries
 // of each grain equal to its state. The markers (indexes_markers.go) say which indexes are complete, and
-// the pass (indexes_pass.go) completes the others.
+// the pass (indexes_pass.go) completes the others. The spans (indexes_spans.go) say which changes the
+// shard has had.
 type indexes struct {
 	part
 	// pending is the result of compute for the running turn.
@@ -159,6 +162,11 @@ func (ix *indexes) setHold(g *grain, hold []byte, promised kind.IndexEntries) {
 	if l := g.listing(); l != nil {
 		e = l.wanted
 	}
+	if hold != nil && g.extra.hold.GetEffects().GetListing().GetTracked() {
+		entry := kind.AppendIndexName(nil, kind.Held)
+		entry = binary.BigEndian.AppendUint64(entry, g.extra.hold.GetNumber())
+		promised = slices.Clip(promised).With(entry)
+	}
 	e.Hold, e.Promised = hold, promised
 	g.set(listed)
 	ix.want(g, e)
@@ -215,6 +223,7 @@ func (ix *indexes) want(g *grain, e record.Envelope) {
 // expire stops tracking a grain whose deletion every follower has had time to see.
 func (ix *indexes) expire(g *grain) {
 	if at := g.listing().expires(); at != 0 && at <= ix.shard.now() {
+		ix.noteExpired(g.kind.kind, g.listing().stored.Change)
 		ix.want(g, record.Envelope{})
 	}
 }
@@ -226,7 +235,7 @@ func (ix *indexes) seal(g *grain) *record.Envelope {
 		return nil
 	}
 	if l.wanted.Change == nextChange {
-		l.wanted.Change = ix.shard.numbers.next()
+		l.wanted.Change = ix.shard.numbers.nextChange()
 	}
 	return &l.wanted
 }

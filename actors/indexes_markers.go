@@ -29,6 +29,8 @@ type marker struct {
 	// unstored is set if the next commit must write the marker.
 	// Invariant: committing is false unless a commit is in flight.
 	unstored, committing bool
+	spans                spans
+	rebuild              rebuildState
 	// stepping is set while a step of the pass is in progress.
 	stepping bool
 	// resumeAt is the time on the shard's clock before which no step starts, and delay is the last pause.
@@ -89,17 +91,26 @@ func (r *Runtime) readMarkers(ctx context.Context, shard uint32, l *markerLoad) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	keys := make([][]byte, len(l.markers), len(l.markers)+1)
-	for i, m := range l.markers {
-		keys[i] = record.MarkerKey(m.kind.Name())
+	keys := make([][]byte, 0, 2*len(l.markers)+1)
+	for _, m := range l.markers {
+		keys = append(keys, record.MarkerKey(m.kind.Name()), record.SpanKey(m.kind.Name(), record.OpenSpan))
 	}
 	err := r.store.Read(ctx, shard, append(keys, []byte{record.TableLineage}), func(i int, value []byte) {
 		if i == len(keys) {
 			l.lineage = lineageStored
-		} else if m := l.markers[i]; proto.Unmarshal(value, m.Marker) != nil {
-			m.Marker, m.unstored = &storev1.Marker{Pass: &storev1.Pass{Reindexes: true}}, true // everything is built again
+			return
+		}
+		m := l.markers[i/2]
+		if i%2 == 1 {
+			m.spans.used = true
+		} else if proto.Unmarshal(value, m.Marker) != nil {
+			m.Marker = &storev1.Marker{Pass: &storev1.Pass{Reindexes: true}} // everything is built again
+			m.unstored = true
 		}
 	})
+	for i := 0; i < len(l.markers) && err == nil; i++ {
+		err = r.readSpans(ctx, shard, l.markers[i])
+	}
 	if err != nil {
 		l.err = unreadable(err)
 	}
@@ -117,7 +128,9 @@ func (ix *indexes) loaded(l *markerLoad) {
 	}
 	ix.markers, ix.lineage = l.markers, l.lineage
 	for _, m := range ix.markers {
-		m.unstored = m.unstored || (ix.lineage == lineageMissing && m.tracks())
+		m.unstored = m.unstored || m.tracks() || m.spans.used
+		ix.beginSpan(m)
+		ix.startSample(m)
 		if ix.mayLackEntries(m) {
 			m.restart(true, m.GetPass().GetMigratesTo())
 		}
@@ -145,6 +158,7 @@ func (ix *indexes) advance() {
 			ix.retryAfter(sweepEvery)
 		}
 		m.declare(declared)
+		ix.rebuildChanged(m)
 		ix.updateEpoch(m)
 		ix.commitDue = ix.commitDue || m.unstored
 		ix.continuePass(m)
@@ -212,6 +226,10 @@ func (ix *indexes) encode(f *pendingCommit) {
 			m.unstored, m.committing = false, true
 			value, _ := proto.Marshal(m.Marker) // its strings are valid UTF-8
 			f.batch.Records = append(f.batch.Records, storage.Record{Key: record.MarkerKey(m.kind.Name()), Value: value, Delete: len(value) == 0})
+			m.encodeSpans(f)
+			if m.rebuild == rebuildDue {
+				m.rebuild = rebuildCommitting
+			}
 		}
 	}
 }
@@ -224,6 +242,10 @@ func (ix *indexes) committed() {
 	for _, m := range ix.markers {
 		if m.committing {
 			m.committing = false
+			m.spans.committed()
+			if m.rebuild == rebuildCommitting {
+				m.rebuild = rebuildStored
+			}
 			ix.continuePass(m)
 		}
 	}
@@ -318,7 +340,12 @@ func (ix *indexes) migrate(k kind.Indexer, began chan<- bool) {
 		}
 		began <- true
 	}
-	if ix.markers == nil && s.ownership.is(serving) {
+	ix.withMarkers(work)
+}
+
+// withMarkers runs work once the markers have been read, or as soon as it is clear that they will not be.
+func (ix *indexes) withMarkers(work func()) {
+	if ix.markers == nil && ix.shard.ownership.is(serving) {
 		ix.waiting = append(ix.waiting, work)
 	} else {
 		work()

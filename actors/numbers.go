@@ -3,6 +3,8 @@ package actors
 import (
 	"sync/atomic"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -14,11 +16,16 @@ const epochShift = 32
 // valid in another shard.
 const shardNumbers = 1 << 24
 
+// changeSpread is the range over which processes spread the first numbers of their changes in an epoch. Two
+// copies of a store can reach the same epoch, but are then very unlikely to use the same numbers.
+const changeSpread = 1 << 30
+
 // numbers holds the counters of a shard. The counters outlive activations, so that this process
 // never issues a number twice.
 type numbers struct {
 	part
 	last    uint64        // the last result of numbers.next
+	change  uint64        // the last result of nextChange
 	event   uint64        // the last result of nextEvent
 	unnamed atomic.Uint64 // counts the results of newIdentity
 }
@@ -27,6 +34,16 @@ type numbers struct {
 func (ns *numbers) enter(epoch uint64) {
 	s := ns.shard
 	ns.last = max(ns.last, epoch<<epochShift+uint64(s.id)*shardNumbers/uint64(len(s.rt.shards)))
+	ns.skipChanges(epoch<<epochShift + xxhash.Sum64String(s.rt.process)%changeSpread)
+}
+
+// skipChanges makes the numbers of later changes higher than n.
+func (ns *numbers) skipChanges(n uint64) { ns.change = max(ns.change, n) }
+
+// nextChange is like next, for the changes of tracked grains.
+func (ns *numbers) nextChange() uint64 {
+	ns.change++
+	return ns.change
 }
 
 // latest returns the number that numbers.next returned last.

@@ -16,14 +16,13 @@ type Page[S any] struct {
 	Cursor  Cursor
 	// CaughtUp is true if the pages so far have had every change that was acknowledged before this page
 	// was requested.
-	// A grain that a transaction holds is reported once its hold has ended.
 	CaughtUp bool
 }
 
 // Change is a durable state of a grain.
 type Change[S any] struct {
 	Key string
-	// State is nil if the grain was deleted or its state is empty.
+	// State is nil if the grain was deleted.
 	State *S
 	// Version is higher for each later state of the same grain.
 	Version uint64
@@ -39,8 +38,8 @@ type Change[S any] struct {
 // which happens once a minute while nothing changes.
 //
 // The iteration survives restarts and moves, and ends only with an error: the context's, CURSOR_AHEAD
-// after a restore, CURSOR_TRIMMED if the follower has not caught up for 7 days, or an error that names a
-// grain that cannot be read.
+// after a restore, CURSOR_TRIMMED if the follower has not caught up for 7 days, INVALID_FIELD if the node
+// has a later version of the state (see [Versioned]), or an error that names a grain that cannot be read.
 func Changes[S any](ctx context.Context, to handles.Invoker, kind Name, after Cursor) iter.Seq2[Page[S], error] {
 	return func(yield func(Page[S], error) bool) {
 		err := followChanges(ctx, to, kind, stateTypeOf[S](), after, func(in *quernv1.KeyServiceChangesResponse, states []unsafe.Pointer) bool {
@@ -66,6 +65,7 @@ func followChanges(ctx context.Context, to handles.Invoker, of Name, state state
 		return err
 	}
 	in := &quernv1.KeyServiceChangesRequest{Kind: string(of), After: string(after), Limit: changesPerPage, Binary: true}
+	in.StateVersions = reader.readable(false)
 	for page, err := range handles.FollowChanges(ctx, to, in) {
 		if err != nil {
 			return err
@@ -75,7 +75,7 @@ func followChanges(ctx context.Context, to handles.Invoker, of Name, state state
 			if c.GetDeleted() {
 				continue
 			}
-			if states[i], err = reader.decode(c.GetKey(), c.GetState(), c.GetBinaryState()); err != nil {
+			if states[i], err = reader.decode(c); err != nil {
 				return err
 			}
 		}

@@ -89,7 +89,7 @@ func (m *machine) Aliases() []string {
 }
 
 // New implements kind.Kind.
-func (m *machine) New() kind.State { return m.newState() }
+func (m *machine) New() kind.State { return m.absentState() }
 
 // Handlers implements kind.Measured. It lists the methods, the OnRefusal handlers and the tasks, in
 // that order.

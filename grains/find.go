@@ -49,7 +49,7 @@ func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) ite
 //
 // A query sees every write that was acknowledged before it began. It is not a snapshot, so a grain whose
 // value changes meanwhile may be missed or repeated. Scan fails with INDEX_NOT_READY while the existing
-// grains are being indexed.
+// grains are being indexed. It also fails if the node has another version of the state; see [Versioned].
 func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
 	return func(yield func(Match[S, K], error) bool) {
 		q := query{index: ix.of, state: stateTypeOf[S](), from: unsafe.Pointer(r.From), to: unsafe.Pointer(r.To)}
@@ -66,8 +66,7 @@ func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) 
 }
 
 // All yields the grains of a kind whose keys are in the range, in the order of their keys. S is the type of
-// the state. All needs no index, and otherwise works like [Index.Scan]. It omits the grains whose states
-// are empty.
+// the state. All needs no index, and otherwise works like [Index.Scan].
 func All[S any](ctx context.Context, to handles.Invoker, kind Name, r Range[string]) iter.Seq2[Match[S, string], error] {
 	return Index[S, string]{of: newIndex(kind, "", "", reflect.TypeFor[string]())}.Scan(ctx, to, r)
 }
@@ -103,12 +102,13 @@ func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointe
 	in := &quernv1.KeyServiceFindRequest{
 		Kind: string(ix.of), Index: ix.Name, ValueType: string(ix.Type), From: from, To: until,
 		Backward: q.backward, Tag: q.tag, After: string(q.after), Binary: true,
+		StateVersions: states.readable(ix.Name != ""),
 	}
 	for g, err := range handles.FindGrains(ctx, to, in) {
 		if err != nil {
 			return err
 		}
-		state, err := states.decode(g.GetKey(), g.GetState(), g.GetBinaryState())
+		state, err := states.decode(g)
 		if err == nil {
 			err = ix.decodeValue(g, value)
 		}
@@ -148,33 +148,4 @@ func (ix *index) decodeValue(g *quernv1.FoundGrain, value unsafe.Pointer) error 
 		return failure.Wrap(err, failure.InvalidField, "cannot decode the value of %s in %s: %v", g.GetKey(), ix, err)
 	}
 	return nil
-}
-
-// stateReader decodes the states that a query returns.
-type stateReader struct {
-	of    Name
-	coder *coder
-}
-
-func newStateReader(of Name, state stateType) (stateReader, error) {
-	form := newStateForm(state)
-	if len(form.problems) > 0 {
-		return stateReader{}, failure.New(failure.InvalidField, "the state of %s: %s", of, form.problems[0])
-	}
-	return stateReader{of, form.newCoder()}, nil
-}
-
-// decode returns the address of a new state, which is given either as JSON or in the protobuf wire format.
-func (r stateReader) decode(key, text string, binary []byte) (state unsafe.Pointer, err error) {
-	if (text == "") != r.coder.message {
-		return nil, failure.New(failure.InvalidField, "%v is not the state type of %s: only one of them is a protobuf message", r.coder.goType, r.of)
-	}
-	if text != "" {
-		binary = []byte(text)
-	}
-	state = r.coder.empty()
-	if _, err := r.coder.decodeStored(binary, state); err != nil {
-		return nil, failure.Wrap(err, failure.InvalidField, "cannot decode %s/%s as a %v: %s", r.of, key, r.coder.goType, excerpt(err))
-	}
-	return state, nil
 }

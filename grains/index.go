@@ -15,7 +15,7 @@ import (
 const (
 	// MaxIndexes is the maximum number of indexes of a kind.
 	MaxIndexes = 8
-	// MaxIndexValues is the maximum number of values of one grain, in all indexes together.
+	// MaxIndexValues is the maximum number of distinct values of one grain, in all indexes together.
 	MaxIndexValues = 64
 	// MaxIndexValueBytes is the maximum size of an encoded value. An integer takes 8 bytes, a time 12, a
 	// boolean 1, and a string its length plus 2.
@@ -73,8 +73,9 @@ type boundIndex struct {
 // the index. The entries of the index are committed together with the state, and existing grains are
 // indexed in the background.
 //
-// The function runs at the end of each turn that changes the state, unless the state is then empty. It
-// must depend only on the state, and must not change it. If the function panics, the turn fails.
+// The function runs at the end of each turn that changes the state, unless the turn deletes the grain. It
+// must depend only on the state, and must not change it. If the function panics, the turn fails, except
+// that a zero state then has no values.
 func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Part[S] {
 	b := &boundIndex{index: ix.of}
 	if values != nil {
@@ -84,6 +85,14 @@ func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Par
 		}
 	}
 	return Part[S]{part: part{index: b, site: caller()}}
+}
+
+// KeepsIndexes declares that an [Upgrade] or a [Retire] changes no grain's values in any index of the kind.
+// The indexes are then not built again, and can be queried throughout the rollout. Each node checks the
+// claim on a sample of the grains. KeepsIndexes returns a copy of p.
+func (p Part[S]) KeepsIndexes() Part[S] {
+	p.part.keepsIndexes = true
+	return p
 }
 
 // TrackChanges lets [Changes] follow the grains of the kind. It returns k.
@@ -122,10 +131,10 @@ func (m *machine) addIndex(b *boundIndex, site string, report func(site, format 
 	m.indexes = append(m.indexes, b)
 }
 
-// describeIndexes returns the result of Indexes. The kind's upgrades must have been added.
-func (m *machine) describeIndexes() (all []kind.Index) {
+// describeIndexes returns the result of Indexes.
+func (m *machine) describeIndexes(version uint32) (all []kind.Index) {
 	for _, b := range m.indexes {
-		all = append(all, kind.Index{Name: b.Name, Type: b.Type, Version: m.states.version})
+		all = append(all, kind.Index{Name: b.Name, Type: b.Type, Version: version})
 	}
 	if m.tracked {
 		all = append(all, kind.Index{Name: kind.Changes})
@@ -135,6 +144,9 @@ func (m *machine) describeIndexes() (all []kind.Index) {
 
 // Indexes implements kind.Indexer.
 func (m *machine) Indexes() []kind.Index { return m.declared }
+
+// StateVersion implements kind.Indexer.
+func (m *machine) StateVersion() uint32 { return m.states.version }
 
 // Present implements kind.Indexer.
 func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool, err error) {
@@ -163,7 +175,7 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 	case record == nil && s.rare().unreadable != nil:
 		return l, s.Open(t)
 	case record == nil:
-		l.Empty = s.empty()
+		l.Empty = s.absent()
 	case len(m.indexes) > 0:
 		if s, err = m.decodeSupervised(t, record); err != nil {
 			return l, failure.Wrap(kind.ErrUnreadable, failure.Internal, "the state cannot be read: %s", excerpt(err))
@@ -175,11 +187,15 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 	count := 0
 	for _, b := range m.indexes {
 		first, n, err := b.run(t, s)
-		if count += n; err == nil && count > MaxIndexValues {
-			err = failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)
-		}
 		for i := 0; i < n && err == nil; i++ {
+			before := len(l.Entries)
 			l.Entries, err = b.add(l.Entries, unsafe.Add(first, uintptr(i)*b.size))
+			if len(l.Entries) > before {
+				count++
+			}
+			if count > MaxIndexValues {
+				err = failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)
+			}
 		}
 		if e, ok := err.(*failure.Error); ok {
 			return l, failure.New(e.Reason, "cannot add %s/%s to the index %s: %s; the change was undone", m.name, t.Key(), b.Name, e.Message)
@@ -194,7 +210,7 @@ func (b *boundIndex) run(t *kind.Turn, s *state) (first unsafe.Pointer, n int, e
 		first, n = b.compute(s.value())
 		return nil
 	})
-	if p, ok := err.(*panicError); ok {
+	if p, ok := err.(*panicError); ok && !s.empty() {
 		t.Log().Error("index function panicked", slog.String("index", b.String()), slog.String("key", t.Key()),
 			slog.Any("panic", p.reason), slog.String("stack", p.stack))
 		return nil, 0, failure.New(failure.HandlerFailed, "its function panicked")

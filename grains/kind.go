@@ -25,6 +25,7 @@ type Kind struct {
 	dropped       []string
 	tracked       bool
 	publicQueries bool
+	history       *history
 	build         func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
@@ -44,19 +45,26 @@ type part struct {
 	upgrade  *stateUpgrade
 	site     string
 	internal bool
+	// keepsIndexes is set by Part.KeepsIndexes.
+	keepsIndexes bool
 }
 
 // New declares a kind and its handlers. S is the type of a grain's state: either a struct, which
 // is stored as JSON, or a protobuf message. If the declaration is invalid, quern.Open returns an
 // error with the declaration's file and line.
 func New[S any](name Name, parts ...Part[S]) *Kind {
-	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind, program []*Kind) (kind.Kind, error) {
-		erased := make([]part, len(parts))
-		for i := range parts {
-			erased[i] = parts[i].part
-		}
-		return build(k, program, stateTypeOf[S](), erased)
-	}}
+	erased := make([]part, len(parts))
+	for i := range parts {
+		erased[i] = parts[i].part
+	}
+	return newKind(name, caller(), stateTypeOf[S](), erased)
+}
+
+func newKind(name Name, site string, state stateType, parts []part) *Kind {
+	k := &Kind{name: name, stored: name, site: site, history: historyOf(state.goType, parts)}
+	k.build = func(k *Kind, program []*Kind) (kind.Kind, error) { return build(k, program, state, parts) }
+	k.history.declare(name)
+	return k
 }
 
 // StoredAs declares that the kind was renamed. The argument is the old name, under which the
@@ -64,6 +72,7 @@ func New[S any](name Name, parts ...Part[S]) *Kind {
 // StoredAs returns k.
 func (k *Kind) StoredAs(old Name) *Kind {
 	k.stored = old
+	k.history.declare(old)
 	return k
 }
 
@@ -101,8 +110,7 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 // its current type.
 //
 // A converted state is stored with the grain's next change. The convert function has the same time
-// limit as a handler. The function does not run for an empty state, because an empty state has no
-// record.
+// limit as a handler. The function does not run for a grain that does not exist.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
 	u := &stateUpgrade{upgrade: upgrade{from: from}, of: stateTypeOf[Old]()}
 	u.convert = func(old, room unsafe.Pointer, _ *coder) (unsafe.Pointer, error) {
@@ -166,6 +174,8 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		switch {
 		case p.internal && p.handler == nil:
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked as Internal, which applies only to OnWrite and OnRead", k.name)
+		case p.keepsIndexes && p.upgrade == nil:
+			report(cmp.Or(p.site, k.site), "a Part of %s is marked with KeepsIndexes, which applies only to Upgrade and Retire", k.name)
 		case p.handler != nil:
 			m.addHandler(p, report)
 		case p.refusal != nil:
@@ -183,6 +193,9 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 	for _, c := range k.kept {
 		m.addCollection(c, report)
 	}
+	if stated, ok := of.statedVersion(); ok && stated != int(m.states.version) {
+		report(k.site, "the method QuernVersion of %v returns %d, but the upgrades of %s lead to version %d", of.goType, stated, k.name, m.states.version)
+	}
 	if len(m.handlers) == 0 {
 		report(k.site, "%s has no handlers; bind its methods with OnWrite and OnRead", k.name)
 	}
@@ -190,7 +203,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		return nil, err
 	}
 	m.shared.machine, m.pages = m, m.pageHandler()
-	m.declared = m.describeIndexes()
+	m.declared = m.describeIndexes(k.history.indexVersion)
 	return m, nil
 }
 

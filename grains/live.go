@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -76,6 +77,7 @@ func (f Feed[V]) Public() Feed[V] {
 //   - CURSOR_TRIMMED: [Feed.Trim] or [Turn.Delete] has removed the next entry.
 //   - CURSOR_AHEAD: after is greater than [Feed.Last], or a restore or an import has undone entries
 //     that the loop has passed. To notice this between two loops as well, use [Feed.Resume].
+//   - INVALID_FIELD: the node has another version of the values, and f has no upgrade from it.
 //   - NOT_PUBLIC: the node's declaration of the feed lacks [Feed.Public].
 //   - TOO_MANY_FOLLOWERS: the node has reached its limit. Only a new follower is refused.
 func (f Feed[V]) Follow(ctx context.Context, to handles.Invoker, key string, after uint64) iter.Seq2[Entry[V], error] {
@@ -127,9 +129,13 @@ func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.
 			return wrong
 		}
 		return handles.FollowFeed(ctx, to, q, 0, func(u *handles.Update) error {
+			version := cmp.Or(u.ValueVersion, c.values.version)
+			if err := c.checkFollowed(version); err != nil {
+				return err
+			}
 			for i := range u.Entries {
 				e := &u.Entries[i]
-				value, err := c.values.coder.decode(e.Value, q.GetEncoding(), false)
+				value, err := c.values.receive(version, e.Value, q.GetEncoding())
 				if err != nil {
 					return failure.Wrap(err, failure.Internal, "entry %d of %s cannot be decoded: %v", e.Seq, c, err)
 				}
@@ -140,6 +146,19 @@ func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.
 			return nil
 		})
 	})
+}
+
+// checkFollowed returns an error unless a follower can read the given version of a feed's values.
+func (c *collection) checkFollowed(version uint32) error {
+	switch {
+	case version > c.values.version:
+		return failure.New(failure.InvalidField, "the node has version %d of the values of %s, but the follower has version %d; "+
+			"give the follower the new type, and pass the node's upgrades or RetireValue(%d) to NewFeed", version, c, c.values.version, version-1)
+	case version < c.values.version && c.values.upgrades[version] == nil:
+		return failure.New(failure.InvalidField, "the node has version %d of the values of %s, and the follower has no upgrade from that version; upgrade the node", version, c)
+	default:
+		return nil
+	}
 }
 
 // errLoopEnded ends a watcher or a follower whose caller has stopped iterating.

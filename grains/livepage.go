@@ -91,6 +91,9 @@ func (v *View) page(feed *collection, in feedpage.Request, as encoding) ([]byte,
 	if cursor < last {
 		feedpage.SetMore(page)
 	}
+	if in.AskVersion {
+		page = feedpage.WithVersion(page, feed.values.version)
+	}
 	return page, nil
 }
 

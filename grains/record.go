@@ -43,7 +43,7 @@ func storedAs(hash uint32) string {
 	return name
 }
 
-// Append implements kind.State. An empty state has no record.
+// Append implements kind.State. A grain that does not exist has no record.
 func (s *state) Append(b []byte) ([]byte, error) {
 	m := s.sharedState
 	switch r := s.rare(); {
@@ -51,14 +51,17 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		return append(b, r.record...), nil
 	case r.unreadable != nil:
 		return nil, r.unreadable
-	case !m.form.message && s.empty():
+	case s.absent():
 		return b, nil
 	case !s.checked(): // the grain is being stored without a change, for example with a stored result
-		if _, err := m.form.plan.Check(s.value()); err != nil && !s.empty() {
+		_, err := m.form.plan.Check(s.value())
+		if err != nil && s.empty() { // see sharedState.check
+			return b, nil
+		}
+		if err != nil {
 			return nil, fmt.Errorf("the state has %w", err)
 		}
 	}
-	before := len(b)
 	b = protowire.AppendVarint(protowire.AppendTag(b, fieldVersion, protowire.VarintType), uint64(m.states.version))
 	if m.form.typ != 0 {
 		b = protowire.AppendFixed32(protowire.AppendTag(b, fieldType, protowire.Fixed32Type), m.form.typ)
@@ -73,9 +76,6 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		return nil, fmt.Errorf("the state has %w", err)
 	}
 	size := len(b) - start - room
-	if size == 0 {
-		return b[:before], nil
-	}
 	if s.more != nil {
 		s.more.measured(size)
 	}

@@ -73,15 +73,29 @@ func (f *stateForm) newCoder() *coder {
 // memory, so a state must be allocated by a stateType and must not be copied.
 type state struct {
 	sharedState *sharedState
-	more        *more // nil for an empty state, and for most states that have only numbers
+	more        *more // &noRecord if the grain does not exist; nil for most states that have only numbers
 }
 
-// newState returns the state of a grain without a record.
+// newState returns a zero state that has a record.
 func (m *machine) newState() *state {
 	s := m.form.newState()
 	s.sharedState = &m.shared
 	return s
 }
+
+// absentState returns the state of a grain that does not exist.
+func (m *machine) absentState() *state {
+	s := m.newState()
+	s.more = &noRecord
+	return s
+}
+
+// noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
+// from the first turn that leaves data in its state until it is deleted.
+var noRecord more
+
+// absent reports whether the grain does not exist.
+func (s *state) absent() bool { return s.more == &noRecord }
 
 // more holds metadata about a state.
 type more struct {
@@ -150,7 +164,7 @@ func (s *state) Size() int {
 
 // clear resets the state to that of a grain without a record.
 func (s *state) clear() {
-	s.more = nil
+	s.more = &noRecord
 	s.reflectValue().SetZero()
 }
 

@@ -51,6 +51,9 @@ func newSharedState(m *machine) *sharedState {
 	return h
 }
 
+// newState returns the state of a grain that does not exist.
+func (h *sharedState) newState() *state { return h.absentState() }
+
 // Begin implements kind.Undoer.
 func (s *state) Begin(log kind.State) {
 	l, _ := log.(*state)
@@ -91,7 +94,7 @@ func (s *state) Copy() (kind.State, error) {
 	m := s.sharedState.machine
 	own := m.newState()
 	if s.more != nil {
-		own.more = new(*s.more)
+		own.more = cloneMore(s.more, *s.more)
 	}
 	if r := s.rare(); r.record != nil || r.unreadable != nil { // the state has no value
 		return own, nil
@@ -104,13 +107,23 @@ func (s *state) Copy() (kind.State, error) {
 	return own, snapshot.Clone(own.value())
 }
 
+// cloneMore returns the metadata for a copy of a state, given the address and the value of the original's.
+func cloneMore(at *more, value more) *more {
+	if at == &noRecord {
+		return at
+	}
+	return &value
+}
+
 // Undo implements kind.Undoer.
 func (s *state) Undo() {
 	h := s.sharedState
 	if !h.armed {
 		return
 	}
-	if h.armed, s.more = false, h.more; s.more != nil {
+	h.armed = false
+	s.more = h.more
+	if s.more != nil && !s.absent() {
 		*s.more = h.was
 	}
 	s.loseIf(h.snapshot.Restore(s.value()))
@@ -119,7 +132,7 @@ func (s *state) Undo() {
 // Detach implements kind.Detacher.
 func (s *state) Detach() kind.State {
 	h := s.sharedState
-	own := h.newState()
+	own := h.machine.newState()
 	var err error
 	if !h.armed { // the handler is a read, or the record is being decoded
 		err = h.remember(s)
@@ -128,7 +141,7 @@ func (s *state) Detach() kind.State {
 		err = h.snapshot.Clone(own.value())
 	}
 	if h.more != nil {
-		own.more = new(h.was)
+		own.more = cloneMore(h.more, h.was)
 	}
 	if record := own.rare().record; record != nil {
 		own.seal(record, errDecodeHangs)
@@ -170,8 +183,8 @@ func (s *state) replace(t *kind.Turn, other *state) error {
 		return err
 	}
 	s.take(other)
-	if s.more = other.more; s.empty() {
-		s.more = nil
+	s.more = other.more
+	if s.empty() {
 		return nil
 	}
 	return s.grow(t, MaxStateBytes) // large enough to force an exact measurement
@@ -195,6 +208,9 @@ func (h *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
 	if s.more == nil && h.form.fixed() && h.form.flat.Check(at) == nil {
 		return !h.snapshot.Unchanged(at), nil
 	}
+	if s.absent() {
+		return h.checkAbsent(s, t)
+	}
 	growth, err := h.snapshot.Check(at)
 	if err == nil && growth == 0 {
 		return false, nil
@@ -203,13 +219,23 @@ func (h *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
 		growth, err = h.form.plan.Check(at)
 	}
 	switch {
-	case err != nil && s.empty(): // an empty state has no record, so it is never decoded
-		s.more = nil
+	case err != nil && s.empty(): // a zero value that cannot be encoded is stored as no record
+		s.more = &noRecord
 		return true, nil
 	case err != nil:
 		return false, failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", h.name, t.Key(), err)
 	}
 	return true, s.grow(t, growth)
+}
+
+// checkAbsent is like check, for a grain that did not exist before the turn or that the turn has deleted.
+func (h *sharedState) checkAbsent(s *state, t *kind.Turn) (changed bool, err error) {
+	s.more = nil
+	changed, err = h.check(s, t)
+	if !changed || s.empty() {
+		s.more = &noRecord
+	}
+	return changed, err
 }
 
 // fixed reports whether the type is flat and has no strings, so that all of its states are small.

@@ -21,6 +21,9 @@ type Update struct {
 	Reply []byte
 	// Entries are the next entries of a feed, in order.
 	Entries []FeedEntry
+	// ValueVersion is the version of the feed's value type that the entries have. It is 0 if there are no
+	// entries, or if the grain's node runs release 0.4.0 or an earlier one.
+	ValueVersion uint32
 	// Cursor is the sequence number after which a follower would resume.
 	Cursor uint64
 	// CursorTime lets a follower that resumes notice a restore; pass it as AfterTime. It may be zero.
@@ -70,17 +73,19 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 		page.Start = feedpage.Oldest
 	}
 	p := &poller{to: to, idle: idle, each: each, next: &quernv1.GrainServicePollRequest{
-		Key: in.GetKey(), Kind: in.GetKind(), Method: GrainFollow, Request: page.Append(nil), Encoding: in.GetEncoding(),
+		Key: in.GetKey(), Kind: in.GetKind(), Method: GrainFollow, Request: page.Append(nil), Encoding: in.GetEncoding(), NameVersion: true,
 	}}
 	u := &p.update
 	at := in.GetAfterTime().AsTime().UnixMilli()
 	p.setCursorTime(at)
 	return p.run(ctx, func(out *quernv1.GrainServicePollResponse) (err error) {
 		more := false
-		if cursor, cursorTime, ok := feedpage.ParsePosition(out.GetReply()); ok {
+		version, reply := feedpage.CutVersion(out.GetReply())
+		u.ValueVersion = version
+		if cursor, cursorTime, ok := feedpage.ParsePosition(reply); ok {
 			page.Cursor, at = cursor, cursorTime
-		} else if len(out.GetReply()) > 0 {
-			page.Cursor, more, err = feedpage.Parse(out.GetReply(), func(seq uint64, appended int64, value []byte) {
+		} else if len(reply) > 0 {
+			page.Cursor, more, err = feedpage.Parse(reply, func(seq uint64, appended int64, value []byte) {
 				at = appended
 				u.Entries = append(u.Entries, FeedEntry{seq, time.UnixMilli(at), value})
 			})
@@ -153,6 +158,7 @@ func (p *poller) run(ctx context.Context, advance func(*quernv1.GrainServicePoll
 		}
 		clear(u.Entries) // an idle follower must not keep its last page in memory
 		u.Entries, u.Reply = u.Entries[:0], nil
+		u.ValueVersion = 0
 	}
 }
 
@@ -167,7 +173,7 @@ func (p *poller) poll(ctx context.Context) (*quernv1.GrainServicePollResponse, e
 		q := p.next
 		c.in = quernv1.GrainServicePollRequest{
 			Key: q.Key, Kind: q.Kind, Method: q.Method, Request: q.Request, Encoding: q.Encoding, Strict: q.Strict,
-			Version: q.Version, Digest: q.Digest, WaitMs: q.WaitMs, CursorTimeMs: q.CursorTimeMs,
+			Version: q.Version, Digest: q.Digest, WaitMs: q.WaitMs, CursorTimeMs: q.CursorTimeMs, NameVersion: q.NameVersion,
 		}
 		c.op = Operation{Method: GrainPoll, Key: q.Key, Request: &c.in, Reply: &c.out}
 		err := p.to.Invoke(ctx, &c.op)

@@ -14,9 +14,13 @@
 // grain's node puts the byte 3 and the time, as a uvarint, before such a request. If the request
 // asks for the time and there is no entry to return, the reply is the byte 2, followed by the
 // cursor and its time as uvarints.
+//
+// In the same way, a poll can ask for the version of the values, and the grain's node then puts the
+// byte 4 before everything else. A page with entries then follows the byte 4 and the version.
 package feedpage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -38,6 +42,9 @@ const (
 	timedReply   = 2
 )
 
+// versioned is the first byte of a request that asks for the version of the values, and of its reply.
+const versioned = 4
+
 // AskTime is the time in the request of a follower that does not know the time of its cursor yet.
 const AskTime = -1
 
@@ -48,10 +55,15 @@ type Request struct {
 	Cursor uint64
 	// Time is the time of the cursor, or AskTime, or 0 if the follower does not use times.
 	Time int64
+	// AskVersion asks for the version of the values; see [WithVersion].
+	AskVersion bool
 }
 
 // Append appends the encoded request to b.
 func (r Request) Append(b []byte) []byte {
+	if r.AskVersion {
+		b = append(b, versioned)
+	}
 	if r.Time != 0 {
 		b = append(b, WithTime(nil, r.Time)...)
 	}
@@ -64,8 +76,30 @@ func WithTime(request []byte, time int64) []byte {
 	return append(binary.AppendUvarint(append(b, timedRequest), uint64(time)), request...)
 }
 
+// AskingVersion returns a copy of an encoded request that asks for the version of the values.
+func AskingVersion(request []byte) []byte { return append([]byte{versioned}, request...) }
+
+// WithVersion returns a copy of a page that names the version of its values.
+func WithVersion(page []byte, version uint32) []byte {
+	b := make([]byte, 0, 1+binary.MaxVarintLen32+len(page))
+	return append(binary.AppendUvarint(append(b, versioned), uint64(version)), page...)
+}
+
+// CutVersion splits a reply into the version of its values and the rest. The version is 0 if the reply names none.
+func CutVersion(reply []byte) (version uint32, rest []byte) {
+	if len(reply) == 0 || reply[0] != versioned {
+		return 0, reply
+	}
+	n, rest, ok := cutUvarint(reply[1:])
+	if !ok || n > math.MaxUint32 {
+		return 0, reply
+	}
+	return uint32(n), rest
+}
+
 // ParseRequest decodes a request. It returns false if the request is malformed.
 func ParseRequest(b []byte) (Request, bool) {
+	b, askVersion := bytes.CutPrefix(b, []byte{versioned})
 	var time uint64
 	if len(b) > 0 && b[0] == timedRequest {
 		time, b, _ = cutUvarint(b[1:]) // b is empty after a failure
@@ -74,7 +108,7 @@ func ParseRequest(b []byte) (Request, bool) {
 		return Request{}, false
 	}
 	cursor, feed, ok := cutUvarint(b[1:])
-	return Request{Feed: string(feed), Start: Start(b[0]), Cursor: cursor, Time: int64(time)}, ok
+	return Request{Feed: string(feed), Start: Start(b[0]), Cursor: cursor, Time: int64(time), AskVersion: askVersion}, ok
 }
 
 // Begin returns a page without entries, whose first entry will be the one after cursor.

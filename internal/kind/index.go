@@ -11,11 +11,15 @@ import (
 // Changes is the name of the index that orders the grains of a shard by their latest change.
 const Changes = "$changes"
 
+// Held is the name of the index that lists the tracked grains whose holds would change them. The value of an
+// entry is a number of 8 bytes that identifies the hold.
+const Held = "$held"
+
 // Index describes an index of a kind.
 type Index struct {
 	Name string
-	// Type and Version describe the values, and the state type from which they are computed. Both are
-	// empty for [Changes].
+	// Type and Version describe the values, and the earliest state type that has the same values. Both
+	// are empty for [Changes].
 	Type    KeyType
 	Version uint32
 }
@@ -26,6 +30,8 @@ type Indexer interface {
 	Kind
 	// Indexes returns the declared indexes, including Changes. The caller must not modify the slice.
 	Indexes() []Index
+	// StateVersion returns the version of the state type, in which Present returns states.
+	StateVersion() uint32
 	// Versions returns a text that names the current versions of the kind's types.
 	Versions() string
 	// Outdated reports whether the state in a record has an earlier version, and whether the grain may

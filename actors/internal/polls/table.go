@@ -124,6 +124,9 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 	if at := in.GetCursorTimeMs(); follower && at != 0 {
 		request = feedpage.WithTime(request, at)
 	}
+	if follower && in.GetNameVersion() {
+		request = feedpage.AskingVersion(request)
+	}
 	tb.mu.Lock()
 	if err := tb.closed; err != nil {
 		tb.mu.Unlock()

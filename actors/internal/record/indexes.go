@@ -47,7 +47,7 @@ type Envelope struct {
 	Entries kind.IndexEntries
 	// Change is the number of the grain's latest change, or 0 if the grain is not tracked.
 	Change uint64
-	// Expires is set if a tracked grain's state is empty, and is the time at which the grain stops being
+	// Expires is set if a tracked grain has been deleted, and is the time at which the grain stops being
 	// tracked, in Unix milliseconds.
 	Expires int64
 	// Hold is the grain's encoded storev1.Hold, or nil. Promised lists the entries that the grain has if

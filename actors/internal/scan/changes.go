@@ -80,9 +80,13 @@ type shardChanges struct {
 	// lineage changes if the shard loses commits; see storage.LineageKey. It is empty until an owner
 	// that tracks changes has stored it.
 	lineage string
-	// head is the shard's highest number before the entries were read.
+	// held lists the grains that a transaction may have changed already; see kind.Held.
+	held []hit
+	// head is the shard's highest number before the entries were read, or 0 if it is below the follower's.
 	head uint64
 	hits []hit
+	// span is the first span that does not end below the follower's number, or nil.
+	span *record.Span
 	// delivered counts the hits that the page has.
 	delivered int
 }
@@ -106,7 +110,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 		return nil, err
 	}
 	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
-	shards, err := s.findChanges(ctx, k.Name(), at, limit, marked)
+	shards, settled, err := s.findSettled(ctx, k.Name(), at, int(in.GetLimit()), marked)
 	if err != nil {
 		return nil, err
 	}
@@ -116,6 +120,9 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if now.Sub(time.UnixMilli(at.since)) > cursorLife {
 		return nil, failure.New(failure.CursorTrimmed, "the follower has not caught up for more than %s, so deletions may be missing; "+
 			"discard the copy of the grains, and start again with an empty cursor", duration.Format(cursorLife))
+	}
+	if at.lost(shards) {
+		return nil, errLostChanges
 	}
 	stuck, unbuilt := marked.check(k.Name(), index, s.allShards())
 	if stuck {
@@ -130,7 +137,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 		at.since = now.UnixMilli()
 	}
 	c.store = s.storeAt(at, shards)
-	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && unbuilt == nil}
+	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && settled && unbuilt == nil}
 	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
 	return out, err
 }
@@ -167,31 +174,51 @@ func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, st
 	}
 }
 
-// findChanges reads from each shard its marker, its lineage, its highest number, and up to limit entries that
-// follow the place, in that order.
+// findChanges reads from each shard its marker, its lineage, its held grains, its highest number, up to limit
+// entries that follow the place, and the span of the place, in that order.
 func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) ([]shardChanges, error) {
 	prefix, markerKey := record.AppendIndexPrefix(nil, name, kind.Changes), record.MarkerKey(name)
 	end, lineageKey := record.PrefixEnd(prefix), []byte{record.TableLineage}
-	probes := make([]storage.Probe, 0, 4*s.Shards)
+	held := record.AppendIndexPrefix(nil, name, kind.Held)
+	heldEnd, spansEnd := record.PrefixEnd(held), record.PrefixEnd(markerKey)
+	// The probes of each shard, in order.
+	const (
+		ofMarker = iota
+		ofLineage
+		ofHeld
+		ofHead
+		ofEntries
+		ofSpan
+		perShard
+	)
+	probes := make([]storage.Probe, 0, perShard*s.Shards)
 	for shard, number := range at.numbers {
-		from := binary.BigEndian.AppendUint64(slices.Clip(prefix), number+1)
+		seen := binary.BigEndian.AppendUint64(slices.Clip(prefix), number)
+		next := binary.BigEndian.AppendUint64(slices.Clip(prefix), number+1)
 		probes = append(probes,
 			storage.Probe{Shard: uint32(shard), From: markerKey},
 			storage.Probe{Shard: uint32(shard), From: lineageKey},
-			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: 1, Backward: true},
-			storage.Probe{Shard: uint32(shard), From: from, To: end, Limit: limit})
+			storage.Probe{Shard: uint32(shard), From: held, To: heldEnd, Limit: maxHeld},
+			storage.Probe{Shard: uint32(shard), From: seen, To: end, Limit: 1, Backward: true},
+			storage.Probe{Shard: uint32(shard), From: next, To: end, Limit: limit},
+			storage.Probe{Shard: uint32(shard), From: record.SpanKey(name, number), To: spansEnd, Limit: 1, Values: true})
 	}
 	shards, memo := make([]shardChanges, s.Shards), s.memoOf(name)
 	err := s.survey(ctx, probes, func(i int, key, value []byte) {
 		p := &probes[i]
-		switch of := &shards[p.Shard]; {
-		case p.From[0] == record.TableLineage:
-			of.lineage = string(value)
-		case p.Limit == 0:
+		switch of, probe := &shards[p.Shard], i%perShard; {
+		case probe == ofMarker:
 			marked[p.Shard] = memo.marker(p.Shard, value)
+		case probe == ofLineage:
+			of.lineage = string(value)
+		case probe == ofHeld && len(key) > len(held)+8:
+			position := bytes.Clone(key[len(held):])
+			of.held = append(of.held, hit{shard: p.Shard, position: position, key: string(position[8:])})
+		case probe == ofSpan:
+			of.span = new(record.ParseSpan(value))
 		case of.lineage == "": // a loss of the entry could go unnoticed
 		case len(key) <= len(prefix)+8: // malformed
-		case p.Backward:
+		case probe == ofHead:
 			of.head = binary.BigEndian.Uint64(key[len(prefix):])
 		default:
 			position := bytes.Clone(key[len(prefix):])
@@ -265,6 +292,7 @@ func (s *Scanner) describeChanges(ctx context.Context, k kind.Indexer, hits []*h
 		return nil, err
 	}
 	for i, h := range hits {
+		out[i].StateVersion = k.StateVersion()
 		if h.isJSON {
 			out[i].State = string(h.state)
 		} else {

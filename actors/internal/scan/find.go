@@ -61,7 +61,7 @@ func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFind
 			return nil, !stuck, err
 		}
 	}
-	if s.Exclusive {
+	if s.Exclusive && !s.memoOf(k.Name()).rebuilds.Load() {
 		marked = nil
 	}
 	hits, complete, err := s.findHits(ctx, q)
@@ -274,6 +274,7 @@ func (q *query) response(hits []*hit, next []byte) *quernv1.KeyServiceFindRespon
 		g := &grains[i]
 		value, _, _ = q.split(value[:0], h.position) // findHits has checked the position
 		g.Key, g.Value, g.Cursor = h.key, string(value), q.cursors.encode(h.position)
+		g.StateVersion = q.kind.StateVersion()
 		if h.isJSON {
 			g.State = string(h.state)
 		} else {

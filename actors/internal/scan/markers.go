@@ -104,7 +104,7 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 	case unbuilt == 0:
 		return false, nil
 	case undeclared > 0:
-		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state",
+		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes",
 			undeclared, len(shards), index.Name, name).After(readyRetryAfter)
 	default:
 		return false, failure.New(failure.IndexNotReady, "the index %s of %s is being built: %d of %d shards are complete, and the others have indexed %d grains",

@@ -8,10 +8,12 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// memo holds what the queries of one kind learn for later queries. It affects only their cost.
+// memo holds what the queries of one kind learn for later queries.
 type memo struct {
 	// firstHits is the number of states that a query should read first.
 	firstHits atomic.Int64
+	// rebuilds is set if this process builds a complete index again, so that no query may rely on markers.
+	rebuilds atomic.Bool
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 }

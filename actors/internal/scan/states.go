@@ -148,9 +148,22 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 	return nil
 }
 
-// present converts the states of hits for a client. The conversion runs the program's code, so it has its
-// own goroutine, which is abandoned if one state takes longer than DecodeTimeout.
+// present converts the states of hits for a client.
 func (s *Scanner) present(ctx context.Context, k kind.Indexer, hits []*hit, binary bool) error {
+	return s.eachState(ctx, k.Name(), hits, func(h *hit) error {
+		state, isJSON, err := k.Present(h.state, binary)
+		if err != nil {
+			return err
+		}
+		h.state = state
+		h.isJSON = isJSON
+		return nil
+	})
+}
+
+// eachState calls a function for each hit that has a state. The function runs the program's code, so it has
+// its own goroutine, which is abandoned if one state takes longer than DecodeTimeout.
+func (s *Scanner) eachState(ctx context.Context, name string, hits []*hit, visit func(*hit) error) error {
 	if len(hits) == 0 {
 		return nil
 	}
@@ -164,12 +177,10 @@ func (s *Scanner) present(ctx context.Context, k kind.Indexer, hits []*hit, bina
 			if len(h.state) == 0 {
 				continue
 			}
-			state, isJSON, failed := k.Present(h.state, binary)
-			if failed != nil {
+			if failed := visit(h); failed != nil {
 				err = failed
 				return
 			}
-			h.state, h.isJSON = state, isJSON
 		}
 		err = nil
 	}()
@@ -178,10 +189,10 @@ func (s *Scanner) present(ctx context.Context, k kind.Indexer, hits []*hit, bina
 	for last := int64(0); ; last = at.Load() {
 		select {
 		case err := <-done:
-			return unreadableState(k.Name(), hits[at.Load()].key, err)
+			return unreadableState(name, hits[at.Load()].key, err)
 		case <-ticker.C:
 			if at.Load() == last {
-				return unreadableState(k.Name(), hits[last].key, errDecodeHangs)
+				return unreadableState(name, hits[last].key, errDecodeHangs)
 			}
 		case <-ctx.Done():
 			return ctx.Err()

@@ -151,7 +151,7 @@ func TestSmallPagesOfChanges(t *testing.T) {
 func (r *rig) onceBeforeEntries(omit string, f func()) {
 	var done atomic.Bool
 	r.store.OnScan(func(scan faultstore.Scan) error {
-		if scan.From[0] == 'i' && !scan.Backward && !done.Swap(true) {
+		if bytes.Contains(scan.From, []byte("$changes")) && !scan.Backward && !done.Swap(true) {
 			f()
 			yield := scan.Yield
 			scan.Yield = func(key, value []byte) bool { return bytes.HasSuffix(key, []byte(omit)) || yield(key, value) }
@@ -200,8 +200,11 @@ func TestDeletions(t *testing.T) {
 	old := wantChanges(t, w, "", "a b")
 	write("a", order{City: "Oslo"}) // changes nothing
 	wantChanges(t, w, old, "")
-	write("a", order{})
-	write("b", order{})
+	for _, key := range []string{"a", "b"} {
+		if _, err := remove.Call(t.Context(), w, key, struct{}{}); err != nil {
+			t.Fatal(err)
+		}
+	}
 	w.Advance(6 * day)
 	write("b", order{City: "Rome"})
 	recent := wantChanges(t, w, old, "-a b")

@@ -70,12 +70,18 @@ func (r *rig) readAll(states map[string]order) {
 	r.t.Helper()
 	r.store.OnCommit(nil)
 	pass(5 * time.Second)
+	listed, err := r.ListKeys(r.t.Context(), &quernv1.KeyServiceListRequest{Kind: "Order"})
+	if err != nil {
+		r.t.Fatal(err)
+	}
 	for key := range states {
 		o, err := get.Call(r.t.Context(), r, key, struct{}{})
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		if states[key] = o; reflect.DeepEqual(o, order{}) {
+		states[key] = o
+		exists := slices.ContainsFunc(listed.GetKeys(), func(k *quernv1.ListedKey) bool { return k.GetKey() == key })
+		if !exists && reflect.DeepEqual(o, order{}) {
 			delete(states, key)
 		}
 	}
@@ -307,6 +313,9 @@ func TestFailingIndexFunctionChangesNothing(t *testing.T) {
 		r.set("a", order{City: "Oslo"})
 		before := r.records('i')
 		many := make([]string, grains.MaxIndexValues-1)
+		for i := range many {
+			many[i] = strconv.Itoa(i)
+		}
 		for _, tt := range []struct {
 			order  order
 			reason failure.Reason

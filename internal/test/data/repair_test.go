@@ -35,6 +35,7 @@ func beforeRollback(r *rig) *rollback {
 }
 
 // restart starts the node again, lets its passes end, and returns the number of grains that they have visited.
+// It does not count the sample, which has the one grain "a" if the index is complete.
 func (b *rollback) restart() (visits int64) {
 	b.t.Helper()
 	b.visits.Store(0)
@@ -43,7 +44,7 @@ func (b *rollback) restart() (visits int64) {
 		return []string{o.City}
 	})).TrackChanges())
 	pass(time.Second)
-	return b.visits.Load()
+	return b.visits.Load() - 1
 }
 
 // write stops the node, and stores the unlisted grain under a new epoch.
@@ -139,13 +140,13 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(t *testing.T, r *rig) {
 		b := beforeRollback(r)
+		r.wantIn("Oslo", "a") // takes the sample, which would have shown the grain
 		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			c.Batches[0].Records = append(c.Batches[0].Records, b.unlisted...)
 			b.unlisted = nil
 			return c.Do()
 		})
 		r.set("a", order{City: "Oslo", Cents: 1})
-		b.restart()
 		r.wantIn("Oslo", "a")
 		if _, err := r.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"}); err != nil {
 			t.Fatal(err)

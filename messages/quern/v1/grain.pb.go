@@ -724,7 +724,9 @@ type GrainServicePollRequest struct {
 	// How long to wait for a new reply. 0 means 30 s, which is also the maximum.
 	WaitMs uint32 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	// For a follower, the time that belongs to its cursor, in Unix milliseconds, or -1 to ask for it.
-	CursorTimeMs  int64 `protobuf:"zigzag64,10,opt,name=cursor_time_ms,json=cursorTimeMs,proto3" json:"cursor_time_ms,omitempty"`
+	CursorTimeMs int64 `protobuf:"zigzag64,10,opt,name=cursor_time_ms,json=cursorTimeMs,proto3" json:"cursor_time_ms,omitempty"`
+	// For a follower, asks that each page of entries names the version of their values.
+	NameVersion   bool `protobuf:"varint,11,opt,name=name_version,json=nameVersion,proto3" json:"name_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -827,6 +829,13 @@ func (x *GrainServicePollRequest) GetCursorTimeMs() int64 {
 		return x.CursorTimeMs
 	}
 	return 0
+}
+
+func (x *GrainServicePollRequest) GetNameVersion() bool {
+	if x != nil {
+		return x.NameVersion
+	}
+	return false
 }
 
 // GrainServicePollResponse is the response to a poll.
@@ -2695,7 +2704,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\tFeedEntry\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"\xaa\x02\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\xcd\x02\n" +
 	"\x17GrainServicePollRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -2707,7 +2716,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x06digest\x18\b \x01(\fR\x06digest\x12\x17\n" +
 	"\await_ms\x18\t \x01(\rR\x06waitMs\x12$\n" +
 	"\x0ecursor_time_ms\x18\n" +
-	" \x01(\x12R\fcursorTimeMs\"b\n" +
+	" \x01(\x12R\fcursorTimeMs\x12!\n" +
+	"\fname_version\x18\v \x01(\bR\vnameVersion\"b\n" +
 	"\x18GrainServicePollResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x18\n" +

@@ -44,7 +44,11 @@ type KeyServiceFindRequest struct {
 	// If set, the states of a kind that uses protobuf messages are returned in the wire format.
 	Binary bool `protobuf:"varint,9,opt,name=binary,proto3" json:"binary,omitempty"`
 	// If not empty, the fields that the caller expects the values to have, such as string,time.
-	ValueType     string `protobuf:"bytes,10,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
+	ValueType string `protobuf:"bytes,10,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
+	// The versions of the kind's state type that the caller can read. If the list is not empty and
+	// lacks the node's version, the call fails: with STATE_TOO_NEW if the node has an earlier version,
+	// and with INVALID_FIELD otherwise.
+	StateVersions []uint32 `protobuf:"varint,11,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -149,6 +153,13 @@ func (x *KeyServiceFindRequest) GetValueType() string {
 	return ""
 }
 
+func (x *KeyServiceFindRequest) GetStateVersions() []uint32 {
+	if x != nil {
+		return x.StateVersions
+	}
+	return nil
+}
+
 type KeyServiceFindResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Grains []*FoundGrain          `protobuf:"bytes,1,rep,name=grains,proto3" json:"grains,omitempty"`
@@ -211,7 +222,9 @@ type FoundGrain struct {
 	State       string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	BinaryState []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
 	// The value of `after` that continues after this grain.
-	Cursor        string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The version of the kind's state type in which the state is given. Nodes of 0.4.0 send 0.
+	StateVersion  uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,6 +294,13 @@ func (x *FoundGrain) GetCursor() string {
 	return ""
 }
 
+func (x *FoundGrain) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
+}
+
 type KeyServiceChangesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a user-defined kind.
@@ -290,7 +310,8 @@ type KeyServiceChangesRequest struct {
 	// The maximum number of changes on the page: 1,000 by default, and at most 10,000.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// As in KeyServiceFindRequest.
-	Binary        bool `protobuf:"varint,4,opt,name=binary,proto3" json:"binary,omitempty"`
+	Binary        bool     `protobuf:"varint,4,opt,name=binary,proto3" json:"binary,omitempty"`
+	StateVersions []uint32 `protobuf:"varint,5,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,14 +374,21 @@ func (x *KeyServiceChangesRequest) GetBinary() bool {
 	return false
 }
 
+func (x *KeyServiceChangesRequest) GetStateVersions() []uint32 {
+	if x != nil {
+		return x.StateVersions
+	}
+	return nil
+}
+
 type KeyServiceChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Each grain appears at most once.
 	Changes []*ChangedGrain `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The value to pass as `after` to get the next page. It is never empty.
 	Cursor string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	// Whether the pages so far have had every change that was acknowledged before this call, apart
-	// from those of grains that a transaction still holds. If so, wait a moment before the next call.
+	// Whether the pages so far have had every change that was acknowledged before this call. If so,
+	// wait a moment before the next call.
 	CaughtUp      bool `protobuf:"varint,3,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -422,10 +450,12 @@ type ChangedGrain struct {
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// Higher for each later state of the same grain.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// As in FoundGrain. Both fields are empty if the grain was deleted or its state is empty.
-	State         string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
-	BinaryState   []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
-	Deleted       bool   `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// As in FoundGrain. Both fields are empty if the grain was deleted.
+	State       string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	BinaryState []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
+	Deleted     bool   `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// As in FoundGrain.
+	StateVersion  uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -493,6 +523,13 @@ func (x *ChangedGrain) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *ChangedGrain) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
 }
 
 type KeyServiceGetRequest struct {
@@ -1240,7 +1277,7 @@ var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\xf6\x01\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\x9d\x02\n" +
 	"\x15KeyServiceFindRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\tR\x05index\x12\x12\n" +
@@ -1253,32 +1290,36 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x06binary\x18\t \x01(\bR\x06binary\x12\x1d\n" +
 	"\n" +
 	"value_type\x18\n" +
-	" \x01(\tR\tvalueType\"Z\n" +
+	" \x01(\tR\tvalueType\x12%\n" +
+	"\x0estate_versions\x18\v \x03(\rR\rstateVersions\"Z\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\x85\x01\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x01\n" +
 	"\n" +
 	"FoundGrain\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
 	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x16\n" +
-	"\x06cursor\x18\x05 \x01(\tR\x06cursor\"r\n" +
+	"\x06cursor\x18\x05 \x01(\tR\x06cursor\x12#\n" +
+	"\rstate_version\x18\x06 \x01(\rR\fstateVersion\"\x99\x01\n" +
 	"\x18KeyServiceChangesRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x16\n" +
-	"\x06binary\x18\x04 \x01(\bR\x06binary\"\x82\x01\n" +
+	"\x06binary\x18\x04 \x01(\bR\x06binary\x12%\n" +
+	"\x0estate_versions\x18\x05 \x03(\rR\rstateVersions\"\x82\x01\n" +
 	"\x19KeyServiceChangesResponse\x120\n" +
 	"\achanges\x18\x01 \x03(\v2\x16.quern.v1.ChangedGrainR\achanges\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12\x1b\n" +
-	"\tcaught_up\x18\x03 \x01(\bR\bcaughtUp\"\x8d\x01\n" +
+	"\tcaught_up\x18\x03 \x01(\bR\bcaughtUp\"\xb2\x01\n" +
 	"\fChangedGrain\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
 	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\bR\adeleted\"\x82\x01\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\x12#\n" +
+	"\rstate_version\x18\x06 \x01(\rR\fstateVersion\"\x82\x01\n" +
 	"\x14KeyServiceGetRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12.\n" +

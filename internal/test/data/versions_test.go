@@ -1,0 +1,178 @@
+package data_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+)
+
+// The two versions of a price look the same, but the first is in euros, and the second in cents.
+type (
+	euros struct{ Amount int64 }
+	cents struct{ Amount int64 }
+)
+
+var (
+	setPrice = grains.Write[int64, struct{}]("Price", "Set")
+
+	byEuros = grains.NewIndex[euros, int64]("Price", "byAmount")
+	byCents = grains.NewIndex[cents, int64]("Price", "byAmount")
+
+	eurosPaid = grains.NewFeed[euros]("Price", "paid").Public()
+	centsPaid = grains.NewFeed("Price", "paid", grains.UpgradeValue(1, func(old euros) (cents, error) {
+		return cents{100 * old.Amount}, nil
+	})).Public()
+
+	inEuros = grains.New("Price",
+		grains.OnWrite(setPrice, func(p *euros, t *grains.Turn, amount int64) (struct{}, error) {
+			p.Amount = amount
+			eurosPaid.Append(t, *p)
+			return struct{}{}, nil
+		}),
+		grains.OnIndex(byEuros, func(p *euros) []int64 { return []int64{p.Amount} }),
+	).Keeps(eurosPaid).TrackChanges()
+	inCents = grains.New("Price",
+		grains.OnWrite(setPrice, func(p *cents, _ *grains.Turn, amount int64) (struct{}, error) {
+			p.Amount = amount
+			return struct{}{}, nil
+		}),
+		grains.OnIndex(byCents, func(p *cents) []int64 { return []int64{p.Amount} }),
+		grains.Upgrade(1, func(old *euros, p *cents) error {
+			p.Amount = 100 * old.Amount
+			return nil
+		}),
+	).Keeps(centsPaid).TrackChanges()
+)
+
+// first returns the first element of an iteration.
+func first[T any](all iter.Seq2[T, error]) (one T, err error) {
+	for one, err := range all {
+		return one, err
+	}
+	return one, errors.New("the iteration is empty")
+}
+
+// withPrice runs a test on a node of the first version, which has stored a price of 12 euros.
+func withPrice(t *testing.T, test func(context.Context, *testing.T, *rig)) {
+	t.Helper()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		r.deploy(inEuros)
+		if _, err := setPrice.Call(ctx, r, "a", 12); err != nil {
+			t.Fatal(err)
+		}
+		test(ctx, t, r)
+	})
+}
+
+func TestLaterClientConverts(t *testing.T) {
+	t.Parallel()
+	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+		match, err := first(grains.All[cents](ctx, r, "Price", grains.Range[string]{}))
+		if err != nil || match.State.Amount != 1200 {
+			t.Errorf("All: got %v, %v", match.State, err)
+		}
+		page, err := first(grains.Changes[cents](ctx, r, "Price", ""))
+		if err != nil || page.Changes[0].State.Amount != 1200 {
+			t.Errorf("Changes: got %v, %v", page, err)
+		}
+		entry, err := first(centsPaid.Follow(ctx, r, "a", 0))
+		if err != nil || entry.Value.Amount != 1200 {
+			t.Errorf("Follow: got %v, %v", entry, err)
+		}
+		_, err = keysOf(byCents.Find(ctx, r, 1200)) // the node's index has the value 12
+		wantError(t, err, failure.StateTooNew, "version 1")
+	})
+}
+
+func TestEarlierClientFails(t *testing.T) {
+	t.Parallel()
+	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+		r.deploy(inCents)
+		_, err := first(grains.All[euros](ctx, r, "Price", grains.Range[string]{}))
+		wantError(t, err, failure.InvalidField, "version 2")
+		_, err = keysOf(byEuros.Find(ctx, r, 12))
+		wantError(t, err, failure.InvalidField, "version 2")
+		_, err = first(grains.Changes[euros](ctx, r, "Price", ""))
+		wantError(t, err, failure.InvalidField, "version 2")
+		_, err = first(eurosPaid.Follow(ctx, r, "a", 0))
+		wantError(t, err, failure.InvalidField, "version 2")
+	})
+}
+
+// The types of a program that does not declare the kind.
+type (
+	statedEuros struct{ Amount int64 }
+	statedCents struct{ Amount int64 }
+)
+
+func (statedEuros) QuernVersion() int { return 1 }
+func (statedCents) QuernVersion() int { return 2 }
+
+func TestClientStatesItsVersion(t *testing.T) {
+	t.Parallel()
+	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+		_, err := first(grains.All[statedCents](ctx, r, "Price", grains.Range[string]{}))
+		wantError(t, err, failure.StateTooNew, "this node has version 1")
+		r.deploy(inCents)
+		match, err := first(grains.All[statedCents](ctx, r, "Price", grains.Range[string]{}))
+		if err != nil || match.State.Amount != 1200 {
+			t.Errorf("got %v, %v", match.State, err)
+		}
+		_, err = first(grains.Changes[statedEuros](ctx, r, "Price", ""))
+		wantError(t, err, failure.InvalidField, "this node has version 2")
+
+		touch := grains.Write[int64, struct{}]("Other", "Touch")
+		wrong := grains.New("Other", grains.OnWrite(touch, func(*statedCents, *grains.Turn, int64) (struct{}, error) { return struct{}{}, nil }))
+		_, err = node.OpenIn(ctx, r.config(wrong), node.Environment{})
+		if err == nil || !strings.Contains(err.Error(), "QuernVersion") {
+			t.Errorf("a node with the wrong version has started: %v", err)
+		}
+	})
+}
+
+// TestUpgradeKeepsTheIndexes queries while another node, of the other version, owns the shard.
+func TestUpgradeKeepsTheIndexes(t *testing.T) {
+	t.Parallel()
+	paid := grains.Upgrade(1, func(old, o *order) error {
+		*o = *old
+		o.Paid = true
+		return nil
+	})
+	for _, versions := range [][]*grains.Kind{
+		{orders(cities), orders(cities, paid.KeepsIndexes())},
+		{orders(cities, paid.KeepsIndexes()), orders(cities)},
+	} {
+		inBubble(t, 1, func(t *testing.T, r *rig) {
+			r.deploy(orders(cities))
+			r.set("a", order{City: "Oslo"})
+			r.wantIn("Oslo", "a")
+			r.deploy(versions[0])
+			owner := &rig{t: t, store: r.store, env: r.env}
+			owner.deploy(versions[1])
+			defer owner.stop()
+			pass(time.Second)
+			r.wantIn("Oslo", "a")
+			owner.wantIn("Oslo", "a")
+		})
+	}
+}
+
+func TestSampleCorrectsKeepsIndexes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		r.set("a", order{City: "Christiania"})
+		r.wantIn("Christiania", "a")
+		r.deploy(orders(cities, renamed().KeepsIndexes()))
+		r.wantIn("Oslo", "a")
+	})
+}
