@@ -3,6 +3,7 @@ package quern
 import (
 	"net/http"
 
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/server"
 )
 
@@ -16,10 +17,13 @@ import (
 // value. The function may set headers, but must not write a body.
 //
 // A refusal and any error from Quern reach the client as they would from a method. Another error is logged
-// with the default logger of package slog, and the client gets INTERNAL without the error's text.
+// with the default logger of package slog, and the client gets INTERNAL without the error's text. If f has
+// written anything with the request's context before it fails, the client is told that the outcome is
+// unknown, even after a refusal. Quern cannot see other writes, so fail with an error of your own after those.
 func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var in Q
+		r = r.WithContext(callinfo.CountWrites(r.Context()))
 		server.ServeJSON(w, r, &in, func() (any, error) { return f(w, r, in) })
 	})
 }

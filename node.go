@@ -85,10 +85,11 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 //
 // Your login names the user by calling [grains.WithUser] on the request's context. The handler also serves
 // the JavaScript module at /quern.js, and the OpenAPI document of its routes at /openapi.json. It refuses
-// a call that has cookies and comes from a page of another origin.
+// a call that has cookies and comes from a page of another origin; see [TrustOrigins].
 //
-// Its requests pass through Config.Interceptors before the rules see them. Its watches and follows end when
-// the node closes. Like http.ServeMux, Web panics if a route is invalid.
+// Its requests pass through Config.Interceptors before the rules see them. Each response with watches or
+// follows ends within a minute, so that your login and the rules run again when the client resumes; see
+// also [Node.EndStreams]. Like http.ServeMux, Web panics if a route is invalid.
 func (n *Node) Web(routes ...grains.Route) http.Handler { return n.engine.Web(routes) }
 
 // Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
@@ -101,8 +102,21 @@ func (n *Node) Web(routes ...grains.Route) http.Handler { return n.engine.Web(ro
 //
 //	mux.Handle("/api/", http.StripPrefix("/api", login(node.Handler(rooms))))
 //
-// Its requests pass through Config.Interceptors. Its watches and follows end when the node closes.
+// Its requests pass through Config.Interceptors. Its watches and follows end when the node closes. If
+// their request has a user, a cookie, an Authorization header or a client certificate, they also end within
+// a minute, as those of Web do.
 func (n *Node) Handler(kinds ...*grains.Kind) http.Handler { return n.engine.Handler(kinds) }
+
+// EndStreams ends the watches and follows that a user has open at the handlers of [Node.Web] and
+// [Node.Handler]. Call it after you have revoked a session or a right. The clients reconnect through your
+// login, so the user's other sessions go on. A stream whose request was still in your login ends within 2 s.
+//
+// In a cluster, EndStreams tells every node that is up, and waits for up to 3 s, even if ctx ends. It fails
+// with UNREACHABLE if a node has not confirmed, and may be repeated. A node that misses the call ends the
+// streams within a minute. EndStreams fails with INVALID_FIELD or LIMIT if the name is empty or invalid.
+func (n *Node) EndStreams(ctx context.Context, user string) error {
+	return n.engine.EndStreams(ctx, user)
+}
 
 // Shards returns the number of shards in the store.
 func (n *Node) Shards() uint32 { return n.engine.Shards() }

@@ -8,21 +8,26 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the
 // errors that the package documentation lists.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
+	info := callinfo.From(ctx)
+	write := op.Method.Write
+	info.BeginCall(write)
 	var err error
 	switch present, sampled := tracing.Decision(ctx); {
 	case !present:
-		err = c.invoke(ctx, callinfo.From(ctx), op)
+		err = c.invoke(ctx, info, op)
 	case !sampled:
-		err = c.invoke(ctx, tracing.AsUnsampled(callinfo.From(ctx)), op)
+		err = c.invoke(ctx, tracing.AsUnsampled(info), op)
 	default:
 		err = c.invokeTraced(ctx, op)
 	}
+	info.EndCall(write, err)
 	if (op.Method == handles.GrainPoll || op.Method == handles.KeyChanges) && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
 	}
@@ -52,6 +57,9 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 
 // InvokeAll implements handles.Batcher.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	if info := callinfo.From(ctx); info.CountsWrites() {
+		defer op.CountWrites(info, ops)()
+	}
 	if tracing.Present(ctx) {
 		var span tracing.Span
 		ctx, span = traceBatch(ctx, ops)

@@ -18,7 +18,8 @@ func (m WriteMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
 	return routeTo(m.to, caller(), rule)
 }
 
-// Allow is like [WriteMethod.Allow]. The route also admits watches, for which the rule runs once per connection.
+// Allow is like [WriteMethod.Allow]. The route also admits watches, for which the rule runs again at least
+// once a minute.
 func (m ReadMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
 	return routeTo(m.to, caller(), rule)
 }

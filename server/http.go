@@ -25,7 +25,7 @@ func (c *core) newRoutes() *web.Routes {
 			return submit(ctx, c, e, in)
 		},
 		APIs: c.cfg.APIs, Watches: c.cfg.Watches, TimedCursors: c.cfg.TimedCursors,
-		MaxMessageBytes: c.cfg.MaxMessageBytes, Heartbeat: c.cfg.Heartbeat, WriteTimeout: c.cfg.WriteTimeout,
+		Closed: c.cfg.Closed, MaxMessageBytes: c.cfg.MaxMessageBytes, Heartbeat: c.cfg.Heartbeat, WriteTimeout: c.cfg.WriteTimeout,
 	})
 	for _, m := range liveMethods {
 		m.http(c, routes)
@@ -72,23 +72,29 @@ func (s *Server) newHTTP(bound string, origins []string) *http.Server {
 
 // Handlers creates the HTTP handlers of one node, which share a limit on their watches. Its methods may
 // be called concurrently.
-type Handlers struct{ watches *admit.Watches }
+type Handlers struct {
+	watches *admit.Watches
+	logins  admit.Logins
+}
 
 // NewHandlers returns a Handlers that serves up to the given number of followers and watchers.
 func NewHandlers(limit int) *Handlers {
 	full := failure.New(failure.TooManyFollowers, "too many followers and watchers on this node: limit %d", limit).After(time.Second)
-	return &Handlers{admit.NewWatches(limit, limit, full)}
+	return &Handlers{watches: admit.NewWatches(limit, limit, full)}
 }
 
 // NewHandler is like [Handlers.New] for a single handler, whose watches are limited by cfg.
 func NewHandler(cfg Config) http.Handler {
 	limits := cfg.withDefaults()
-	h := Handlers{admit.NewWatches(limits.MaxWatches, limits.MaxWatchesPerConn, nil)}
+	h := Handlers{watches: admit.NewWatches(limits.MaxWatches, limits.MaxWatchesPerConn, nil)}
 	return h.New(cfg)
 }
 
 // Stop ends all watches with STOPPING, and rejects new ones. It does not wait for their clients.
 func (h *Handlers) Stop() { h.watches.Close() }
+
+// EndStreams ends the watches of a user with STOPPING. It does not wait for their clients.
+func (h *Handlers) EndStreams(user string) { h.logins.End(user) }
 
 // New returns an HTTP handler that a program mounts in its own server. The handler serves the
 // calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
@@ -110,9 +116,10 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	}
 	c := newCore(cfg)
 	c.control.Watches = h.watches
+	c.control.Logins = &h.logins
 	if cfg.Closed {
 		c.control.ClientOf = web.ClientOf
-		return web.SameOrigin(c.newRoutes().Mounted())
+		return web.Closed(c.newRoutes().Mounted())
 	}
 	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {
@@ -134,6 +141,11 @@ func (h *Handlers) New(cfg Config) http.Handler {
 		listChanges.http(c, routes)
 	}
 	return routes.Mounted()
+}
+
+// TrustOrigins implements quern.TrustOrigins. The origins are a result of [ParseOrigins].
+func TrustOrigins(next http.Handler, origins []string) http.Handler {
+	return web.TrustOrigins(next, origins)
 }
 
 // ServeJSON implements quern.JSON. It decodes the request into the pointer in, and sends the result of run.

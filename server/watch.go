@@ -62,7 +62,7 @@ func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) 
 				return e.RunWatch(ctx, conn, PQ(in), work)
 			}
 			return e.RunWatch(ctx, conn, PQ(in), func(ctx context.Context) error {
-				return c.control.Around(ctx, admit.WatchTarget(m, PQ(in)), work)
+				return c.control.AroundWatch(ctx, admit.WatchTarget(m, PQ(in)), work)
 			})
 		}
 	}

@@ -34,6 +34,7 @@ var hashRounds = 600_000
 
 var (
 	LogIn      = grains.Write[Login, string]("Customer", "LogIn").Refuses(BadLogin)
+	LogOut     = grains.Write[struct{}, struct{}]("Customer", "LogOut")
 	HasSession = grains.Read[string, bool]("Customer", "HasSession")
 	Balance    = grains.Read[struct{}, int64]("Customer", "Balance")
 	Debit      = grains.Write[int64, struct{}]("Customer", "Debit").Refuses(NoFunds)
@@ -44,6 +45,7 @@ var (
 
 var customers = grains.New("Customer",
 	grains.OnWrite(LogIn, (*Customer).LogIn),
+	grains.OnWrite(LogOut, (*Customer).LogOut),
 	grains.OnRead(HasSession, func(c *Customer, _ *grains.View, token string) (bool, error) { return c.Session == digest(token), nil }),
 	grains.OnRead(Balance, func(c *Customer, _ *grains.View, _ struct{}) (int64, error) { return c.Cents, nil }),
 	grains.OnWrite(Debit, (*Customer).Debit),
@@ -67,6 +69,12 @@ func (c *Customer) LogIn(_ *grains.SlowTurn, in Login) (string, error) {
 	token := rand.Text()
 	c.Password, c.Session = hash, digest(token)
 	return token, nil
+}
+
+// LogOut ends the customer's session.
+func (c *Customer) LogOut(_ *grains.Turn, none struct{}) (struct{}, error) {
+	c.Session = ""
+	return none, nil
 }
 
 // Debit takes money from the wallet. It refuses a customer who has left.
@@ -95,6 +103,9 @@ func (c *Customer) Leave(t *grains.Turn, none struct{}) (struct{}, error) {
 
 // disownOrders is one attempt of the task Erase.
 func disownOrders(t *grains.TaskTurn, none struct{}) (struct{}, error) {
+	if err := t.EndStreams(t.Key()); err != nil { // no old page may see a new account with this address
+		return none, err
+	}
 	for order, err := range ByCustomer.Find(t, t, t.Key()) {
 		if err == nil {
 			_, err = Disown.Call(t, t, order.Key, none)

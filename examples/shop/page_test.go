@@ -104,6 +104,8 @@ func TestPurchasesAcrossACrash(t *testing.T) {
 		bob.SetScreen(browser.Screen{Width: 920, Height: 420, Scheme: "light"})
 		bob.SavePicture(filepath.Join(*pictures, "shop.png"))
 	}
+	bob.Use("Log out")
+	bob.Shows("#login:not([hidden])", "Log in")
 	alice.Run(`() => { window.confirm = () => true; }`)
 	alice.Use("Erase my account")
 	alice.Shows("#login:not([hidden])", "Log in")

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"embed"
 	"io/fs"
+	"log/slog"
 	"net/http"
 	"strings"
 
@@ -27,7 +29,12 @@ var open = []grains.Route{
 var errAnonymous = failure.New(failure.Unauthenticated, "log in first")
 
 // site serves the shop from a node or a test world.
-type site struct{ node handles.Invoker }
+type site struct {
+	node interface {
+		handles.Invoker
+		EndStreams(ctx context.Context, user string) error
+	}
+}
 
 // routes serves the page, the shop's own routes, and the open methods in api.
 func (s site) routes(api http.Handler) http.Handler {
@@ -36,6 +43,7 @@ func (s site) routes(api http.Handler) http.Handler {
 	mux.Handle("/", http.FileServerFS(page))
 	mux.Handle("/api/", http.StripPrefix("/api", api))
 	mux.Handle("/login", quern.JSON(s.logIn))
+	mux.Handle("/logout", quern.JSON(s.logOut))
 	mux.Handle("/buy", quern.JSON(s.buy))
 	mux.Handle("/account", quern.JSON(s.account))
 	return s.identify(mux)
@@ -64,11 +72,29 @@ func (s site) logIn(w http.ResponseWriter, r *http.Request, in Login) (none stru
 	customer := digest(in.Email)
 	token, err := LogIn.Call(r.Context(), s.node, customer, in)
 	if err == nil {
+		s.endStreams(r.Context(), customer) // the new session has replaced any other
 		secure := r.Header.Get("X-Forwarded-Proto") == "https"
 		//nolint:gosec // the cookie is secure behind a proxy with TLS
 		http.SetCookie(w, &http.Cookie{Name: "session", Value: customer + ":" + token, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode})
 	}
 	return none, err
+}
+
+func (s site) logOut(_ http.ResponseWriter, r *http.Request, none struct{}) (struct{}, error) {
+	customer := grains.UserFrom(r.Context())
+	if customer == "" {
+		return none, nil
+	}
+	_, err := LogOut.Call(r.Context(), s.node, customer, none)
+	s.endStreams(r.Context(), customer)
+	return none, err
+}
+
+// endStreams makes the customer's open pages pass through identify again.
+func (s site) endStreams(ctx context.Context, customer string) {
+	if err := s.node.EndStreams(ctx, customer); err != nil {
+		slog.WarnContext(ctx, "a revoked session may get updates for another minute", slog.Any("err", err))
+	}
 }
 
 // buy sells the seats, debits the wallet and places the order, or does none of that.

@@ -46,6 +46,11 @@ func (w *World) Web(routes ...grains.Route) http.Handler {
 	return w.node.Load().WebThrough(routes, w.chain())
 }
 
+// EndStreams is like quern.Node.EndStreams.
+func (w *World) EndStreams(ctx context.Context, user string) error {
+	return w.node.Load().EndStreams(ctx, user)
+}
+
 // withCaller returns a context that holds the caller of the view.
 func (w *World) withCaller(ctx context.Context) context.Context {
 	if w.caller == (grains.Caller{}) {

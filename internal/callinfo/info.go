@@ -45,6 +45,8 @@ type Info struct {
 	invalid *failure.Error
 	// observed, if not nil, is set by Observe.
 	observed *atomic.Bool
+	// writes, if not nil, counts the writes that may have been applied; see CountWrites.
+	writes *atomic.Int64
 }
 
 // Anonymous describes a client that has not authenticated, although the node or the program knows

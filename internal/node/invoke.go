@@ -19,6 +19,19 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
+	info := callinfo.From(ctx)
+	if info == nil && op.Info == nil && n.tracer == nil {
+		return n.route(ctx, op)
+	}
+	write := op.Method.Write
+	info.BeginCall(write)
+	err := n.invokeDescribed(ctx, op)
+	info.EndCall(write, err)
+	return err
+}
+
+// invokeDescribed runs an operation that may have a caller, metadata or a trace context.
+func (n *Node) invokeDescribed(ctx context.Context, op *handles.Operation) error {
 	if n.tracer != nil {
 		if present, sampled := tracing.Decision(ctx); present && !sampled && op.Method != handles.GrainPoll {
 			return n.invokeWithInfo(ctx, op, tracing.AsUnsampled(infoOf(ctx, op)))
@@ -201,6 +214,9 @@ func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.Submi
 
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	if info := callinfo.From(ctx); info.CountsWrites() {
+		defer op.CountWrites(info, ops)()
+	}
 	if n.tracer != nil && tracing.Present(ctx) {
 		n.invokeAllTraced(ctx, ops)
 		return

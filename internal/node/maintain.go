@@ -126,6 +126,9 @@ func (n *Node) maintainHere(ctx context.Context, in *maintenance) (shards []uint
 		return nil, n.compactHere(ctx)
 	case *quernv1.PeerServiceMaintainRequest_Migrate:
 		return n.runtime.Migrate(ctx, step.Migrate)
+	case *quernv1.PeerServiceMaintainRequest_EndStreams:
+		n.handlers.EndStreams(step.EndStreams)
+		return nil, nil
 	default:
 		return nil, failure.New(failure.UnknownMethod, "node %s does not know this step of maintenance: upgrade it", n.cfg.Node)
 	}

@@ -196,11 +196,11 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.Service = n.newContents()
+	n.handlers = server.NewHandlers(n.runtime.FollowerLimit()) // the first task may end streams
 	if err := n.runtime.Start(ctx); err != nil {
 		return err
 	}
 	n.running.Store(n.runtime)
-	n.handlers = server.NewHandlers(n.runtime.FollowerLimit())
 	if n.member == nil || n.member.replica == nil { // a replica has to catch up first
 		if err := n.checkTypes(ctx); err != nil {
 			return err

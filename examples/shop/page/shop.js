@@ -75,6 +75,10 @@ const customer = await showAccount();
 $(customer ? "account" : "login").hidden = false;
 if (customer) {
   api.watch("/Customer/Balance", customer, {}, (cents) => ($("balance").textContent = euros((balance = cents))), { onError: report });
+  $("logout").onclick = act(async () => {
+    await api.post("/logout");
+    location.reload();
+  });
   $("leave").onclick = act(async () => {
     if (!confirm("Erase your account and your wallet?")) return;
     await api.call("/Customer/Leave", customer, {});

@@ -28,6 +28,7 @@ type PeerServiceMaintainRequest struct {
 	//	*PeerServiceMaintainRequest_EraseSessionsAfterMs
 	//	*PeerServiceMaintainRequest_Compact
 	//	*PeerServiceMaintainRequest_Migrate
+	//	*PeerServiceMaintainRequest_EndStreams
 	Step          isPeerServiceMaintainRequest_Step `protobuf_oneof:"step"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -97,6 +98,15 @@ func (x *PeerServiceMaintainRequest) GetMigrate() string {
 	return ""
 }
 
+func (x *PeerServiceMaintainRequest) GetEndStreams() string {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_EndStreams); ok {
+			return x.EndStreams
+		}
+	}
+	return ""
+}
+
 type isPeerServiceMaintainRequest_Step interface {
 	isPeerServiceMaintainRequest_Step()
 }
@@ -116,11 +126,18 @@ type PeerServiceMaintainRequest_Migrate struct {
 	Migrate string `protobuf:"bytes,3,opt,name=migrate,proto3,oneof"`
 }
 
+type PeerServiceMaintainRequest_EndStreams struct {
+	// Ends the streams that this user has open at the receiver's web handlers.
+	EndStreams string `protobuf:"bytes,4,opt,name=end_streams,json=endStreams,proto3,oneof"`
+}
+
 func (*PeerServiceMaintainRequest_EraseSessionsAfterMs) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_Compact) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_Migrate) isPeerServiceMaintainRequest_Step() {}
+
+func (*PeerServiceMaintainRequest_EndStreams) isPeerServiceMaintainRequest_Step() {}
 
 type PeerServiceMaintainResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1238,11 +1255,13 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x95\x01\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\xb8\x01\n" +
 	"\x1aPeerServiceMaintainRequest\x127\n" +
 	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
 	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
-	"\amigrate\x18\x03 \x01(\tH\x00R\amigrateB\x06\n" +
+	"\amigrate\x18\x03 \x01(\tH\x00R\amigrate\x12!\n" +
+	"\vend_streams\x18\x04 \x01(\tH\x00R\n" +
+	"endStreamsB\x06\n" +
 	"\x04step\"5\n" +
 	"\x1bPeerServiceMaintainResponse\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\"\xd2\x01\n" +
@@ -1419,6 +1438,7 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_EraseSessionsAfterMs)(nil),
 		(*PeerServiceMaintainRequest_Compact)(nil),
 		(*PeerServiceMaintainRequest_Migrate)(nil),
+		(*PeerServiceMaintainRequest_EndStreams)(nil),
 	}
 	file_quern_v1_peer_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}

@@ -34,8 +34,11 @@ type Control struct {
 	Access    *access.Control
 	Reads     func(kind, method string) bool
 	Intercept Interceptor
-	// ClientOf, if not nil, names the client of a watch, so that the watches of each client are limited.
-	ClientOf func(ctx context.Context, conn string) string
+	// Logins is nil unless a program's middleware authenticates the requests.
+	Logins *Logins
+	// ClientOf, if not nil, names the client of a watch, so that the watches of each client are limited. The
+	// name "claimed" is empty, or more precise but easy to forge.
+	ClientOf func(ctx context.Context, conn string) (proven, claimed string)
 
 	Clustered bool   // other nodes may forward requests to this one
 	NodeName  string // the DNS name in the certificates of nodes; empty if TLS is off

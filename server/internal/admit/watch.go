@@ -30,6 +30,9 @@ type openWatch struct {
 	end  context.CancelCauseFunc
 	// ofClient is set if conn is a result of Control.ClientOf.
 	ofClient bool
+	// claimed, if not empty, replaces conn while the table is less than half full. Forged names therefore
+	// cannot take the other half.
+	claimed string
 }
 
 // maxClientWatches limits the watches of one client of a closed handler.
@@ -51,6 +54,9 @@ func NewWatches(limit, perConn int, full *failure.Error) *Watches {
 func (t *Watches) enter(w *openWatch) *failure.Error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if w.claimed != "" && len(t.open) < t.limit/2 {
+		w.conn = w.claimed
+	}
 	switch {
 	case t.closed:
 		return ErrStopping
@@ -107,7 +113,7 @@ func OnWatch(ctx context.Context, begin func(context.Context)) context.Context {
 }
 
 // RunWatch is like Run for a long-lived call. It ends the work if the caller loses the permission
-// or the server stops. conn is the client's remote address. The work must call Control.Around itself.
+// or the server stops. conn is the client's remote address. The work must call Control.AroundWatch itself.
 func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, w WorkFunc) error {
 	ctx, done, refused := e.control.follow(ctx, e.need, in)
 	defer done()
@@ -124,7 +130,8 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 	}
 	open := &openWatch{conn: conn, end: cancel}
 	if clientOf := e.control.ClientOf; clientOf != nil {
-		open.conn, open.ofClient = clientOf(ctx, conn), true
+		open.ofClient = true
+		open.conn, open.claimed = clientOf(ctx, conn)
 	}
 	if refused := e.control.Watches.enter(open); refused != nil {
 		return e.Refuse(ctx, refused)
@@ -146,7 +153,7 @@ func (e *Endpoint) ended(ctx context.Context, err error) error {
 		return lost.Err
 	}
 	why := e.control.Failure(ctx, e.Method.Procedure, err)
-	if why.Reason != failure.Canceled {
+	if why.Reason != failure.Canceled && !errors.Is(why, ErrLoginDue) {
 		return e.Refuse(ctx, why)
 	}
 	e.metrics.OK.Inc()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
@@ -12,22 +13,67 @@ import (
 
 // This file has the further checks of a handler that a program opens to the whole web.
 
-var errForged = failure.New(failure.Denied, "a page from another origin may not use this site's cookies")
-
 var crossOrigin = http.NewCrossOriginProtection()
 
-// SameOrigin rejects a POST from a page of another origin if the browser has added credentials by itself.
-func SameOrigin(next http.Handler) http.Handler {
+type (
+	// trustedKey marks the context of a request from a page whose origin the program trusts.
+	trustedKey struct{}
+	// forwardedKey is the context key for the addresses that a request's proxies have reported.
+	forwardedKey struct{}
+)
+
+// maxForwardedBytes limits the part of the header X-Forwarded-For that names a client.
+const maxForwardedBytes = 256
+
+// Closed rejects the requests that fail checkOrigin, and prepares the others for ClientOf.
+func Closed(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isForged(r) {
-			writeError(w, r, connectFailure(errForged))
+		if refused := checkOrigin(r); refused != nil {
+			writeError(w, r, connectFailure(refused))
 			return
+		}
+		if via := strings.Join(r.Header.Values("X-Forwarded-For"), ","); via != "" {
+			via = via[max(0, len(via)-maxForwardedBytes):] // each proxy appends to the list
+			r = r.WithContext(context.WithValue(r.Context(), forwardedKey{}, via))
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-func isForged(r *http.Request) bool { return hasAmbientCredentials(r) && crossOrigin.Check(r) != nil }
+// TrustOrigins lets the pages of the given origins send requests with credentials, and read the responses.
+func TrustOrigins(next http.Handler, origins []string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h := w.Header()
+		h.Add("Vary", "Origin")
+		origin := r.Header.Get("Origin")
+		if !slices.Contains(origins, strings.ToLower(origin)) {
+			next.ServeHTTP(w, r)
+			return
+		}
+		h.Set("Access-Control-Allow-Origin", origin)
+		h.Set("Access-Control-Allow-Credentials", "true")
+		if isPreflight(r) {
+			approvePreflight(w, r)
+			return
+		}
+		h.Add("Access-Control-Expose-Headers", httpCookies)
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), trustedKey{}, true)))
+	})
+}
+
+// checkOrigin refuses a POST from a page of an untrusted origin if the browser has added credentials by itself.
+func checkOrigin(r *http.Request) *failure.Error {
+	if !hasAmbientCredentials(r) || crossOrigin.Check(r) == nil || r.Context().Value(trustedKey{}) != nil {
+		return nil
+	}
+	const refused = "a page from the origin %.200q may not use the cookies of the host %.200q; "
+	const remedy = "to allow the origin, wrap the program's handler in quern.TrustOrigins"
+	if r.Header.Get("Sec-Fetch-Site") == "" { // over plain HTTP, only the header Host can show that the page is the site's own
+		return failure.New(failure.Denied, refused+"if that is this site behind a proxy, make the proxy pass on the header Host "+
+			"(in nginx: proxy_set_header Host $http_host); "+remedy, r.Header.Get("Origin"), r.Host)
+	}
+	return failure.New(failure.Denied, refused+remedy, r.Header.Get("Origin"), r.Host)
+}
 
 func hasAmbientCredentials(r *http.Request) bool {
 	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")
@@ -35,19 +81,24 @@ func hasAmbientCredentials(r *http.Request) bool {
 }
 
 // ClientOf names the client whose watches are limited together: the user, or else the remote address. A
-// private address is probably a proxy for many clients, so each of its connections counts as one.
-func ClientOf(ctx context.Context, conn string) string {
+// private address is probably a proxy for many clients, so each of its connections counts as one. A public
+// address may be a CDN's, so the addresses that it reports tell its clients apart, as a mere claim.
+func ClientOf(ctx context.Context, conn string) (proven, claimed string) {
 	if user := callinfo.From(ctx).UserName(); user != "" {
-		return "user " + user
+		return "user " + user, ""
 	}
 	remote, err := netip.ParseAddrPort(conn)
 	ip := remote.Addr().Unmap()
 	switch {
 	case err != nil || ip.IsPrivate() || !ip.IsGlobalUnicast():
-		return conn
+		return conn, ""
 	case ip.Is6(): // one client has a whole network
-		return netip.PrefixFrom(ip, 64).Masked().String()
+		proven = netip.PrefixFrom(ip, 64).Masked().String()
 	default:
-		return ip.String()
+		proven = ip.String()
 	}
+	if via, ok := ctx.Value(forwardedKey{}).(string); ok {
+		claimed = proven + " for " + via
+	}
+	return proven, claimed
 }

@@ -24,6 +24,7 @@ type withReason struct {
 	http.ResponseWriter
 
 	failed bool // the body is an error, and has not begun
+	wrote  bool // something may have been written, whatever the error's reason says
 }
 
 // WriteHeader implements http.ResponseWriter.
@@ -46,7 +47,11 @@ func (w *withReason) Write(p []byte) (int, error) {
 	if !known || !isObject {
 		return w.ResponseWriter.Write(p)
 	}
-	head, _ := json.Marshal(verdictOf(reason, failure.Refusal(w.Header().Get(httpCode)))) // has only strings
+	v := verdictOf(reason, failure.Refusal(w.Header().Get(httpCode)))
+	if w.wrote {
+		v.Outcome = failure.Unknown.String()
+	}
+	head, _ := json.Marshal(v) // has only strings
 	_, err := w.ResponseWriter.Write(slices.Concat(head[:len(head)-1], []byte(","), members))
 	return len(p), err
 }

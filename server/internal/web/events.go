@@ -40,7 +40,7 @@ var eventsMethod = &handles.Method{Kind: "grain", Name: "Events", Procedure: que
 
 // sendEvents serves a request for server-sent events.
 func (rt *Routes) sendEvents(e *admit.Endpoint, w http.ResponseWriter, r *http.Request) {
-	ctx, response := rt.streamResponse(r.Context(), w, r.Body, rt.cfg.WriteTimeout)
+	ctx, response := rt.streamResponse(w, r, rt.cfg.WriteTimeout)
 	defer response.finish()
 	stream := &eventStream{w: response, id: lastEventID(r)}
 	if stream.id == endID {
@@ -199,7 +199,7 @@ func failureOf(e *failure.Error) streamFailure {
 	if e == errNoFlush {
 		temporary = true // the client gets one page each time it reconnects
 	}
-	return streamFailure{e.Reason.String(), e.Refusal(), e.Message, temporary}
+	return streamFailure{e.Reason.String(), e.Refusal(), messageOf(e), temporary}
 }
 
 // end reports why the stream has ended.

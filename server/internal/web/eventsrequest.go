@@ -189,7 +189,7 @@ type eventSink interface {
 func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) error {
 	var noFeed *failure.Error
 	if q.follow != nil && (q.watch == nil || rt.cfg.Watches == nil || !rt.cfg.Watches(q.watch.GetKind(), q.watch.GetMethod())) {
-		err := rt.cfg.Control.Around(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
+		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
 			ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 			defer stop()
 			return admit.WhyEnded(ctx, handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(to.sendEntries)))
@@ -198,7 +198,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 			return err
 		}
 	}
-	err := rt.cfg.Control.Around(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
+	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
 		ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 		defer stop()
 		return admit.WhyEnded(ctx, handles.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(to.sendReply)))

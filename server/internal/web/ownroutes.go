@@ -2,7 +2,6 @@ package web
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -12,7 +11,11 @@ import (
 	"net/http"
 	"regexp"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
@@ -22,37 +25,61 @@ const maxJSONBytes = 1 << 20
 // position matches the prefix with which a transaction names the call that was refused.
 var position = regexp.MustCompile(`^operations\[\d+\]: `)
 
+// httpCookies is the header that tells the JavaScript module of new cookies, which scripts cannot see. The
+// module then reconnects its views, because their user may have changed.
+const httpCookies = "Quern-Cookies"
+
 // ServeJSON serves a request to a program's own route. It decodes the body into the pointer in, calls run,
-// and sends the reply or the error in the same form as a method's.
+// and sends the reply or the error in the same form as a method's. The request's context should count the
+// route's writes; see callinfo.CountWrites.
 func ServeJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
 	reply, err := runJSON(w, r, in, run)
-	if err == nil {
-		w.Header().Set("Content-Type", jsonType)
-		_, _ = w.Write(reply) // fails only if the client has gone
+	if w.Header().Get("Set-Cookie") != "" {
+		w.Header().Set(httpCookies, "changed")
+	}
+	if err != nil {
+		writeRouteError(w, r, routeFailure(r, err), callinfo.From(r.Context()).MayHaveWritten())
 		return
 	}
-	e, ok := errors.AsType[*failure.Error](err)
-	if refusal, bare := errors.AsType[failure.Refusal](err); !ok && bare {
-		e = refusal.Refuse("")
-	} else if !ok {
-		slog.ErrorContext(r.Context(), "a route has failed", slog.String("route", r.Pattern), slog.Any("err", err)) //nolint:sloglint // a route has no node
-		e = failure.New(failure.Internal, "the request has failed; the cause is in the server's log")
+	w.Header().Set("Content-Type", jsonType)
+	_, _ = w.Write(reply) // fails only if the client has gone
+}
+
+// routeFailure returns the error of a route as its client gets it.
+func routeFailure(r *http.Request, err error) *failure.Error {
+	if e, ok := errors.AsType[*failure.Error](err); ok {
+		shown := *e
+		if e.Refusal() != "" { // pages show the message to people, who know nothing of a transaction's calls
+			shown.Message = position.ReplaceAllString(e.Message, "")
+		}
+		return &shown
 	}
-	refusal := string(e.Refusal())
-	if refusal == "" {
-		writeError(w, r, connectFailure(e))
-		return
+	if refusal, ok := errors.AsType[failure.Refusal](err); ok {
+		return refusal.Refuse("")
 	}
-	shown := *e // pages show the message to people, who know nothing of a transaction's calls
-	shown.Message = cmp.Or(position.ReplaceAllString(e.Message, ""), refusal)
-	response := connectFailure(&shown)
-	response.Meta()[httpCode] = []string{refusal}
-	writeError(w, r, response)
+	slog.ErrorContext(r.Context(), "a route has failed", slog.String("route", r.Pattern), slog.Any("err", err)) //nolint:sloglint // a route has no node
+	return failure.New(failure.Internal, "the request has failed; the cause is in the server's log")
+}
+
+// writeRouteError sends the error of a route. The error's own outcome describes only one call, so the
+// outcome of the request is unknown if the route may have written anything.
+func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, wrote bool) {
+	details := wire.Details(e)
+	for _, d := range details {
+		if info, ok := d.(*errdetails.ErrorInfo); ok && wrote {
+			info.Metadata["outcome"] = failure.Unknown.String()
+		}
+	}
+	response := withHeaders(connectErrorWith(e, details), e)
+	if e.Refusal() != "" {
+		response.Meta()[httpCode] = []string{string(e.Refusal())}
+	}
+	_ = errorWriter.Write(&withReason{ResponseWriter: w, wrote: wrote}, r, response) // fails only if the client has gone
 }
 
 func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) ([]byte, error) {
-	if isForged(r) {
-		return nil, errForged
+	if refused := checkOrigin(r); refused != nil {
+		return nil, refused
 	}
 	// A page of another origin can send this type only if the program has approved it with CORS.
 	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -38,6 +39,7 @@ type responseStream struct {
 	cfg     *Config
 	body    io.Reader               // the request's body
 	cancel  context.CancelCauseFunc // ends the watch
+	release func()                  // forgets the response's login
 	gaps    []http.ResponseWriter   // see flushGaps
 	flushed bool
 
@@ -50,15 +52,24 @@ type responseStream struct {
 
 // streamResponse returns the context and the writer with which to serve a watch. A timeout of 0 means
 // no limit. The caller must call finish before its handler returns.
-func (rt *Routes) streamResponse(ctx context.Context, w http.ResponseWriter, body io.ReadCloser, timeout time.Duration) (context.Context, *responseStream) {
+func (rt *Routes) streamResponse(w http.ResponseWriter, r *http.Request, timeout time.Duration) (context.Context, *responseStream) {
 	h := w.Header()
 	h.Set("Cache-Control", "no-store")
 	h.Add("Cache-Control", "no-transform") // a proxy that compresses would hold events back
 	h.Set("X-Accel-Buffering", "no")       // and so would nginx
+	ctx, release := r.Context(), func() {}
+	if logins := rt.cfg.Control.Logins; logins != nil {
+		ctx, release = logins.Begin(ctx, rt.cfg.Closed || hasLogin(r))
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	s := &responseStream{ResponseWriter: w, cfg: &rt.cfg, body: body, cancel: cancel, gaps: flushGaps(w), timeout: timeout}
+	s := &responseStream{ResponseWriter: w, cfg: &rt.cfg, body: r.Body, cancel: cancel, release: release, gaps: flushGaps(w), timeout: timeout}
 	s.timer = time.AfterFunc(math.MaxInt64, s.interrupt)
 	return admit.OnWatch(ctx, s.begin), s
+}
+
+// hasLogin reports whether a program's middleware may have admitted a request because of who has sent it.
+func hasLogin(r *http.Request) bool {
+	return callinfo.From(r.Context()).UserName() != "" || r.Header.Get("Authorization") != "" || hasAmbientCredentials(r)
 }
 
 // begin is called after the request has been decoded. The context ends with the watch.
@@ -135,6 +146,7 @@ func (s *responseStream) finish() {
 		s.Flush()
 	}
 	s.cancel(nil)
+	s.release()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.timer.Stop()

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -47,6 +49,7 @@ type Config struct {
 	APIs                    []kind.API
 	Watches                 func(kind, name string) bool
 	TimedCursors            func() bool
+	Closed                  bool
 	MaxMessageBytes         int
 	Heartbeat, WriteTimeout time.Duration
 }
@@ -156,8 +159,10 @@ func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 
 // connectFailure is like connectError, but also sets the reason header. connectFailure is used for
 // errors that occur outside a call.
-func connectFailure(e *failure.Error) *connect.Error {
-	c := connectError(e)
+func connectFailure(e *failure.Error) *connect.Error { return withHeaders(connectError(e), e) }
+
+// withHeaders adds the headers that describe a failure to its Connect error.
+func withHeaders(c *connect.Error, e *failure.Error) *connect.Error {
 	c.Meta()[httpReason] = []string{e.Reason.String()}
 	setChallenge(c.Meta(), e)
 	return c
@@ -165,15 +170,20 @@ func connectFailure(e *failure.Error) *connect.Error {
 
 // connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and
 // maps the codes to the HTTP statuses that package failure documents.
-func connectError(e *failure.Error) *connect.Error {
-	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(e.Message))
-	for _, d := range wire.Details(e) {
+func connectError(e *failure.Error) *connect.Error { return connectErrorWith(e, wire.Details(e)) }
+
+func connectErrorWith(e *failure.Error, details []proto.Message) *connect.Error {
+	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(messageOf(e)))
+	for _, d := range details {
 		if detail, err := connect.NewErrorDetail(d); err == nil {
 			c.AddDetail(detail)
 		}
 	}
 	return c
 }
+
+// messageOf returns the text that a page shows for a failure. A bare refusal has only its name.
+func messageOf(e *failure.Error) string { return cmp.Or(e.Message, string(e.Refusal())) }
 
 // setChallenge adds the WWW-Authenticate header that HTTP requires in a 401 response.
 func setChallenge(h http.Header, e *failure.Error) {

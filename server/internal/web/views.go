@@ -47,15 +47,15 @@ type viewEvent struct {
 	Failure *streamFailure  `json:"failure,omitempty"`
 }
 
-// serveViews serves the views of a request until they have all failed for good.
+// serveViews serves the views of a request until they have all failed for good, or the login is due.
 func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.Request) {
+	ctx, response := rt.streamResponse(w, r, rt.cfg.WriteTimeout) // a slow body must not prolong the login
+	defer response.finish()
 	views, wrong := readViews(r)
 	if wrong != nil {
 		writeError(w, r, wrong)
 		return
 	}
-	ctx, response := rt.streamResponse(r.Context(), w, r.Body, rt.cfg.WriteTimeout)
-	defer response.finish()
 	response.begin(ctx)
 	ctx = admit.OnWatch(ctx, func(watch context.Context) {
 		context.AfterFunc(watch, func() {
@@ -67,6 +67,9 @@ func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.R
 	w.Header().Set("Content-Type", eventsType)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	shared := &sharedStream{w: response}
+	if wantsPulse(r) {
+		defer shared.startPulse()()
+	}
 	var running sync.WaitGroup
 	for i, v := range views {
 		s := &viewStream{shared: shared, view: v, index: i, timed: rt.cfg.TimedCursors != nil && rt.cfg.TimedCursors()}
@@ -115,14 +118,54 @@ func (s *sharedStream) send(events ...viewEvent) error {
 		}
 		b.WriteByte('\n')
 	}
+	return s.write(b.Bytes())
+}
+
+func (s *sharedStream) write(events []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, err := b.WriteTo(s.w); err != nil {
+	if _, err := s.w.Write(events); err != nil {
 		s.w.cancel(nil)
 		return admit.SendError{Err: err}
 	}
 	s.w.Flush()
 	return nil
+}
+
+// pulseInterval is the time between the comments by which a client can tell that its connection is neither
+// dead nor lagging. Unlike the heartbeat of a view, a pulse costs the grain's owner nothing.
+const pulseInterval = time.Second
+
+// wantsPulse reports whether a request asks for a pulse. The wish is in the header Accept, because earlier
+// releases ignore it there, and because CORS always allows that header.
+func wantsPulse(r *http.Request) bool {
+	_, parameters, _ := mime.ParseMediaType(r.Header.Get("Accept"))
+	return parameters["pulse"] == "1"
+}
+
+// startPulse sends comments that hold the age of the response in milliseconds, until stop is called.
+func (s *sharedStream) startPulse() (stop func()) {
+	began := time.Now()
+	stopped := make(chan struct{})
+	var running sync.WaitGroup
+	running.Go(func() {
+		ticker := time.NewTicker(pulseInterval)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-ticker.C:
+			}
+			if s.write(fmt.Appendf(nil, ": pulse %d\n\n", time.Since(began).Milliseconds())) != nil {
+				return
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		running.Wait()
+	}
 }
 
 // viewStream serves one view, and is its transport.
@@ -142,7 +185,7 @@ func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, c
 		if !ok || ctx.Err() != nil {
 			return
 		}
-		if errors.Is(why, admit.ErrStopping) { // the client should find another node
+		if errors.Is(why, admit.ErrStopping) || errors.Is(why, admit.ErrLoginDue) { // the client must send a new request
 			s.shared.w.cancel(why)
 			return
 		}

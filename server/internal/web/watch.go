@@ -37,7 +37,7 @@ func Watch[Q any, PQ interface {
 		if m == handles.LockHolding.Method {
 			timeout = 0 // a holder that ignores its heartbeats may still be working
 		}
-		ctx, stream := rt.streamResponse(r.Context(), w, r.Body, timeout)
+		ctx, stream := rt.streamResponse(w, r, timeout)
 		defer stream.finish()
 		if !isPlainJSON(r) {
 			next.ServeHTTP(stream, r.WithContext(ctx))

@@ -1,0 +1,53 @@
+package node_test
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+)
+
+func TestEndStreamsReachesAllNodes(t *testing.T) {
+	t.Parallel()
+	look := grains.Read[struct{}, int]("Wallet", "Look")
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		w.kinds = []*grains.Kind{grains.New("Wallet", grains.OnRead(look, func(*struct{}, *grains.View, struct{}) (int, error) { return 0, nil }))}
+		all := w.openAll("", "", "")
+		var open atomic.Int32
+		for _, p := range all {
+			for _, user := range []string{"ann", "bob"} {
+				open.Add(1)
+				go func() {
+					defer open.Add(-1)
+					r := httptest.NewRequestWithContext(grains.WithUser(w.Context(), user), http.MethodGet, "/Wallet/Look?key="+user, nil)
+					p.Web([]grains.Route{look.Allow(grains.Owner)}).ServeHTTP(httptest.NewRecorder(), r)
+				}()
+			}
+		}
+		w.pass(time.Second)
+		if err := all[0].EndStreams(w.Context(), "ann"); err != nil {
+			w.Fatal(err)
+		}
+		synctest.Wait()
+		if got := open.Load(); got != 3 {
+			w.Errorf("%d streams are open, want the other user's 3", got)
+		}
+
+		all[2].kill()
+		if err := all[0].EndStreams(w.Context(), "bob"); !errors.Is(err, failure.Unreachable) || !strings.Contains(err.Error(), "n3") {
+			w.Errorf("with a lost node: got %v", err)
+		}
+		w.pass(time.Minute)
+		if err := all[0].EndStreams(w.Context(), "bob"); err != nil {
+			w.Errorf("once the cluster knows of the loss: got %v", err)
+		}
+	})
+}
