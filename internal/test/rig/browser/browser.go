@@ -46,7 +46,8 @@ func New(t *testing.T) *Browser {
 	}
 	testservice.Used(t, "chromium", "headless")
 	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(), "--disable-gpu", "--disable-quic",
-		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server", "--hide-scrollbars")
+		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server", "--hide-scrollbars",
+		"--enable-bfcache") // as in the browsers that people use
 	if os.Geteuid() == 0 {
 		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium does not start as root without this flag
 	}
@@ -101,6 +102,16 @@ func (b *Browser) CloseTab(tab Tab) {
 	b.Call("Target.closeTarget", object{"targetId": tab.target})
 }
 
+// unanswered is the ID of a request whose response nobody waits for.
+const unanswered = -1
+
+// Crash kills the process of the current tab. The caller must then switch to another one.
+func (b *Browser) Crash() {
+	b.Helper()
+	_, err := fmt.Fprintf(b.to, `{"id":%d,"sessionId":%q,"method":"Page.crash"}`+"\x00", unanswered, b.session)
+	must(b.T, err)
+}
+
 // Result has the fields that the tests use from any DevTools response.
 type Result struct {
 	BrowserContextID, TargetID, SessionID string
@@ -136,6 +147,7 @@ func (b *Browser) Call(method string, params object) Result {
 		}
 		must(b.T, json.Unmarshal(text[:len(text)-1], &m))
 		switch logged := m.Params.Entry; {
+		case m.ID == unanswered:
 		case m.Error != nil || m.Result.ExceptionDetails != nil:
 			b.Fatalf("the DevTools request %.300s failed: %s", request, text)
 		case m.ID == b.calls:

@@ -14,13 +14,16 @@ export class QuernError extends Error {
 }
 
 export interface Options {
-  /** Headers for every request, such as Authorization. */
-  headers?: Record<string, string>;
+  /** Headers for every request, such as Authorization. To renew a token, change this object; watches and feeds then reconnect. */
+  headers?: Record<string, string> | Headers;
+  /** Is passed to fetch. A page needs "include" to send cookies to another origin. */
+  credentials?: "include" | "same-origin" | "omit";
   /** How long a call without a signal is retried, in milliseconds. The default is a minute. */
   timeout?: number;
-  /** Decodes replies and entries. The default is JSON.parse, which rounds integers above 2^53. */
+  /** Decodes replies and entries. The default is like JSON.parse, but returns a bigint for an integer from 2^53 to 2^64. */
   parse?: (text: string) => unknown;
-  /** Is told whether all watches and feeds are connected. */
+  /** Is told "live" while no watch or feed is more than 5 s behind the node. It is not "live" after an error has
+   * ended the last of them, or one that has no onError. */
   onStatus?: (status: "live" | "reconnecting") => void;
 }
 
@@ -50,7 +53,7 @@ export type Result<Reply, Refusal> =
 
 /** Paths and Components are the types `paths` and `components` that openapi-typescript generates. */
 export interface Client<Paths = any, Components = any> {
-  /** Calls a method such as "/Account/Deposit", and retries until it knows the outcome. It throws a QuernError. */
+  /** Calls a method such as "/Account/Deposit", and retries until it knows the outcome. It throws a QuernError, or a TypeError for a key or a request that would be changed on its way, such as undefined or NaN. */
   call<M extends Method<Paths>>(method: M, key: string, request: RequestOf<Paths[M]>, options?: CallOptions): Promise<ReplyOf<Paths[M]>>;
   /** Is like call, but returns a refusal instead of throwing it. */
   attempt<M extends Method<Paths>>(method: M, key: string, request: RequestOf<Paths[M]>, options?: CallOptions): Promise<Result<ReplyOf<Paths[M]>, RefusalOf<Paths[M]>>>;
