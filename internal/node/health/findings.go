@@ -101,7 +101,11 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		found.add(p.Urgent, "", p.Remedy, "%s", p.What)
 	}
 	for _, warning := range f.StoreWarnings {
-		found.add(false, "", "See the requirements for PostgreSQL in the manual.", "a check of the store is off: %s", warning)
+		remedy := `See "quern help replication".`
+		if f.Postgres {
+			remedy = "See the requirements for PostgreSQL in the manual."
+		}
+		found.add(false, "", remedy, "a check of the store is off: %s", warning)
 	}
 	if v := f.View; v != nil {
 		switch {
