@@ -25,6 +25,8 @@ const (
 // value's memory.
 const maxGrowth = 1 << 30
 
+func tooMuch() error { return &Error{What: "far too much data"} }
+
 // Check validates the parts of the value at p that differ from the snapshot. Check returns an
 // upper bound on the number of bytes by which the encoding has grown; the bound is 0 only if
 // nothing has changed. Check returns an [*Error] if the value cannot be encoded or would not
@@ -113,7 +115,11 @@ func encodable(t *time.Time) bool {
 }
 
 func (c *checker) text(s string) error {
-	if c.growth += escapedByte*len(s) + delimiters; !utf8.ValidString(s) {
+	if len(s) > (maxGrowth-c.growth)/escapedByte { // the sum could overflow an int of 32 bits
+		return tooMuch()
+	}
+	c.growth += escapedByte*len(s) + delimiters
+	if !utf8.ValidString(s) {
 		return notUTF8()
 	}
 	return nil
@@ -191,7 +197,7 @@ func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error)
 		return err
 	}
 	if c.growth > maxGrowth {
-		return &Error{What: "far too much data"}
+		return tooMuch()
 	}
 	switch n.kind {
 	case kindPointer:

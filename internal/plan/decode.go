@@ -2,9 +2,9 @@ package plan
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"math"
 	"reflect"
 	"strconv"
@@ -34,24 +34,16 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if !utf8.Valid(b) {
 		return false, errNotUTF8
 	}
-	into := reflect.NewAt(p.root.typ, value).Interface()
-	if !strict {
-		return false, json.Unmarshal(b, into)
-	}
-	standard := json.NewDecoder(bytes.NewReader(b))
-	standard.DisallowUnknownFields()
-	if err := standard.Decode(into); err != nil {
+	r, err := newReader(b, strict)
+	if err != nil {
 		return false, err
 	}
-	if rest := bytes.TrimSpace(b[standard.InputOffset():]); len(rest) > 0 {
-		return false, fmt.Errorf("unexpected %q after the JSON value", rest[:min(len(rest), 20)])
-	}
-	return false, nil
+	return false, r.read(p.root.value(value), true)
 }
 
 // decoder is a fast path for valid JSON that exactly matches the Go type being decoded. The
 // decoder's methods return false for any other input, and for rare cases that are not worth
-// handling, such as a duplicate member.
+// handling, such as a duplicate member. A reader then starts again.
 type decoder struct {
 	text  []byte
 	at    int
@@ -122,7 +114,7 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 	case kindMarshaler:
 		token := d.token()
 		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
-		return n.marshaler.holder == nil && decodesItself(n.typ) && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
+		return n.marshaler.decodes && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
 	default:
 		if d.depth++; d.depth > usualDepth {
 			return false
@@ -141,7 +133,10 @@ func (d *decoder) composite(n *node, p unsafe.Pointer) bool {
 		*(*unsafe.Pointer)(p) = reflect.New(n.elem.typ).UnsafePointer()
 		return d.value(n.elem, target(p))
 	case n.kind == kindSlice && n.base64:
-		return json.Unmarshal(d.token(), reflect.NewAt(n.typ, p).Interface()) == nil
+		text, ok := d.plainString()
+		data, err := base64.StdEncoding.DecodeString(text)
+		*(*[]byte)(p) = data
+		return ok && err == nil
 	case n.kind == kindSlice:
 		return d.slice(n, p)
 	case n.kind == kindArray:

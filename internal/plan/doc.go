@@ -43,11 +43,14 @@
 //
 // # JSON
 //
+// Stored data must mean the same whichever Go release has compiled the program, so the package has its own
+// encoder and decoder. Both follow the rules of encoding/json in Go 1.26, and ignore the methods and tag
+// options of later releases, such as MarshalJSONTo and "embed".
+//
 // [Plan.AppendJSON] writes the same bytes as encoding/json without HTML escaping, with two
 // differences: AppendJSON never drops data silently, and calls pointer-receiver
-// marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] decodes common
-// input itself and passes everything else to encoding/json, which therefore decides what is valid
-// and supplies the error messages.
+// marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] has a fast path for
+// common input. Like encoding/json, it takes null and missing members for zero; [Plan.FindGap] finds them.
 //
 // # Protobuf
 //

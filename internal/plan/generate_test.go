@@ -86,7 +86,8 @@ type (
 
 		Seats int
 	}
-	chain struct {
+	instant struct{ time.Time }
+	chain   struct {
 		Name string
 		Next *chain           `json:",omitempty"`
 		Kids map[int8][]chain `json:",omitzero"`
@@ -108,7 +109,7 @@ var (
 	scalarTypes = typesOf(false, "", "", 0, int8(0), int16(0), int32(0), int64(0), uint(0), uint8(0), uint16(0), uint32(0), uint64(0),
 		float32(0), 0.0, time.Duration(0), time.Time{}, []byte{})
 	specialTypes = typesOf(grade(0), shout(""), set{}, big.Int{}, new(big.Int), json.RawMessage{}, json.Number(""), net.IP{}, netip.Addr{},
-		mixed{}, dated{}, struct{ time.Time }{}, chain{}, selfish{}, struct{}{}, [40]string{}, make(chan int))
+		mixed{}, dated{}, instant{}, chain{}, selfish{}, struct{}{}, [40]string{}, make(chan int))
 	embeddedTypes = typesOf(Left{}, Right{}, Deep{}, Twin{}, &Left{}, &Right{})
 	keyTypes      = typesOf("", "", "", 0, int8(0), uint16(0), grade(0), shout(""), time.Time{}, netip.Addr{})
 )
@@ -149,12 +150,24 @@ func randomStruct(r *rand.Rand, depth int) reflect.Type {
 			}
 		}
 		if r.IntN(3) == 0 {
-			name := pick(r, "", "", "", "", "ID", "id", "F0", "é <&>", "a'b", "-")
-			f.Tag = reflect.StructTag(fmt.Sprintf("json:%q", name+pick(r, "", ",", ",omitempty", ",omitzero", ",string", ",omitempty,omitzero,string")))
+			name := pick(r, "", "", "", "", "ID", "id", "F0", "é <&>", "'b", "-")
+			options := pick(r, "", ",", ",omitempty", ",omitzero", ",string", ",omitempty,omitzero,string")
+			if quotedDifferently(f.Type) {
+				options = strings.TrimSuffix(options, ",string")
+			}
+			f.Tag = reflect.StructTag(fmt.Sprintf("json:%q", name+options))
 		}
 		fields = append(fields, f)
 	}
 	return reflect.StructOf(fields)
+}
+
+// quotedDifferently reports whether the releases of Go disagree about the option "string" for a type.
+func quotedDifferently(t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return slices.Contains(typesOf(grade(0), shout(""), json.Number("")), t)
 }
 
 // A mutator changes values as a handler might: in place and by replacing parts. Two mutators with

@@ -20,10 +20,8 @@ type marshaler struct {
 	// regular describes the type as if the type had no methods. This description is used to encode
 	// a type that has an unmarshaler but no marshaler.
 	regular *node
-	// holder is a struct type whose only field has the described type. holder is set if
-	// encoding/json decodes the described type differently as a struct field than through a
-	// pointer.
-	holder reflect.Type
+	// decodes is true if the type's unmarshaler is called. See destination.
+	decodes bool
 	// embedded is set if the type is a message only because it embeds one.
 	embedded Path
 	// byValue is true if encoding/json calls the same marshaler whether or not a value is addressable.
@@ -49,7 +47,7 @@ func decodesItself(t reflect.Type) bool {
 // hasMarshaler reports whether the type has a custom encoding, so that only a round trip can show
 // whether a value survives being encoded.
 func hasMarshaler(t reflect.Type) bool {
-	if t.Kind() == reflect.Pointer && t.Name() != "" { // for a named pointer type, encoding/json uses the target's methods to encode but not to decode
+	if t.Kind() == reflect.Pointer && t.Name() != "" { // the methods of the target apply only in part; see destination
 		t = t.Elem()
 	}
 	return t == numberType || encodesItself(t) || decodesItself(t)
@@ -67,12 +65,7 @@ func (c *compiler) compileMarshaler(n *node) {
 		m.shape = c.compile(t, inMemory)
 		n.refs, n.plain = m.shape.refs, m.shape.plain
 	}
-	switch {
-	case n.mode&quoted != 0:
-		m.holder = reflect.StructOf([]reflect.StructField{{Name: "V", Type: t, Tag: `json:",string"`}})
-	case t.Name() == "" && n.mode&pointedTo == 0:
-		m.holder = reflect.StructOf([]reflect.StructField{{Name: "V", Type: t}})
-	}
+	m.decodes = decodesItself(t) && (t.Name() != "" || n.mode&pointedTo != 0 || encodesItself(t))
 	m.byValue = t.Implements(jsonMarshaler) || (t.Implements(textMarshaler) && !reflect.PointerTo(t).Implements(jsonMarshaler))
 	if !encodesItself(t) {
 		m.regular = c.newNode(t, n.mode)
@@ -154,11 +147,15 @@ func (n *node) unmarshal(b []byte, p unsafe.Pointer) (err error) {
 		return n.decodeOpaqueMessage(b, p, proto.UnmarshalOptions{AllowPartial: true})
 	}
 	defer n.recoverFrom("read back", &err)
-	into := n.typ
-	if n.marshaler.holder != nil {
-		into, b = n.marshaler.holder, slices.Concat([]byte(`{"V":`), b, []byte("}"))
+	r, err := newReader(b, false)
+	if err != nil {
+		return n.cannotBe("read back", err)
 	}
-	if err := json.Unmarshal(b, reflect.NewAt(into, p).Interface()); err != nil {
+	read := r.read
+	if n.mode&quoted != 0 {
+		read = r.readQuoted
+	}
+	if err := read(n.value(p), n.mode&pointedTo != 0); err != nil {
 		return n.cannotBe("read back", err)
 	}
 	return nil
@@ -194,6 +191,9 @@ func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
 	if err != nil {
 		return err
 	}
+	if hasReplacement(encoded) && invalidTexts(back, make(visited)) < invalidTexts(n.value(p), make(visited)) {
+		return notUTF8()
+	}
 	again, err := e.marshal(nil, n, back.UnsafePointer())
 	// A marshaler may write the same value in several ways. For example, it may list the elements
 	// of a set in any order.
@@ -203,10 +203,6 @@ func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
 	return &Error{What: fmt.Sprintf("a %v that is written as %.100s and read back as %.100s", n.typ, encoded, again)}
 }
 
-// replacement is the escape that encoding/json writes for invalid UTF-8. The same escape can also
-// occur in the encoding of valid text.
-var replacement = []byte(`\ufffd`)
-
 // appendMarshaler appends the output of a type's own marshaler. If the output may have lost data,
 // appendMarshaler verifies the value by decoding the output.
 func (e *encoder) appendMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
@@ -214,7 +210,7 @@ func (e *encoder) appendMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, 
 	b, err := e.marshal(b, n, p)
 	switch {
 	case err != nil:
-	case bytes.Contains(b[start:], replacement):
+	case hasReplacement(b[start:]):
 		err = e.roundTrip(b[start:], n, p)
 	case n.bypassed != nil:
 		_, err = n.readBack(b[start:], p)
@@ -255,7 +251,8 @@ func checkTextKey(m *node, p unsafe.Pointer) (err error) {
 	}
 	defer m.key.recoverFrom("read back", &err)
 	back, key := reflect.New(reflect.MapOf(m.key.typ, reflect.TypeFor[int]())), reflect.New(m.key.typ)
-	if err := json.Unmarshal(append(object, ":0}"...), back.Interface()); err != nil {
+	r := reader{decoder: decoder{text: append(object, ":0}"...)}}
+	if err := r.entries(back.Elem()); err != nil {
 		return m.key.cannotBe("read back", err)
 	}
 	key.Elem().Set(back.Elem().MapKeys()[0])

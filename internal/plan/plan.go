@@ -45,10 +45,14 @@ func newPlan(t reflect.Type) *Plan {
 	}
 	p.root = p.compiler.complete(t, m)
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
+	if m != inMessage {
+		p.losses = appendIgnored(p.losses, t, make(map[reflect.Type]bool))
+	}
 	return p
 }
 
-// Losses describes the fields that encoding/json omits even though they are not tagged json:"-".
+// Losses describes the fields that encoding/json omits even though they are not tagged json:"-", and the
+// methods and tags that the plan ignores.
 func (p *Plan) Losses() []string { return p.losses }
 
 // Plain reports whether a shallow copy of a value is also a deep copy.

@@ -94,11 +94,9 @@ func (u *Unknown) orNil() *Unknown {
 }
 
 // decodeNew decodes b into a new value. It returns the zero reflect.Value if decoding fails.
-func decodeNew(n *node, b []byte) (v reflect.Value) {
-	var err error
-	defer n.recoverFrom("read back", &err)
+func decodeNew(n *node, b []byte) reflect.Value {
 	into := reflect.New(n.typ)
-	if json.Unmarshal(b, into.Interface()) != nil {
+	if n.unmarshal(b, into.UnsafePointer()) != nil {
 		return reflect.Value{}
 	}
 	return into
