@@ -32,8 +32,8 @@ type handler struct {
 	index    int      // in machine.handlers
 	internal bool     // only grains may call the method
 	problems []string // validation errors for the method's types and for the function
-	// keeps is true if the state could retain a pointer into a request or a reply. Requests
-	// and replies must then not be reused.
+	// keeps is true if the state could retain a pointer into a request or a reply. These
+	// must then not share an allocation with others.
 	keeps bool
 	// code calls the function of an ordinary handler, and returns the address of the reply. A plain
 	// reply is placed in room.
@@ -92,21 +92,30 @@ func (h *handler) run(s *state, t *Turn, request, reply proto.Message) error {
 }
 
 // runHanded runs the handler on a request that was passed as a value, and passes the reply back as a
-// value. If the state could retain a pointer into a message, the handler gets its own copy of the
-// request, and the caller gets its own copy of the reply.
+// value. Messages are copied in both directions, because the handler and the caller may each keep and
+// change theirs.
 func (h *handler) runHanded(s *state, t *Turn, request unsafe.Pointer, a *callReply) error {
-	in, keeps := request, h.keeps || len(t.access.kept) > 0 // a rerun needs the request unchanged
-	if keeps && h.request.message {
-		in = h.request.clone(request, nil)
+	if h.request.message {
+		request = h.copyMessage(h.request, request, &t.request)
 	}
-	out, err := h.code(s, t, in, a.room)
+	out, err := h.code(s, t, request, a.room)
 	if err != nil {
 		return err
 	}
-	if h.reply.message && (keeps || out == nil || out == s.value() || out == request) {
-		out = h.reply.clone(out, nil) // the caller must not share the reply with the grain
+	if h.reply.message {
+		out = h.copyMessage(h.reply, out, &t.reply)
 	}
 	return a.hand(h.method, out)
+}
+
+// copyMessage returns a copy of a flat message, in memory that is never used again.
+func (h *handler) copyMessage(c *coder, message unsafe.Pointer, small *room) unsafe.Pointer {
+	if message == nil || h.keeps || c.plan.Flat().Size(message) > smallMessage {
+		return c.clone(message, nil)
+	}
+	own := small.message(c)
+	c.plan.Move(own, message)
+	return own
 }
 
 // runEncoded is an encodedRun.
@@ -122,14 +131,14 @@ func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
 	return h.writeReply(a, out, as)
 }
 
-// smallRequest is the size of the largest request that shares an allocation with others, which keep it alive.
-const smallRequest = 256
+// smallMessage is the size of the largest message that shares an allocation with others, which keep it alive.
+const smallMessage = 256
 
 // handle decodes a request and runs the handler. It returns the address of the reply, which is valid
 // until t is used again.
 func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Pointer, error) {
 	var in unsafe.Pointer
-	if h.request.message && !h.keeps && len(q.GetRequest()) <= smallRequest {
+	if h.request.message && !h.keeps && len(q.GetRequest()) <= smallMessage {
 		in = t.request.message(h.request)
 	} else {
 		in = t.request.zero(h.request)

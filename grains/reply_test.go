@@ -30,3 +30,30 @@ func TestReplyIsNoPartOfTheState(t *testing.T) {
 		left.Seconds = 100
 	}
 }
+
+// TestAHandlerMayKeepItsMessages uses a state that cannot refer to a message, so the handler keeps them elsewhere.
+func TestAHandlerMayKeepItsMessages(t *testing.T) {
+	t.Parallel()
+	var requests []*durationpb.Duration
+	reused := new(durationpb.Duration)
+	note := grains.Write[*durationpb.Duration, *durationpb.Duration]("Timer", "Note")
+	r := newRig(t, newStore(), grains.New("Timer",
+		grains.OnWrite(note, func(_ *durationpb.Duration, _ *grains.Turn, in *durationpb.Duration) (*durationpb.Duration, error) {
+			requests = append(requests, in)
+			reused.Seconds = in.GetSeconds()
+			return reused, nil
+		})))
+	var replies []*durationpb.Duration
+	for i := range int64(100) {
+		reply, err := note.Call(t.Context(), r, "k", &durationpb.Duration{Seconds: i})
+		if err != nil {
+			t.Fatal(err)
+		}
+		replies = append(replies, reply)
+	}
+	for i := range int64(100) {
+		if requests[i].GetSeconds() != i || replies[i].GetSeconds() != i {
+			t.Fatalf("call %d has the request %v and the reply %v", i, requests[i], replies[i])
+		}
+	}
+}
