@@ -1,14 +1,12 @@
 package command
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -43,12 +41,18 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 	defer job.OnStop(cancel, func() {})()
 	var running *devProcess
 	defer func() { running.stop() }()
+	fmt.Fprintln(a.stderr, "quern dev: building; the first build can take a few minutes")
+	var files *sources
 	for {
-		files, err := k.sources(ctx)
-		if files == nil && running == nil && ctx.Err() == nil {
+		switch listed, err := listSources(ctx, k.Package); {
+		case err == nil:
+			files = listed
+		case ctx.Err() != nil:
+			return nil
+		case files == nil: // later, an error such as a typo in go.mod leaves the earlier list
 			return err
 		}
-		before := fingerprint(files) // before the build, so that a change during it is noticed
+		before := files.fingerprint() // before the build, so that a change during it is noticed
 		binary := filepath.Join(dir, "program")
 		switch version, err := k.build(ctx, a, binary); {
 		case ctx.Err() != nil:
@@ -67,40 +71,11 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 	}
 }
 
-// sources lists the files and directories from which the program is built, except those of downloaded modules.
-func (k *devCommand) sources(ctx context.Context) ([]string, error) {
-	const format = `{{$dir := .Dir}}{{with .Module}}{{if or .Main (and .Replace (not .Replace.Version))}}{{println .GoMod}}{{println $dir}}` +
-		`{{range $.GoFiles}}{{println (print $dir "/" .)}}{{end}}{{range $.EmbedFiles}}{{println (print $dir "/" .)}}{{end}}{{end}}{{end}}`
-	var problems bytes.Buffer
-	list := exec.CommandContext(ctx, "go", "list", "-e", "-deps", "-f", format, "--", k.Package)
-	list.Stderr = &problems
-	out, _ := list.Output() // an error leaves the output empty
-	files := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
-	if len(files) == 0 {
-		return nil, fmt.Errorf("%s is not a package of a Go module; run this command in your program's directory. %s", k.Package, oneLine(problems.String()))
-	}
-	return files, nil
-}
-
-// fingerprint returns a text that changes with any of the files, or with the directory around it. It also covers
-// go.mod, in case the list of files could not be made.
-func fingerprint(files []string) string {
-	var b strings.Builder
-	for _, name := range append(files, "go.mod") {
-		for _, path := range []string{name, filepath.Dir(name)} {
-			if info, err := os.Stat(path); err == nil && (path == name || filepath.Ext(name) != "") {
-				fmt.Fprintln(&b, path, info.Size(), info.ModTime().UnixNano())
-			}
-		}
-	}
-	return b.String()
-}
-
 // awaitChange returns false if ctx ends first.
-func awaitChange(ctx context.Context, files []string, before string) bool {
+func awaitChange(ctx context.Context, files *sources, before string) bool {
 	poll := time.NewTicker(devPoll)
 	defer poll.Stop()
-	for ctx.Err() == nil && fingerprint(files) == before {
+	for ctx.Err() == nil && files.fingerprint() == before {
 		select {
 		case <-poll.C:
 		case <-ctx.Done():

@@ -86,7 +86,30 @@ func (k *newCommand) create(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	return nil
+	return chooseImage(dir)
+}
+
+var (
+	goLine  = regexp.MustCompile(`(?m)^go (\d+\.\d+)`)
+	goImage = regexp.MustCompile(`golang:[\d.]+`)
+)
+
+// chooseImage makes the Containerfile build with the Go release that go.mod has got from the user's Go.
+func chooseImage(dir string) error {
+	module, err := os.ReadFile(filepath.Join(dir, "go.mod"))
+	if err != nil {
+		return err
+	}
+	release := goLine.FindSubmatch(module)
+	if release == nil {
+		return errors.New("the new go.mod names no version of Go")
+	}
+	path := filepath.Join(dir, "Containerfile")
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, goImage.ReplaceAll(text, []byte("golang:"+string(release[1]))), 0o644) //nolint:gosec // as in create
 }
 
 // downloadable returns the version of Quern that comes closest to a release, among those that Go can download.
