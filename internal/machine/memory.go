@@ -16,8 +16,8 @@ const HeapShare = 2
 // Memory is the amount of memory that this process may use.
 type Memory struct {
 	Bytes uint64 // 0 if unknown
-	// From names the limit that applies: "machine", "control group", or "heap limit". The heap
-	// limit is set by GOMEMLIMIT or debug.SetMemoryLimit.
+	// From names the limit that applies: "machine", "control group", "address space" or
+	// "heap limit". The heap limit is set by GOMEMLIMIT or debug.SetMemoryLimit.
 	From string
 	// Err is the reason why the control group's limit is unknown. If Err is not nil, the process
 	// may be killed before it has used the amount in the field Bytes.
@@ -37,6 +37,9 @@ func FindMemory() Memory {
 	m := Memory{Bytes: total, From: "machine", Err: err}
 	if group != 0 && group < cmp.Or(total, math.MaxUint64) {
 		m.Bytes, m.From = group, "control group"
+	}
+	if m.Bytes > math.MaxInt { // only on 32-bit platforms
+		m.Bytes, m.From = math.MaxInt, "address space"
 	}
 	if heap := uint64(debug.SetMemoryLimit(-1)); heap < cmp.Or(m.Bytes, math.MaxInt64)/HeapShare {
 		m.Bytes, m.From = heap*HeapShare, "heap limit"

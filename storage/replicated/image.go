@@ -197,7 +197,7 @@ func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 		if _, err := io.ReadFull(r, header[:]); err != nil {
 			return fmt.Errorf("%w: %w", errPiece, err)
 		}
-		n := int(binary.LittleEndian.Uint32(header[:]))
+		n := binary.LittleEndian.Uint32(header[:])
 		if n == 0 || n > maxPiece {
 			return errPiece
 		}
