@@ -8,6 +8,9 @@
 #   race/first:N     a third of the first tier with the race detector
 #   race/DIR         a package's system tier with the race detector, also in the nodes that it starts
 #   race/DIR:TEST    one long test of a cluster in the same way, without its time limits
+#   newest/build     compiles the packages with the newest Go release, for the next three targets
+#   newest/first:N   a third of the first tier with that release
+#   build/OS:ARCH    compiles Quern and the examples for another platform
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,6 +25,9 @@ if [[ -n ${QUERN_SEED:-} || $(go env GOFLAGS) =~ -(run|skip|short) ]]; then
 	echo "QUERN_SEED or GOFLAGS selects only some tests, so a result would not count; use go test -tags=long" >&2
 	exit 2
 fi
+
+# The newest release of Go, which the go command downloads.
+newest=go1.27.3
 
 # These packages have one target for each test.
 divided=" internal/test/cluster internal/test/long "
@@ -44,13 +50,28 @@ targets() {
 	printf 'race/internal/test/cluster:%s\n' TestShared TestReplicated TestMemory # the faults on each store
 	# The checks of the repository run no concurrent code of their own.
 	packages '^//go:build .*\bsystem\b' | grep -v '^internal/test/repo/' | sed 's,^,race/,'
+	printf 'newest/%s\n' build first:0 first:1 first:2
+	printf 'build/%s\n' linux:arm64 linux:386 darwin:arm64 windows:amd64
+}
+
+# third N prints every third package, starting with the Nth.
+third() {
+	go list ./... | awk "NR % 3 == $1"
+}
+
+# shipped prints the packages that users compile. The rigs of the tests need Linux.
+shipped() {
+	go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)'
 }
 
 # run TARGET runs one target. The caller sends the output to $result.log.
 run() {
 	local name=${1#*/} flags=(-vet=off -count=1 -timeout=10m -v)
 	case $1 in
-	race/first:*) go list ./... | awk "NR % 3 == ${name#*:}" | xargs scripts/test.sh "${flags[@]}" -race ;;
+	build/*) shipped | GOOS=${name%:*} GOARCH=${name#*:} CGO_ENABLED=0 xargs go build ;;
+	newest/build) GOTOOLCHAIN=$newest go build ./... ;;
+	newest/first:*) third "${name#*:}" | GOTOOLCHAIN=$newest xargs scripts/test.sh "${flags[@]}" ;;
+	race/first:*) third "${name#*:}" | xargs scripts/test.sh "${flags[@]}" -race ;;
 	race/*:*) scripts/test.sh "${flags[@]}" -race -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
 	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
