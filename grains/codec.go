@@ -184,14 +184,12 @@ func (c *coder) decode(b []byte, as encoding, strict bool) (unsafe.Pointer, erro
 	return at, c.decodeInto(b, at, as, strict)
 }
 
-// decodeInto decodes b into a zero value or an empty message.
+// decodeInto decodes b into a zero value or an empty message. Strict JSON must have neither an unknown
+// member nor null in place of a number.
 func (c *coder) decodeInto(b []byte, at unsafe.Pointer, as encoding, strict bool) error {
 	switch {
-	case !c.message:
-		_, err := c.plan.DecodeJSON(b, at, strict)
-		return err
-	case as == asJSON:
-		return decodeMessageJSON(b, c.asMessage(at), strict)
+	case !c.message || as == asJSON:
+		return c.decodeJSON(b, at, strict)
 	case c.generated == nil:
 		return c.plan.DecodeMessage(b, at)
 	}
@@ -200,6 +198,29 @@ func (c *coder) decodeInto(b []byte, at unsafe.Pointer, as encoding, strict bool
 		return err
 	}
 	return describeInvalid(c.generated.Check(at))
+}
+
+func (c *coder) decodeJSON(b []byte, at unsafe.Pointer, strict bool) (err error) {
+	if c.message {
+		err = decodeMessageJSON(b, c.asMessage(at), strict)
+	} else {
+		_, err = c.plan.DecodeJSON(b, at, strict)
+	}
+	if err != nil || !strict || !bytes.Contains(b, []byte("null")) {
+		return err
+	}
+	if gap := c.findGap(b, nil, plan.Gap.IsNullNumber); gap != nil {
+		return errors.New(gap.Describe("the JSON"))
+	}
+	return nil
+}
+
+// findGap returns the first place that matters at which JSON leaves a value open; see [plan.Plan.FindGap].
+func (c *coder) findGap(b, was []byte, matters func(plan.Gap) bool) *plan.Gap {
+	if c.message {
+		return plan.FindMessageGap(c.newMessage().ProtoReflect().Descriptor(), b, was, matters)
+	}
+	return c.plan.FindGap(b, was, matters)
 }
 
 // room is memory that successive handlers use for their requests, or for their replies.

@@ -44,8 +44,12 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 	if !q.Replaces(absent, same) {
 		return false, nil
 	}
-	if q.Trial && !q.Unknown.GetSuspect() {
-		q.Unknown = cmp.Or(h.unknownFieldOf(record), q.Unknown)
+	if q.Trial {
+		gap, err := s.gapOf(t, q.GetState())
+		if err != nil {
+			return false, failure.Wrap(err, failure.InvalidField, "cannot check the state: %s", excerpt(err))
+		}
+		q.Unknown = worst(h.unknownFieldOf(record), q.Unknown, gap)
 	}
 	return true, s.replace(t, next)
 }
@@ -80,6 +84,33 @@ func (m *machine) unknownFieldOf(record []byte) *quernv1.UnknownField {
 		return nil
 	}
 	return unknownField(m.form.goType, e.GetState())
+}
+
+// gapOf describes a value that the JSON state of an imported record leaves open, or returns nil. s is the
+// state that the record would replace.
+func (s *state) gapOf(t *kind.Turn, record []byte) (gap *quernv1.UnknownField, err error) {
+	states := &s.sharedState.states
+	record, _ = kind.CutMark(record)
+	var e storev1.GrainState
+	if err := proto.Unmarshal(record, &e); err != nil {
+		return nil, err
+	}
+	imported := kind.Entry{Version: cmp.Or(e.GetVersion(), states.version), Type: e.GetType(), Value: e.GetState()}
+	var was answer
+	if imported.Version == states.version && s.readable(t) && !s.empty() {
+		if err := s.show(t, &was); err != nil {
+			was.Reply = nil // a state that cannot be encoded has nothing to compare with
+		}
+	}
+	var found *quernv1.UnknownField
+	err = supervise(t, func() error {
+		found = states.importGap("the state", imported, was.GetReply())
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
 }
 
 // ToJSON implements kind.Transcriber.

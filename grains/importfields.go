@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // An imported state or entry may have JSON members for which its Go type has no field. Such members
 // are normal if the program has removed a field, but a misspelled member would silently leave the
-// intended field zero.
+// intended field zero. So would a member that is null or missing.
 
 // unknownField describes a member of a JSON state that has a value, but for which the type t has
 // no field. If there are several such members, a member that looks like a typo is preferred. The
@@ -25,6 +26,39 @@ func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
 	s := fieldSearch{subject: "the state", fields: make(map[reflect.Type][]namedField)}
 	s.text(t, state)
 	return s.found
+}
+
+// importGap describes a value that imported JSON leaves open, or returns nil. An export lacks the fields that
+// were added since the value was stored, so a missing member is suspect only if it would erase a part of "was".
+func (v *versions) importGap(subject string, e kind.Entry, was []byte) *quernv1.UnknownField {
+	of, _ := v.typeOf(cmp.Or(e.Version, v.version))
+	if of == nil || e.Type != 0 || len(e.Value) == 0 {
+		return nil
+	}
+	harmless := false
+	suspect := func(g plan.Gap) bool {
+		added := g.Kind == plan.Missing && !g.Erases
+		harmless = harmless || added
+		return !added && g.Kind != plan.Omitted
+	}
+	if gap := of.coder.findGap(e.Value, was, suspect); gap != nil {
+		return &quernv1.UnknownField{Message: gap.Describe(subject), Suspect: true}
+	}
+	if !harmless {
+		return nil
+	}
+	if gap := of.coder.findGap(e.Value, was, func(g plan.Gap) bool { return g.Kind == plan.Missing }); gap != nil {
+		return &quernv1.UnknownField{Message: gap.Describe(subject)}
+	}
+	return nil
+}
+
+// worst returns the first finding that is suspect, or else the first that is not nil.
+func worst(findings ...*quernv1.UnknownField) *quernv1.UnknownField {
+	if at := slices.IndexFunc(findings, (*quernv1.UnknownField).GetSuspect); at >= 0 {
+		return findings[at]
+	}
+	return cmp.Or(findings...)
 }
 
 // UnknownEntryField implements kind.Keeper.
@@ -36,11 +70,13 @@ func (m *machine) UnknownEntryField(collections []*quernv1.KeyCollection) *quern
 			continue
 		}
 		for _, e := range imported.GetEntries() {
-			t, before := c.values.plainType(e.GetVersion()), s.found
-			if t == nil || !bytes.ContainsRune(e.GetValue(), '{') {
-				continue
+			before := s.found
+			if t := c.values.plainType(e.GetVersion()); t != nil && bytes.ContainsRune(e.GetValue(), '{') {
+				s.text(t, e.GetValue())
 			}
-			if s.text(t, e.GetValue()); s.found != before {
+			value := kind.Entry{Version: e.GetVersion(), Type: e.GetType(), Value: e.GetValue()}
+			s.found = worst(s.found, c.values.importGap(s.subject, value, nil))
+			if s.found != before {
 				s.found.Message = fmt.Sprintf("entry %.100s of %s: %s", e.GetKey(), c.Name, s.found.GetMessage())
 			}
 		}
@@ -79,14 +115,14 @@ func (s *fieldSearch) value(t reflect.Type, value any) {
 	}
 	object, _ := value.(map[string]any)
 	list, _ := value.([]any)
-	switch kind := t.Kind(); {
-	case kind == reflect.Struct && object != nil:
+	switch k := t.Kind(); {
+	case k == reflect.Struct && object != nil:
 		s.object(t, object)
-	case kind == reflect.Map:
+	case k == reflect.Map:
 		for _, key := range slices.Sorted(maps.Keys(object)) {
 			s.member(key, t.Elem(), object[key])
 		}
-	case kind == reflect.Slice, kind == reflect.Array:
+	case k == reflect.Slice, k == reflect.Array:
 		for _, element := range list {
 			s.value(t.Elem(), element)
 		}

@@ -54,6 +54,8 @@ func TestTextIsTheValue(t *testing.T) {
 		{"value and no text", putPath, `{"key":"k","value":"ZGFyaw==","text":null,"ifVersion":0}`, put("dark"), ""},
 		{"text and no value", putPath, `{"value":null,"key":"k","text":"dark","ifVersion":0}`, put("dark"), ""},
 		{"neither", putPath, `{"text":null,"value":null,"key":"k","ifVersion":0}`, put(""), ""},
+		{"no number", "/quern.v1.CounterService/Set", `{"key":"k","value":null}`, nil, "null instead of a number"},
+		{"no number in a transaction", commitPath, `{"key":"k","operations":[{"counterSet":{"key":"k","value":null}}]}`, nil, "operations[0].counterSet.value"},
 		{
 			"swap", swapPath, `{"key":"k","text":"dark","expectedVersion":"7"}`,
 			&quernv1.MapServiceCompareAndSwapRequest{Key: "k", Value: []byte("dark"), ExpectedVersion: 7}, "",

@@ -2,6 +2,7 @@ package command
 
 import (
 	"errors"
+	"reflect"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -127,6 +128,18 @@ func checkFlags(args []string) error {
 		}
 		if name, value, ok := strings.Cut(arg, "="); ok && value == "" && isFlag(arg) {
 			return cli.Usagef("%s: %w", name, errEmpty)
+		}
+	}
+	return nil
+}
+
+// checkArguments is like checkFlags for the optional arguments. It leaves those that are pointers to their
+// commands, which can tell an empty argument from an absent one.
+func checkArguments(parsed *kong.Context) error {
+	for _, step := range parsed.Path {
+		arg := step.Positional
+		if arg != nil && !arg.Required && arg.Target.Kind() == reflect.String && strings.TrimSpace(arg.Target.String()) == "" {
+			return cli.Usagef("<%s>: %w", arg.Name, errEmpty)
 		}
 	}
 	return nil

@@ -2,11 +2,13 @@ package command
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/paging"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -16,16 +18,48 @@ type grainPurgeCommand struct {
 	Key  string `arg:"" type:"name" help:"The grain's key."`
 }
 
-// Run purges the grain.
+// Run purges the grain. Every key has a grain, so a mistyped key is no error, but the output shows it.
 func (k *grainPurgeCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
+		found, unknown := k.isStored(ctx, c)
 		a.writes = true
-		err := c.Purge(ctx, k.Kind, k.Key)
-		if err == nil {
-			k.print(a, "purged; run quern store compact to remove the data from the disks", map[string]string{"kind": k.Kind, "key": k.Key})
+		if err := c.Purge(ctx, k.Kind, k.Key); err != nil {
+			return err
 		}
-		return err
+		text := "purged; run quern store compact to remove the data from the disks"
+		result := map[string]any{"kind": k.Kind, "key": k.Key}
+		if unknown != nil {
+			fmt.Fprintf(a.stderr, "quern: cannot tell whether anything was stored for this key, so check its spelling: %s\n", oneLine(unknown.Error()))
+			k.print(a, text, result)
+			return nil
+		}
+		if !found {
+			text = "nothing is stored for " + printable(k.Kind+"/"+k.Key) + "; check the spelling of the key"
+		}
+		result["found"] = found
+		k.print(a, text, result)
+		return nil
 	})
+}
+
+// isStored reports whether the grain has any record. Unlike a list, an export also finds a deleted grain that
+// has left stored replies.
+func (k *grainPurgeCommand) isStored(ctx context.Context, c connection) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, k.Timeout/2) // leaves time for the purge
+	defer cancel()
+	read := func(ctx context.Context, after string) ([]*quernv1.KeyRecord, string, error) {
+		page, err := c.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: k.Kind, Prefix: k.Key, After: after, Limit: 1, Parts: true})
+		return page.GetKeys(), page.GetNext(), err
+	}
+	for keys, err := range paging.Pages(ctx, read) {
+		if err != nil {
+			return false, err
+		}
+		if len(keys) > 0 {
+			return keys[0].GetKey() == k.Key, nil
+		}
+	}
+	return false, nil
 }
 
 type storeCompactCommand struct {

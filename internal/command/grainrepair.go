@@ -84,6 +84,12 @@ func (k *grainEditCommand) Run(ctx context.Context, a *app) error {
 	if err == nil {
 		text, err = textfile.UTF8(text)
 	}
+	if err == nil && len(bytes.TrimSpace(text)) == 0 {
+		if draft != "" {
+			_ = os.Remove(draft) // it holds nothing
+		}
+		return failure.New(failure.InvalidField, "the new state is empty, so the edit was canceled")
+	}
 	if err == nil {
 		in.State, a.writes = string(text), true
 		err = k.call(ctx, a, func(ctx context.Context, c connection) error { return c.Edit(ctx, in) })

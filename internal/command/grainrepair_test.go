@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -100,7 +101,7 @@ func TestGrainEdit(t *testing.T) {
 		repairStep{onGrain("call", "Flag/Get", "open", "false"), 0, "^true"},
 	)
 	t.Setenv("TMPDIR", t.TempDir())
-	t.Setenv("VISUAL", `edit() { printf '\357\273\277{"Left": 8}\r\n' >"$1"; }; edit`)
+	t.Setenv("VISUAL", `edit() { printf '\357\273\277{"Left": 8, "Bin": ""}\r\n' >"$1"; }; edit`)
 	run(repairStep{onGrain("edit", "Stock", "nails"), 0, "^edited"}, repairStep{onGrain("call", "Stock/Add", "nails", "1"), 0, "^9"})
 	t.Setenv("VISUAL", "false")
 	run(repairStep{onGrain("edit", "Stock", "nails"), 1, "Your text is in"})
@@ -114,6 +115,104 @@ func TestGrainEdit(t *testing.T) {
 	if err := c.Edit(t.Context(), &quernv1.MaintenanceServiceEditRequest{Kind: "Stock", Key: "nails", Was: `{"Left":8,"Bin":""}`, State: "{}"}); err == nil {
 		t.Error("the edit has overwritten a write")
 	}
+}
+
+func TestAnEditTakesNothingForZero(t *testing.T) {
+	node, run := openRepairs(t)
+	const was = `{"Left":5,"Bin":""}`
+	edit := func(state string) []string { return onGrain("edit", "Stock", "nails", state, "--was", was) }
+	drafts := t.TempDir()
+	t.Setenv("TMPDIR", drafts)
+	t.Setenv("VISUAL", `edit() { echo >"$1"; }; edit`)
+	run(
+		repairStep{onGrain("call", "Stock/Add", "nails", "5"), 0, "^5"},
+		repairStep{onGrain("edit", "Stock", "nails"), 1, "empty, so the edit was canceled"},
+		repairStep{edit("null"), 1, "the new state is null"},
+		repairStep{edit("{}"), 1, `"Left" in the new state is missing`},
+		repairStep{edit(`{"Left":null,"Bin":""}`), 1, `"Left" .* is null`},
+		repairStep{edit(`{"Left":6,"Bin":null}`), 1, `"Bin" .* is null`},
+		repairStep{edit(`{"Left":6,"Bin":"","Left":0}`), 1, `"Left" .* twice`},
+	)
+	if left, err := os.ReadDir(drafts); err != nil || len(left) > 0 {
+		t.Errorf("the empty draft is left: %v, %v", left, err)
+	}
+	c, err := client.Dial(t.Context(), node.GRPCAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Edit(t.Context(), &quernv1.MaintenanceServiceEditRequest{Kind: "Stock", Key: "nails", Was: was}); err == nil {
+		t.Error("the node has accepted an empty state")
+	}
+	run(
+		repairStep{onGrain("show", "Stock", "nails"), 0, `"Left":5`},
+		repairStep{edit(`{"Left":0}`), 0, "^edited"}, // the bin stays as it is
+	)
+}
+
+func TestAnImportTakesNothingForZero(t *testing.T) {
+	_, run := openRepairs(t)
+	load := func(key, state string, flags ...string) []string {
+		file := filepath.Join(t.TempDir(), "keys.jsonl")
+		text := `{"quern_export":1}{"kind":"Stock","key":"` + key + `","state":` + state + `}{"quern_export":"end"}`
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return append([]string{"import", file, "--overwrite"}, flags...)
+	}
+	run(
+		repairStep{onGrain("call", "Stock/Add", "nails", "5"), 0, "^5"},
+		repairStep{load("nails", "null"), 1, "nothing was written.*the state is null"},
+		repairStep{load("nails", `{"Bin":"B2"}`), 1, `nothing was written.*"Left" in the state is missing`},
+		repairStep{load("screws", `{"Left":null,"Bin":"B2"}`), 1, `nothing was written.*"Left" in the state is null`},
+		repairStep{onGrain("show", "Stock", "nails"), 0, `"Left":5`},
+		repairStep{load("nails", `{"Left":6}`), 0, `(?s)"Bin" in the state is missing.*1 replaced`}, // as in the export of an earlier program
+		repairStep{load("nails", `{"Bin":"B2"}`, "--allow-unknown-fields"), 0, "1 replaced"},
+		repairStep{load("nails", `{"Left":1,"Bin":""}`, "--kind", "Stock", "--kind", "Falg"), 0, `^quern: the file has no keys of the kind "Falg"\n[^"]*$`},
+	)
+}
+
+func TestACommandTakesNothingForZero(t *testing.T) {
+	_, run := openRepairs(t)
+	run(
+		repairStep{onGrain("call", "Stock/Add", "nails", ""), 2, "unset shell variable"},
+		repairStep{onGrain("call", "Stock/Add", "nails", "null"), 1, "INVALID_FIELD.*null instead of a number"},
+		repairStep{onGrain("show", "Stock", "nails", ""), 2, "<collection>: must not be empty"},
+	)
+	for want, args := range map[string][]string{
+		"<backup>: must not be empty": {"restore", ""},
+		"--store: must be a URL":      {"restore", t.TempDir(), "--data", t.TempDir(), "--store", "postgress://pg/quern"},
+	} {
+		var out bytes.Buffer
+		if code := Run(t.Context(), args, &out, &out); code != 2 || !strings.Contains(out.String(), want) {
+			t.Errorf("%q: exit code %d: %s", args, code, &out)
+		}
+	}
+}
+
+func TestCommandsNoticeMistypedNames(t *testing.T) {
+	_, run := openRepairs(t)
+	run(
+		repairStep{onGrain("purge", "Stok", "nails"), 1, "UNKNOWN_KIND"},
+		repairStep{onGrain("retry", "--all", "Stok"), 1, "UNKNOWN_KIND"},
+		repairStep{onGrain("drop", "--all", "Stok"), 1, "UNKNOWN_KIND"},
+		repairStep{onGrain("list", "Stok"), 1, "UNKNOWN_KIND"},
+		repairStep{onGrain("versions", "Stok"), 1, "UNKNOWN_KIND"},
+		repairStep{[]string{"export", "--kind", "Stok"}, 1, "UNKNOWN_KIND"},
+		repairStep{[]string{"lock", "release", "door", "--owner", "ann"}, 1, "NOT_HOLDER"},
+	)
+}
+
+func TestAPurgeSaysIfItFoundNothing(t *testing.T) {
+	_, run := openRepairs(t)
+	run(
+		repairStep{onGrain("call", "Stock/Add", "nails", "5"), 0, "^5"},
+		repairStep{onGrain("purge", "Stock", "nail"), 0, "^nothing is stored for Stock/nail;"},
+		repairStep{onGrain("purge", "Stock", "screws", "--json"), 0, `"found":false`},
+		repairStep{onGrain("purge", "Stock", "nails"), 0, "^purged"},
+		repairStep{onGrain("call", "Stock/Add", "bolts", "-1", "--id", "a"), 1, "SOLD_OUT"}, // leaves only a stored reply
+		repairStep{onGrain("purge", "Stock", "bolts", "--json"), 0, `"found":true`},
+	)
 }
 
 // enabling answers the first import of keys as a cluster does that is enabling a feature.

@@ -22,7 +22,7 @@ type importCommand struct {
 	DryRun    bool   `help:"Count the keys that would be written, without writing them."`
 	Overwrite bool   `help:"Replace existing keys that have different contents."`
 	Cut       bool   `help:"Accept a truncated file, and import the keys that it contains."`
-	Unknown   bool   `name:"allow-unknown-fields" help:"Import a state or an entry even if it has a field that looks misspelled, or has none of the fields that its kind defines. By default, such data is rejected."`
+	Unknown   bool   `name:"allow-unknown-fields" help:"Import a state or an entry even if a field looks misspelled, is null although its type is not nullable, or is missing although it has a stored value. By default, such data is rejected."`
 	Changed   bool   `name:"allow-changed" help:"Accept grains whose collections changed while they were exported, although their entries may not agree with each other or with the state."`
 	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, or - for stdin. It may be compressed with gzip."`
 }

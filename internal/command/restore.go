@@ -53,6 +53,8 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	switch {
 	case err != nil:
 		return err
+	case !k.postgres() && !slices.Contains([]string{"", "embedded", "replicated", "memory"}, k.Store):
+		return cli.Usagef("--store: must be a URL that starts with postgres://; to restore to a data directory, use only --data")
 	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0:
 		return k.prepare(ctx, a)
 	case k.Backup == "":

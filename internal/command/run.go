@@ -161,6 +161,9 @@ func (a *app) execute(ctx context.Context, args []string) error {
 	case err != nil:
 		return cli.UsageOf(err, a.name())
 	}
+	if err := checkArguments(parsed); err != nil {
+		return err
+	}
 	if err := cli.ResolvePaths(cli.Selected(parsed)); err != nil {
 		return err
 	}

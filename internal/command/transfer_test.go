@@ -198,7 +198,7 @@ users:
 	if err := n.PauseGrains(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if said := command(t, 0, n, "import", lines(purse)); said != "1 added\n" {
+	if said := command(t, 0, n, "import", lines(purse)); !strings.HasPrefix(said, "1 added\n") || strings.Contains(said, "paused") {
 		t.Error(said)
 	}
 }

@@ -139,6 +139,9 @@ func (o *openKey) collections(to *quernv1.KeyRecord, value []byte) error {
 		if err != nil {
 			return err
 		}
+		if string(line.Entries) == "null" {
+			return fmt.Errorf("the entries of %.100s are null; write [] if it has none", c.GetName())
+		}
 		entries, err := parseList[entryLine]("entries", line.Entries)
 		if err != nil {
 			return err

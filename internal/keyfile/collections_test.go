@@ -76,9 +76,9 @@ func TestInvalidCollections(t *testing.T) {
 	}
 	first := line(`"more":true,` + table(`{"key":5,"value":0}`))
 	for lines, want := range map[string]string{
-		first:                                   `line 3: part 1 of Box "k" is missing`,
-		first + line(`"part":2`):                `line 3: part 1 of Box "k" is missing`,
-		first + `{"kind":"Box","key":"j"}`:      `line 3: part 1 of Box "k" is missing`,
+		first:                    `line 3: part 1 of Box "k" is missing`,
+		first + line(`"part":2`): `line 3: part 1 of Box "k" is missing`,
+		first + `{"kind":"Box","key":"j","state":1}`: `line 3: part 1 of Box "k" is missing`,
 		line(`"part":1`):                        "its earlier parts are missing",
 		first + line(`"part":1,"state":{}`):     "only the first part",
 		line(`"more":"yes"`):                    "neither true nor false",

@@ -58,6 +58,9 @@ func FuzzReader(f *testing.F) {
 		if small, whole := readAll(file, 4+int(buffer)); !whole || !slices.EqualFunc(keys, small, sameKey) {
 			t.Fatalf("with a small buffer: %v, want %v", small, keys)
 		}
+		keys = slices.DeleteFunc(keys, func(key readLine) bool { // as an export does
+			return proto.Equal(key.record, &quernv1.KeyRecord{Key: key.record.GetKey()})
+		})
 		again := []byte(`{"quern_export":1}`)
 		for _, key := range keys {
 			var err error

@@ -90,7 +90,11 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 	if kind != "transaction" && r.IntN(10) > 0 {
 		k.State = state(t, r, kind)
 	}
-	for range pick(r, 0, 0, 1, 3) {
+	answers := pick(r, 0, 0, 1, 3)
+	if len(k.GetState()) == 0 { // an export skips a key that has nothing
+		answers++
+	}
+	for range answers {
 		a := &storev1.OnceRecord{AtMs: 1 + timestamp(r), RequestHash: long(r), ExactHash: long(r), Answer: &storev1.OnceRecord_Reply{Reply: []byte(pick(r, "", "\xff"))}}
 		if r.IntN(2) == 0 {
 			a.Answer = &storev1.OnceRecord_Refusal{Refusal: refusal(r)}
@@ -278,20 +282,29 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		`{"quern_export":3}`:                              "version 3",
 		head + "{\"kind\":\"counter\",\"key\":\"a\xff\"}": "not UTF-8",
 		"kind,key,value\ncounter,a,1\n":                   "line 1: found kind,key",
-		head + `{"kind":"Account","key":"a","messages":[{"id":"x","from":"a","to":"b"}]}`: `message "x" has an invalid value`,
-		string(inUTF16(binary.LittleEndian, "\ufeff")([]byte(head))) + "\x00\xd8\x00\x00": "UTF-16",
-		head + `{"kind":"counter","key":"a","value":"1.000"}`:                             "ambiguous",
-		head + `{"kind":"counter","key":"a","value":9007199254740993.0}`:                  "not a 64-bit integer",
-		head + `{"kind":"counter","key":"a\ud83d","value":1}`:                             "surrogate",
-		head + `{"kind":"counter","key":"\ud83d\ude00\ufffd\\ud83d","value":1}` + end:     "",
-		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775}`:           "Unix milliseconds",
-		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775000000}`:     "Unix milliseconds",
-		head + `{"kind":"counter","key":"a","value":1,"expires_at":-1}`:                   "Unix milliseconds",
-		head + `{"kind":"Account","key":"a","state":{},"state_version":4294967297}`:       "state_version",
-		head + `{"kind":"lock","key":"a","permits":4294967297,"holders":[{"owner":"o"}]}`: "permits",
-		head + `{"kind":"lock","key":"a","holders":[{"owner":"o","shraed":true}]}`:        `holders: unknown field "shraed"`,
-		head + `{"kind":"Account","key":"a","messages":[{"nextat":5}]}`:                   `messages: unknown field "nextat"`,
-		head + `{"kind":"map","key":"a","text":"x"}` + "\x00":                             "line 2",
+		head + `{"kind":"Account","key":"a","messages":[{"id":"x","from":"a","to":"b"}]}`:                `message "x" has an invalid value`,
+		string(inUTF16(binary.LittleEndian, "\ufeff")([]byte(head))) + "\x00\xd8\x00\x00":                "UTF-16",
+		head + `{"kind":"counter","key":"a","value":"1.000"}`:                                            "ambiguous",
+		head + `{"kind":"counter","key":"a","value":9007199254740993.0}`:                                 "not a 64-bit integer",
+		head + `{"kind":"counter","key":"a\ud83d","value":1}`:                                            "surrogate",
+		head + `{"kind":"counter","key":"\ud83d\ude00\ufffd\\ud83d","value":1}` + end:                    "",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775}`:                          "Unix milliseconds",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775000000}`:                    "Unix milliseconds",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":-1}`:                                  "Unix milliseconds",
+		head + `{"kind":"Account","key":"a","state":{},"state_version":4294967297}`:                      "state_version",
+		head + `{"kind":"lock","key":"a","permits":4294967297,"holders":[{"owner":"o"}]}`:                "permits",
+		head + `{"kind":"lock","key":"a","holders":[{"owner":"o","shraed":true}]}`:                       `holders: unknown field "shraed"`,
+		head + `{"kind":"Account","key":"a","messages":[{"nextat":5}]}`:                                  `messages: unknown field "nextat"`,
+		head + `{"kind":"counter","key":"a"}`:                                                            "no value",
+		head + `{"kind":"map","key":"a"}`:                                                                "no value",
+		head + `{"kind":"Account","key":"a","guards":null}`:                                              "no value",
+		head + `{"kind":"Account","key":"a","state_version":1,"answers":[]}`:                             "state and state_base64 must be set",
+		head + `{"kind":"Account","key":"a","state":{},"state_base64":"e30="}`:                           "use only one",
+		head + `{"kind":"Account","key":"a","answers":[{"id":"i","at":null}]}`:                           "lacks its time",
+		head + `{"kind":"Account","key":"a","guards":[{"lock":"l"}]}`:                                    "lacks its token",
+		head + `{"kind":"A","key":"a","messages":[{"id":"1-a","from":"A/a","to":"A/a","request":null}]}`: "is null",
+		head + `{"kind":"A","key":"a","collections":[{"name":"t","entries":null}]}`:                      "entries of t are null",
+		head + `{"kind":"map","key":"a","text":"x"}` + "\x00":                                            "line 2",
 	} {
 		in, err := keyfile.NewReader(strings.NewReader(file))
 		for err == nil {

@@ -211,6 +211,9 @@ func appendCompact(b, text []byte) []byte {
 // fill adds the line's records to r.
 func (l *moreLine) fill(r *quernv1.KeyRecord) error {
 	for _, a := range l.Answers {
+		if a.At == 0 { // the result would count as expired, and a retry would be applied again
+			return fmt.Errorf("the stored result %.128q lacks its time, the field 'at'", a.ID)
+		}
 		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash)}
 		record.KeptFor, record.User = l.Keys.KeptFor[a.ID], l.Keys.Users[a.ID]
 		if a.Refusal != nil {
@@ -221,6 +224,9 @@ func (l *moreLine) fill(r *quernv1.KeyRecord) error {
 		r.Answers = append(r.Answers, &quernv1.KeptAnswer{IdempotencyKey: a.ID, Record: record})
 	}
 	for _, g := range l.Guards {
+		if g.Token == 0 {
+			return fmt.Errorf("the guard of the lock %.512q lacks its token", g.Lock)
+		}
 		r.Guards = append(r.Guards, &storev1.GuardMark{Lock: g.Lock, Token: uint64(g.Token), UsedAtMs: int64(g.UsedAt)})
 	}
 	for _, m := range l.Messages {
@@ -242,6 +248,9 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	if !from || !to || wrong != nil || err != nil {
 		return nil, fmt.Errorf("message %.40q has an invalid value in one of the fields 'id', 'from' and 'to'", m.ID)
 	}
+	if string(m.Request) == "null" && m.RequestBase64 == nil {
+		return nil, fmt.Errorf("the request of message %.40q is null", m.ID)
+	}
 	var info callinfo.Info
 	info.Extend()
 	if info.SetUser(m.User); m.Anonymous {
@@ -255,7 +264,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		return nil, fmt.Errorf("message %.40q: %s", m.ID, invalid.Message)
 	}
 	request := m.RequestBase64
-	if len(m.Request) > 0 {
+	if !isNull(m.Request) {
 		request = appendCompact(nil, m.Request)
 	}
 	return &storev1.MessageRecord{

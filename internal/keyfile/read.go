@@ -283,6 +283,9 @@ func (r *Reader) record(to *quernv1.KeyRecord) (err error) {
 	if err != nil {
 		return err
 	}
+	if r.kind != handles.KindLock && m.holdsNothing() {
+		return fmt.Errorf("the line of %s %.512q has no value, state or other data, so importing it could only erase the key", r.kind, to.GetKey())
+	}
 	to.State = r.states[begin:len(r.states):len(r.states)]
 	if m.answers == nil && m.guards == nil && m.messages == nil {
 		return nil
@@ -303,6 +306,12 @@ func (r *Reader) record(to *quernv1.KeyRecord) (err error) {
 		}
 	}
 	return more.fill(to)
+}
+
+// holdsNothing reports whether the line of a key has no data. An export has no such lines, except for locks.
+func (m *members) holdsNothing() bool {
+	data := [][]byte{m.value, m.text, m.base64, m.stateBase64, m.answers, m.guards, m.messages, m.collections, m.part, m.more}
+	return m.state == nil && !slices.ContainsFunc(data, func(value []byte) bool { return !isNull(value) })
 }
 
 // checkKind rejects an empty name, and a name that looks like a misspelling of a built-in kind.
@@ -440,7 +449,9 @@ func (r *Reader) grain() error {
 	}
 	g := &storev1.GrainState{Version: version, Type: typ}
 	switch {
-	case !isNull(m.state):
+	case !isNull(m.state) && !isNull(m.stateBase64):
+		return errors.New("both state and state_base64 are set; use only one")
+	case m.state != nil && isNull(m.stateBase64): // only the node knows whether the state may be null
 		if !json.Valid(m.state) {
 			return fmt.Errorf("the state is not valid JSON: %s", excerpt(m.state))
 		}
@@ -449,6 +460,8 @@ func (r *Reader) grain() error {
 		if g.State, err = base64.StdEncoding.DecodeString(bare(m.stateBase64)); err != nil {
 			return fmt.Errorf("state_base64: %w", err)
 		}
+	case m.stateBase64 != nil || version != 0 || typ != 0:
+		return errors.New("one of the fields state and state_base64 must be set")
 	default:
 		return nil
 	}

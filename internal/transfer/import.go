@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 
 	"google.golang.org/protobuf/proto"
@@ -96,6 +97,8 @@ type Importer struct {
 	found, written Counts
 	unknown        warning // about states and entries that have a member that their kind lacks
 	unchecked      warning // about states and entries that the node could not compare
+	// kindsKnown lists the selected kinds that have been found in the file, or reported as absent.
+	kindsKnown []string
 	// number is the position in the file of the key that is being read, starting at 1. lastWhole is
 	// the number of the last key whose lines Compare found complete.
 	number, lastWhole int
@@ -190,6 +193,7 @@ func (i *Importer) each(ctx context.Context, what string, piece, take visit) err
 		case errors.Is(err, io.EOF), i.Truncated.Given && errors.Is(err, keyfile.ErrCut):
 			i.head = file.Header
 			i.declared, i.read = file.Told, file.Keys
+			i.reportAbsentKinds()
 			return nil
 		case errors.Is(err, keyfile.ErrCut):
 			return fmt.Errorf("%w; use %s to import it up to that point", err, i.Truncated.Name)
@@ -204,6 +208,9 @@ func (i *Importer) each(ctx context.Context, what string, piece, take visit) err
 				return ctx.Err()
 			}
 		}
+		if slices.Contains(i.Filter.Kinds, kind) && !slices.Contains(i.kindsKnown, kind) {
+			i.kindsKnown = append(i.kindsKnown, kind)
+		}
 		if !i.Filter.includes(kind, record.GetKey()) {
 			record.Reset()
 			continue
@@ -215,6 +222,16 @@ func (i *Importer) each(ctx context.Context, what string, piece, take visit) err
 		}
 		if err := lines.add(kind, line, record); err != nil {
 			return err
+		}
+	}
+}
+
+// reportAbsentKinds warns once of each selected kind that the file lacks, because its name may be misspelled.
+func (i *Importer) reportAbsentKinds() {
+	for _, kind := range i.Filter.Kinds {
+		if !slices.Contains(i.kindsKnown, kind) {
+			i.Warn(fmt.Sprintf("the file has no keys of the kind %q", kind))
+			i.kindsKnown = append(i.kindsKnown, kind)
 		}
 	}
 }

@@ -9,7 +9,9 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/textfile"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // jsonCodec is a protojson codec that differs from Connect's own in four ways:
@@ -93,7 +95,7 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 		return fmt.Errorf("server: %T is not a protobuf message", message)
 	}
 	if protojson.Unmarshal(data, m) == nil {
-		return nil
+		return checkNumbers(data, m)
 	}
 	body, err := textfile.UTF8(data)
 	if err != nil {
@@ -109,5 +111,25 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if err != nil && strings.Contains(err.Error(), "bytes field value") {
 		return fmt.Errorf("%w: bytes must be base64 in JSON; use the field text for a plain string", err)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return checkNumbers(body, m)
+}
+
+// checkNumbers refuses null, as which JavaScript writes NaN, for the numbers of a request that can set a
+// counter. In other requests, a number that is null selects a default.
+func checkNumbers(body []byte, m proto.Message) error {
+	switch m.(type) {
+	case *quernv1.CounterServiceSetRequest, *quernv1.CounterServiceCompareAndSetRequest, *quernv1.TransactionServiceCommitRequest:
+	default:
+		return nil
+	}
+	if !bytes.Contains(body, []byte("null")) {
+		return nil
+	}
+	if gap := plan.FindMessageGap(m.ProtoReflect().Descriptor(), body, nil, plan.Gap.IsNullNumber); gap != nil {
+		return errors.New(gap.Describe("the request"))
+	}
+	return nil
 }
