@@ -89,12 +89,15 @@ func (n *Node) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceC
 	return out, n.allNodesRun()
 }
 
-// allNodesRun returns an error if a node that may have data on its disk is down.
+// allNodesRun returns an error if a node that may have data on its disk is down, or if that is unknown.
 func (n *Node) allNodesRun() error {
 	if n.member == nil {
 		return nil
 	}
 	view := n.member.seen()
+	if !view.Fresh {
+		return failure.New(failure.ConditionFailed, "node %s cannot reach Consul, so it cannot tell which nodes keep deleted data; try again when Consul is back", n.cfg.Node)
+	}
 	down := make(map[string]bool)
 	for name := range view.Replicas {
 		down[name] = true

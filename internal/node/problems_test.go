@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
@@ -91,6 +92,23 @@ func TestCompactionRefusesDamagedSession(t *testing.T) {
 		n := openAlone(t, node.Config{}, node.Environment{Store: storeWithDamage(t, "s\x08$sessionabc")})
 		if _, err := n.CompactStore(t.Context(), nil); !strings.Contains(fmt.Sprint(err), "cannot be decoded") {
 			t.Errorf("the compaction returned %v", err)
+		}
+	})
+}
+
+// Without Consul, a node cannot know whether it has reached every node that has a copy of the data.
+func TestCompactionNeedsConsul(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		for _, p := range all {
+			p.client.Cut()
+		}
+		w.pass(10 * time.Second)
+		ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
+		defer cancel()
+		if _, err := all[0].CompactStore(ctx, nil); !errors.Is(err, failure.ConditionFailed) || !strings.Contains(err.Error(), "Consul") {
+			w.Errorf("the compaction returned %v", err)
 		}
 	})
 }
