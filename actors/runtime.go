@@ -228,6 +228,7 @@ type Runtime struct {
 	taskSlots slots.Pool
 	passSlots chan struct{}                    // holds one element for each step of a pass that is running
 	newShapes atomic.Pointer[[]storage.Record] // see shapes
+	buildMark atomic.Pointer[storage.Record]   // see shapes
 
 	// These services work for the shards, on other goroutines.
 	lanes           lanes

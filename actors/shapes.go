@@ -13,6 +13,9 @@ type shapes struct {
 
 	// records holds Runtime.newShapes from when this shard takes them until their commit has ended.
 	records *[]storage.Record
+	// marked is set once a commit has included Runtime.buildMark. If a store has several servers, each shard
+	// names the build of its latest owner, so that a node can find its build while any one server is down.
+	marked bool
 }
 
 // start asks for a commit, so that a program is recorded even if it never writes.
@@ -34,6 +37,10 @@ func (sh *shapes) take() bool {
 func (sh *shapes) encode(f *pendingCommit) {
 	if sh.take() {
 		f.batch.Records = append(f.batch.Records, *sh.records...)
+	}
+	if mark := sh.shard.rt.buildMark.Load(); mark != nil && !sh.marked {
+		f.batch.Records = append(f.batch.Records, *mark)
+		sh.marked = true
 	}
 }
 

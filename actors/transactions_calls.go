@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
@@ -81,18 +80,4 @@ func (r *Runtime) replayCalls(c *call) error {
 		st.SetResult(r.replyVersion(st.KindIndex, st.Command))
 	}
 	return nil
-}
-
-// storedCalls returns the results of the calls of one kind in a record of a transaction's result.
-func (r *Runtime) storedCalls(value []byte, kindIndex int) (results []*quernv1.TransactionCallResult) {
-	var reply quernv1.TransactionServiceCommitResponse
-	if stored, err := record.DecodeResult(value); err != nil || proto.Unmarshal(stored.Reply, &reply) != nil {
-		return nil
-	}
-	for _, result := range reply.GetResults() {
-		if call := result.GetCall(); call != nil && r.kindOf(call.GetKind()) == kindIndex {
-			results = append(results, call)
-		}
-	}
-	return results
 }

@@ -1,185 +1,220 @@
 package actors
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/shape"
 	"github.com/quern-io/quern/storage"
 )
 
 const (
-	// shapesTimeout limits the delay of a node's start by reading the shapes.
-	shapesTimeout = 5 * time.Second
+	// A check that cannot read the store is repeated every typesRetry, until typesPatience has passed.
+	typesRetry    = time.Second
+	typesPatience = 30 * time.Second
 	// maxShapeBytes limits the record of a shape, so that the record cannot get commits refused.
 	maxShapeBytes = 1 << 20
-	// searchers is the number of shards that Runtime.search scans at a time.
-	searchers = 8
 )
 
-// CheckTypes returns the ways in which the kinds would misread or lose the data in the store; see
-// docs/adr/0049-shapes.md. It must be called before the node serves a shard. If the node then does serve,
-// its shapes are recorded. If the recorded shapes cannot be read, CheckTypes only logs a warning. It then
-// records nothing, because a recorded shape is never checked again.
-func (r *Runtime) CheckTypes(ctx context.Context) (conflicts error) {
-	kinds := kind.Shapes(r.cfg.Kinds)
-	if !r.gated || len(kinds) == 0 {
-		return nil
+// typeCheck is one attempt to check a program against the store; see docs/adr/0049-shapes.md.
+type typeCheck struct {
+	recordedTypes
+
+	rt     *Runtime
+	accept bool
+	// program holds the shapes of the node's kinds, as they would be recorded.
+	program []shape.Kind
+	build   buildRecord
+	// known is set if the build has been checked on this store before.
+	known bool
+
+	// conflicts keep the node from starting, and warnings do not.
+	conflicts, warnings []error
+	// failed is the first error of the store. The conflicts are then only possible.
+	failed error
+}
+
+// CheckTypes returns the ways in which the kinds would misread or lose the data in the store. It must be
+// called before the node serves a shard. If the node then does serve, its shapes are recorded. accept says
+// that the node will serve in spite of any conflicts, and executable identifies the program's code.
+//
+// CheckTypes returns an error if it cannot read enough of the store to tell, unless this build has passed the
+// check before. Nothing is recorded then, so that the next start checks again.
+func (r *Runtime) CheckTypes(ctx context.Context, executable string, accept bool) (conflicts, err error) {
+	if !r.gated || len(kind.Shapes(r.cfg.Kinds)) == 0 {
+		return nil, nil
 	}
-	history, latest, err := r.readShapes(ctx)
-	if err != nil {
-		r.log.WarnContext(ctx, "cannot read the recorded types; starting without checking the kinds", slog.Any("err", err))
-		return nil
-	}
-	var records []storage.Record
-	for _, k := range slices.DeleteFunc(kinds, history.Has) {
-		var failed error
-		found := history.Check(k, func(v *shape.Value) bool {
-			err := r.searchPlace(ctx, &k, v)
-			if err != nil && !errors.Is(err, errFound) {
-				failed = fmt.Errorf("%s: cannot tell whether the store has such data, so try again: %w", k.Name, err)
-			}
-			return err != nil
-		})
-		conflicts = errors.Join(conflicts, found, failed, r.checkRetired(ctx, history, k))
-		if value, err := json.Marshal(k); err == nil && len(value) <= maxShapeBytes {
-			records = append(records, storage.Record{Key: record.ShapeKey(max(latest+1, time.Now().UnixMilli()), k.Name), Value: value})
-		} else {
-			r.log.WarnContext(ctx, "a kind's types are too large to be recorded", slog.String("kind", k.Name))
+	retry := time.NewTicker(typesRetry)
+	defer retry.Stop()
+	began := time.Now()
+	for attempt := 0; ; attempt++ {
+		c := &typeCheck{rt: r, accept: accept, program: kind.Shapes(r.cfg.Kinds)}
+		c.build.Build = buildID(executable, c.program)
+		c.run(ctx)
+		switch {
+		case c.failed == nil:
+			c.report(ctx)
+			c.record(ctx)
+			return errors.Join(c.conflicts...), nil
+		case c.known && len(c.conflicts) == 0:
+			r.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),
+				problem.Lasting("This build has passed the check before. To repeat the check, restart the node once the store is reachable."))
+			return nil, nil
+		case time.Since(began) >= typesPatience || ctx.Err() != nil:
+			return nil, c.failed
+		case attempt == 0:
+			r.log.WarnContext(ctx, "waiting for the store, to check the types", slog.Any("err", c.failed))
 		}
+		select {
+		case <-retry.C:
+		case <-ctx.Done():
+			return nil, errors.Join(ctx.Err(), c.failed)
+		}
+	}
+}
+
+func (c *typeCheck) run(ctx context.Context) {
+	c.recordedTypes, c.failed = c.rt.readTypes(ctx)
+	c.known = c.builds[c.build.Build]
+	if c.failed != nil {
+		c.failed = fmt.Errorf("cannot read the recorded types: %w", c.failed)
+		return
+	}
+	c.add(c.malformed, c.known)
+	c.checkMissing(ctx)
+	for i := range c.program {
+		c.program[i].Again = c.known
+		c.checkKind(ctx, &c.program[i])
+	}
+}
+
+// add notes a conflict, which may be nil.
+func (c *typeCheck) add(conflict error, onlyWarn bool) {
+	switch {
+	case conflict == nil:
+		return
+	case onlyWarn:
+		c.warnings = append(c.warnings, conflict)
+	default:
+		c.conflicts = append(c.conflicts, conflict)
+	}
+}
+
+// checkMissing looks for the data of kinds that the program does not have.
+func (c *typeCheck) checkMissing(ctx context.Context) {
+	all := []source{sourceStates, sourceDecisions, sourceHeads, sourceResults, sourceTransactions, sourceMail, sourceOutbox}
+	predates := !slices.ContainsFunc(c.program, func(k shape.Kind) bool { return !c.history.Predates(k) })
+	for _, name := range c.history.Missing(c.program) {
+		if !c.mayHave(ctx, name, all, func(*storedValue) bool { return true }) {
+			continue
+		}
+		renamed := c.history.CheckMissing(c.program, name)
+		c.add(renamed, false)
+		if renamed == nil {
+			c.add(fmt.Errorf("the store has data of %s, which this node does not serve; if that is intended, declare Drops(%q) on any kind", name, shape.DroppedKind(name)), true)
+		}
+		if predates || renamed != nil { // the kind's absence is older than this check, or is being accepted
+			for i := range c.program {
+				c.program[i].Dropped = append(c.program[i].Dropped, shape.DroppedKind(name))
+			}
+		}
+	}
+}
+
+// checkKind checks one kind. A change that is older than the check gets only a warning.
+func (c *typeCheck) checkKind(ctx context.Context, k *shape.Kind) {
+	stored := func(place *shape.Value) bool {
+		return c.mayHave(ctx, k.Name, sourcesOf(place.Place), func(v *storedValue) bool {
+			converted := v.fed && (v.Place == shape.Collection || (v.version != 0 && k.Converts(place)))
+			return v.in(place) && !converted
+		})
+	}
+	retired := func(place *shape.Value) bool {
+		sources := sourcesOf(place.Place)
+		if place.Place == shape.Collection {
+			sources = []source{sourceDecisions, sourceEntries, sourceMail, sourceOutbox, sourceMail}
+		}
+		return c.mayHave(ctx, k.Name, sources, func(v *storedValue) bool {
+			ownVersion := v.version != 0 && (!v.fed || v.Place == shape.Collection)
+			return v.in(place) && ownVersion && v.version <= place.Retired
+		})
+	}
+	addressed := func(alias string) bool {
+		return c.mayHave(ctx, alias, sourcesOf(shape.Request), func(v *storedValue) bool { return v.Place != shape.Collection })
+	}
+	predates := c.history.Predates(*k)
+	before := len(c.conflicts)
+	c.add(c.history.Check(*k, stored), predates)
+	c.add(c.history.CheckRevived(*k, stored), predates || c.known)
+	c.add(c.history.CheckAlias(*k, addressed), c.known)
+	c.add(c.history.CheckRetired(*k, retired), false)
+	if c.accept || len(c.conflicts) == before {
+		c.checkSample(ctx, k, predates || c.known)
+	}
+	k.Accepted = len(c.conflicts) > before
+}
+
+// mayHave reports whether a kind has a matching value in the sources. It returns true if it cannot tell.
+func (c *typeCheck) mayHave(ctx context.Context, name string, sources []source, matches func(*storedValue) bool) bool {
+	for _, src := range sources {
+		if c.failed != nil {
+			return true
+		}
+		err := c.rt.searchValues(ctx, valueSearch{kind: name, source: src, found: matches})
+		if errors.Is(err, errFound) {
+			return true
+		}
+		c.fail(name, err)
+	}
+	return c.failed != nil
+}
+
+// fail notes an error of the store, which may be nil.
+func (c *typeCheck) fail(name string, err error) {
+	if err != nil && c.failed == nil {
+		c.failed = fmt.Errorf("%s: cannot tell whether the store has such data: %w", name, err)
+	}
+}
+
+func (c *typeCheck) report(ctx context.Context) {
+	for _, warning := range c.warnings {
+		c.rt.log.WarnContext(ctx, "the program does not match the stored data", slog.Any("err", warning),
+			problem.Lasting(`Correct the program, or repair the data. "Change your types" in the manual has the rules.`))
+	}
+}
+
+// record gives the shards the records that the store lacks.
+func (c *typeCheck) record(ctx context.Context) {
+	at := max(c.latest+1, time.Now().UnixMilli())
+	var records []storage.Record
+	for _, k := range c.program {
+		if c.history.EndsWith(k) && !k.Accepted {
+			continue
+		}
+		value, err := json.Marshal(k)
+		if err != nil || len(value) > maxShapeBytes {
+			c.rt.log.WarnContext(ctx, "a kind's types are too large to be recorded, so later changes are not checked against them",
+				slog.String("kind", k.Name), slog.Int("bytes", len(value)), slog.Int("limit", maxShapeBytes),
+				problem.Lasting("Store smaller types, or check each change with grainstest.CheckTypes."))
+			continue
+		}
+		records = append(records, storage.Record{Key: record.ShapeKey(at, k.Name), Value: value})
+	}
+	if !c.known {
+		records = append(records, c.build.record(at))
 	}
 	if len(records) > 0 {
-		r.newShapes.Store(&records)
+		c.rt.newShapes.Store(&records)
 	}
-	return conflicts
-}
-
-// checkRetired returns an error if the store has values of a version that the kind has retired.
-func (r *Runtime) checkRetired(ctx context.Context, history shape.History, k shape.Kind) error {
-	var failed error
-	stored := sync.OnceValue(func() (counts map[storedIn]uint64) {
-		if counts, failed = r.storedVersions(ctx, k.Name); failed != nil {
-			failed = fmt.Errorf("%s: cannot tell whether the store has retired versions, so try again: %w", k.Name, failed)
-		}
-		return counts
-	})
-	found := history.CheckRetired(k, func(v *shape.Value) bool {
-		for at := range stored() {
-			if at.place == v.Place && (at.name == v.Name || at.place == shape.Reply) && at.version <= v.Retired {
-				return true
-			}
-		}
-		return false
-	})
-	return errors.Join(found, failed)
-}
-
-// readShapes returns the recorded shapes, and the time of the latest.
-func (r *Runtime) readShapes(ctx context.Context) (history shape.History, latest int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, shapesTimeout)
-	defer cancel()
-	found := make(map[string][]byte) // two nodes may use the same key in different shards
-	err = r.search(ctx, []byte{record.TableShape}, func(key, value []byte) bool {
-		found[string(key)+string(value)] = bytes.Clone(value)
-		latest = max(latest, record.ShapeTime(key))
-		return false
-	})
-	if err != nil {
-		return nil, 0, err
+	if _, several := c.rt.store.(interface{ Servers() []int }); several {
+		c.rt.buildMark.Store(new(buildRecord{Build: c.build.Build}.record(0)))
 	}
-	for _, id := range slices.Sorted(maps.Keys(found)) {
-		var k shape.Kind
-		if err := json.Unmarshal(found[id], &k); err != nil {
-			return nil, 0, err
-		}
-		if !history.Has(k) {
-			history = append(history, k)
-		}
-	}
-	return history, latest, nil
-}
-
-// searchPlace returns errFound if the store may have a value in one place of a kind.
-func (r *Runtime) searchPlace(ctx context.Context, k *shape.Kind, v *shape.Value) error {
-	inTable := func(table byte, matches func(_, value []byte) bool) error {
-		return r.search(ctx, record.AppendKindPrefix(nil, table, k.Name), matches)
-	}
-	switch v.Place {
-	case shape.State:
-		return inTable(record.TableState, func(_, state []byte) bool { return record.HasState(state) })
-	case shape.Collection:
-		return inTable(record.TableHeads, func(_, heads []byte) bool { return record.NamesCollection(heads, v.Name) })
-	case shape.Reply: // a result does not name its method
-		if err := inTable(record.TableDedup, func(_, _ []byte) bool { return true }); err != nil {
-			return err
-		}
-		called := func(_, value []byte) bool { return r.storedCalls(value, r.kindOf(k.Name)) != nil }
-		return r.search(ctx, record.AppendKindPrefix(nil, record.TableDedup, handles.KindTransaction), called)
-	default:
-	}
-	isTask := v.Place != shape.Request
-	waits := func(_, value []byte) bool {
-		msg, err := decodeMessage(0, value)
-		switch {
-		case err != nil || r.kindOf(msg.GetKind()) != r.kindOf(k.Name) || (msg.GetTask() != nil) != isTask:
-			return false
-		case msg.isEnvelope():
-			return !k.Converts(v) && bytes.Contains(msg.GetRequest(), []byte(v.Name))
-		case msg.GetMethod() == fanout.MethodEntry:
-			entry := msg.header()
-			return entry.GetMethod() == v.Name && (entry.GetVersion() == 0 || !k.Converts(v))
-		default:
-			return msg.handler() == v.Name
-		}
-	}
-	if err := r.search(ctx, []byte{record.TableOutbox}, waits); err != nil {
-		return err
-	}
-	return r.search(ctx, []byte{record.TableMail}, waits)
-}
-
-var errFound = errors.New("actors: a record matches")
-
-// search passes the records of all shards that have a prefix to a function, one at a time. It stops
-// with errFound if the function returns true.
-func (r *Runtime) search(ctx context.Context, prefix []byte, matches func(key, value []byte) bool) error {
-	ctx, err := r.prepareScan(ctx)
-	if err != nil {
-		return err
-	}
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	var mu sync.Mutex
-	visit := func(key, value []byte) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		if matches(key, value) {
-			stop(errFound)
-		}
-		return ctx.Err() == nil
-	}
-	var all sync.WaitGroup
-	for first := range searchers {
-		all.Go(func() {
-			for shard := first; shard < len(r.shards) && ctx.Err() == nil; shard += searchers {
-				if err := r.scanRecords(ctx, uint32(shard), prefix, record.PrefixEnd(prefix), visit); err != nil {
-					stop(err)
-				}
-			}
-		})
-	}
-	all.Wait()
-	return context.Cause(ctx)
 }

@@ -21,6 +21,8 @@ type keyField struct {
 	typ    string // such as kind.KeyInt
 	bits   int    // the width of an integer
 	last   bool   // nothing follows the field, so a string needs no terminator
+	// declared is the field's name and type, as in shape.Value.KeyFields.
+	declared string
 }
 
 // describeKey returns the description of a table's key type, or of an index's value type, and any problems
@@ -47,9 +49,12 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 			for f := range t.Fields() {
 				add(f.Type, name+"."+f.Name, offset+f.Offset)
 			}
+			return
 		default:
 			problems = append(problems, fmt.Sprintf("%s has the unsupported type %v; use %s, or a struct whose fields are exported and have such types", name, t, allowed))
+			return
 		}
+		form[len(form)-1].declare(strings.TrimPrefix(name[len(root):], "."), t.Kind())
 	}
 	add(key, root, 0)
 	types := make([]string, len(form))
@@ -58,6 +63,17 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 		form[i].last = !ofIndex && i == len(form)-1
 	}
 	return form, kind.KeyType(strings.Join(types, ",")), problems
+}
+
+// declare sets f.declared. The name is empty if the key has no fields.
+func (f *keyField) declare(name string, k reflect.Kind) {
+	typ := f.typ
+	if k == reflect.Int || k == reflect.Uint { // a shape must not depend on the platform
+		typ += "64"
+	} else if f.bits != 0 {
+		typ = k.String()
+	}
+	f.declared = strings.TrimSpace(name + " " + typ)
 }
 
 // hasPrivateFields reports whether a struct has unexported fields, which its package is free to

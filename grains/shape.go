@@ -3,48 +3,92 @@ package grains
 import (
 	"cmp"
 	"slices"
+	"strings"
+	"unsafe"
 
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
 )
 
-// Drops declares that fields or collections were removed on purpose, and returns k. Without it, a node
-// refuses to start if stored data has lost its field, because the field may only have been renamed.
-// The node's error gives the path to pass, such as "state.Email". The data stays in the store. The
-// declaration can be deleted once the program has been rolled out everywhere.
+// Drops declares that fields, collections, methods or other kinds were removed on purpose, and returns k.
+// Without it, a node refuses to start if stored data has lost its reader, which may only have been renamed.
+// The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
+// store. The declaration can be deleted once the program has been rolled out everywhere.
 func (k *Kind) Drops(paths ...string) *Kind {
 	k.dropped = append(k.dropped, paths...)
 	return k
 }
 
-// Shape implements kind.Declarer.
-func (m *machine) Shape() shape.Kind {
-	values := []shape.Value{{Place: shape.State, Versions: m.states.shapes(), Retired: m.states.retired}}
+// storagePlace is one of the places in which a kind stores values.
+type storagePlace struct {
+	shape.Value // without its types
+
+	versions *versions
+	keys     keyForm
+}
+
+// places lists the places of the kind, in the order of a shape.
+func (m *machine) places() (all []storagePlace) {
+	add := func(at shape.Place, name string, v *versions) {
+		all = append(all, storagePlace{Value: shape.Value{Place: at, Name: name, Retired: v.retired}, versions: v})
+	}
+	add(shape.State, "", &m.states)
 	for _, c := range m.collections {
-		values = append(values, shape.Value{Place: shape.Collection, Name: c.Name, Key: string(c.KeyType), Versions: c.values.shapes(), Retired: c.values.retired})
+		add(shape.Collection, c.Name, &c.values.versions)
+		all[len(all)-1].Key = string(c.KeyType)
+		all[len(all)-1].keys = c.keys
 	}
-	add := func(place shape.Place, name string, v *versions) {
-		types := v.shapes()
-		for _, t := range types {
-			delete(t, shape.MessageName) // it is not stored
-		}
-		values = append(values, shape.Value{Place: place, Name: name, Versions: types, Retired: v.retired})
-	}
-	var converted []string
 	for _, h := range m.handlers {
 		if h.write {
 			add(shape.Request, h.name, &h.requests)
 			add(shape.Reply, h.name, &h.replies)
-		}
-		if m.takesUpgradedFeed(h.method) {
-			converted = append(converted, h.name)
 		}
 	}
 	for _, task := range m.tasks {
 		add(shape.Task, task.name, &task.requests)
 		add(shape.Result, task.name, &task.replies)
 	}
-	slices.SortFunc(values, func(a, b shape.Value) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
-	return shape.Kind{Name: string(m.stored), Values: values, Dropped: m.dropped, Converted: converted}
+	slices.SortFunc(all, func(a, b storagePlace) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
+	return all
+}
+
+// storesType reports whether the values in the place name their protobuf message.
+func (p *storagePlace) storesType() bool {
+	return p.Place == shape.State || p.Place == shape.Collection
+}
+
+// Shape implements kind.Declarer.
+func (m *machine) Shape() shape.Kind {
+	k := shape.Kind{Name: string(m.stored), Detailed: true, Dropped: slices.Clone(m.dropped)}
+	if m.name != m.stored {
+		k.Alias = string(m.name)
+	}
+	var source []string
+	for _, p := range m.places() {
+		p.KeyFields = p.keys.shape()
+		p.addVersion(p.versions.version, &p.versions.storedType)
+		for version, u := range p.versions.upgrades {
+			p.addVersion(version, &u.old)
+		}
+		k.Values = append(k.Values, p.Value)
+		source = append(source, p.versions.coder.goType.String())
+	}
+	for _, b := range m.indexes {
+		k.Indexes = append(k.Indexes, shape.Value{Place: shape.Index, Name: b.Name, Key: string(b.Type), KeyFields: b.values.shape()})
+	}
+	slices.SortFunc(k.Indexes, func(a, b shape.Value) int { return cmp.Compare(a.Name, b.Name) })
+	for _, h := range m.handlers {
+		if m.takesUpgradedFeed(h.method) {
+			k.Converted = append(k.Converted, h.name)
+		}
+	}
+	for _, declared := range m.program {
+		if declared.name == m.name {
+			source = append(source, declared.site)
+		}
+	}
+	k.Source = strings.Join(source, " ")
+	return k
 }
 
 // takesUpgradedFeed reports whether a method can subscribe to a feed that has upgrades.
@@ -54,25 +98,82 @@ func (m *machine) takesUpgradedFeed(to *method) bool {
 	})
 }
 
-func (v *versions) shapes() map[uint32]shape.Type {
-	all := map[uint32]shape.Type{v.version: v.shape()}
-	for version, u := range v.upgrades {
-		all[version] = u.old.shape()
+func (p *storagePlace) addVersion(version uint32, t *storedType) {
+	describe := func(detailed bool) shape.Type {
+		if !t.coder.message {
+			return t.coder.plan.Shape(detailed)
+		}
+		s := shape.OfMessage(t.descriptor(), detailed)
+		if p.storesType() {
+			s[shape.MessageName] = string(t.descriptor().FullName())
+		}
+		return s
 	}
-	return all
+	p.AddVersion(version, describe(false), describe(true))
 }
 
-func (t *storedType) shape() shape.Type {
-	s := t.coder.shape()
-	if t.coder.message {
-		s[shape.MessageName] = string(t.descriptor().FullName())
+// shape returns the value of shape.Value.KeyFields.
+func (form keyForm) shape() (fields []string) {
+	for _, f := range form {
+		fields = append(fields, f.declared)
 	}
-	return s
+	return fields
 }
 
-func (c *coder) shape() shape.Type {
-	if c.message {
-		return shape.OfMessage(c.newMessage().ProtoReflect().Descriptor())
+// Reread implements kind.Declarer.
+func (m *machine) Reread(v kind.Stored, dropped []string) error {
+	for _, p := range m.places() {
+		if p.Place == v.Place && p.Name == v.Name {
+			return catchPanic(func() error { return m.reread(&p, v, dropped) })
+		}
 	}
-	return c.plan.Shape()
+	return nil
+}
+
+func (m *machine) reread(p *storagePlace, v kind.Stored, dropped []string) (err error) {
+	var e kind.Entry
+	switch p.Place {
+	case shape.State:
+		e, err = m.envelope(v.Record)
+	case shape.Collection:
+		e, err = kind.ParseEntry(v.Record)
+	default:
+		e.Version, e.Value = kind.CutVersion(v.Record)
+	}
+	if err == nil && p.keys != nil {
+		err = p.keys.check(v.Key)
+	}
+	if err != nil && !isTooNew(err) {
+		return err
+	}
+	of, unknown := p.versions.typeOf(e.Version)
+	if err != nil || unknown != nil || of.coder.message {
+		return nil //nolint:nilerr // the shapes tell all about versions and messages
+	}
+	if _, err := of.coder.decodeStored(e.Value, of.coder.empty()); err != nil {
+		return err
+	}
+	var members []string
+	for _, path := range slices.Concat(dropped, m.dropped) {
+		if strings.HasPrefix(path, p.Label()+".") {
+			members = append(members, path[strings.LastIndexByte(path, '.')+1:])
+		}
+	}
+	return of.coder.plan.Misread(e.Value, members)
+}
+
+// check returns an error if the stored key of a table cannot be decoded.
+func (form keyForm) check(key []byte) error {
+	var room struct {
+		text   string
+		number uint64
+	}
+	form = slices.Clone(form)
+	for i := range form {
+		form[i].offset = unsafe.Offsetof(room.number)
+		if form[i].typ == kind.KeyString {
+			form[i].offset = unsafe.Offsetof(room.text)
+		}
+	}
+	return form.decode(key, unsafe.Pointer(&room))
 }

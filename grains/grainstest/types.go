@@ -7,60 +7,96 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 // CheckTypes fails the test if the kinds would misread or lose data that their earlier versions have
-// stored. It makes the same check as a starting node, but takes the earlier types from a file that you
+// stored. It compares the types as a starting node does, but takes the earlier types from a file that you
 // commit, and assumes that all of them have data. Pass all kinds of the program.
 //
 // The test also fails if the file lacks the current types. To create the file or to add them, run the
 // test with QUERN_TYPES=record. To add types that fail the check, use QUERN_TYPES=accept.
 func CheckTypes(tb testing.TB, file string, kinds ...*grains.Kind) {
 	tb.Helper()
-	if err := checkTypes(file, kinds, os.Getenv("QUERN_TYPES")); err != nil {
+	if err := checkTypes(tb, file, kinds, os.Getenv("QUERN_TYPES")); err != nil {
 		tb.Errorf("grainstest: %s: %v", file, err)
 	}
 }
 
-func checkTypes(file string, kinds []*grains.Kind, mode string) error {
+func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) error {
+	tb.Helper()
 	engines, err := grains.Engines(kinds)
 	if err != nil {
 		return err
 	}
-	var history, added shape.History
-	text, err := os.ReadFile(file)
-	if err == nil {
-		err = json.Unmarshal(text, &history)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	history, err := readHistory(file)
+	if err != nil {
 		return err
 	}
+	program := kind.Shapes(engines)
 	var wrong error
-	for _, k := range kind.Shapes(engines) {
-		if !history.Has(k) {
-			added = append(added, k)
-			wrong = errors.Join(wrong, history.Check(k, func(v *shape.Value) bool { return !k.Converts(v) }))
+	var absent []string // the kinds that a new record excuses, because they are accepted or have long been gone
+	for _, name := range history.Missing(program) {
+		renamed := history.CheckMissing(program, name)
+		wrong = errors.Join(wrong, renamed)
+		if renamed != nil || !slices.ContainsFunc(program, func(k shape.Kind) bool { return !history.Predates(k) }) {
+			absent = append(absent, shape.DroppedKind(name))
 		}
 	}
+	writes := mode == "record" || mode == "accept"
+	var added shape.History
+	for _, k := range program {
+		stored := func(v *shape.Value) bool { return !k.Converts(v) }
+		switch {
+		case !history.Has(k):
+			addressed := func(string) bool { return true }
+			conflicts := errors.Join(history.Check(k, stored), history.CheckRevived(k, stored), history.CheckAlias(k, addressed))
+			k.Accepted = conflicts != nil
+			wrong = errors.Join(wrong, conflicts)
+		case !history.Predates(k):
+			continue
+		case !writes:
+			tb.Logf("grainstest: %s lacks the keys, enums and marshalers of %s; to check them too, run the test with QUERN_TYPES=record", file, k.Name)
+			continue
+		}
+		k.Dropped = append(k.Dropped, absent...)
+		added = append(added, k)
+	}
 	switch {
+	case wrong != nil && mode != "accept":
+		return fmt.Errorf("the types would misread or lose stored data:\n%w\nif no store has such data, run the test with QUERN_TYPES=accept", wrong)
 	case len(added) == 0:
 		return nil
-	case mode == "accept":
-	case wrong != nil:
-		return fmt.Errorf("the types would misread or lose stored data:\n%w\nif no store has such data, run the test with QUERN_TYPES=accept", wrong)
-	case mode != "record":
+	case !writes:
 		return fmt.Errorf("the file lacks the current types of %s; run the test with QUERN_TYPES=record, and commit the file", added[0].Name)
 	}
-	if text, err = json.MarshalIndent(append(history, added...), "", "\t"); err != nil {
+	text, err := json.MarshalIndent(append(history, added...), "", "\t")
+	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(file), 0o750); err != nil {
 		return err
 	}
 	return os.WriteFile(file, append(text, '\n'), 0o600)
+}
+
+// readHistory reads a file of shapes, which need not exist.
+func readHistory(file string) (history shape.History, _ error) {
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		text, err = textfile.UTF8(text)
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &history)
+	}
+	return history, err
 }

@@ -183,14 +183,7 @@ func (c *complaints) Errorf(format string, args ...any) { c.text += fmt.Sprintf(
 
 func TestCheckTypes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "testdata", "types.json")
-	check := func(mode string, k *grains.Kind, want string) {
-		t.Helper()
-		t.Setenv("QUERN_TYPES", mode)
-		c := &complaints{TB: t}
-		if grainstest.CheckTypes(c, file, k); !strings.Contains(c.text, want) || (want == "") != (c.text == "") {
-			t.Errorf("got %q, want %q", c.text, want)
-		}
-	}
+	check := typeChecker(t, file)
 	check("", euroPurses(), "QUERN_TYPES=record")
 	check("record", euroPurses(), "")
 	check("record", centPurses(), "state.Euros is gone")
@@ -223,5 +216,18 @@ func TestFormatOfShapes(t *testing.T) {
 		}
 	)
 	upgrade := grains.UpgradeValue(1, func(*timestamppb.Timestamp) (*structpb.Value, error) { return structpb.NewNullValue(), nil })
-	grainstest.CheckTypes(t, "testdata/types.json", vaults(0.5).Keeps(grains.NewTable[string, tree]("Vault", "trees"), grains.NewFeed("Vault", "values", upgrade)))
+	k := vaults(0.5).Keeps(grains.NewTable[string, tree]("Vault", "trees"), grains.NewFeed("Vault", "values", upgrade))
+	grainstest.CheckTypes(t, "testdata/types.json", k) // as release 0.4.0 wrote it
+
+	type details struct {
+		Level   strictLevel[lowHigh]
+		Address optional[inCity]
+		Checked normalized[inTown]
+		Sum     big.Int
+		Count   optional[int32]
+	}
+	parties := grains.OnIndex(grains.NewIndex[details, debtorFirst]("Safe", "parties"), func(*details) []debtorFirst { return nil })
+	read := grains.OnRead(grains.Read[int, int]("Safe", "Read"), func(*details, *grains.View, int) (int, error) { return 0, nil })
+	k = grains.New("Safe", parties, read).StoredAs("Vault").Drops("state.Email")
+	grainstest.CheckTypes(t, "testdata/details.json", k.Keeps(debtVariants("Safe")[0].table, orderVariants("Safe")[0].table))
 }

@@ -11,6 +11,18 @@ import (
 type Declarer interface {
 	API() API
 	Shape() shape.Kind
+	// Reread returns an error if the kind cannot decode a stored value, or visibly loses a part of it. It runs
+	// the user's unmarshalers, but no upgrade. dropped lists what earlier programs have passed to Drops.
+	Reread(v Stored, dropped []string) error
+}
+
+// Stored is a value in the store.
+type Stored struct {
+	Place shape.Place
+	Name  string // as in shape.Value
+	// Key is the key of an entry. Record is the record of a state or an entry, or else a request or a reply
+	// with the tag of its version.
+	Key, Record []byte
 }
 
 // Shapes returns the shapes of those kinds that a program has declared.

@@ -4,18 +4,31 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+
+	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/problem"
 )
 
-// checkTypes fails if the node's kinds would misread or lose stored data. It must be called when the
-// store is readable, and before the node may own a shard.
+// checkTypes fails if the node's kinds would misread or lose stored data, or if the store does not let it
+// tell. It must be called when the store is readable, and before the node may own a shard.
 func (n *Node) checkTypes(ctx context.Context) error {
-	switch conflicts := n.runtime.CheckTypes(ctx); {
-	case conflicts == nil:
-		return nil
-	case n.cfg.AcceptTypes:
-		n.cfg.Logger.WarnContext(ctx, "accepting types that may misread or lose stored data", slog.Any("err", conflicts))
-		return nil
-	default:
-		return fmt.Errorf("%w: the program's types would misread or lose stored data: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
+	executable := machine.ExecutableID()
+	if executable == "" && len(n.kinds) > 0 {
+		n.cfg.Logger.WarnContext(ctx, "cannot read the executable, so a new build with the same types is checked only like a restart",
+			problem.Lasting("Let the node's user read the executable."))
 	}
+	conflicts, err := n.runtime.CheckTypes(ctx, executable, n.cfg.AcceptTypes)
+	switch {
+	case err != nil && (!n.cfg.AcceptTypes || ctx.Err() != nil):
+		return fmt.Errorf("quern: cannot check the program's types: %w\ntry again once the store is reachable, or start without the check with --accept-types (Config.AcceptTypes)", err)
+	case err != nil:
+		n.cfg.Logger.WarnContext(ctx, "starting without checking the types", slog.Any("err", err),
+			problem.Lasting("Restart the node without --accept-types once the store is reachable."))
+	case conflicts != nil && !n.cfg.AcceptTypes:
+		return fmt.Errorf("%w: the program's types would misread or lose stored data: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
+	case conflicts != nil:
+		n.cfg.Logger.WarnContext(ctx, "accepting types that may misread or lose stored data", slog.Any("err", conflicts),
+			problem.Lasting("Remove --accept-types before the next deployment, or its changes will be accepted too."))
+	}
+	return nil
 }

@@ -84,8 +84,8 @@ type lastingStore struct{ storage.Store }
 
 func (lastingStore) Close(context.Context) error { return nil }
 
-// TestTypesWithFaults checks that types are recorded after a failed commit, and that neither a failed
-// read nor an accepted conflict stops a node.
+// TestTypesWithFaults checks that types are recorded after a failed commit, that a failed read is repeated, and
+// that an accepted conflict does not stop a node.
 func TestTypesWithFaults(t *testing.T) {
 	t.Parallel()
 	for _, status := range []storage.Status{storage.Refused, storage.Unclear} {
@@ -121,7 +121,6 @@ func TestTypesWithFaults(t *testing.T) {
 			}
 			start(widerJars, false)
 			readFails.Store(true)
-			start(renamedJars, false) // unchecked, and therefore not recorded
 			wantTipsGone(t, run(renamedJars, false))
 			searchFails.Store(true)
 			if err := run(renamedJars, false); !strings.Contains(fmt.Sprint(err), "cannot tell whether the store has such data") {

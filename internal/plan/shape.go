@@ -1,43 +1,113 @@
 package plan
 
 import (
+	"encoding/json"
 	"reflect"
+	"slices"
 	"strconv"
+	"strings"
+	"unicode"
 
 	"github.com/quern-io/quern/internal/shape"
 )
 
-// Shape returns the shape of a Go type. The plan must not describe a protobuf message.
-func (p *Plan) Shape() shape.Type {
-	t := make(shape.Type)
-	addShape(t, shape.Root, p.root, make(map[reflect.Type]string))
-	return t
+// Shape returns the detailed type of a Go type, or its outline. The plan must not describe a protobuf message.
+func (p *Plan) Shape(detailed bool) shape.Type {
+	s := shaper{t: make(shape.Type), seen: make(map[reflect.Type]string), detailed: detailed}
+	s.inner.nodes = make(map[use]*node)
+	s.add(shape.Root, p.root)
+	return s.t
 }
 
-func addShape(t shape.Type, path string, n *node, seen map[reflect.Type]string) {
+// shaper builds a shape.
+type shaper struct {
+	t        shape.Type
+	seen     map[reflect.Type]string // the path of each first occurrence
+	detailed bool
+	inner    compiler // compiles the insides of marshalers
+}
+
+func (s *shaper) add(path string, n *node) {
 	for n.kind == kindPointer && !pointsToItself(n) {
 		n = n.elem
 	}
-	if first, ok := seen[n.typ]; ok {
-		t[path] = first
+	if first, ok := s.seen[n.typ]; ok {
+		s.t[path] = first
 		return
 	}
-	t[path] = n.form()
+	switch {
+	case !s.detailed || n.kind != kindMarshaler || n.typ == numberType || n.typ == reflect.TypeFor[json.RawMessage]():
+		s.addParts(path, n)
+	case n.marshaler.regular != nil: // it must be able to read what is written without its methods
+		s.addParts(path, n.marshaler.regular)
+	case writesText(n.typ):
+		s.t[path] = shape.Text
+	default:
+		s.addMarshaler(path, n.typ)
+	}
+}
+
+func (s *shaper) addParts(path string, n *node) {
+	s.t[path] = n.form()
 	hasElements := n.kind == kindArray || n.kind == kindMap || (n.kind == kindSlice && !n.base64)
 	if n.typ.Name() != "" && (hasElements || n.kind == kindStruct) {
-		seen[n.typ] = path
+		s.seen[n.typ] = path
 	}
 	for _, m := range n.members {
-		addShape(t, shape.Field(path, m.name), m.node, seen)
+		s.add(shape.Field(path, m.name), m.node)
 	}
 	if hasElements {
-		addShape(t, path+shape.Elements, n.elem, seen)
+		s.add(path+shape.Elements, n.elem)
 	}
-	if n.textKeys {
-		t[path+shape.Keys] = shape.Custom
-	} else if n.kind == kindMap {
-		t[path+shape.Keys] = n.key.form()
+	switch {
+	case n.textKeys && s.detailed:
+		s.t[path+shape.Keys] = shape.Text
+	case n.textKeys:
+		s.t[path+shape.Keys] = shape.Custom
+	case n.kind == kindMap:
+		s.t[path+shape.Keys] = n.key.form()
 	}
+}
+
+// addMarshaler adds a type that writes its own JSON. Such a type usually passes its fields on to
+// encoding/json, so their names and types count.
+func (s *shaper) addMarshaler(path string, t reflect.Type) {
+	bare := s.inner.newNode(t, inJSON)
+	s.inner.compileKind(bare)
+	s.inner.complete(t, inJSON)
+	s.addParts(path, bare)
+	s.t[path] = shape.Marshaled + s.t[path]
+	if t.Kind() != reflect.Struct {
+		return
+	}
+	for f := range t.Fields() {
+		if tag := parseTag(f); tag.private && !tag.skipped && carriesData(f.Type, t) {
+			s.add(shape.Field(path, f.Name), s.inner.complete(f.Type, inJSON))
+		}
+	}
+}
+
+// carriesData reports whether an unexported field of a marshaler looks like a value that the marshaler wraps: it
+// leads to a struct with exported fields, or to a type argument. Other fields, such as the digits of a
+// big.Int, may change with any release of their library.
+func carriesData(field, of reflect.Type) bool {
+	wrappers := []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}
+	for field.Name() == "" && slices.Contains(wrappers, field.Kind()) {
+		field = field.Elem()
+	}
+	if field.Kind() == reflect.Struct && slices.ContainsFunc(reflect.VisibleFields(field), reflect.StructField.IsExported) {
+		return true
+	}
+	_, arguments, _ := strings.Cut(of.Name(), "[")
+	words := strings.FieldsFunc(arguments, func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+	name, _, _ := strings.Cut(field.Name(), "[")
+	return slices.Contains(words, name)
+}
+
+// writesText reports whether a type that encodes itself does so with MarshalText.
+func writesText(t reflect.Type) bool {
+	methods := reflect.PointerTo(t)
+	return methods.Implements(textMarshaler) && !methods.Implements(jsonMarshaler)
 }
 
 // form returns the form of n in a shape.

@@ -2,74 +2,34 @@ package shape
 
 import (
 	"errors"
-	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 )
-
-// History holds the shapes that have been deployed, of any kinds, in the order of their first use.
-type History []Kind
-
-// Has reports whether the history has a shape, and no later shape of its kind has other retired versions.
-// A rollback across a retirement must be recorded, because it can store a retired version again.
-func (h History) Has(k Kind) bool {
-	for _, old := range slices.Backward(h) {
-		switch {
-		case old.Name != k.Name:
-		case reflect.DeepEqual(old.Values, k.Values):
-			return true
-		case len(k.retiredBeyond(&old)) > 0 || len(old.retiredBeyond(&k)) > 0:
-			return false
-		}
-	}
-	return false
-}
-
-// retiredBeyond returns the places in which k has retired a version that another shape has not.
-func (k *Kind) retiredBeyond(other *Kind) (places []*Value) {
-	for i := range k.Values {
-		v := &k.Values[i]
-		if o := other.find(v); v.Retired > 0 && (o == nil || o.Retired < v.Retired) {
-			places = append(places, v)
-		}
-	}
-	return places
-}
-
-// CheckRetired returns an error for each place that still has values of a version that the kind has retired.
-// The function stored reports whether there are any. It is not called for the versions that the latest
-// shape has retired too.
-func (h History) CheckRetired(k Kind, stored func(*Value) bool) (wrong error) {
-	var latest Kind
-	for _, old := range h {
-		if old.Name == k.Name {
-			latest = old
-		}
-	}
-	for _, v := range k.retiredBeyond(&latest) {
-		fix := "keep the upgrade until quern grain versions " + k.Name + " shows none"
-		if v.Place == State || v.Place == Collection {
-			fix = "keep the upgrade, and first run quern grain migrate " + k.Name + " --wait"
-		}
-		if stored(v) {
-			wrong = errors.Join(wrong, fmt.Errorf("%s: %s still has values of version %d or below, which the program has retired; %s", k.Name, v.Label(), v.Retired, fix))
-		}
-	}
-	return wrong
-}
 
 // Check returns an error for each way in which a kind would misread or lose the data of an earlier
 // shape. The function stored reports whether a place has data; it is called only for places with errors.
 //
 // Data outlives the program that wrote it, so every earlier shape counts. But no change is reported
-// twice: a place may return to any shape that it has had, and may differ from an earlier shape in the
-// ways in which the latest shape does.
+// twice: a place may differ from an earlier shape in the ways in which the latest shape does. A place may
+// also return to an earlier shape, if the changes since then were compatible.
 func (h History) Check(k Kind, stored func(*Value) bool) error {
-	h = slices.DeleteFunc(slices.Clone(h), func(old Kind) bool { return old.Name != k.Name })
-	if slices.ContainsFunc(h, func(old Kind) bool { return reflect.DeepEqual(old.Values, k.Values) }) {
-		return nil
+	h = h.of(k.Name)
+	return errors.Join(h.eachPlace(&k, stored, h.checkPlace), h.checkIndexes(&k, stored))
+}
+
+// CheckRevived is like [History.Check], for the fields and collections that an earlier program has removed
+// and that the kind has again. Their values have stayed in the store, and may no longer be true.
+func (h History) CheckRevived(k Kind, stored func(*Value) bool) error {
+	// A node that restarts with its old build during a rollout does not undo a removal.
+	h = slices.DeleteFunc(h.of(k.Name), func(old Kind) bool { return old.Again })
+	if last := len(h) - 1; last >= 0 && !h[last].Detailed && h[last].sameTypes(&k) {
+		h = h[:last] // the release that recorded it did not check this
 	}
+	return h.eachPlace(&k, stored, h.revivedIn)
+}
+
+// eachPlace runs a check on each place of the history, and returns the findings in the places that have data.
+func (h History) eachPlace(k *Kind, stored func(*Value) bool, check func(*Kind, *Value) []string) error {
 	var wrong []error
 	var checked Kind
 	for _, earlier := range h {
@@ -78,84 +38,158 @@ func (h History) Check(k Kind, stored func(*Value) bool) error {
 				continue
 			}
 			checked.Values = append(checked.Values, place)
-			if found := h.checkPlace(&k, &place); len(found) > 0 && stored(&place) {
-				wrong = append(wrong, errors.New(strings.Join(found, "\n")))
+			found := check(k, &place)
+			if len(found) > 0 && stored(&place) {
+				slices.Sort(found)
+				wrong = append(wrong, errors.New(k.Name+": "+strings.Join(slices.Compact(found), "\n"+k.Name+": ")))
 			}
 		}
 	}
 	return errors.Join(wrong...)
 }
 
+// stage is one of the shapes that a place has had.
+type stage struct {
+	*Value
+
+	detailed bool
+	// trusted is set if the change to this shape counts as compatible: somebody has accepted it, or it has
+	// only an outline, which does not say what was dropped.
+	trusted bool
+}
+
+// stages lists the shapes of a place without repetitions. A rollback of a compatible change does not alter the
+// order, because the later shape's data is still there.
+type stages []stage
+
+// index returns the index of a shape, or -1.
+func (past stages) index(v *Value, detailed bool) int {
+	return slices.IndexFunc(past, func(s stage) bool { return sameValue(s.Value, v, detailed && s.detailed) })
+}
+
+// follows reports whether the stage is a compatible change of an earlier shape.
+func (s stage) follows(earlier *Value, dropped []string) bool {
+	return s.trusted || !slices.ContainsFunc(compare(earlier, s.Value), func(c conflict) bool { return !c.excused(earlier, dropped) })
+}
+
+// stagesOf returns the stages of a place. The history must have only the shapes of one kind.
+func (h History) stagesOf(place *Value, dropped []string) (past stages) {
+	for _, k := range h {
+		v := k.find(place)
+		if v == nil {
+			continue
+		}
+		now := stage{Value: v, detailed: k.Detailed, trusted: k.Accepted || !k.Detailed}
+		i := past.index(v, k.Detailed)
+		switch {
+		case i < 0:
+			past = append(past, now)
+		case !k.Detailed:
+		case i == len(past)-1 || past[len(past)-1].follows(v, dropped):
+			now.trusted = past[i].trusted
+			past[i] = now // it may add details
+		default:
+			past = append(slices.Delete(past, i, i+1), now)
+		}
+	}
+	return past
+}
+
 // checkPlace describes the conflicts in one place that nobody has accepted. The history must have only
 // the shapes of the kind k.
 func (h History) checkPlace(k *Kind, place *Value) (found []string) {
-	var past []*Value // without repetitions, so that a rollback does not count as the latest shape
-	isPast := func(v *Value) bool {
-		return slices.ContainsFunc(past, func(p *Value) bool { return reflect.DeepEqual(p, v) })
-	}
-	for _, earlier := range h {
-		if v := earlier.find(place); v != nil && !isPast(v) {
-			past = append(past, v)
+	now := k.find(place)
+	if now == nil {
+		returns := slices.ContainsFunc(h, func(old Kind) bool { return old.sameTypes(k) })
+		if returns || h[len(h)-1].find(place) == nil {
+			return nil
 		}
 	}
-	now := k.find(place)
-	if isPast(now) || (now == nil && h[len(h)-1].find(place) == nil) {
-		return nil
+	dropped := h.Dropped(k.Name)
+	past := h.stagesOf(place, dropped)
+	latest := past[len(past)-1].Value
+	released := latest // differs after a new build has returned to an earlier shape
+	for _, old := range h {
+		if v := old.find(place); v != nil && old.Detailed && !old.Again {
+			released = v
+		} else if v != nil && !old.Again {
+			released = latest
+		}
 	}
-	for _, old := range past {
-		accepted := compare(old, past[len(past)-1])
-		for _, c := range compare(old, now) {
-			dropped := c.problem == removed && slices.Contains(k.Dropped, c.name(old))
-			if !dropped && !slices.ContainsFunc(accepted, func(a conflict) bool { return a.site == c.site }) {
-				found = append(found, k.Name+": "+c.describe(old))
+	own := past.index(now, k.Detailed)
+	for _, old := range past[own+1:] {
+		if own >= 0 && old.follows(now, dropped) {
+			continue
+		}
+		inLatest, inReleased := compare(old.Value, latest), compare(old.Value, released)
+		for _, c := range compare(old.Value, now) {
+			same := func(other conflict) bool { return other.site == c.site }
+			isAccepted := slices.ContainsFunc(inLatest, same) && slices.ContainsFunc(inReleased, same)
+			if !isAccepted && !c.excused(old.Value, k.Dropped) && !old.excusesAsFirst(&c, now, k.Dropped) {
+				found = append(found, c.describe(old.Value))
 			}
 		}
 	}
-	slices.Sort(found)
-	return slices.Compact(found)
+	return found
 }
 
-// find returns the kind's value in the same place as v, or nil.
-func (k *Kind) find(v *Value) *Value {
-	if i := slices.IndexFunc(k.Values, func(o Value) bool { return o.Place == v.Place && o.Name == v.Name }); i >= 0 {
-		return &k.Values[i]
+// excusesAsFirst reports whether a removed field was dropped under the name that release 0.4.0 asked for, which
+// is that of its first occurrence.
+func (s stage) excusesAsFirst(c *conflict, now *Value, dropped []string) bool {
+	if s.detailed || c.first == "" {
+		return false
 	}
-	return nil
+	return slices.Contains(dropped, s.Label()+c.first[len(Root):]) && now.typeOf(c.version).reads(c.first)
 }
 
-// name returns the name by which users know the conflict's field.
-func (c *conflict) name(of *Value) string { return of.Label() + c.path[len(Root):] }
+// checkIndexes compares the indexes with those of the latest shape alone, because a shard builds an index
+// again if it was absent, or had another type or another version of the state.
+func (h History) checkIndexes(k *Kind, stored func(*Value) bool) (wrong error) {
+	latest, state := h.latest(k.Name), &Value{Place: State}
+	if latest.Current(state) != k.Current(state) {
+		return nil
+	}
+	for _, old := range latest.Indexes {
+		now := k.find(&old)
+		if now == nil || now.Key != old.Key {
+			continue
+		}
+		returns := slices.ContainsFunc(h, func(earlier Kind) bool { return sameValue(earlier.find(now), now, true) })
+		if returns && compareKeys(now, &old) == nil {
+			continue
+		}
+		for _, c := range compareKeys(&old, now) {
+			if stored(state) {
+				wrong = errors.Join(wrong, errors.New(k.Name+": "+c.describe(&old)))
+			}
+		}
+	}
+	return wrong
+}
 
-// describe explains a conflict and its fix.
-func (c *conflict) describe(of *Value) string {
-	name := c.name(of)
-	var convert string
+// revivedIn describes the parts of a place that the latest shape lacks, but that both k and an earlier shape
+// have. The history must have only the shapes of the kind k.
+func (h History) revivedIn(k *Kind, place *Value) (found []string) {
+	now, latest := k.find(place), h[len(h)-1].find(place)
 	switch {
-	case c.upgraded:
-		convert = fmt.Sprintf("give the upgrade from version %d the type that was stored", c.version)
-	case of.Place == State:
-		convert = fmt.Sprintf("declare Upgrade(%d, …)", c.version)
-	case of.Place == Collection:
-		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
-	case of.Place == Request, of.Place == Task:
-		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
-	default:
-		convert = fmt.Sprintf("declare %s.UpgradeReply(UpgradeValue(%d, …))", of.Name, c.version)
+	case now == nil:
+		return nil
+	case latest == nil && place.Place == Collection:
+		c := conflict{site: site{problem: revived, path: Root}}
+		return []string{c.describe(place)}
+	case latest == nil: // messages have waited for their method
+		return nil
 	}
-	switch {
-	case c.problem == removed && c.path == Root:
-		return fmt.Sprintf("the collection %s is gone; pass it to Keeps, or declare Drops(%q)", name, name)
-	case c.problem == removed:
-		return fmt.Sprintf(`%s is gone; if you renamed it, tag it json:%q; if you removed it, declare Drops(%q); otherwise %s`, name, c.was, name, convert)
-	case c.problem == shadowed:
-		return fmt.Sprintf("%s matches the fields %s, which differ only in case and can be confused; give the new field another name in a json tag", name, c.is)
-	case c.problem == rekeyed:
-		return fmt.Sprintf("%s is stored with the keys (%s), but now has the keys (%s); declare a collection with a new name", name, c.was, c.is)
-	case c.problem == skipped:
-		return fmt.Sprintf("%s may be stored in version %d, which has no upgrade; %s", name, c.version, convert)
-	case c.problem == outdated:
-		return fmt.Sprintf("%s may be stored in version %d, but the program has only reached version %s; keep the upgrade from version %d, or replace it with a Retire or a RetireValue", name, c.version, c.is, c.version-1)
-	default:
-		return fmt.Sprintf("%s is stored as %s, but would be read as %s; undo the change, or %s", name, c.was, c.is, convert)
+	added := compare(now, latest)
+	for _, old := range h.stagesOf(place, nil) {
+		// A comparison reports a struct that occurs twice only once, so both are needed.
+		for _, c := range slices.Concat(added, compare(old.Value, latest)) {
+			lacks := (c.problem == removed || c.problem == vacated) && !latest.typeOf(c.version).reads(c.path)
+			if lacks && old.typeOf(c.version).reads(c.path) && now.typeOf(c.version).reads(c.path) {
+				c.problem = revived
+				found = append(found, c.describe(place))
+			}
+		}
 	}
+	return found
 }

@@ -8,48 +8,23 @@ import (
 	"strings"
 )
 
-// conflict is one way in which a value's shape cannot read an earlier one.
-type conflict struct {
-	site
-
-	was, is  string
-	upgraded bool // the version is read by an upgrade
-}
-
-// site identifies a conflict by the earlier shape alone.
-type site struct {
-	problem problem
-	version uint32
-	path    string
-}
-
-type problem uint8
-
-const (
-	retyped  problem = iota
-	removed          // a field or a collection
-	shadowed         // by a new field whose name differs only in case
-	rekeyed
-	skipped  // an earlier version has no upgrade
-	outdated // a later version has been deployed
-)
-
 // compare returns the conflicts between two shapes of one place. now is nil if the place is gone.
 func compare(old, now *Value) (found []conflict) {
-	switch {
-	case now == nil && old.Place == Collection:
-		return []conflict{{site: site{problem: removed, path: Root}}}
-	case now == nil: // messages wait for a missing method, and are reported
-		return nil
-	case now.Key != old.Key:
-		return []conflict{{site: site{problem: rekeyed, path: Root}, was: old.Key, is: now.Key}}
+	if now == nil {
+		if old.Place == Collection || old.Place == Request || old.Place == Task {
+			return []conflict{{site: site{problem: removed, path: Root}}}
+		}
+		return nil // only its own method or task reads a reply
+	}
+	if found := compareKeys(old, now); found != nil {
+		return found
 	}
 	var current uint32
 	for version := range now.Versions {
 		current = max(current, version)
 	}
 	for _, version := range slices.Sorted(maps.Keys(old.Versions)) {
-		c := comparison{old: old.Versions[version], now: now.Versions[version], version: version, seen: make(map[[2]string]bool)}
+		c := comparison{old: old.typeOf(version), now: now.typeOf(version), version: version, seen: make(map[[2]string]bool)}
 		c.upgraded = version < current && c.now != nil
 		switch was, is := c.old[MessageName], c.now[MessageName]; {
 		case version <= now.Retired: // see History.CheckRetired
@@ -60,51 +35,81 @@ func compare(old, now *Value) (found []conflict) {
 		case was != is:
 			c.report(retyped, Root, cmp.Or(was, "JSON"), cmp.Or(is, "JSON"))
 		default:
-			c.parts(Root, Root)
+			c.run()
 		}
 		found = append(found, c.found...)
 	}
 	return found
 }
 
-// comparison walks two types together. Its methods take a path in each type.
+// comparison walks two types together.
 type comparison struct {
 	old, now Type
 	version  uint32
 	upgraded bool
-	seen     map[[2]string]bool
+	// seen holds the pairs of first occurrences that have been compared.
+	seen map[[2]string]bool
+	// repeated holds the parts that wait because the old type has them earlier too. They come last, so that a
+	// change in all occurrences is reported under the name of the first.
+	repeated []position
 	found    []conflict
+}
+
+// position is a part of both types. from and to are its paths in the types, which lead through first
+// occurrences. name is the path by which users know the part.
+type position struct{ name, from, to string }
+
+func (p position) child(old, now string) position {
+	return position{name: p.name + "." + old, from: p.from + "." + old, to: p.to + "." + now}
 }
 
 func (c *comparison) report(p problem, path, was, is string) {
 	c.found = append(c.found, conflict{site: site{p, c.version, path}, was: was, is: is, upgraded: c.upgraded})
 }
 
-func (c *comparison) parts(at, to string) {
-	from, to := c.old.resolve(at), c.now.resolve(to)
-	if c.seen[[2]string{from, to}] {
+func (c *comparison) run() {
+	c.parts(position{Root, Root, Root})
+	for i := 0; i < len(c.repeated); i++ {
+		c.parts(c.repeated[i])
+	}
+}
+
+func (c *comparison) parts(at position) {
+	if first := c.old.resolve(at.from); first != at.from {
+		at.from = first
+		c.repeated = append(c.repeated, at)
 		return
 	}
-	c.seen[[2]string{from, to}] = true
-	switch was, is := c.old[from], c.now[to]; {
-	case was == Custom || is == Custom:
+	at.to = c.now.resolve(at.to)
+	if c.seen[[2]string{at.from, at.to}] {
+		return
+	}
+	c.seen[[2]string{at.from, at.to}] = true
+	was, is := c.old[at.from], c.now[at.to]
+	if strings.HasPrefix(was, Marshaled) && strings.HasPrefix(is, Marshaled) {
+		was, is = was[len(Marshaled):], is[len(Marshaled):]
+	}
+	switch {
+	case was == Custom || is == Custom: // only the stored values can tell
 	case !holds(is, was):
-		c.report(retyped, at, was, is)
+		c.report(retyped, at.name, c.old[at.from], c.now[at.to])
 	case was == Struct:
-		c.structs(from, to)
+		c.structs(at)
 	case was == message:
-		c.messages(from, to)
-	case c.old[from+Elements] != "":
-		if was == Map && c.now[to+Keys] != "string" { // JSON stores every key as a string
-			c.parts(from+Keys, to+Keys)
+		c.messages(at)
+	case was == enum && is == enum:
+		c.enums(at)
+	case c.old[at.from+Elements] != "":
+		if was == Map && c.now[at.to+Keys] != "string" { // JSON stores every key as a string
+			c.parts(at.child(Keys[1:], Keys[1:]))
 		}
-		c.parts(from+Elements, to+Elements)
+		c.parts(at.child(Elements[1:], Elements[1:]))
 	}
 }
 
 // structs matches fields as encoding/json does, which ignores case if no name is equal.
-func (c *comparison) structs(from, to string) {
-	old, now := c.old.fields(from), c.now.fields(to)
+func (c *comparison) structs(at position) {
+	old, now := c.old.fields(at.from), c.now.fields(at.to)
 	for _, name := range old {
 		var takers []string
 		for _, n := range now {
@@ -112,53 +117,63 @@ func (c *comparison) structs(from, to string) {
 				takers = append(takers, n)
 			}
 		}
-		switch at := from + "." + name; len(takers) {
+		switch path := at.name + "." + name; len(takers) {
 		case 0:
-			c.report(removed, at, name, "")
+			c.report(removed, path, name, "")
+			c.found[len(c.found)-1].first = at.from + "." + name
 		case 1:
-			c.parts(at, to+"."+takers[0])
+			c.parts(at.child(name, takers[0]))
 		default:
-			c.report(shadowed, at, name, strings.Join(takers, " and "))
+			c.report(shadowed, path, name, strings.Join(takers, " and "))
 		}
 	}
 }
 
 // messages matches fields by their numbers. A field may be removed, because a rename looks different.
-func (c *comparison) messages(from, to string) {
-	now := c.now.fields(to)
+func (c *comparison) messages(at position) {
+	now := c.now.fields(at.to)
 	sources := make(map[string]string) // each oneof can take only one earlier field or oneof
-	for _, field := range c.old.fields(from) {
-		name, number, _ := strings.Cut(field, "#")
-		if i := slices.IndexFunc(now, func(n string) bool { return strings.HasSuffix(n, "#"+number) }); i >= 0 {
-			c.parts(from+"."+field, to+"."+now[i])
-			source, oneof := cmp.Or(c.old[oneofOf+from+"."+field], field), c.now[oneofOf+to+"."+now[i]]
-			if other := sources[oneof]; oneof != "" && other != "" && other != source {
-				c.report(retyped, from+"."+field, "a field beside "+other, "its alternative in the oneof "+oneof)
-			}
-			sources[oneof] = source
-		} else if i := slices.IndexFunc(now, func(n string) bool { return strings.HasPrefix(n, name+"#") }); i >= 0 {
-			c.report(retyped, from+"."+field, field, now[i])
+	for _, field := range c.old.fields(at.from) {
+		path := at.name + "." + field
+		name, _, _ := strings.Cut(field, "#")
+		named := slices.IndexFunc(now, func(n string) bool { return strings.HasPrefix(n, name+"#") })
+		numbered := indexOfNumber(now, field)
+		if named >= 0 && named != numbered {
+			c.report(retyped, path, field, now[named])
+			continue
 		}
+		if numbered < 0 {
+			c.report(vacated, path, field, "")
+			continue
+		}
+		both := at.child(field, now[numbered])
+		c.parts(both)
+		source, oneof := cmp.Or(c.old[oneofOf+both.from], field), c.now[oneofOf+both.to]
+		if other := sources[oneof]; oneof != "" && other != "" && other != source {
+			c.report(retyped, path, "a field beside "+other, "its alternative in the oneof "+oneof)
+		}
+		sources[oneof] = source
 	}
 }
 
-// resolve returns the path of the first occurrence of a part.
-func (t Type) resolve(path string) string {
-	if strings.HasPrefix(t[path], Root) {
-		return t[path]
-	}
-	return path
-}
-
-// fields returns the sorted names of the fields of a struct or a message.
-func (t Type) fields(of string) (names []string) {
-	for path := range t {
-		if name, ok := strings.CutPrefix(path, of+"."); ok && !strings.Contains(name, ".") {
-			names = append(names, name)
+// enums checks that every number keeps its name. A number may lose its name, because it then means nothing else.
+func (c *comparison) enums(at position) {
+	now := c.now.fields(at.to)
+	for _, name := range c.old.fields(at.from) {
+		path, number := at.name+"."+name, c.old[at.from+"."+name]
+		heir := "an unknown value"
+		i := slices.IndexFunc(now, func(n string) bool { return c.now[at.to+"."+n] == number })
+		if i >= 0 {
+			heir = now[i]
+		}
+		switch own := c.now[at.to+"."+name]; {
+		case own == number:
+		case own != "":
+			c.report(retyped, path, number, heir)
+		case i >= 0:
+			c.report(replaced, path, number, heir)
 		}
 	}
-	slices.Sort(names)
-	return names
 }
 
 // wider lists the next forms that can hold every stored value of a form.
@@ -171,6 +186,8 @@ var wider = map[string][]string{
 	"uint32":  {"uint64", "int64", "float64"},
 	"float32": {"float64"},
 	"time":    {"string"},
+	Text:      {"string"},
+	enum:      {"int32"},
 	"sint32":  {"sint64"},
 	"string":  {"bytes"}, // only protobuf has the form bytes
 }
@@ -184,6 +201,9 @@ func holds(is, was string) bool {
 	}
 	if scalar, ok := strings.CutPrefix(was, Quoted); ok {
 		return strings.HasPrefix(is, Quoted) && holds(is[len(Quoted):], scalar)
+	}
+	if is == enum {
+		is = "int32"
 	}
 	return is == was || slices.ContainsFunc(wider[was], func(next string) bool { return holds(is, next) })
 }

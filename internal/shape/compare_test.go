@@ -26,7 +26,7 @@ func TestChanges(t *testing.T) {
 	for _, tt := range [][3]string{
 		{chain, chain + ",$.More=bool", fine},
 		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.N=int64,$.Next.Next=$", fine},
-		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.Next=$", "state.N is gone"},
+		{chain, "$=struct,$.N=int64,$.Next=struct,$.Next.Next=$", "state.Next.N is gone"},
 		{chain, "$=struct,$.N=int64,$.Next=string", "state.Next is stored as struct"},
 		{chain, "$=custom", fine},
 		{"$=custom", chain, fine},
@@ -40,6 +40,7 @@ func TestChanges(t *testing.T) {
 		{account, "$=message,$.amount#1=int64", fine},
 		{account, "$=message,$.name#11=string", fine},
 		{account, "$=message,$.cents#2=int32", "would be read as cents#2"},
+		{pair, "$=message,$.fee#1=int32,$.cents#2=int32", "would be read as cents#2"},
 		{account, "$=message,$.cents#1=sint32", "would be read as sint32"},
 		{account, "$=message,$.cents#1=double", "would be read as double"},
 		{pair, pair + oneof, "its alternative in the oneof sum"},
@@ -50,5 +51,35 @@ func TestChanges(t *testing.T) {
 		if !strings.Contains(fmt.Sprint(err), tt[2]) {
 			t.Errorf("from %s to %s: got %v, want %s", tt[0], tt[1], err, tt[2])
 		}
+	}
+}
+
+func always(*shape.Value) bool { return true }
+
+func TestRevivedParts(t *testing.T) {
+	t.Parallel()
+	const one, nested = "$=message,$.id#1=int64", "$=struct,$.A=struct,$.A.N=int64"
+	for _, tt := range [][4]string{
+		{one + ",$.verified#2=bool", one, one + ",$.premium#2=bool", "state.premium#2 was removed earlier"},
+		{one + ",$.verified#2=bool", one, one + ",$.premium#3=bool", "<nil>"},
+		{nested + ",$.A.Ok=bool", nested, nested + ",$.A.OK=bool", "state.A.OK was removed earlier"},
+		{nested + ",$.A.Ok=bool,$.B=$.A", nested + ",$.B=$.A", nested + ",$.B=struct,$.B.N=int64,$.B.Ok=bool", "state.B.Ok was removed earlier"},
+		{nested, nested + ",$.B=bool", nested + ",$.B=bool,$.C=bool", "<nil>"},
+	} {
+		err := shape.History{stateOf(tt[0]), stateOf(tt[1])}.CheckRevived(stateOf(tt[2]), always)
+		if !strings.Contains(fmt.Sprint(err), tt[3]) {
+			t.Errorf("%s: got %v, want %s", tt[:3], err, tt[3])
+		}
+	}
+}
+
+// TestEarlierNameOfARemovedField uses the path that release 0.4.0 asked for if a second occurrence lost a field.
+func TestEarlierNameOfARemovedField(t *testing.T) {
+	t.Parallel()
+	const billing = "$=struct,$.Billing=struct,$.Billing.Phone=string"
+	now := stateOf(billing + ",$.Shipping=struct")
+	now.Dropped = []string{"state.Billing.Phone"}
+	if err := (shape.History{stateOf(billing + ",$.Shipping=$.Billing")}).Check(now, always); err != nil {
+		t.Error(err)
 	}
 }

@@ -1,25 +1,39 @@
 // Package shape describes the stored types of a kind, and finds the changes that would misread or lose
 // stored data. It is part of Quern's engine; programs do not import it.
 //
-// A shape has only what decides how a value is stored. It omits the names of Go types, the order of
-// fields, and pointers. The JSON of a [Kind] is a stored format, in stores and in the files of users.
+// A shape has only what decides how a value is stored. It omits the names of Go types, pointers, and the
+// order of fields that are stored by name. The JSON of a [Kind] is a stored format, in stores and in the
+// files of users.
+//
+// Release 0.4.0 reads only the fields of an *outline*: see [Value.outline]. It recognizes its own shapes by
+// comparing outlines, so these must stay as they are. Everything else is a *detail*.
 package shape
 
 import (
-	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
-
-	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // Kind is the shape of a kind in one version of a program.
 type Kind struct {
 	Name   string  `json:"kind"` // the stored name
 	Values []Value `json:"values"`
-	// Dropped lists the fields and collections that the program has removed on purpose.
-	Dropped []string `json:"-"`
+	// Alias is the declared name, if it is not the stored name. Messages are stored with either.
+	Alias string `json:"alias,omitempty"`
+	// Indexes holds the kind's indexes, whose values are described like the keys of tables.
+	Indexes []Value `json:"indexes,omitempty"`
+	// Detailed is false if only the outlines of the values were recorded.
+	Detailed bool `json:"detailed,omitempty"`
+	// Dropped lists the fields, places and other kinds that the program has removed on purpose.
+	Dropped []string `json:"dropped,omitempty"`
+	// Accepted is set if somebody has declared that the shape's conflicts are harmless.
+	Accepted bool `json:"accepted,omitempty"`
+	// Again is set if the shape was recorded when a build returned, as in a rollback.
+	Again bool `json:"again,omitempty"`
+	// Source identifies the declaration within its executable.
+	Source string `json:"-"`
 	// Converted lists the methods that take the entries of a feed with upgrades.
 	Converted []string `json:"-"`
 }
@@ -36,10 +50,86 @@ type Value struct {
 	Name string `json:"name,omitempty"`
 	// Key is the kind.KeyType of a table.
 	Key string `json:"key,omitempty"`
-	// Versions holds the type as which the program reads each version.
+	// KeyFields lists the fields of a table's keys in their order, such as "Day int32". A key that is not
+	// a struct has one field without a name.
+	KeyFields []string `json:"keyFields,omitempty"`
+	// Versions holds the outline of the type as which the program reads each version.
 	Versions map[uint32]Type `json:"versions"`
+	// Details holds the detailed type of each version, if it differs from the outline.
+	Details map[uint32]Type `json:"details,omitempty"`
 	// Retired is the highest version that the program has declared to be no longer stored, or 0.
 	Retired uint32 `json:"retired,omitempty"`
+}
+
+// outline returns a copy of v without its details.
+func (v *Value) outline() *Value {
+	return &Value{Place: v.Place, Name: v.Name, Key: v.Key, Versions: v.Versions, Retired: v.Retired}
+}
+
+// typeOf returns the most detailed type of a version, or nil if v lacks the version.
+func (v *Value) typeOf(version uint32) Type {
+	if t := v.Details[version]; t != nil {
+		return t
+	}
+	return v.Versions[version]
+}
+
+// AddVersion adds the type of a version.
+func (v *Value) AddVersion(version uint32, outline, detailed Type) {
+	if v.Versions == nil {
+		v.Versions = make(map[uint32]Type)
+	}
+	v.Versions[version] = outline
+	if maps.Equal(outline, detailed) {
+		return
+	}
+	if v.Details == nil {
+		v.Details = make(map[uint32]Type)
+	}
+	v.Details[version] = detailed
+}
+
+// HasMarshaler reports whether the program's own code decodes a part of the values.
+func (v *Value) HasMarshaler() bool {
+	for _, t := range v.Versions {
+		if slices.Contains(slices.Collect(maps.Values(t)), Custom) {
+			return true
+		}
+	}
+	return false
+}
+
+// sameValue reports whether two shapes of a place are equal. Either may be nil. If detailed is false, it
+// compares only their outlines.
+func sameValue(a, b *Value, detailed bool) bool {
+	if a == nil || b == nil || detailed {
+		return reflect.DeepEqual(a, b)
+	}
+	return reflect.DeepEqual(a.outline(), b.outline())
+}
+
+// sameTypes reports whether two shapes of a kind are equal, as far as both tell.
+func (k *Kind) sameTypes(other *Kind) bool {
+	detailed := k.Detailed && other.Detailed
+	same := func(a, b Value) bool { return sameValue(&a, &b, detailed) }
+	if detailed && (k.Alias != other.Alias || !slices.EqualFunc(k.Indexes, other.Indexes, same)) {
+		return false
+	}
+	return slices.EqualFunc(k.Values, other.Values, same)
+}
+
+// find returns the kind's value in the same place as v, or nil.
+func (k *Kind) find(v *Value) *Value {
+	all := k.Values
+	if v.Place == Index {
+		all = k.Indexes
+	}
+	for i := range all {
+		if all[i].Place == v.Place && all[i].Name == v.Name {
+			return &all[i]
+		}
+	}
+	return nil
 }
 
 // Current returns the version that the kind writes in the place of v, or 0 if it lacks the place.
@@ -61,6 +151,7 @@ const (
 	Reply      Place = "reply"
 	Task       Place = "task"
 	Result     Place = "result"
+	Index      Place = "index"
 )
 
 // Label returns the name by which users know the place.
@@ -70,6 +161,8 @@ func (v *Value) Label() string {
 		return string(State)
 	case Collection:
 		return v.Name
+	case Index:
+		return "the index " + v.Name
 	default:
 		return v.Name + "." + string(v.Place)
 	}
@@ -94,9 +187,19 @@ const (
 	Array  = "array of " // followed by the length
 	Map    = "map"
 	Quoted = "quoted " // followed by the form of a field with the JSON option "string"
-	Custom = "custom"  // the type decodes itself
+	Custom = "custom"  // the type decodes itself, and nothing else is known
 	// The fields of a message have names such as cents#1.
 	message = "message"
+
+	// The remaining forms occur only in details.
+
+	// Text is a type that writes itself as a string.
+	Text = "custom text"
+	// Marshaled is a type that writes its own JSON. It is followed by the form that the type has without its
+	// methods.
+	Marshaled = "custom JSON of "
+	// The fields of an enum are its values, and their forms are the numbers.
+	enum = "enum"
 )
 
 var escaper = strings.NewReplacer("%", "%25", ".", "%2E")
@@ -104,36 +207,39 @@ var escaper = strings.NewReplacer("%", "%25", ".", "%2E")
 // Field returns the path of a field.
 func Field(path, name string) string { return path + "." + escaper.Replace(name) }
 
-// OfMessage returns the shape of a protobuf message.
-func OfMessage(m protoreflect.MessageDescriptor) Type {
-	t := make(Type)
-	t.addMessage(Root, m, make(map[protoreflect.FullName]string))
-	return t
+// resolve returns the path of the first occurrence of a part.
+func (t Type) resolve(path string) string {
+	if strings.HasPrefix(t[path], Root) {
+		return t[path]
+	}
+	return path
 }
 
-func (t Type) addMessage(path string, m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]string) {
-	if first, ok := seen[m.FullName()]; ok {
-		t[path] = first
-		return
-	}
-	t[path], seen[m.FullName()] = message, path
-	for i := range m.Fields().Len() {
-		f := m.Fields().Get(i)
-		at := fmt.Sprintf("%s.%s#%d", path, f.Name(), f.Number())
-		if oneof := f.ContainingOneof(); oneof != nil && !oneof.IsSynthetic() {
-			t[oneofOf+at] = string(oneof.Name())
-		}
-		if f.Cardinality() == protoreflect.Repeated {
-			t[at] = List
-			at += Elements
-		}
-		switch {
-		case f.Message() != nil:
-			t.addMessage(at, f.Message(), seen)
-		case f.Kind() == protoreflect.EnumKind:
-			t[at] = protoreflect.Int32Kind.String()
-		default:
-			t[at] = f.Kind().String()
+// fields returns the sorted names of the parts directly below a path, such as the fields of a struct.
+func (t Type) fields(of string) (names []string) {
+	for path := range t {
+		if name, ok := strings.CutPrefix(path, of+"."); ok && !strings.Contains(name, ".") {
+			names = append(names, name)
 		}
 	}
+	slices.Sort(names)
+	return names
+}
+
+// reads reports whether the type has a part that receives what another type stores under a path.
+func (t Type) reads(path string) bool {
+	at := Root
+	for _, name := range strings.Split(path, ".")[1:] {
+		at = t.resolve(at)
+		fields := t.fields(at)
+		i := slices.IndexFunc(fields, func(field string) bool { return strings.EqualFold(field, name) })
+		if t[at] == message {
+			i = indexOfNumber(fields, name)
+		}
+		if i < 0 {
+			return false
+		}
+		at += "." + fields[i]
+	}
+	return t != nil
 }

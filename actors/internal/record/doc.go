@@ -15,7 +15,7 @@
 //	'i' name(kind) name(index) value key
 //	                                an entry of an index, which has no value
 //	'j' name(kind)                  the marker of a kind
-//	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind
+//	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind, or a build; see [BuildName]
 //	'l' time                        the end of a period that a restore or an import has undone
 //	'q' ticket                      a task that is waiting for a slot or running
 //	'r'                             a random text that is replaced if the shard loses commits

@@ -1,14 +1,14 @@
 package record
 
-import (
-	"bytes"
-	"encoding/binary"
-)
+import "encoding/binary"
 
 // TableShape holds the shapes of kinds. Its records apply to the whole store, and may be in any shard.
 const TableShape = 'k'
 
-// ShapeKey returns the key of a kind's shape that was first used at the given time.
+// BuildName takes the place of a kind in the key of a build's record.
+const BuildName = "$build"
+
+// ShapeKey returns the key of a kind's shape that was deployed at the given time.
 func ShapeKey(at int64, kind string) []byte {
 	return append(binary.BigEndian.AppendUint64([]byte{TableShape}, uint64(at)), kind...)
 }
@@ -19,9 +19,4 @@ func ShapeTime(key []byte) int64 {
 		return 0
 	}
 	return int64(binary.BigEndian.Uint64(key[1:]))
-}
-
-// NamesCollection returns false if a record of TableHeads certainly has no head of the collection.
-func NamesCollection(heads []byte, name string) bool {
-	return bytes.Contains(heads, appendName(nil, name))
 }

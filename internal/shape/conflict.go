@@ -1,0 +1,93 @@
+package shape
+
+import (
+	"fmt"
+	"slices"
+)
+
+// conflict is one way in which a value's shape cannot read an earlier one.
+type conflict struct {
+	site
+
+	was, is  string
+	upgraded bool // the version is read by an upgrade
+	// first is the path of a removed field in the first occurrence of its struct.
+	first string
+}
+
+// site identifies a conflict by the earlier shape alone.
+type site struct {
+	problem problem
+	version uint32
+	path    string
+}
+
+type problem uint8
+
+const (
+	retyped    problem = iota
+	removed            // a field or a whole place
+	vacated            // the number of a protobuf field, which is harmless until the number is used again
+	replaced           // the name of an enum's value
+	revived            // a field or a collection that an earlier shape has removed
+	shadowed           // by a new field whose name differs only in case
+	rekeyed            // the keys have other types, or another order
+	confusable         // fields of the keys were renamed, and may have changed places
+	skipped            // an earlier version has no upgrade
+	outdated           // a later version has been deployed
+)
+
+// name returns the name by which users know the conflict's field.
+func (c *conflict) name(of *Value) string { return of.Label() + c.path[len(Root):] }
+
+// excused reports whether a conflict is harmless, given the paths that were dropped on purpose.
+func (c *conflict) excused(of *Value, dropped []string) bool {
+	droppable := c.problem == removed || c.problem == replaced
+	return c.problem == vacated || (droppable && slices.Contains(dropped, c.name(of)))
+}
+
+// describe explains a conflict and its fix.
+func (c *conflict) describe(of *Value) string {
+	name := c.name(of)
+	var convert string
+	switch {
+	case c.upgraded:
+		convert = fmt.Sprintf("give the upgrade from version %d the type that was stored", c.version)
+	case of.Place == State:
+		convert = fmt.Sprintf("declare Upgrade(%d, …)", c.version)
+	case of.Place == Collection:
+		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
+	case of.Place == Request, of.Place == Task:
+		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
+	default:
+		convert = fmt.Sprintf("declare %s.UpgradeReply(UpgradeValue(%d, …))", of.Name, c.version)
+	}
+	keys, anew := "keys", "declare a collection with a new name"
+	if of.Place == Index {
+		keys, anew = "values", "give the index a new name"
+	}
+	switch {
+	case c.problem == removed && c.path == Root && of.Place == Collection:
+		return fmt.Sprintf("the collection %s is gone; pass it to Keeps, or declare Drops(%q)", name, name)
+	case c.problem == removed && c.path == Root:
+		return fmt.Sprintf("%s is gone, but messages or tasks wait for it; keep it until they are gone, or declare Drops(%q)", of.Name, name)
+	case c.problem == removed:
+		return fmt.Sprintf(`%s is gone; if you renamed it, tag it json:%q; if you removed it, declare Drops(%q); otherwise %s`, name, c.was, name, convert)
+	case c.problem == replaced:
+		return fmt.Sprintf("%s is stored as %s, which is now the number of %s; if you renamed it, declare Drops(%q); otherwise give %[3]s another number", name, c.was, c.is, name)
+	case c.problem == revived:
+		return fmt.Sprintf("%s was removed earlier, and its old values would come back; choose another name, or another number in protobuf", name)
+	case c.problem == shadowed:
+		return fmt.Sprintf("%s matches the fields %s, which differ only in case and can be confused; give the new field another name in a json tag", name, c.is)
+	case c.problem == rekeyed:
+		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s); %s", name, keys, c.was, c.is, anew)
+	case c.problem == confusable:
+		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s), whose order may differ; rename one field per release, or %s", name, keys, c.was, c.is, anew)
+	case c.problem == skipped:
+		return fmt.Sprintf("%s may be stored in version %d, which has no upgrade; %s", name, c.version, convert)
+	case c.problem == outdated:
+		return fmt.Sprintf("%s may be stored in version %d, but the program has only reached version %s; keep the upgrade from version %d, or replace it with a Retire or a RetireValue", name, c.version, c.is, c.version-1)
+	default:
+		return fmt.Sprintf("%s is stored as %s, but would be read as %s; undo the change, or %s", name, c.was, c.is, convert)
+	}
+}

@@ -1,0 +1,157 @@
+package shape
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// History holds the shapes that have been deployed, of any kinds, in the order of their deployment. A shape
+// occurs again if it has returned after another one, except in the outlines of release 0.4.0.
+type History []Kind
+
+// of returns the shapes of one kind.
+func (h History) of(name string) History {
+	return slices.DeleteFunc(slices.Clone(h), func(k Kind) bool { return k.Name != name })
+}
+
+// latest returns the last shape of a kind, which is empty if there is none.
+func (h History) latest(name string) *Kind {
+	for i := range slices.Backward(h) {
+		if h[i].Name == name {
+			return &h[i]
+		}
+	}
+	return new(Kind)
+}
+
+// Dropped returns all that the shapes of a kind have dropped.
+func (h History) Dropped(name string) (paths []string) {
+	for _, k := range h.of(name) {
+		paths = append(paths, k.Dropped...)
+	}
+	return paths
+}
+
+// Predates reports whether a release of Quern that recorded no details may have run the shape already.
+func (h History) Predates(k Kind) bool {
+	own := h.of(k.Name)
+	for _, old := range slices.Backward(own) {
+		if old.Detailed {
+			return false
+		}
+		if old.sameTypes(&k) {
+			return true
+		}
+	}
+	return len(own) == 0
+}
+
+// EndsWith reports whether the latest shape of the kind says all that k says.
+func (h History) EndsWith(k Kind) bool {
+	latest := h.latest(k.Name)
+	return latest.Detailed && latest.sameTypes(&k) && (k.Again || !latest.Again) && subset(k.Dropped, h.Dropped(k.Name))
+}
+
+// Changed reports whether a place of k differs from that of the kind's latest shape, if there is one.
+func (h History) Changed(k Kind, v *Value) bool {
+	latest := h.latest(k.Name)
+	return latest.Name != "" && !sameValue(latest.find(v), v, true)
+}
+
+func subset(some, all []string) bool {
+	return !slices.ContainsFunc(some, func(s string) bool { return !slices.Contains(all, s) })
+}
+
+// Has reports whether the history has a shape, and a return to it would not cross a Drops or a retirement.
+// It stands in for the knowledge of builds that a file of shapes lacks.
+func (h History) Has(k Kind) bool {
+	detailed := false
+	for _, old := range slices.Backward(h.of(k.Name)) {
+		switch {
+		case detailed && !old.Detailed: // its details are in a later shape, which differs
+			return false
+		case old.sameTypes(&k):
+			return !detailed || subset(k.Dropped, old.Dropped)
+		case len(k.retiredBeyond(&old)) > 0 || len(old.retiredBeyond(&k)) > 0:
+			return false
+		case old.Detailed && !subset(old.Dropped, k.Dropped):
+			return false
+		}
+		detailed = old.Detailed
+	}
+	return false
+}
+
+// retiredBeyond returns the places in which k has retired a version that another shape has not.
+func (k *Kind) retiredBeyond(other *Kind) (places []*Value) {
+	for i := range k.Values {
+		v := &k.Values[i]
+		if o := other.find(v); v.Retired > 0 && (o == nil || o.Retired < v.Retired) {
+			places = append(places, v)
+		}
+	}
+	return places
+}
+
+// CheckRetired returns an error for each place that still has values of a version that the kind has retired.
+// The function stored reports whether there are any. It is not called for the versions that the latest
+// shape has retired too.
+func (h History) CheckRetired(k Kind, stored func(*Value) bool) (wrong error) {
+	for _, v := range k.retiredBeyond(h.latest(k.Name)) {
+		fix := "keep the upgrade until quern grain versions " + k.Name + " shows none"
+		if v.Place == State || v.Place == Collection {
+			fix = "keep the upgrade, and first run quern grain migrate " + k.Name + " --wait"
+		}
+		if stored(v) {
+			wrong = errors.Join(wrong, fmt.Errorf("%s: %s still has values of version %d or below, which the program has retired; %s", k.Name, v.Label(), v.Retired, fix))
+		}
+	}
+	return wrong
+}
+
+// DroppedKind returns the element of Kind.Dropped that names another kind.
+func DroppedKind(name string) string { return "kind " + name }
+
+// Missing returns the sorted names of the recorded kinds that a program neither has nor drops.
+func (h History) Missing(program []Kind) (names []string) {
+	for _, old := range h {
+		mentions := func(k Kind) bool { return k.Name == old.Name || slices.Contains(k.Dropped, DroppedKind(old.Name)) }
+		if !slices.ContainsFunc(program, mentions) {
+			names = append(names, old.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// CheckMissing returns an error if a program may have renamed a missing kind that has data. The new kind would
+// start empty. A program without a new kind passes, because calls of the missing kind merely fail, as they do
+// after a rollback. So does a program that has been known to lack the kind.
+func (h History) CheckMissing(program []Kind, missing string) error {
+	var added []string
+	for _, k := range program {
+		if slices.Contains(h.Dropped(k.Name), DroppedKind(missing)) {
+			return nil
+		}
+		if h.latest(k.Name).Name == "" {
+			added = append(added, k.Name)
+		}
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the store has data of %s, which the program lacks; if %s is its new name, declare StoredAs(%[1]q); otherwise declare Drops(%[3]q) on %s",
+		missing, strings.Join(added, " or "), DroppedKind(missing), added[0])
+}
+
+// CheckAlias returns an error if a kind has lost a name to which messages are addressed. The function addressed
+// reports whether there are any.
+func (h History) CheckAlias(k Kind, addressed func(name string) bool) error {
+	alias := h.latest(k.Name).Alias
+	if alias == "" || alias == k.Alias || slices.Contains(k.Dropped, DroppedKind(alias)) || !addressed(alias) {
+		return nil
+	}
+	return fmt.Errorf("%s: messages wait for its name %s; keep that name until they are gone, or declare Drops(%q)", k.Name, alias, DroppedKind(alias))
+}
