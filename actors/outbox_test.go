@@ -36,6 +36,8 @@ var (
 	takeOld     = grains.Write[int, struct{}]("Inbox", "Old")
 	takeNew     = grains.Write[int, struct{}]("Inbox", "New")
 	gotNumbers  = grains.Read[struct{}, []int]("Inbox", "Got")
+	// sendAhead belongs to another kind, which may therefore send to a method that Inbox lacks.
+	sendAhead = grains.Write[numbers, struct{}]("Sender", "Send")
 )
 
 func (*inbox) send(t *grains.Turn, q numbers) (none struct{}, err error) {
@@ -60,10 +62,13 @@ func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
 // plus any parts that are given.
 func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
 	t.Helper()
-	kinds, err := grains.Engines([]*grains.Kind{grains.New("Inbox", append(more,
-		grains.OnWrite(sendNumbers, (*inbox).send),
-		grains.OnWrite(takeOld, (*inbox).take),
-		grains.OnRead(gotNumbers, (*inbox).got))...)})
+	kinds, err := grains.Engines([]*grains.Kind{
+		grains.New("Inbox", append(more,
+			grains.OnWrite(sendNumbers, (*inbox).send),
+			grains.OnWrite(takeOld, (*inbox).take),
+			grains.OnRead(gotNumbers, (*inbox).got))...),
+		grains.New("Sender", grains.OnWrite(sendAhead, (*inbox).send)),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +158,7 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 				last := 1 + c.behind
 				for _, q := range []numbers{{First: 1, Last: 1, New: true}, {First: 2, Last: last / 2}, {First: last/2 + 1, Last: last}} {
 					q.To = "{s}bob"
-					if _, err := sendNumbers.Call(t.Context(), old, "{s}ann", q); err != nil {
+					if _, err := sendAhead.Call(t.Context(), old, "{s}ann", q); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -225,7 +230,7 @@ func TestBacklogWaitsAfterARefusedCommit(t *testing.T) {
 		old := newLeased(t, store, withInboxes(t))
 		old.serve(t, "{s}ann", 1, time.Hour)
 		for n, from := range []string{"{s}ann", "{s}carl"} {
-			if _, err := sendNumbers.Call(t.Context(), old, from, numbers{To: "{s}bob", First: n, Last: n, New: true}); err != nil {
+			if _, err := sendAhead.Call(t.Context(), old, from, numbers{To: "{s}bob", First: n, Last: n, New: true}); err != nil {
 				t.Fatal(err)
 			}
 		}

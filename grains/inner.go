@@ -34,7 +34,8 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // runs again and makes the same writes to each grain in the same order, the handler gets the
 // original results. A write whose request differs from the corresponding request in the earlier
 // run fails with ID_REUSED. If a write fails without a definite result, the next identical write
-// is treated as a retry of the failed write.
+// is treated as a retry of the failed write. A transaction that only reads is not a write, so each
+// run gets a new snapshot. For a write that each run must make again, use [SlowTurn.Afresh].
 //
 // The other grain sees this grain as its [Caller], with the user and the metadata of this turn.
 // [WithUser] and [WithMeta] on ctx override them.
@@ -73,6 +74,10 @@ type innerCalls struct {
 	naming sync.Mutex     // guards the fields below
 	writes map[string]int // number of writes to each grain
 	failed []namedWrite   // writes without a definite result
+	fresh  int            // number of writes through Afresh
+	homes  map[string]*snapshots
+	// refusal describes the latest refusal that later runs get as a replay, or is empty.
+	refusal string
 }
 
 // invokeAll implements SlowTurn.InvokeAll and TaskTurn.InvokeAll. If the goroutines named the writes,
@@ -80,7 +85,7 @@ type innerCalls struct {
 func (t *innerCalls) invokeAll(ctx context.Context, to handles.Invoker, from signer, ops []*handles.Operation) {
 	names := make([]*namedWrite, len(ops))
 	for i, op := range ops {
-		if op.Method.Write && op.Method.Kind != handles.KindLock && op.IdempotencyKey == "" {
+		if op.Method.Write && op.IdempotencyKey == "" && t.needsKey(op) {
 			names[i] = new(t.nameWrite(from.asCaller().GetId(), op))
 		}
 	}
@@ -103,46 +108,69 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	switch {
 	case to == nil:
 		return failure.New(failure.Internal, "%s/%s has no node through which to call other grains", by.GetKind(), by.GetKey())
-	case op.Method.Kind == handles.KindLock: // a lock operation needs no idempotency key: the owner or token identifies the request, and leases expire on their own
-		err := t.invokeSigned(ctx, to, by, op, op.IdempotencyKey)
+	case w == nil && !t.needsKey(op):
+		err := t.invokeSigned(ctx, to, by, op, &namedWrite{idempotencyKey: op.IdempotencyKey})
 		t.run.NoteError(err)
+		if isSnapshot(op) && isResult(err) {
+			t.noteSnapshot(op)
+		}
 		return err
 	case op.IdempotencyKey != "":
-		return t.write(ctx, to, by, op, op.IdempotencyKey)
+		return t.write(ctx, to, by, op, &namedWrite{idempotencyKey: op.IdempotencyKey})
 	case w == nil:
 		w = new(t.nameWrite(by.GetId(), op))
+	case w.fresh:
+		return t.write(ctx, to, by, op, w)
 	}
-	err := t.write(ctx, to, by, op, w.idempotencyKey)
-	e, _ := errors.AsType[*failure.Error](err)
-	switch {
-	case err == nil:
-	case e != nil && e.Reason == failure.IDReused:
-		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
-			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers or state that can change", w.grain)
-	case e == nil || !wire.Recorded(e.Reason):
+	err := t.write(ctx, to, by, op, w)
+	if !isResult(err) {
 		t.naming.Lock()
 		defer t.naming.Unlock()
 		t.failed = append(t.failed, *w)
+		return err
 	}
-	return err
+	taken := t.takeSnapshots(op)
+	e, _ := errors.AsType[*failure.Error](err)
+	switch {
+	case err == nil:
+		return nil
+	case e.Reason != failure.IDReused:
+		t.noteRefusal(w, e)
+		return err
+	case taken == nil:
+		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
+			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers or state that can change", w.grain)
+	}
+	if err := t.renumber(ctx, to, from, w, taken); err != nil {
+		return err
+	}
+	return t.invoke(ctx, to, from, op, nil)
+}
+
+// isResult reports whether a write has ended with a reply, or with an error that its retries get too.
+func isResult(err error) bool {
+	e, ok := errors.AsType[*failure.Error](err)
+	return err == nil || (ok && wire.Recorded(e.Reason))
 }
 
 // write performs a write and records the write for the runtime.
-func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) error {
-	w := kind.Write{Kind: op.Kind(), Key: op.Key, IdempotencyKey: idempotencyKey}
-	if !t.run.BeginWrite(w) {
+func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, w *namedWrite) error {
+	open := kind.Write{Kind: op.Kind(), Key: op.Key, IdempotencyKey: w.idempotencyKey}
+	if !t.run.BeginWrite(open) {
 		return failure.New(failure.Canceled, "the call to %s/%s has already failed, so its handler can no longer write", by.GetKind(), by.GetKey())
 	}
-	err := t.invokeSigned(ctx, to, by, op, idempotencyKey)
-	t.run.EndWrite(w, err)
+	err := t.invokeSigned(ctx, to, by, op, w)
+	t.run.EndWrite(open, err)
 	return err
 }
 
 // invokeSigned performs a write on behalf of this handler, and leaves op's request unchanged.
-func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) error {
+func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, w *namedWrite) error {
 	signed := *op
-	signed.KeptFor = t.run.Message
-	undo := t.sign(by, &signed, idempotencyKey)
+	if !w.fresh {
+		signed.KeptFor = t.run.Message
+	}
+	undo := t.sign(by, &signed, w.idempotencyKey)
 	err := to.Invoke(ctx, &signed)
 	op.Method, op.Origin = signed.Method, signed.Origin
 	if err == nil { // after an error the request may still be in use
@@ -218,6 +246,7 @@ type namedWrite struct {
 	message        protoreflect.FullName
 	request        []byte
 	idempotencyKey string
+	fresh          bool // no later run repeats the key
 }
 
 // nameWrite chooses the idempotency key of a write. The first write to a grain uses the handler's

@@ -79,14 +79,16 @@ func TestUnknownMembersOfAnUnmarshaler(t *testing.T) {
 // the limit on sent messages, and checks that unknown members survive.
 func TestUndoneDeleteKeepsUnknownMembers(t *testing.T) {
 	t.Parallel()
-	b := newBox[struct{ N int }](t, storeWith(t, `{"N":1,"Owner":"ann"}`))
+	broken := grains.Write[int, int]("Box", "Broken")
+	b := newBox(t, storeWith(t, `{"N":1,"Owner":"ann"}`),
+		grains.OnWrite(broken, func(*struct{ N int }, *grains.Turn, int) (int, error) { return 0, errBroken }))
 	flood := func(deleting bool) error {
 		return b.run(runInBox, func(_ *struct{ N int }, turn *grains.Turn) error {
 			if deleting {
 				turn.Delete()
 			}
 			for range 1000 {
-				grains.Write[int, int]("Box", "Missing").Send(turn, "k", 0)
+				broken.Send(turn, "k", 0)
 			}
 			return nil
 		})

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -29,9 +30,10 @@ const (
 // no such handler, the message is retained and "quern grain show" lists it. The message is also
 // retained and listed if the recipient's handler keeps failing.
 //
-// The turn fails if the message cannot be sent, for example because the key is invalid. The turn
-// also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages. Messages
-// that are scheduled for a time have a separate limit of 150,000 messages or 32 MiB.
+// The turn fails if the message cannot be sent, for example because the key is invalid, or because the
+// method belongs to the sender's own kind, which has not bound it. The turn also fails if the grain
+// already has 1,000 pending messages, or 1 MiB of pending messages. Messages that are scheduled for a
+// time have a separate limit of 150,000 messages or 32 MiB.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
 	at, value := hold(m.to, in)
 	m.to.sendMessage(t, key, at, value, options)
@@ -76,27 +78,29 @@ func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value
 	return nil
 }
 
-// checkBackground returns an error unless the tasks and periodic reminders among the messages belong
-// to the grain with the given key. It also sets their Kind to the name under which the kind is
-// stored.
+// checkBackground returns an error unless the kind has bound the methods and tasks of its own that the
+// messages name, and the tasks and periodic reminders belong to the grain with the given key. It also sets
+// the Kind of those to the name under which the kind is stored.
 func (m *machine) checkBackground(sent []kind.Message, key string) error {
 	for i := range sent {
 		one := &sent[i]
-		switch ownKind := one.Kind == string(m.name) || one.Kind == string(m.stored); {
-		case !one.Background():
-			continue
+		switch ownKind := m.isNamed(Name(one.Kind)); {
 		case one.Timeout != 0 && (!ownKind || m.findTask(one.Method) == nil):
 			return fmt.Errorf("cannot start task %s/%s: %s has not bound that task with OnTask", one.Kind, one.Method, m.name)
-		case !ownKind || one.Key != key:
+		case one.Background() && (!ownKind || one.Key != key):
 			return fmt.Errorf("cannot send message %s/%s to %s: a grain can send a periodic reminder only to itself; to reach another grain, send it a message from the handler of each tick",
 				one.Kind, one.Method, one.Key)
-		case one.Schedule != "" && m.find(one.Method) == nil:
+		case one.Timeout == 0 && ownKind && m.find(one.Method) == nil && !fanout.IsMethod(one.Method):
 			return fmt.Errorf("cannot send message %s/%s to %s: %s has not bound that method with OnWrite", one.Kind, one.Method, one.Key, m.name)
+		case one.Background():
+			one.Kind = string(m.stored)
 		}
-		one.Kind = string(m.stored)
 	}
 	return nil
 }
+
+// isNamed reports whether a name is the kind's current or stored one.
+func (m *machine) isNamed(name Name) bool { return name == m.name || name == m.stored }
 
 // pack adds the request at the given address to a message. The argument "value" is the sent
 // that hold returned, if any.

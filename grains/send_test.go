@@ -289,25 +289,29 @@ func TestOrderAfterRename(t *testing.T) {
 // that failing reminders do not block other messages.
 func TestReminderBesideFailingMessages(t *testing.T) {
 	t.Parallel()
-	hang := grains.Write[int, int]("Script", "Hang")
+	hang, added := grains.Write[int, int]("Script", "Hang"), grains.Write[int, int]("Script", "New")
 	for name, row := range map[string]struct {
 		first  func(*grains.Turn) error
 		within time.Duration
 	}{
 		"a failing message":  {sends("broken"), 3 * time.Second},
 		"a failing reminder": {sends("broken", grains.After(time.Second)), 3 * time.Second},
-		"a missing method":   {func(t *grains.Turn) error { grains.Write[int, int]("Script", "New").Send(t, t.Key(), 0); return nil }, 3 * time.Second},
+		"a missing method":   {func(t *grains.Turn) error { added.Send(t, t.Key(), 0); return nil }, 3 * time.Second},
 		// The reminder has to wait for the running attempt, but not for the next attempt.
 		"a handler that fails slowly": {func(t *grains.Turn) error { hang.Send(t, t.Key(), 0); return nil }, 21 * time.Second},
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			s := &stepper{steps: steps{"first": row.first, "broken": fails, "set": sends("timeout", grains.After(2*time.Second))}}
-			r := newRig(t, newStore(), s.kind(grains.OnWrite(hang, func(*int, *grains.SlowTurn, int) (int, error) {
+			hangs := grains.OnWrite(hang, func(*int, *grains.SlowTurn, int) (int, error) {
 				time.Sleep(20 * time.Second)
 				return 0, errBroken
-			})))
+			})
+			store := newStore()
+			r := newRig(t, store, s.kind(hangs, grains.OnWrite(added, echoNothing[int])))
 			r.pause()
 			r.run("k", "first", "set")
+			r.stop()
+			r = newRig(t, store, s.kind(hangs)) // a rollback removes the method New
 			r.resume()
 			pass(row.within)
 			if n := s.count("timeout"); n != 1 {

@@ -173,7 +173,7 @@ func (c *slowCall) finish(t *kind.Turn, to proto.Message) (*state, *effects, err
 		return nil, nil, c.failed
 	}
 	if !isNil(c.err) {
-		return nil, nil, refused(c.of, c.err)
+		return nil, nil, c.turn.explainReplay(refused(c.of, c.err))
 	}
 	if a := c.of.handableReply(to); a != nil {
 		return c.state, &c.effects, a.hand(c.of.method, c.of.reply.clone(c.out, a.room))

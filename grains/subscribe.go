@@ -9,7 +9,8 @@ import (
 // on, each entry that is appended to the feed is passed to the subscriber's method m. The
 // subscriber receives each entry exactly once and in order, even across crashes and shard moves.
 // Like any change, the subscription takes effect only if the turn succeeds. Subscribing the same
-// grain and method again has no effect. A grain may subscribe to its own feed.
+// grain and method again has no effect. A grain may subscribe to its own feed. The turn fails if m belongs
+// to the feed's own kind, which has not bound it.
 //
 // The entries wait in the feed, so the limits on pending messages do not apply. A trimmed entry is
 // kept until it has been sent to all subscribers. If the subscriber's handler fails, or its kind or
@@ -24,7 +25,7 @@ import (
 //
 // Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.
 func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
-	manage(t, f.of, m.to, subscriber, subscribeEntries)
+	subscribe(t, f.of, m.to, subscriber, false)
 }
 
 // Unsubscribe ends a subscription, if it exists. The subscriber still receives the entries that
@@ -36,7 +37,7 @@ func (f Feed[V]) Unsubscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subsc
 // SubscribeValues is like [Feed.Subscribe], but the method receives only the value of each entry.
 // The handler can get the entry's sequence number from [Turn.Seq]. The method's reply is discarded.
 func SubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subscriber string) {
-	manage(t, f.of, m.to, subscriber, subscribeValues)
+	subscribe(t, f.of, m.to, subscriber, true)
 }
 
 // UnsubscribeValues is like [Feed.Unsubscribe], for a subscription that [SubscribeValues] started.
@@ -44,9 +45,15 @@ func UnsubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subs
 	manage(t, f.of, m.to, subscriber, (*fanout.Publisher).Unsubscribe)
 }
 
-func subscribeEntries(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, false) }
-
-func subscribeValues(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, true) }
+// subscribe implements Feed.Subscribe and SubscribeValues.
+func subscribe(t AnyTurn, feed *collection, m *method, key string, values bool) {
+	manage(t, feed, m, key, func(p *fanout.Publisher, to fanout.Subscriber) error {
+		if own := t.ownKind(); own.isNamed(m.kind) && own.find(m.name) == nil {
+			return failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s has not bound that method with OnWrite", m, feed, own.name)
+		}
+		return p.Subscribe(to, values)
+	})
+}
 
 // Subscribed reports whether the feed's next entry would be passed to the method m of the given
 // subscriber. It applies to both [Feed.Subscribe] and [SubscribeValues].

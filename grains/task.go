@@ -142,9 +142,8 @@ func (t *TaskTurn) Log() *slog.Logger {
 
 // Invoke implements [handles.Invoker], so that a task can call grains through t, including its own
 // grain. Writes get idempotency keys as in [SlowTurn.Invoke], so every attempt must make the same
-// writes to a grain in the same order. If the writes differ between attempts, give each write an
-// idempotency key that consists of [TaskTurn.ID], [TaskTurn.Attempt] and a counter of the attempt's
-// writes.
+// writes to a grain in the same order, and gets a replay of their first replies and refusals. For a write
+// that each attempt must make again, use [TaskTurn.Afresh].
 //
 // The task's own grain rejects a write with FENCED_TOKEN if the task was canceled, or if this
 // attempt has been abandoned or interrupted. Other grains do not check the attempt.
@@ -256,7 +255,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
 	out, err := task.attempt(t, in)
 	if err != nil {
-		return nil, attemptError(m, err)
+		return nil, t.explainReplay(attemptError(m, err))
 	}
 	reply, err := m.reply.append(kind.AppendVersion(nil, m.replies.version), out, as)
 	switch {

@@ -70,7 +70,10 @@ type AnyTurn interface {
 	Delete()
 	Purge()
 	more() *effects
+	ownKind() *machine
 }
+
+func (t *Turn) ownKind() *machine { return t.machine }
 
 // effects holds the messages, reminders and deletion that a turn requests. The handler owns the
 // effects until the handler returns.
@@ -138,7 +141,8 @@ func (e *effects) Delete() {
 // have yet to be sent, and all messages that wait at the grain, whoever has sent them. It erases the
 // results of the grain's idempotency keys, including the result of this call. A retry then fails with
 // PURGED, and is not applied again. Messages that have been sent without [After] or [At] are still
-// delivered, also those of this turn. The bytes stay on disk until "quern store compact" has run.
+// delivered, also those of this turn, and so are the messages that arrive after the handler has begun.
+// The bytes stay on disk until "quern store compact" has run.
 func (e *effects) Purge() {
 	e.lock()
 	defer e.unlock()

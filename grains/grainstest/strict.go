@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -15,7 +16,8 @@ import (
 
 // Strict is like [New], but the world fails the test if work is lost: if the handler of a message panics,
 // or if a message or the result of a task is stuck when the test ends.
-// A task that is being retried is not lost, and is only logged.
+// A task that is being retried is not lost, and is only logged, unless its retries get a replay of a
+// refusal; see [grains.TaskTurn.Afresh]. A reminder is lost if its recipient's kind has not bound its method.
 // Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
@@ -26,6 +28,46 @@ func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 type strictness struct {
 	// resultFailed maps a taskName to whether the latest handler of its result has failed.
 	resultFailed sync.Map
+	// replayed maps the identity of a task to a replayedRefusal, if its latest attempt has failed after one.
+	replayed sync.Map
+	// kinds maps the names of the deployed kinds to their engines.
+	kinds sync.Map
+}
+
+// replayedRefusal describes consecutive attempts that have failed after a write was refused.
+type replayedRefusal struct {
+	attempts int
+	err      error
+}
+
+// attemptEnded notes the error of an attempt, which may be nil.
+func (s *strictness) attemptEnded(task kind.Identity, err error) {
+	stored, _ := s.replayed.LoadAndDelete(task)
+	earlier, _ := stored.(replayedRefusal)
+	if err != nil && strings.Contains(err.Error(), kind.ReplayNote) {
+		s.replayed.Store(task, replayedRefusal{earlier.attempts + 1, err})
+	}
+}
+
+// reportReplayed fails the test for each task that has been retried, and has never got past a refusal.
+func (s *strictness) reportReplayed(tb testing.TB) {
+	tb.Helper()
+	for _, stored := range s.replayed.Range {
+		if r, _ := stored.(replayedRefusal); r.attempts > 1 {
+			tb.Errorf("grainstest: %d attempts of a task have failed: %v", r.attempts, r.err)
+		}
+	}
+}
+
+// checkReminders fails the test if a turn has sent a reminder that would get stuck when it is due.
+func (k *watched) checkReminders(sent []kind.Message) {
+	for _, m := range sent {
+		stored, _ := k.strict.kinds.Load(m.Kind)
+		to, known := stored.(engine)
+		if known && m.Due != 0 && !m.Background() && !slices.ContainsFunc(to.Handlers(), func(h kind.Handler) bool { return h.Name == m.Method }) {
+			k.tb.Errorf("grainstest: the reminder to %s/%s would get stuck: %s has not bound %s with OnWrite", m.Kind, m.Key, m.Kind, m.Method)
+		}
+	}
 }
 
 type taskName struct{ grain, task string }
@@ -34,7 +76,7 @@ type taskName struct{ grain, task string }
 func (s *strictness) isLost(m StuckMessage) bool {
 	stored, _ := s.resultFailed.Load(taskName{m.To, m.Method})
 	failed, _ := stored.(bool)
-	return !m.Task || failed
+	return !m.Task || failed || strings.Contains(m.Error, kind.ReplayNote)
 }
 
 // StuckMessage is a message, a reminder or a task that has failed and waits for its next attempt, or a message
@@ -108,6 +150,9 @@ func (w *World) reportStuck() {
 	stuck, err := w.stuck(ctx)
 	if err != nil && w.strict != nil {
 		w.tb.Errorf("grainstest: %v", err)
+	}
+	if w.strict != nil {
+		w.strict.reportReplayed(w.tb)
 	}
 	for _, m := range stuck {
 		if w.strict != nil && w.strict.isLost(m) {

@@ -50,6 +50,11 @@ func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
+	if strict != nil {
+		for _, name := range append(e.Aliases(), e.Name()) {
+			strict.kinds.Store(name, e)
+		}
+	}
 	return &watched{engine: e, tb: tb, strict: strict}
 }
 
@@ -81,6 +86,9 @@ type repeated struct {
 // Run implements kind.Task.
 func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
 	reply, err := task.Task.Run(ctx, run)
+	if task.of.strict != nil {
+		task.of.strict.attemptEnded(run.Identity, err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -210,6 +218,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.checkRefusal(command.GetMethod(), err)
 		}
 		return false, err
+	}
+	if s.of.strict != nil {
+		s.of.checkReminders(t.Sent)
 	}
 	return changed, s.reload(name, t)
 }

@@ -138,3 +138,6 @@ func (r *SlowRun) Close() Traces {
 	r.closed = !r.wrote && !unsettled
 	return Traces{Wrote: !r.closed, Unsettled: unsettled, Hindrance: r.hindrance}
 }
+
+// ReplayNote is part of the error of a task or a slow handler that has failed after one of its writes was refused.
+const ReplayNote = "every retry gets a replay of that refusal; to ask again, make the call through t.Afresh()"

@@ -1,0 +1,77 @@
+package grains
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Afresh returns an invoker for the writes that each attempt must make again, such as asking a rate limiter:
+//
+//	_, err := Take.Call(t, t.Afresh(), "mail", 1)
+//
+// A write through t itself runs once for the whole task, and later attempts get a replay of its reply or
+// its refusal. A write through the invoker runs each time that it is made, unless it has its own idempotency
+// key. It does not count in the order of the other writes.
+func (t *TaskTurn) Afresh() handles.Invoker {
+	return afresh{calls: &t.innerCalls, to: t.attempt.Invoker, from: t, run: fmt.Sprint(t.ID(), ".", t.Attempt())}
+}
+
+// Afresh is like [TaskTurn.Afresh], for the writes that each run of the handler must make again.
+func (t *SlowTurn) Afresh() handles.Invoker {
+	return afresh{calls: &t.innerCalls, to: t.turn.Invoker(), from: t, run: t.turn.Unnamed().ID(t.turn.Cluster(), "", "")}
+}
+
+// afresh gives each write of a run an idempotency key that no other write has.
+type afresh struct {
+	calls *innerCalls
+	to    handles.Invoker
+	from  signer
+	run   string // no other run has it
+}
+
+// Invoke implements [handles.Invoker].
+func (a afresh) Invoke(ctx context.Context, op *handles.Operation) error {
+	var w *namedWrite
+	if op.Method.Write && op.Method.Kind != handles.KindLock {
+		w = &namedWrite{idempotencyKey: fmt.Sprint(a.run, "+", a.calls.countFresh()), fresh: true}
+	}
+	return a.calls.invoke(ctx, a.to, a.from, op, w)
+}
+
+// countFresh returns the number of the run's next write through afresh.
+func (t *innerCalls) countFresh() int {
+	t.naming.Lock()
+	defer t.naming.Unlock()
+	t.fresh++
+	return t.fresh
+}
+
+// noteRefusal remembers that a write has been refused, and that later runs will get the same refusal.
+func (t *innerCalls) noteRefusal(w *namedWrite, e *failure.Error) {
+	name := string(e.Refusal())
+	if name == "" {
+		name = e.Reason.String()
+	}
+	t.naming.Lock()
+	defer t.naming.Unlock()
+	t.refusal = w.grain + " has refused a write with " + name
+}
+
+// explainReplay adds to the error of a failed run that a retry will not get past a stored refusal. The
+// refusal that the run itself receives never says so: it may become part of a later write, which must be the
+// same in every run.
+func (t *innerCalls) explainReplay(err error) error {
+	t.naming.Lock()
+	defer t.naming.Unlock()
+	e, ok := err.(*failure.Error)
+	if !ok || e.Reason != failure.HandlerFailed || t.refusal == "" {
+		return err
+	}
+	explained := *e
+	explained.Message += " (" + t.refusal + "; " + kind.ReplayNote + ")"
+	return &explained
+}
