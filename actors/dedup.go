@@ -25,7 +25,9 @@ type dedup struct {
 	// committing holds the entries whose records are in the commit in flight.
 	// Invariant: empty unless a commit is in flight.
 	committing []*dedupEntry
-	pages      pageQueue
+	// marking holds the tables whose marks of a purge are in that commit.
+	marking []*dedupTable
+	pages   pageQueue
 	// unlimited is set once the cluster has allowed featureManyResults.
 	unlimited bool
 }
@@ -326,6 +328,7 @@ func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
 
 // committed releases the entries whose records can now be read from the store.
 func (d *dedup) committed() {
+	d.marksCommitted()
 	for _, e := range d.committing {
 		e.release()
 	}
@@ -336,7 +339,10 @@ func (d *dedup) committed() {
 }
 
 // rollback forgets the commit. The commit's entries are discarded with their grains.
-func (d *dedup) rollback() { d.committing = nil }
+func (d *dedup) rollback() {
+	d.committing = nil
+	d.marking = nil
+}
 
 // acceptsCommand reports whether a command with an idempotency key can run in its batch. The
 // command can do so if the key is known to be new without a read of the store.

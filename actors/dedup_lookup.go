@@ -20,7 +20,7 @@ type lookup struct {
 func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	t := d.table(g)
 	mayBePurging := d.continuePurge(t)
-	if t.purge == purging {
+	if t.purge == purgeMarked || t.purge == purging {
 		return true
 	}
 	e := t.entries.Get(id)
@@ -71,7 +71,11 @@ func (d *dedup) lookedUp(lookups []lookup, err error) {
 			continue
 		}
 		s.counts.lookups.Add(1)
-		l.entry.record, l.entry.known, l.entry.requested = l.record, err == nil, false
+		l.entry.requested = false
+		if !l.entry.known { // a receipt is stored without a lookup
+			l.entry.record = l.record
+			l.entry.known = err == nil
+		}
 	}
 	for _, l := range lookups {
 		t := l.entry.table

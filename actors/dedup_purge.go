@@ -7,8 +7,8 @@ import (
 )
 
 // A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
-// therefore stores a mark, and a scan then rewrites the results. The mark is a timer that is always due,
-// so any later activation continues the scan. The commit that ends the scan deletes the mark.
+// therefore stores a mark. Once that is durable, a scan rewrites the results. The mark is a timer that is
+// always due, so any later activation continues the scan. The commit that ends the scan deletes the mark.
 //
 // Calls with idempotency keys wait while the mark exists. So no retry sees an old result, and the scan
 // need not tell old results from new ones.
@@ -20,15 +20,31 @@ const (
 	notPurging purgePhase = iota
 	purgeUnknown
 	purgeLookedUp // the mark is being read
+	purgeMarked   // the mark is not durable yet
 	purging
 )
 
 // purge begins to erase the results of g, including the result of the running turn.
 func (d *dedup) purge(g *grain) {
 	t := d.table(g)
+	t.purge = purgeMarked
 	t.markChanged = true
+	if t.scan != nil { // the scan of an earlier purge must not end this one
+		t.scan.reading = false
+	}
 	d.shard.gate.markDirty(g)
-	d.beginPurge(t)
+	d.shard.needsFlush = true
+}
+
+// marksCommitted starts the scans of the purges that have become durable. An earlier scan could miss receipts,
+// or erase the results at their homes for a purge that is then rolled back.
+func (d *dedup) marksCommitted() {
+	for _, t := range d.marking {
+		if t.purge == purgeMarked && !t.markChanged && !t.grain.is(dropped) {
+			d.beginPurge(t)
+		}
+	}
+	d.marking = nil
 }
 
 // beginPurge makes the scan start at the first result.
@@ -51,7 +67,7 @@ func (d *dedup) continuePurge(t *dedupTable) bool {
 		d.shard.residents.wantResult(lookup{entry: &dedupEntry{table: t}})
 	case purging:
 		d.requestPage(t)
-	case notPurging, purgeLookedUp:
+	case notPurging, purgeLookedUp, purgeMarked:
 	}
 	return t.purge != notPurging
 }
@@ -112,8 +128,9 @@ func (d *dedup) encodeMark(f *pendingCommit, t *dedupTable) {
 		return
 	}
 	t.markChanged = false
-	f.addTimer(t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purging)
-	if t.purge == purging {
+	f.addTimer(t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purgeMarked)
+	if t.purge == purgeMarked {
+		d.marking = append(d.marking, t)
 		d.shard.timers.add(record.PurgeDue)
 	}
 }

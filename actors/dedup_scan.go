@@ -127,6 +127,8 @@ type resultPage struct {
 	records []pagedResult
 	next    string // the first idempotency key of the next page; empty if this is the last page
 	err     error
+	// receipts holds the receipts among the records, if the page erases.
+	receipts []*record.Receipt
 }
 
 // covers reports whether an idempotency key is in the page's range.
@@ -168,6 +170,7 @@ func (d *dedup) startPages() {
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
 		s.rt.readPages(ctx, s.id, pages)
 		s.rt.inquire(ctx, pages)
+		s.rt.eraseAtHomes(ctx, pages)
 		return func() {
 			q.inProgress, q.heldBytes = false, 0
 			for i := range pages {
@@ -204,6 +207,9 @@ func (page *resultPage) describe(id string, value []byte) pagedResult {
 	r := pagedResult{id: id, at: at, bytes: len(value), due: at != 0 && at <= page.until}
 	if page.erases {
 		r.erased = record.EraseResult(value)
+		if receipt := record.DecodeReceipt(id, value); receipt != nil {
+			page.receipts = append(page.receipts, receipt)
+		}
 	}
 	if r.due && kept {
 		if result, err := record.DecodeResult(value); err == nil {

@@ -241,7 +241,7 @@
 // are adopted only if all succeed. The grains of the call's own shard do both in one turn
 // (transactions_turn.go). Any other grain stores its effects as a hold (holds.go), until that turn's
 // decision is durable. docs/adr/0051-transactions.md has the protocol. If a state cannot be encoded, all
-// dirty states are rolled back.
+// dirty states are rolled back. Receipts let a purge reach a transaction's result (dedup_receipts.go).
 //
 // # Messages
 //

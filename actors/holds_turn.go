@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -29,7 +30,7 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 	if _, ok := op.Reply.(*quernv1.HoldResponse); !ok || in.GetStep() == nil || op.Session.ID != "" {
 		return nil, failure.New(failure.InvalidField, "the step of the transaction is malformed")
 	}
-	if in.GetOutcome() == nil {
+	if in.GetOutcome() == nil && in.GetErase() == nil {
 		if index = r.kindOf(in.GetKind()); index < 0 {
 			return nil, r.unknownKind(in.GetKind())
 		}
@@ -63,6 +64,10 @@ func (hs *holds) admit(c *call) {
 		s.transactions.outcomeTurn(c, in.GetOutcome(), out)
 	case in.GetFinish() != nil:
 		hs.finish(c, in.GetFinish())
+	case in.GetErase() != nil:
+		s.dedup.eraseTurn(c, in.GetErase())
+	case in.GetPrepare() == nil:
+		hs.awaitPurge(s.residents.find(c.kindIndex, c.key), c)
 	case s.residents.memoryFull(c.kindIndex, c.key):
 		s.refuse(c, errMemoryFull)
 	default:
@@ -74,6 +79,29 @@ func (hs *holds) admit(c *call) {
 func (hs *holds) awaitLoad(g *grain, c *call, guards, inbox bool) bool {
 	s := hs.shard
 	if !s.residents.needsLoad(g, guards, inbox) {
+		return false
+	}
+	s.wait(&g.extras().loadWaiters, c)
+	return true
+}
+
+// awaitPurge completes a call once its grain is not being purged, and has no hold that would purge it.
+func (hs *holds) awaitPurge(g *grain, c *call) {
+	s := hs.shard
+	switch {
+	case hs.awaitResults(g, c, false):
+	case g.is(held) && slices.ContainsFunc(g.extra.hold.GetEffects().GetMessages(), (*storev1.SentMessage).GetPurge):
+		hs.await(g, c)
+	default:
+		s.ownership.reply(c, nil)
+	}
+}
+
+// awaitResults is like awaitLoad, but also waits while the grain's results are being erased.
+func (hs *holds) awaitResults(g *grain, c *call, guards bool) bool {
+	s := hs.shard
+	loads := s.residents.needsLoad(g, guards, false)
+	if !s.dedup.mayBePurging(g) && !loads {
 		return false
 	}
 	s.wait(&g.extras().loadWaiters, c)
@@ -95,7 +123,10 @@ func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
 		c.complete(err)
 		return
 	}
-	if (g.is(quarantined) && s.watchdog.refuseQuarantined(g, c)) || hs.awaitLoad(g, c, guarded, false) {
+	if g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
+		return
+	}
+	if (in.GetReceipt() != nil && hs.awaitResults(g, c, guarded)) || hs.awaitLoad(g, c, guarded, false) {
 		return
 	}
 	if g.is(held | busy) {
@@ -188,6 +219,10 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		return
 	default:
 		out.Status, out.Refusal, out.Step = quernv1.HoldStatus_HOLD_STATUS_REFUSED, storedRefusal(refusal), k.places[k.failed]
+	}
+	if in := c.hold.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(c.hold.steps, hasData)) {
+		s.dedup.keepReceipt(g, in.GetAttempt().GetHome(), in.GetReceipt())
+		c.wrote = true
 	}
 	s.gate.answer(g, 0, c, nil)
 }

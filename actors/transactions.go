@@ -137,6 +137,9 @@ func (tx *transactions) admit(c *call) {
 		st.Grain, tx.items = g, append(tx.items, g)
 		in := st.Imported
 		looksUp := s.dedup.needsLookups(g, c, in.GetAnswers())
+		if own != nil && st.Call != nil { // the grain may get a receipt
+			looksUp = s.dedup.mayBePurging(g)
+		}
 		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) || looksUp {
 			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}

@@ -62,6 +62,8 @@ type transaction struct {
 	// refusal is the error of the step with the index refusedStep, if a party has refused.
 	refusal     error
 	refusedStep uint32
+	// purgesAwaited is set once a retry may get the stored result.
+	purgesAwaited bool
 }
 
 // party is one grain of a transaction.
@@ -200,6 +202,9 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 			return
 		}
 		step := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone}
+		if s.rt.kinds[p.kindIndex].userCode {
+			step.Receipt = c.receipt()
+		}
 		o, in := holdOperation(s.rt.kinds[p.kindIndex].kind.Name(), p.key)
 		o.Info, in.Step = c.info, &quernv1.HoldRequest_Prepare{Prepare: step}
 		ops[i] = o

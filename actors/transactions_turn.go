@@ -18,12 +18,16 @@ import (
 func (tx *transactions) turn(own *grain, c *call) {
 	s, t := tx.shard, c.txn
 	c.epoch = s.ownership.epoch()
+	if t.call == nil {
+		tx.begin(c)
+	}
+	if own != nil && t.calls && !t.purgesAwaited && s.dedup.hasResult(own, c) {
+		tx.awaitPurges(c)
+		return
+	}
 	if own != nil && s.dedup.answerRepeat(own, c) {
 		t.abort()
 		return
-	}
-	if t.call == nil {
-		tx.begin(c)
 	}
 	if t.refusal == nil {
 		if tx.blocked(c) {
@@ -94,6 +98,9 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	}
 	if !first.unkept {
 		_, err = s.keepResult(own, c, false, err)
+		if own != nil && !isNoAnswer(err) {
+			tx.keepReceipts(c, err != nil)
+		}
 	}
 	c.wrote = c.idempotencyKey != "" || c.client != nil
 	var flags grainFlags

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -97,7 +98,13 @@ func (l *patrons) begin() int {
 func (l *patrons) step(k *worker) {
 	defer pass(k.upTo(time.Second))
 	key, name := fmt.Sprint(l.prefix, "-", k.newID()), oneOf(k.dice, erasedName, "Somebody")
+	inTransaction := k.oneIn(2)
 	enroll := func(ctx context.Context, id string) error {
+		if inTransaction { // its home stores the reply
+			txn := handles.NewTxn(k.client, "desk of "+key).IdempotencyKey(id)
+			enrollPatron.In(txn, key, name)
+			return txn.Commit(ctx)
+		}
 		_, err := enrollPatron.IdempotencyKey(id).Call(ctx, k.client, key, name)
 		return err
 	}

@@ -88,15 +88,17 @@ func (HoldStatus) EnumDescriptor() ([]byte, []int) {
 type HoldRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key whose shard receives the request: the grain's key, or the transaction's key for
-	// `outcome`.
+	// `outcome` and `erase`.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// The grain's kind, unless the step is `outcome`.
+	// The grain's kind, unless the step is `outcome` or `erase`.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// Types that are valid to be assigned to Step:
 	//
 	//	*HoldRequest_Prepare
 	//	*HoldRequest_Finish
 	//	*HoldRequest_Outcome
+	//	*HoldRequest_Erase
+	//	*HoldRequest_AwaitPurge
 	Step          isHoldRequest_Step `protobuf_oneof:"step"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -180,6 +182,24 @@ func (x *HoldRequest) GetOutcome() *v1.Decision {
 	return nil
 }
 
+func (x *HoldRequest) GetErase() *HoldReceipt {
+	if x != nil {
+		if x, ok := x.Step.(*HoldRequest_Erase); ok {
+			return x.Erase
+		}
+	}
+	return nil
+}
+
+func (x *HoldRequest) GetAwaitPurge() bool {
+	if x != nil {
+		if x, ok := x.Step.(*HoldRequest_AwaitPurge); ok {
+			return x.AwaitPurge
+		}
+	}
+	return false
+}
+
 type isHoldRequest_Step interface {
 	isHoldRequest_Step()
 }
@@ -197,11 +217,25 @@ type HoldRequest_Outcome struct {
 	Outcome *v1.Decision `protobuf:"bytes,5,opt,name=outcome,proto3,oneof"`
 }
 
+type HoldRequest_Erase struct {
+	// Asks the home to erase a stored result, because one of its grains has been purged.
+	Erase *HoldReceipt `protobuf:"bytes,6,opt,name=erase,proto3,oneof"`
+}
+
+type HoldRequest_AwaitPurge struct {
+	// Waits until no purge of the grain is in progress.
+	AwaitPurge bool `protobuf:"varint,7,opt,name=await_purge,json=awaitPurge,proto3,oneof"`
+}
+
 func (*HoldRequest_Prepare) isHoldRequest_Step() {}
 
 func (*HoldRequest_Finish) isHoldRequest_Step() {}
 
 func (*HoldRequest_Outcome) isHoldRequest_Step() {}
+
+func (*HoldRequest_Erase) isHoldRequest_Step() {}
+
+func (*HoldRequest_AwaitPurge) isHoldRequest_Step() {}
 
 // HoldPrepare asks a grain to run its part of a transaction, and to hold the effects.
 type HoldPrepare struct {
@@ -214,7 +248,9 @@ type HoldPrepare struct {
 	Id    string   `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	Steps []uint32 `protobuf:"varint,4,rep,packed,name=steps,proto3" json:"steps,omitempty"`
 	// The attempt has asked for no other hold, so it may wait for any transaction.
-	Alone         bool `protobuf:"varint,5,opt,name=alone,proto3" json:"alone,omitempty"`
+	Alone bool `protobuf:"varint,5,opt,name=alone,proto3" json:"alone,omitempty"`
+	// Set if the home stores the result under an idempotency key.
+	Receipt       *HoldReceipt `protobuf:"bytes,6,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,6 +320,75 @@ func (x *HoldPrepare) GetAlone() bool {
 	return false
 }
 
+func (x *HoldPrepare) GetReceipt() *HoldReceipt {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
+}
+
+// HoldReceipt names the result that the home of a transaction stores.
+type HoldReceipt struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	IdempotencyKey string                 `protobuf:"bytes,1,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	// As in OnceRecord.
+	RequestHash   uint64 `protobuf:"fixed64,2,opt,name=request_hash,json=requestHash,proto3" json:"request_hash,omitempty"`
+	KeptFor       string `protobuf:"bytes,3,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldReceipt) Reset() {
+	*x = HoldReceipt{}
+	mi := &file_quern_v1_hold_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldReceipt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldReceipt) ProtoMessage() {}
+
+func (x *HoldReceipt) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_hold_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldReceipt.ProtoReflect.Descriptor instead.
+func (*HoldReceipt) Descriptor() ([]byte, []int) {
+	return file_quern_v1_hold_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HoldReceipt) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+func (x *HoldReceipt) GetRequestHash() uint64 {
+	if x != nil {
+		return x.RequestHash
+	}
+	return 0
+}
+
+func (x *HoldReceipt) GetKeptFor() string {
+	if x != nil {
+		return x.KeptFor
+	}
+	return ""
+}
+
 // HoldFinish ends the hold with the given number, if the grain has it.
 type HoldFinish struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -295,7 +400,7 @@ type HoldFinish struct {
 
 func (x *HoldFinish) Reset() {
 	*x = HoldFinish{}
-	mi := &file_quern_v1_hold_proto_msgTypes[2]
+	mi := &file_quern_v1_hold_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -307,7 +412,7 @@ func (x *HoldFinish) String() string {
 func (*HoldFinish) ProtoMessage() {}
 
 func (x *HoldFinish) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_hold_proto_msgTypes[2]
+	mi := &file_quern_v1_hold_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -320,7 +425,7 @@ func (x *HoldFinish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldFinish.ProtoReflect.Descriptor instead.
 func (*HoldFinish) Descriptor() ([]byte, []int) {
-	return file_quern_v1_hold_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_hold_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HoldFinish) GetNumber() uint64 {
@@ -352,7 +457,7 @@ type HoldResponse struct {
 
 func (x *HoldResponse) Reset() {
 	*x = HoldResponse{}
-	mi := &file_quern_v1_hold_proto_msgTypes[3]
+	mi := &file_quern_v1_hold_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -364,7 +469,7 @@ func (x *HoldResponse) String() string {
 func (*HoldResponse) ProtoMessage() {}
 
 func (x *HoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_hold_proto_msgTypes[3]
+	mi := &file_quern_v1_hold_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -377,7 +482,7 @@ func (x *HoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldResponse.ProtoReflect.Descriptor instead.
 func (*HoldResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_hold_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_hold_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HoldResponse) GetStatus() HoldStatus {
@@ -419,20 +524,28 @@ var File_quern_v1_hold_proto protoreflect.FileDescriptor
 
 const file_quern_v1_hold_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/hold.proto\x12\bquern.v1\x1a\x1aquern/store/v1/holds.proto\x1a\x1cquern/store/v1/records.proto\x1a\x1aquern/v1/transaction.proto\"\xd4\x01\n" +
+	"\x13quern/v1/hold.proto\x12\bquern.v1\x1a\x1aquern/store/v1/holds.proto\x1a\x1cquern/store/v1/records.proto\x1a\x1aquern/v1/transaction.proto\"\xa6\x02\n" +
 	"\vHoldRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x121\n" +
 	"\aprepare\x18\x03 \x01(\v2\x15.quern.v1.HoldPrepareH\x00R\aprepare\x12.\n" +
 	"\x06finish\x18\x04 \x01(\v2\x14.quern.v1.HoldFinishH\x00R\x06finish\x124\n" +
-	"\aoutcome\x18\x05 \x01(\v2\x18.quern.store.v1.DecisionH\x00R\aoutcomeB\x06\n" +
-	"\x04step\"\x9e\x01\n" +
+	"\aoutcome\x18\x05 \x01(\v2\x18.quern.store.v1.DecisionH\x00R\aoutcome\x12-\n" +
+	"\x05erase\x18\x06 \x01(\v2\x15.quern.v1.HoldReceiptH\x00R\x05erase\x12!\n" +
+	"\vawait_purge\x18\a \x01(\bH\x00R\n" +
+	"awaitPurgeB\x06\n" +
+	"\x04step\"\xcf\x01\n" +
 	"\vHoldPrepare\x121\n" +
 	"\aattempt\x18\x01 \x01(\v2\x17.quern.store.v1.AttemptR\aattempt\x12 \n" +
 	"\vtransaction\x18\x02 \x01(\fR\vtransaction\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x14\n" +
 	"\x05steps\x18\x04 \x03(\rR\x05steps\x12\x14\n" +
-	"\x05alone\x18\x05 \x01(\bR\x05alone\"<\n" +
+	"\x05alone\x18\x05 \x01(\bR\x05alone\x12/\n" +
+	"\areceipt\x18\x06 \x01(\v2\x15.quern.v1.HoldReceiptR\areceipt\"t\n" +
+	"\vHoldReceipt\x12'\n" +
+	"\x0fidempotency_key\x18\x01 \x01(\tR\x0eidempotencyKey\x12!\n" +
+	"\frequest_hash\x18\x02 \x01(\x06R\vrequestHash\x12\x19\n" +
+	"\bkept_for\x18\x03 \x01(\tR\akeptFor\"<\n" +
 	"\n" +
 	"HoldFinish\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
@@ -465,31 +578,34 @@ func file_quern_v1_hold_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_hold_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_hold_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_quern_v1_hold_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_quern_v1_hold_proto_goTypes = []any{
 	(HoldStatus)(0),                          // 0: quern.v1.HoldStatus
 	(*HoldRequest)(nil),                      // 1: quern.v1.HoldRequest
 	(*HoldPrepare)(nil),                      // 2: quern.v1.HoldPrepare
-	(*HoldFinish)(nil),                       // 3: quern.v1.HoldFinish
-	(*HoldResponse)(nil),                     // 4: quern.v1.HoldResponse
-	(*v1.Decision)(nil),                      // 5: quern.store.v1.Decision
-	(*v1.Attempt)(nil),                       // 6: quern.store.v1.Attempt
-	(*TransactionServiceCommitResponse)(nil), // 7: quern.v1.TransactionServiceCommitResponse
-	(*v1.Refusal)(nil),                       // 8: quern.store.v1.Refusal
+	(*HoldReceipt)(nil),                      // 3: quern.v1.HoldReceipt
+	(*HoldFinish)(nil),                       // 4: quern.v1.HoldFinish
+	(*HoldResponse)(nil),                     // 5: quern.v1.HoldResponse
+	(*v1.Decision)(nil),                      // 6: quern.store.v1.Decision
+	(*v1.Attempt)(nil),                       // 7: quern.store.v1.Attempt
+	(*TransactionServiceCommitResponse)(nil), // 8: quern.v1.TransactionServiceCommitResponse
+	(*v1.Refusal)(nil),                       // 9: quern.store.v1.Refusal
 }
 var file_quern_v1_hold_proto_depIdxs = []int32{
 	2, // 0: quern.v1.HoldRequest.prepare:type_name -> quern.v1.HoldPrepare
-	3, // 1: quern.v1.HoldRequest.finish:type_name -> quern.v1.HoldFinish
-	5, // 2: quern.v1.HoldRequest.outcome:type_name -> quern.store.v1.Decision
-	6, // 3: quern.v1.HoldPrepare.attempt:type_name -> quern.store.v1.Attempt
-	0, // 4: quern.v1.HoldResponse.status:type_name -> quern.v1.HoldStatus
-	7, // 5: quern.v1.HoldResponse.results:type_name -> quern.v1.TransactionServiceCommitResponse
-	8, // 6: quern.v1.HoldResponse.refusal:type_name -> quern.store.v1.Refusal
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	4, // 1: quern.v1.HoldRequest.finish:type_name -> quern.v1.HoldFinish
+	6, // 2: quern.v1.HoldRequest.outcome:type_name -> quern.store.v1.Decision
+	3, // 3: quern.v1.HoldRequest.erase:type_name -> quern.v1.HoldReceipt
+	7, // 4: quern.v1.HoldPrepare.attempt:type_name -> quern.store.v1.Attempt
+	3, // 5: quern.v1.HoldPrepare.receipt:type_name -> quern.v1.HoldReceipt
+	0, // 6: quern.v1.HoldResponse.status:type_name -> quern.v1.HoldStatus
+	8, // 7: quern.v1.HoldResponse.results:type_name -> quern.v1.TransactionServiceCommitResponse
+	9, // 8: quern.v1.HoldResponse.refusal:type_name -> quern.store.v1.Refusal
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_hold_proto_init() }
@@ -502,6 +618,8 @@ func file_quern_v1_hold_proto_init() {
 		(*HoldRequest_Prepare)(nil),
 		(*HoldRequest_Finish)(nil),
 		(*HoldRequest_Outcome)(nil),
+		(*HoldRequest_Erase)(nil),
+		(*HoldRequest_AwaitPurge)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -509,7 +627,7 @@ func file_quern_v1_hold_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_hold_proto_rawDesc), len(file_quern_v1_hold_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

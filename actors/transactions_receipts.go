@@ -1,0 +1,84 @@
+package actors
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// This file keeps the stored result of a transaction within the reach of purges; see dedup_receipts.go.
+
+// receipt returns the name of the result that a transaction stores, or nil if it has no idempotency key.
+func (c *call) receipt() *quernv1.HoldReceipt {
+	if c.idempotencyKey == "" {
+		return nil
+	}
+	return &quernv1.HoldReceipt{IdempotencyKey: c.idempotencyKey, RequestHash: c.hash.Released, KeptFor: c.keptFor}
+}
+
+// hasData reports whether a step that has run adds anything about its grain to the stored result, which has
+// the reply and a hash of the request.
+func hasData(st Step) bool {
+	command, _ := st.Command.(*quernv1.GrainCommand)
+	return slices.ContainsFunc([][]byte{command.GetRequest(), st.Call.GetReply(), []byte(st.Call.GetJson())}, func(b []byte) bool {
+		return len(b) > 0 && string(b) != "{}" && string(b) != "null"
+	})
+}
+
+// keepReceipts gives receipts to the grains of the home. It must precede the adoption of a purge.
+func (tx *transactions) keepReceipts(c *call, refused bool) {
+	s := tx.shard
+	for _, p := range c.txn.parties {
+		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
+			continue
+		}
+		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
+			s.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), c.key, c.receipt())
+			s.gate.requireAll()
+		}
+	}
+}
+
+// awaitPurges delays a retry until the purges of its grains have reached the stored result. A purge is
+// acknowledged before that, and so is a transaction whose hold will purge.
+func (tx *transactions) awaitPurges(c *call) {
+	s, t := tx.shard, c.txn
+	var ops []*handles.Operation
+	for _, p := range t.parties {
+		if k := &s.rt.kinds[p.kindIndex]; k.userCode {
+			o, in := holdOperation(k.kind.Name(), p.key)
+			in.Step = &quernv1.HoldRequest_AwaitPurge{AwaitPurge: true}
+			ops = append(ops, o)
+		}
+	}
+	t.abort()
+	tx.beginAttempt(t)
+	attempt := t.leave()
+	s.activation.inBackground(time.Duration(t.deadline)-time.Since(clockOrigin), func(ctx context.Context) func() {
+		s.rt.sendHolds(ctx, ops)
+		return func() {
+			if t.attempt == attempt {
+				tx.purgesEnded(c, ops)
+			}
+		}
+	})
+}
+
+// purgesEnded continues a retry with the replies of its grains.
+func (tx *transactions) purgesEnded(c *call, ops []*handles.Operation) {
+	c.txn.abort()
+	for _, o := range ops {
+		// A release that does not know the request does not follow receipts either.
+		if o.Err != nil && !errors.Is(o.Err, failure.InvalidField) {
+			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld while %s may be being purged: %v", o.Key, o.Err).After(time.Second))
+			return
+		}
+	}
+	c.txn.purgesAwaited = true
+	tx.shard.box.ready.push(c)
+}
