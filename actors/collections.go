@@ -101,6 +101,9 @@ func (cs *collections) begin(g *grain, c *call) {
 	} else if cs.current == nil || cs.shard.transactions.runningStep() == nil {
 		cs.current = cs.own
 		cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
+		if g.is(held) {
+			cs.own.Show(cs.shard.holds.decidedChanges(g))
+		}
 	}
 	cs.shard.turnArg.Entries = cs.current
 }
@@ -131,7 +134,11 @@ func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entri
 	if !g.is(keeps) {
 		return nil
 	}
-	return cs.of(g).Fork(ctx, readOnly)
+	tx := cs.of(g).Fork(ctx, readOnly)
+	if g.is(held) {
+		tx.Show(cs.shard.holds.decidedChanges(g))
+	}
+	return tx
 }
 
 // snapshots returns the number of reads that are running off the shard.

@@ -265,6 +265,9 @@ func (gt *gate) undoAll(l *callList, err error) {
 	s.resume(&again)
 }
 
+// storeRefused begins the message of each error that refusal returns, which may cross the network.
+const storeRefused = "the store refused the write"
+
 // refusal converts the error with which the store refused a commit into the error for the commit's
 // operations. The store's error can choose the failure reason by implementing a Reason method.
 func refusal(err error) error {
@@ -276,7 +279,7 @@ func refusal(err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return errStopping
 	}
-	e := failure.Wrap(err, reason, "the store refused the write: %v", err)
+	e := failure.Wrap(err, reason, "%s: %v", storeRefused, err)
 	if e.Retryable() {
 		e = e.After(refusedRetryAfter)
 	}

@@ -31,6 +31,8 @@ type holds struct {
 	// read these fields.
 	n      atomic.Int32
 	oldest atomic.Pointer[kind.Hold]
+	// outcomes says, by their numbers, whether the holds that have lately ended commit; see holds_decided.go.
+	outcomes map[uint64]bool
 }
 
 func (hs *holds) audit(a *audit) {
@@ -49,6 +51,8 @@ type hold struct {
 	askAt  int64
 	asking bool
 	calls  callList // they count toward Config.ParkLimit
+	// decided is set if the store has refused to end the hold, and commits is then its outcome.
+	decided, commits bool
 }
 
 const (
@@ -79,6 +83,7 @@ func (hs *holds) install(g *grain, stored []byte) error {
 	if err != nil {
 		return undecodable(g, err)
 	}
+	hs.recallOutcome(h)
 	hs.add(g, h)
 	return nil
 }
@@ -248,14 +253,9 @@ func (hs *holds) sweep() {
 func (hs *holds) ask(g *grain) {
 	s, h := hs.shard, g.extra.hold
 	h.asking = true
-	name := &storev1.DecidedHold{Kind: g.kind.kind.Name(), Key: g.key, Number: h.GetNumber()}
-	question, in := holdOperation("", h.GetAttempt().GetHome())
-	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
+	name, key := g.kind.kind.Name(), g.key
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
-		s.rt.sendHolds(ctx, []*handles.Operation{question})
-		if status := holdReply(question).GetStatus(); status != quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
-			s.rt.sendHolds(ctx, []*handles.Operation{finishOperation(name, status == quernv1.HoldStatus_HOLD_STATUS_COMMIT)})
-		}
+		_, _ = s.rt.resolveHold(ctx, name, key, h.Hold) // the next question repeats whatever has failed
 		return func() { h.asking, h.askAt = false, int64(time.Since(clockOrigin)+askAfter) }
 	})
 }

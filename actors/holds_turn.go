@@ -246,6 +246,7 @@ func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 	}
 	if found {
 		h := g.extra.hold
+		hs.noteOutcome(h.GetNumber(), in.GetCommit())
 		hs.release(g)
 		s.indexes.setHold(g, nil, nil)
 		if e != nil {

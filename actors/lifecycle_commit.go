@@ -120,6 +120,7 @@ func (s *shard) committed() {
 	s.tasks.committed()
 	s.shapes.committed()
 	s.indexes.committed()
+	s.holds.committed()
 	s.transactions.committed()
 	s.outbox.committed()
 	s.watches.committed()

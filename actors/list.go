@@ -96,7 +96,7 @@ func (r *Runtime) newScanner(shards int) *scan.Scanner {
 	_, shared := r.store.(storage.Witness)
 	s := &scan.Scanner{
 		Records: r.store, Shards: shards, Store: r.store.Info().ClusterID, Remote: shared, Exclusive: r.store.Info().Exclusive,
-		FindKind: r.scanKind, Load: r.loadGrain, Now: r.cfg.Now, DecodeTimeout: lostAfter, Log: r.log,
+		FindKind: r.scanKind, Load: r.loadGrain, Resolve: r.resolveHold, Now: r.cfg.Now, DecodeTimeout: lostAfter, Log: r.log,
 	}
 	if r.scattered() {
 		s.Records, s.Remote = atOwners{r}, true

@@ -275,7 +275,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}
-	if g.is(held) && c.needsGrain() {
+	if g.is(held) && c.needsGrain() && !s.holds.admitRead(g, c) {
 		s.holds.await(g, c)
 		return
 	}

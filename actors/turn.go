@@ -189,7 +189,7 @@ func (s *shard) dueTurn(g *grain, c *call) {
 // own turn. In a batch, c stands for the whole slice, its runner holds the command and the reply,
 // and admitCommand has described the caller.
 func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
-	if g.is(held) && !c.finished { // a finished call is a read from before the hold
+	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.apply(g, c)
 	}
 	g.begin()

@@ -62,3 +62,12 @@ func (tx *Tx) Restore(all *storev1.CollectionChanges) {
 		}
 	}
 }
+
+// Show is like [Tx.Restore] for a Tx that only reads. The Tx sees the changes, but has none to apply.
+func (tx *Tx) Show(all *storev1.CollectionChanges) {
+	tx.Restore(all)
+	tx.publishing = kind.Publishing{}
+	for _, v := range tx.views {
+		v.changed = false
+	}
+}

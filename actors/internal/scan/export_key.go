@@ -126,8 +126,9 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 		c.Heads, c.Changed = values[2], !bytes.Equal(values[0], values[2])
 	}
 	if record.HasHold(stored) { // the transaction may also change the collections and the messages
-		c.Changed = true
-		stored, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
+		var changed bool
+		stored, changed, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
+		c.Changed = c.Changed || changed
 	}
 	if r.State = record.WithoutEnvelope(stored); p.sends() {
 		r.State, _ = kind.CutMark(r.State)

@@ -3,15 +3,22 @@ package scan
 import (
 	"bytes"
 	"context"
+	"sync"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // The record of a held grain has the state from before its transaction, which may already have been
 // acknowledged. A scan therefore waits for the holds that it meets, and then reads their records again. It
 // need not wait for later holds, because their transactions began to commit after the scan did.
+//
+// A store that is full cannot end a hold. A scan then uses the state that the hold's outcome implies.
 
 const (
 	// holdTimeout is how long a scan waits for a hold. It exceeds the time in which a lost node is replaced.
@@ -26,6 +33,10 @@ type heldKey struct {
 	hold  []byte
 	// record is the grain's record after the hold has ended; see awaitHolds.
 	record []byte
+	// refused is the error with which the store has refused to end the hold, or nil. The record is then the one
+	// that the grain will have, and effects are those of the hold if it commits.
+	refused error
+	effects *storev1.Effects
 }
 
 // noteHold adds a grain to the list if its record has a hold.
@@ -36,17 +47,24 @@ func noteHold[K string | []byte](held []*heldKey, shard uint32, key K, value []b
 	return held
 }
 
-// readUnheld returns the record of a grain's state, given an earlier copy that may have a hold.
-func (s *Scanner) readUnheld(ctx context.Context, shard uint32, name, key string, value []byte) ([]byte, error) {
+// readUnheld returns the record of a grain's state, given an earlier copy that may have a hold. It reports
+// whether the grain's other records may have changed since that copy was read.
+func (s *Scanner) readUnheld(ctx context.Context, shard uint32, name, key string, value []byte) (_ []byte, changed bool, err error) {
 	held := noteHold(nil, shard, key, value)
 	if held == nil {
-		return value, nil
+		return value, false, nil
 	}
-	err := s.awaitHolds(ctx, name, held)
-	return held[0].record, err
+	h := held[0]
+	if err := s.awaitHolds(ctx, name, held); err != nil {
+		return nil, false, err
+	}
+	if e := h.effects; len(e.GetMessages()) > 0 || len(e.GetGuards()) > 0 || e.GetCollections() != nil {
+		return nil, false, failure.Wrap(h.refused, failure.Overloaded, "%s/%s has changes of a transaction that cannot be stored yet: %v", name, key, h.refused).After(time.Second)
+	}
+	return h.record, h.refused == nil, nil
 }
 
-// awaitHolds returns once the given holds of a kind have ended, and sets their records.
+// awaitHolds returns once the given holds of a kind have ended or have a known outcome, and sets their records.
 func (s *Scanner) awaitHolds(ctx context.Context, name string, held []*heldKey) error {
 	if len(held) == 0 {
 		return nil
@@ -60,26 +78,84 @@ func (s *Scanner) awaitHolds(ctx context.Context, name string, held []*heldKey) 
 			timer.Stop()
 			return ctx.Err()
 		}
+		if pause == lastPoll { // nobody asks about a hold whose grain is not in memory
+			s.resolve(ctx, name, held, began.Add(holdTimeout))
+		}
 		var left []*heldKey
 		for _, h := range held {
 			value, err := s.readRecord(ctx, h.shard, record.AppendStateKey(nil, name, h.key))
 			if err != nil {
 				return err
 			}
-			h.record = value
-			if e, _, _ := record.CutEnvelope(value); bytes.Equal(e.Hold, h.hold) {
+			if !h.update(value) {
 				left = append(left, h)
 			}
 		}
 		held = left
 		if len(held) > 0 && time.Since(began) > holdTimeout {
-			return failure.New(failure.StoreUnavailable, "%s/%s is held by a transaction whose home shard does not respond", name, held[0].key).After(time.Second)
-		}
-		if pause == lastPoll { // nobody asks about a hold whose grain is not in memory
-			for _, h := range held {
-				s.Load(ctx, name, h.key)
-			}
+			return failure.New(failure.StoreUnavailable, "%s/%s is held by a transaction that cannot end, because its home or the grain's own shard does not respond", name, held[0].key).After(time.Second)
 		}
 	}
 	return nil
+}
+
+// resolve tries to end some holds, and notes the outcomes of those whose end the store refuses.
+func (s *Scanner) resolve(ctx context.Context, name string, held []*heldKey, until time.Time) {
+	ctx, cancel := context.WithDeadline(ctx, until)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, h := range held {
+		hold := new(storev1.Hold)
+		if proto.Unmarshal(h.hold, hold) != nil {
+			continue
+		}
+		all.Go(func() {
+			var commits bool
+			commits, h.refused = s.Resolve(ctx, name, h.key, hold)
+			if commits {
+				h.effects = hold.GetEffects()
+			}
+		})
+	}
+	all.Wait()
+}
+
+// update takes the grain's current record, and reports whether the scan can continue.
+func (h *heldKey) update(value []byte) bool {
+	e, state, _ := record.CutEnvelope(value)
+	if !bytes.Equal(e.Hold, h.hold) {
+		*h = heldKey{shard: h.shard, key: h.key, record: value}
+		return true
+	}
+	if h.refused == nil {
+		return false
+	}
+	e.Hold = nil
+	e.Promised = nil
+	if l := h.effects.GetListing(); l != nil {
+		e.Entries = l.GetEntries()
+	}
+	h.record = e.Append(nil)
+	if h.effects.GetChanged() {
+		if _, marked := kind.CutMark(state); marked {
+			h.record = append(h.record, kind.Mark...)
+		}
+		state = h.effects.GetState()
+	}
+	h.record = append(h.record, state...)
+	return true
+}
+
+// foresee gives the hits whose holds the store has refused to end the records that they will have.
+func foresee(hits []*hit, held []*heldKey) {
+	for _, of := range held {
+		if of.refused == nil {
+			continue
+		}
+		for _, h := range hits {
+			if e, _, _ := record.CutEnvelope(h.state); h.key == of.key && bytes.Equal(e.Hold, of.hold) {
+				h.state = of.record
+			}
+		}
+	}
 }

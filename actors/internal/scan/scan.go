@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -40,6 +41,9 @@ type Scanner struct {
 	FindKind func(name string) (Kind, error)
 	// Load makes the owner of a grain load it, so that its hold is resolved.
 	Load func(ctx context.Context, kind, key string)
+	// Resolve ends a hold if its transaction has been decided. If the store refuses that, Resolve returns the
+	// outcome and the store's error.
+	Resolve func(ctx context.Context, kind, key string, hold *storev1.Hold) (commits bool, refused error)
 	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.
 	Now func() time.Time
 	// DecodeTimeout is how long List waits for a program's code to decode one state.

@@ -134,6 +134,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 	if err == nil && held != nil {
 		if err = s.awaitHolds(ctx, name, held); err == nil {
 			err = survey() // the markers must be read after the states
+			foresee(hits, held)
 		}
 	}
 	if err != nil {
