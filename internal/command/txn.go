@@ -27,7 +27,7 @@ import (
 
 type txnCommand struct {
 	remote
-	ID   string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
+	ID   string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. The ID belongs to each key that the commands name. By default, nodes remember an ID for 24 hours."`
 	File string `arg:"" optional:"" default:"-" local:"" help:"The file with the commands, or - to read them from stdin."`
 }
 
@@ -70,7 +70,13 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	q.IdempotencyKey = k.ID
 	q.Key = keyOf(q)
 	var reply quernv1.TransactionServiceCommitResponse
-	if err := k.invoke(ctx, a, handles.TransactionCommit, q, &reply); err != nil {
+	err = k.call(ctx, a, func(ctx context.Context, c connection) error {
+		if err := claimID(ctx, c, q); err != nil {
+			return err
+		}
+		return c.Invoke(ctx, operation(handles.TransactionCommit, q, &reply))
+	})
+	if err != nil {
 		return err
 	}
 	inner.stdout, inner.stderr, inner.out = a.stdout, a.stderr, a.out
@@ -299,21 +305,22 @@ func fieldOf(m proto.Message, of protoreflect.MessageDescriptor) protoreflect.Fi
 	return nil
 }
 
-// keyOf returns one of the transaction's keys, which selects the transaction's shard.
-func keyOf(q *quernv1.TransactionServiceCommitRequest) (key string) {
-	first := func(m proto.Message) {
-		m.ProtoReflect().Range(func(_ protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-			if one, ok := v.Message().Interface().(interface{ GetKey() string }); ok {
-				key = one.GetKey()
-			}
-			return false
-		})
-	}
+// keyOf returns the key that selects the transaction's shard.
+func keyOf(q *quernv1.TransactionServiceCommitRequest) string {
 	if len(q.GetOperations()) > 0 {
-		first(q.GetOperations()[0])
-	} else {
-		first(q.GetConditions()[0])
+		return stepKey(q.GetOperations()[0])
 	}
+	return stepKey(q.GetConditions()[0])
+}
+
+// stepKey returns the key of an operation or a condition.
+func stepKey(step proto.Message) (key string) {
+	step.ProtoReflect().Range(func(_ protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		if one, ok := v.Message().Interface().(interface{ GetKey() string }); ok {
+			key = one.GetKey()
+		}
+		return false
+	})
 	return key
 }
 
