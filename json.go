@@ -13,8 +13,8 @@ import (
 // from the header Idempotency-Key, which is set to a random value if the client has not sent it. Like Web, the
 // route refuses cookies from a page of another origin. It admits everyone else, so f must check the user.
 //
-// The request must be a POST with up to 1 MiB of JSON that has no unknown fields. An empty body is the zero
-// value. The function may set headers, but must not write a body.
+// The request must be a POST with up to 1 MiB of JSON that has no unknown fields, and no null in place of a
+// number. An empty body is the zero value. The function may set headers, but must not write a body.
 //
 // A refusal and any error from Quern reach the client as they would from a method. Another error is logged
 // with the default logger of package slog, and the client gets INTERNAL without the error's text. If f has

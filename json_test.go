@@ -22,7 +22,12 @@ func TestJSON(t *testing.T) {
 		"moving":  failure.New(failure.Moving, "wait"),
 		"plain":   errors.New("a secret"),
 	}
-	route := quern.JSON(func(_ http.ResponseWriter, _ *http.Request, in struct{ Text string }) (string, error) {
+	type request struct {
+		Text  string
+		Price float64
+		Extra any
+	}
+	route := quern.JSON(func(_ http.ResponseWriter, _ *http.Request, in request) (string, error) {
 		return in.Text, problems[in.Text]
 	})
 	const jsonType = "application/json"
@@ -40,6 +45,8 @@ func TestJSON(t *testing.T) {
 		{jsonType, `{"Text":"moving"}`, 503, `"reason":"MOVING","outcome":"not_done","retry":true`},
 		{jsonType, `{"Text":"plain"}`, 500, `"reason":"INTERNAL","outcome":"unknown","retry":false`},
 		{jsonType, `{"Txt":"hello"}`, 400, `Txt`},
+		{jsonType, `{"Text":null,"Extra":[null]}`, 200, `""`},
+		{jsonType, `{"Price":null}`, 400, `null instead of a number`},
 		{jsonType, `{}]`, 400, `more text`},
 		{jsonType, `{"Text":"` + strings.Repeat("x", 1<<20) + `"}`, 400, `"reason":"LIMIT"`},
 		{"text/plain", `{"Text":"hello"}`, 400, `Content-Type`},

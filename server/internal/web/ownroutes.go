@@ -9,12 +9,14 @@ import (
 	"log/slog"
 	"mime"
 	"net/http"
+	"reflect"
 	"regexp"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -105,7 +107,8 @@ func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, er
 	return json.Marshal(out)
 }
 
-// decodeStrictly decodes one JSON value that has no unknown fields. An empty body leaves the zero value.
+// decodeStrictly decodes one JSON value that has no unknown fields, and no null in place of a number. An empty
+// body leaves the zero value.
 func decodeStrictly(body []byte, into any) error {
 	body = bytes.TrimSpace(bytes.TrimPrefix(body, []byte("\uFEFF")))
 	if len(body) == 0 {
@@ -118,6 +121,12 @@ func decodeStrictly(body []byte, into any) error {
 	}
 	if values.InputOffset() < int64(len(body)) {
 		return errors.New("the JSON value is followed by more text")
+	}
+	if !bytes.Contains(body, []byte("null")) {
+		return nil
+	}
+	if gap := plan.Of(reflect.TypeOf(into).Elem()).FindGap(body, nil, plan.Gap.IsNullNumber); gap != nil {
+		return errors.New(gap.Describe("the JSON"))
 	}
 	return nil
 }
