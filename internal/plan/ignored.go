@@ -2,6 +2,7 @@ package plan
 
 import (
 	"encoding"
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"strings"
@@ -70,4 +71,17 @@ func ignoredPart(f reflect.StructField, t tag) string {
 		}
 	}
 	return ""
+}
+
+// obeysLaterRules is true if encoding/json obeys what a plan ignores.
+var obeysLaterRules = func() bool {
+	text, _ := json.Marshal(struct { // it can always be written
+		Inner struct{} `json:",embed"` //nolint:staticcheck // only later releases know the option
+	}{})
+	return string(text) == "{}"
+}()
+
+// hasLaterRules reports whether encoding/json treats a part of t differently than it does in Go 1.26.
+func hasLaterRules(t reflect.Type) bool {
+	return obeysLaterRules && appendIgnored(nil, t, make(map[reflect.Type]bool)) != nil
 }

@@ -3,10 +3,16 @@
 package plan_test
 
 import (
+	"encoding/json"
 	"encoding/json/jsontext"
 	"math"
+	"reflect"
 	"strconv"
+	"strings"
 	"testing"
+
+	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/shape"
 )
 
 // cents is written as euros by encoding/json.
@@ -51,4 +57,26 @@ func TestMethodsMeanTheSameInEveryGoRelease(t *testing.T) {
 	}
 	readBack(t, state{7, 1234, map[string][]*cents{"a": {new(cents(5))}}, 99}, `{"ID":"7","Balance":1234,"History":{"a":[5]},"Limit":"99"}`)
 	wantWarnings[state](t, "cents.MarshalJSONTo")
+}
+
+// wrapper passes its value to encoding/json.
+type wrapper[T any] struct{ Value T }
+
+func (w wrapper[T]) MarshalJSON() ([]byte, error) { return json.Marshal(w.Value) }
+
+func (w *wrapper[T]) UnmarshalJSON(b []byte) error { return json.Unmarshal(b, &w.Value) }
+
+func TestAShapeShowsTheRulesInsideAMarshaler(t *testing.T) {
+	t.Parallel()
+	type state struct {
+		Own     cents
+		Wrapped wrapper[cents]
+		Plain   wrapper[int64]
+	}
+	got := plan.Of(reflect.TypeFor[state]()).Shape(true)
+	for field, want := range map[string]bool{"Own": false, "Wrapped": true, "Plain": false} {
+		if form := got[shape.Field(shape.Root, field)]; strings.HasPrefix(form, shape.LaterRules) != want {
+			t.Errorf("%s has the form %q", field, form)
+		}
+	}
 }

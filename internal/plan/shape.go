@@ -45,6 +45,9 @@ func (s *shaper) add(path string, n *node) {
 	default:
 		s.addMarshaler(path, n.typ)
 	}
+	if s.detailed && n.kind == kindMarshaler && hasLaterRules(n.typ) {
+		s.t[path] = shape.LaterRules + s.t[path]
+	}
 }
 
 func (s *shaper) addParts(path string, n *node) {

@@ -86,8 +86,10 @@ func (c *comparison) parts(at position) {
 	}
 	c.seen[[2]string{at.from, at.to}] = true
 	was, is := c.old[at.from], c.now[at.to]
-	if strings.HasPrefix(was, Marshaled) && strings.HasPrefix(is, Marshaled) {
-		was, is = was[len(Marshaled):], is[len(Marshaled):]
+	for _, prefix := range []string{LaterRules, Marshaled} {
+		if strings.HasPrefix(was, prefix) && strings.HasPrefix(is, prefix) {
+			was, is = was[len(prefix):], is[len(prefix):]
+		}
 	}
 	switch {
 	case was == Custom || is == Custom: // only the stored values can tell

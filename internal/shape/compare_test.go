@@ -37,6 +37,8 @@ func TestChanges(t *testing.T) {
 		{"$=quoted int32", "$=int64", "would be read as int64"},
 		{"$=string", "$=base64", "would be read as base64"},
 		{"$=time", "$=string", fine},
+		{"$=custom JSON of int64", "$=Go 1.27's custom JSON of int64", "would be read as Go 1.27's"},
+		{"$=Go 1.27's custom JSON of int32", "$=Go 1.27's custom JSON of int64", fine},
 		{account, "$=message,$.amount#1=int64", fine},
 		{account, "$=message,$.name#11=string", fine},
 		{account, "$=message,$.cents#2=int32", "would be read as cents#2"},

@@ -198,6 +198,9 @@ const (
 	// Marshaled is a type that writes its own JSON. It is followed by the form that the type has without its
 	// methods.
 	Marshaled = "custom JSON of "
+	// LaterRules precedes the form of a type whose own methods may pass something to encoding/json that
+	// Go 1.26 treats differently from the Go release of this program.
+	LaterRules = "Go 1.27's "
 	// The fields of an enum are its values, and their forms are the numbers.
 	enum = "enum"
 )
