@@ -3,7 +3,6 @@ package actors
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -32,7 +31,7 @@ const (
 
 // FindGrains implements KeyService.Find.
 func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequest) (*quernv1.KeyServiceFindResponse, error) {
-	k, err := r.queriedKind(in)
+	k, err := r.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +67,7 @@ func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequ
 
 // ListChanges implements KeyService.Changes.
 func (r *Runtime) ListChanges(ctx context.Context, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
-	k, err := r.queriedKind(in)
+	k, err := r.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +115,7 @@ type queryRequest interface {
 }
 
 // queriedKind checks the kind and the limit of a query, and that its caller can read the states.
-func (r *Runtime) queriedKind(in queryRequest) (kind.Indexer, error) {
+func (r *Runtime) queriedKind(ctx context.Context, in queryRequest) (kind.Indexer, error) {
 	if in.GetLimit() > maxFound {
 		return nil, failure.New(failure.InvalidField, "the page is too large: %d grains, limit %d", in.GetLimit(), maxFound)
 	}
@@ -124,15 +123,5 @@ func (r *Runtime) queriedKind(in queryRequest) (kind.Indexer, error) {
 	if err != nil {
 		return nil, err
 	}
-	version, readable := k.StateVersion(), in.GetStateVersions()
-	switch {
-	case len(readable) == 0 || slices.Contains(readable, version):
-		return k, nil
-	case version < slices.Max(readable):
-		return nil, failure.New(failure.StateTooNew, "the caller has version %d of the state of %s, but this node has version %d; retry after the node is upgraded",
-			slices.Max(readable), in.GetKind(), version).After(time.Second)
-	default:
-		return nil, failure.New(failure.InvalidField, "this node has version %d of the state of %s, but the caller has version %d; upgrade the caller",
-			version, in.GetKind(), slices.Max(readable))
-	}
+	return k, r.checkReadable(ctx, k, in)
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -34,7 +35,9 @@ type kindInfo struct {
 	restricter kind.Restricter
 	indexer    kind.Indexer
 
-	sample *indexSample // nil unless the kind is an Indexer
+	// These fields are nil unless the kind is an Indexer. unstated holds the result of firstVersion, or 0.
+	sample   *indexSample
+	unstated *atomic.Uint32
 }
 
 func newKindInfo(k Kind) kindInfo {
@@ -46,6 +49,7 @@ func newKindInfo(k Kind) kindInfo {
 	info.indexer, _ = k.(kind.Indexer)
 	if info.indexer != nil {
 		info.sample = newIndexSample()
+		info.unstated = new(atomic.Uint32)
 	}
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)

@@ -24,7 +24,7 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 	if err != nil {
 		return false, err
 	}
-	next := h.newState()
+	next := h.absentState()
 	if len(record) > 0 {
 		if next, err = h.decodeImported(t, record); isTooNew(err) {
 			return false, err

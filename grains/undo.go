@@ -51,9 +51,6 @@ func newSharedState(m *machine) *sharedState {
 	return h
 }
 
-// newState returns the state of a grain that does not exist.
-func (h *sharedState) newState() *state { return h.absentState() }
-
 // Begin implements kind.Undoer.
 func (s *state) Begin(log kind.State) {
 	l, _ := log.(*state)
@@ -132,7 +129,7 @@ func (s *state) Undo() {
 // Detach implements kind.Detacher.
 func (s *state) Detach() kind.State {
 	h := s.sharedState
-	own := h.machine.newState()
+	own := h.newState()
 	var err error
 	if !h.armed { // the handler is a read, or the record is being decoded
 		err = h.remember(s)

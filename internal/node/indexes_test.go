@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -22,7 +23,9 @@ func TestClusterChecksTheIndexesOfAStandaloneNode(t *testing.T) {
 			return struct{}{}, nil
 		}),
 		grains.OnIndex(grains.NewIndex[string, string]("Town", "byName"), func(name *string) []string {
-			visited.Add(1)
+			if *name == "Oslo" {
+				visited.Add(1)
+			}
 			return []string{*name}
 		}))
 	inMembers(t, databaseURL, func(w *members) {
@@ -32,7 +35,13 @@ func TestClusterChecksTheIndexesOfAStandaloneNode(t *testing.T) {
 			w.Fatal(err)
 		}
 		w.pass(time.Second) // for the first pass
-		_, err = rename.Call(w.Context(), alone, "a", "Oslo")
+		_, err = rename.Call(w.Context(), alone, "{t}m", "Oslo")
+		for i := range 1024 / w.shared.Info().Shards { // the samples of a shard take their grains from both ends
+			for _, end := range []string{"{t}a", "{t}z"} {
+				_, failed := rename.Call(w.Context(), alone, fmt.Sprint(end, i), "Rome")
+				err = errors.Join(err, failed)
+			}
+		}
 		if err := errors.Join(err, alone.Close(w.Context())); err != nil {
 			w.Fatal(err)
 		}

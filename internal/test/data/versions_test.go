@@ -10,7 +10,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // The two versions of a price look the same, but the first is in euros, and the second in cents.
@@ -174,5 +176,31 @@ func TestSampleCorrectsKeepsIndexes(t *testing.T) {
 		r.wantIn("Christiania", "a")
 		r.deploy(orders(cities, renamed().KeepsIndexes()))
 		r.wantIn("Oslo", "a")
+	})
+}
+
+// TestUnstatedVersionLastsUntilTheNextUpgrade queries with a type that no declaration has, as a program of
+// release 0.4.0 does with every type.
+func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
+	t.Parallel()
+	type unstated struct{ Amount int64 }
+	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+		match, err := first(grains.All[unstated](ctx, r, "Price", grains.Range[string]{}))
+		if err != nil || match.State.Amount != 12 {
+			t.Errorf("got %v, %v", match.State, err)
+		}
+		r.deploy(inCents)
+		_, err = first(grains.Changes[unstated](ctx, r, "Price", ""))
+		wantError(t, err, failure.InvalidField, "does not state which version")
+		found, err := first(handles.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
+		if err != nil || found.GetStateVersion() != 2 {
+			t.Errorf("a script got %v, %v", found, err)
+		}
+
+		other := newRig(t, 1) // has never had the first version
+		other.deploy(inCents)
+		if _, err := keysOf(grains.All[unstated](ctx, other, "Price", grains.Range[string]{})); err != nil {
+			t.Error(err)
+		}
 	})
 }
