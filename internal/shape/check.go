@@ -11,7 +11,8 @@ import (
 //
 // Data outlives the program that wrote it, so every earlier shape counts. But no change is reported
 // twice: a place may differ from an earlier shape in the ways in which the latest shape does. A place may
-// also return to an earlier shape, if the changes since then were compatible.
+// also return to an earlier shape, if the changes since then were compatible. Unless its build has run before,
+// the return must not round or shorten values.
 func (h History) Check(k Kind, stored func(*Value) bool) error {
 	h = h.of(k.Name)
 	return errors.Join(h.eachPlace(&k, stored, h.checkPlace), h.checkIndexes(&k, stored))
@@ -118,11 +119,12 @@ func (h History) checkPlace(k *Kind, place *Value) (found []string) {
 	}
 	own := past.index(now, k.Detailed)
 	for _, old := range past[own+1:] {
-		if own >= 0 && old.follows(now, dropped) {
-			continue
-		}
+		rollback := own >= 0 && old.follows(now, dropped)
 		inLatest, inReleased := compare(old.Value, latest), compare(old.Value, released)
 		for _, c := range compare(old.Value, now) {
+			if rollback && (k.Again || !c.cutsValues()) {
+				continue
+			}
 			same := func(other conflict) bool { return other.site == c.site }
 			isAccepted := slices.ContainsFunc(inLatest, same) && slices.ContainsFunc(inReleased, same)
 			if !isAccepted && !c.excused(old.Value, k.Dropped) && !old.excusesAsFirst(&c, now, k.Dropped) {

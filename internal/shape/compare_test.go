@@ -85,3 +85,22 @@ func TestEarlierNameOfARemovedField(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestReturnsThatCutValues checks that only a build that has run before may undo a widening that leaves no error.
+func TestReturnsThatCutValues(t *testing.T) {
+	t.Parallel()
+	for _, tt := range [][2]string{
+		{"$=float32", "$=float64"},
+		{"$=array of 2,$.*=bool", "$=list,$.*=bool"},
+	} {
+		narrow := stateOf(tt[0])
+		history := shape.History{narrow, stateOf(tt[1])}
+		if history.Check(narrow, always) == nil {
+			t.Errorf("a new build has returned from %s to %s", tt[1], tt[0])
+		}
+		narrow.Again = true
+		if err := history.Check(narrow, always); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package shape
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // conflict is one way in which a value's shape cannot read an earlier one.
@@ -44,6 +45,11 @@ func (c *conflict) name(of *Value) string { return of.Label() + c.path[len(Root)
 func (c *conflict) excused(of *Value, dropped []string) bool {
 	droppable := c.problem == removed || c.problem == replaced
 	return c.problem == vacated || (droppable && slices.Contains(dropped, c.name(of)))
+}
+
+// cutsValues reports whether a part of a value would be lost without an error.
+func (c *conflict) cutsValues() bool {
+	return c.problem == retyped && (strings.HasSuffix(c.is, "float32") || strings.HasPrefix(c.is, Array))
 }
 
 // describe explains a conflict and its fix.

@@ -162,12 +162,6 @@ func HasHold(record []byte) bool {
 	return e.Hold != nil
 }
 
-// HasState reports whether a record of TableState has a state, or a hold that may give it one.
-func HasState(record []byte) bool {
-	state, _ := kind.CutMark(WithoutEnvelope(record))
-	return len(state) > 0 || HasHold(record)
-}
-
 // Marks reports whether an element of a marker describes an index.
 func Marks(marked *storev1.MarkedIndex, index kind.Index) bool {
 	return marked.GetName() == index.Name && marked.GetValueType() == string(index.Type) && marked.GetVersion() == index.Version
