@@ -25,8 +25,11 @@ func TestGrainFindAndChanges(t *testing.T) {
 	)
 	move := grains.Write[string, int]("Guest", "Move")
 	parts := []grains.Part[guest]{
-		grains.OnWrite(move, func(g *guest, _ *grains.Turn, town string) (int, error) {
+		grains.OnWrite(move, func(g *guest, turn *grains.Turn, town string) (int, error) {
 			g.Town = town
+			if town == "" {
+				turn.Delete()
+			}
 			return 0, nil
 		}),
 		grains.OnIndex(grains.NewIndex[guest, string]("Guest", "byTown"), func(g *guest) []string { return []string{g.Town} }),
