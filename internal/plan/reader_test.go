@@ -39,6 +39,7 @@ func wantWarnings[T any](t *testing.T, parts ...string) {
 	}
 }
 
+//nolint:staticcheck // the tags are those that Go 1.26 does not know
 func TestTagsMeanTheSameInEveryGoRelease(t *testing.T) {
 	t.Parallel()
 	type state struct {
@@ -107,7 +108,7 @@ func TestAMarshalerMustNotLoseInvalidText(t *testing.T) {
 func TestASizeFitsIn32Bits(t *testing.T) {
 	t.Parallel()
 	value := slices.Repeat([]string{strings.Repeat("x", 1<<20)}, 300)
-	if size, err := plan.Of(reflect.TypeOf(value)).Check(reflect.ValueOf(&value).UnsafePointer()); err == nil {
+	if size, err := plan.Of(reflect.TypeFor[[]string]()).Check(reflect.ValueOf(&value).UnsafePointer()); err == nil {
 		t.Errorf("the size is %d", size)
 	}
 }
