@@ -19,7 +19,7 @@ func openSender(t *testing.T, send func(*grains.Turn, int)) func(args ...string)
 	kind := grains.New("Sender", grains.OnWrite(grains.Write[int, int]("Sender", "Send"), func(_ *int, t *grains.Turn, n int) (int, error) {
 		send(t, n)
 		return 0, nil
-	}))
+	}), grains.OnWrite(grains.Write[string, int]("Sender", "Expire"), func(*int, *grains.Turn, string) (int, error) { return 0, nil }))
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Shards: 4, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{kind}})
 	if err != nil {
 		t.Fatal(err)
