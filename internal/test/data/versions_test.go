@@ -62,7 +62,7 @@ func first[T any](all iter.Seq2[T, error]) (one T, err error) {
 }
 
 // withPrice runs a test on a node of the first version, which has stored a price of 12 euros.
-func withPrice(t *testing.T, test func(context.Context, *testing.T, *rig)) {
+func withPrice(t *testing.T, test func(context.Context, *rig)) {
 	t.Helper()
 	inBubble(t, 1, func(t *testing.T, r *rig) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -71,13 +71,14 @@ func withPrice(t *testing.T, test func(context.Context, *testing.T, *rig)) {
 		if _, err := setPrice.Call(ctx, r, "a", 12); err != nil {
 			t.Fatal(err)
 		}
-		test(ctx, t, r)
+		test(ctx, r)
 	})
 }
 
 func TestLaterClientConverts(t *testing.T) {
 	t.Parallel()
-	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+	withPrice(t, func(ctx context.Context, r *rig) {
+		t := r.t
 		match, err := first(grains.All[cents](ctx, r, "Price", grains.Range[string]{}))
 		if err != nil || match.State.Amount != 1200 {
 			t.Errorf("All: got %v, %v", match.State, err)
@@ -97,7 +98,8 @@ func TestLaterClientConverts(t *testing.T) {
 
 func TestEarlierClientFails(t *testing.T) {
 	t.Parallel()
-	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+	withPrice(t, func(ctx context.Context, r *rig) {
+		t := r.t
 		r.deploy(inCents)
 		_, err := first(grains.All[euros](ctx, r, "Price", grains.Range[string]{}))
 		wantError(t, err, failure.InvalidField, "version 2")
@@ -121,7 +123,8 @@ func (statedCents) QuernVersion() int { return 2 }
 
 func TestClientStatesItsVersion(t *testing.T) {
 	t.Parallel()
-	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+	withPrice(t, func(ctx context.Context, r *rig) {
+		t := r.t
 		_, err := first(grains.All[statedCents](ctx, r, "Price", grains.Range[string]{}))
 		wantError(t, err, failure.StateTooNew, "this node has version 1")
 		r.deploy(inCents)
@@ -184,7 +187,8 @@ func TestSampleCorrectsKeepsIndexes(t *testing.T) {
 func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
 	t.Parallel()
 	type unstated struct{ Amount int64 }
-	withPrice(t, func(ctx context.Context, t *testing.T, r *rig) {
+	withPrice(t, func(ctx context.Context, r *rig) {
+		t := r.t
 		match, err := first(grains.All[unstated](ctx, r, "Price", grains.Range[string]{}))
 		if err != nil || match.State.Amount != 12 {
 			t.Errorf("got %v, %v", match.State, err)
