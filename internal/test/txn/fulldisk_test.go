@@ -41,7 +41,7 @@ func ledger() *grains.Kind {
 }
 
 // decidedOnFullDisk runs a test after a transaction that adds 2 to bob's balance of 1, once for each outcome.
-func decidedOnFullDisk(t *testing.T, test func(t *testing.T, r *rig, want int)) {
+func decidedOnFullDisk(t *testing.T, test func(r *rig, want int)) {
 	t.Helper()
 	for name, want := range map[string]int{"committed": 3, "aborted": 1} {
 		t.Run(name, func(t *testing.T) {
@@ -53,7 +53,7 @@ func decidedOnFullDisk(t *testing.T, test func(t *testing.T, r *rig, want int)) 
 				if err := r.transfer(ann, bob, 2).Commit(t.Context()); errors.Is(err, noFunds) != (want == 1) {
 					t.Fatal(err)
 				}
-				test(t, r, want)
+				test(r, want)
 				r.store.OnCommit(nil)
 				r.add(bob, 10)
 				r.deploy(ledger())
@@ -64,7 +64,8 @@ func decidedOnFullDisk(t *testing.T, test func(t *testing.T, r *rig, want int)) 
 }
 
 func TestReadsOfAHeldGrainOnAFullDisk(t *testing.T) {
-	decidedOnFullDisk(t, func(t *testing.T, r *rig, want int) {
+	decidedOnFullDisk(t, func(r *rig, want int) {
+		t := r.t
 		for range 5 {
 			began := time.Now()
 			r.want(balance, map[string]int{bob: want})
@@ -115,7 +116,8 @@ func TestReadsOfHeldCountersAndEntriesOnAFullDisk(t *testing.T) {
 }
 
 func TestScansOfAHeldGrainOnAFullDisk(t *testing.T) {
-	decidedOnFullDisk(t, func(t *testing.T, r *rig, want int) {
+	decidedOnFullDisk(t, func(r *rig, want int) {
+		t := r.t
 		listed := 0
 		for m, err := range grains.All[account](t.Context(), r, "Account", grains.Range[string]{}) {
 			if err != nil {

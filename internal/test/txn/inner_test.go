@@ -133,7 +133,7 @@ func TestAWriteThatChangesAfterASnapshotIsRefused(t *testing.T) {
 
 func TestASnapshotOfTheHandlersOwnGrainIsADeadlock(t *testing.T) {
 	own := grains.Write[none, none]("Account", "Own")
-	inBubble(t, func(t *testing.T, r *rig) {
+	inBubble(t, func(_ *testing.T, r *rig) {
 		write(r, own, bob, none{})
 	}, accounts(grains.OnWrite(own, func(_ *account, turn *grains.SlowTurn, _ none) (none, error) {
 		txn, _ := snapshot(turn)

@@ -74,7 +74,7 @@ func (r *rig) hold(key, method string) (commit func()) {
 func TestAHeldPurgeSparesLaterMessages(t *testing.T) {
 	for name, restarts := range map[string]bool{"in memory": false, "after a restart": true} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			inBubble(t, func(_ *testing.T, r *rig) {
 				r.add(bob, 7)
 				commit := r.hold(bob, "Erase")
 				write(r, pay, ann, bob)
@@ -126,7 +126,7 @@ func TestAHeldPurgeDropsEarlierMessages(t *testing.T) {
 	var broken atomic.Bool
 	fragile := grains.Write[none, none]("Account", "Fragile")
 	poke := grains.Write[string, none]("Account", "Poke")
-	inBubble(t, func(t *testing.T, r *rig) {
+	inBubble(t, func(_ *testing.T, r *rig) {
 		broken.Store(true)
 		write(r, poke, ann, bob)
 		pass(time.Second)
@@ -179,7 +179,7 @@ func TestAHeldReminderSkipsTheTickThatItsHandlerHasSkipped(t *testing.T) {
 	const period = 10 * time.Second
 	var first time.Time
 	set := grains.Write[none, none]("Account", "Set")
-	inBubble(t, func(t *testing.T, r *rig) {
+	inBubble(t, func(_ *testing.T, r *rig) {
 		first = time.Now().Add(period)
 		write(r, set, bob, none{})
 		first = first.Add(period)
