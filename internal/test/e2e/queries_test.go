@@ -39,8 +39,11 @@ var (
 
 func residents() *grains.Kind {
 	return grains.New("Resident",
-		grains.OnWrite(moveResident, func(r *resident, _ *grains.Turn, city string) (struct{}, error) {
+		grains.OnWrite(moveResident, func(r *resident, t *grains.Turn, city string) (struct{}, error) {
 			r.City = city
+			if city == "" {
+				t.Delete()
+			}
 			return struct{}{}, nil
 		}),
 		grains.OnWrite(countNeighbors, func(r *resident, t *grains.SlowTurn, _ struct{}) (int, error) {
