@@ -42,6 +42,39 @@ func TestRenamedKindIsRefused(t *testing.T) {
 	}
 }
 
+// TestStoredAsMustNotHideData covers a kind that has run under its new name before it got StoredAs.
+func TestStoredAsMustNotHideData(t *testing.T) {
+	t.Parallel()
+	const why = `the store has data of Vault, which StoredAs("Safe") would hide`
+	safe, vault := holding("Safe", 5), holding("Vault", 5)
+	renamed := holding("Vault", 5).StoredAs("Safe")
+	w := grainstest.New(t, safe, vault)
+	deploy(t, w, renamed) // Vault has no data
+	deploy(t, w, safe, vault)
+	if _, err := fillVault.Call(t.Context(), w, "k", ""); err != nil {
+		t.Fatal(err)
+	}
+	wantRefused(t, w, renamed, why)
+	deploy(t, w, holding("Vault", 5).StoredAs("Safe").Drops("kind Vault"))
+	deploy(t, w, renamed)
+}
+
+// TestDropsOfAKindEndsWithItsReturn checks that a kind whose removal was rolled back cannot be renamed unnoticed.
+func TestDropsOfAKindEndsWithItsReturn(t *testing.T) {
+	t.Parallel()
+	vault, other, safe := holding("Vault", 5), holding("Other", 5), holding("Safe", 5)
+	dropping := holding("Other", 5).Drops("kind Vault")
+	w := filledVault(t, vault, "")
+	deploy(t, w, vault, other)
+	deploy(t, w, dropping)
+	deploy(t, w, vault, other)
+	if err := w.Deploy(other, safe); err == nil || !strings.Contains(err.Error(), `declare StoredAs("Vault")`) {
+		t.Fatalf("got %v, want a refusal that names StoredAs", err)
+	}
+	deploy(t, w, dropping)
+	deploy(t, w, other, safe)
+}
+
 func TestRemovedMethodIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, place := range []string{"Take.request", "Work.task"} {
@@ -111,6 +144,7 @@ func TestRemovedFieldStaysAway(t *testing.T) {
 	deploy(t, w, second)
 	deploy(t, w, first) // a node that restarts during the rollout
 	wantRefused(t, w, holding("Vault", rewritten{}), why)
+	wantRefused(t, w, holding("Vault", rewritten{}), "if you are undoing the removal, and those values are still right, accept the change once")
 	deploy(t, w, holding("Vault", unverified{}))
 	wantRefused(t, w, holding("Vault", verifiedAdult{}), why)
 

@@ -180,6 +180,7 @@ func TestChangesBeforeTheUpgrade(t *testing.T) {
 		programs [][]*grains.Kind
 	}{
 		{"the store has data of Jar", [][]*grains.Kind{firstJars, pots}},
+		{"the store has data of Jar", [][]*grains.Kind{firstJars, {jarsOf(0)[0].StoredAs("Pot")}}},
 		{"state.Tips was removed earlier", [][]*grains.Kind{widerJars, firstJars, jarsOf(struct{ Cents, Tips, Gifts int }{})}},
 		{"unknown grade int", [][]*grains.Kind{jarsOf(gradedJar[int]{1}), jarsOf(gradedJar[bool]{1})}},
 	} {

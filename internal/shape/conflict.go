@@ -82,7 +82,8 @@ func (c *conflict) describe(of *Value) string {
 	case c.problem == replaced:
 		return fmt.Sprintf("%s is stored as %s, which is now the number of %s; if you renamed it, declare Drops(%q); otherwise give %[3]s another number", name, c.was, c.is, name)
 	case c.problem == revived:
-		return fmt.Sprintf("%s was removed earlier, and its old values would come back; choose another name, or another number in protobuf", name)
+		return fmt.Sprintf("%s was removed earlier, and its old values would come back; choose another name, or another number in protobuf; "+
+			"if you are undoing the removal, and those values are still right, accept the change once", name)
 	case c.problem == shadowed:
 		return fmt.Sprintf("%s matches the fields %s, which differ only in case and can be confused; give the new field another name in a json tag", name, c.is)
 	case c.problem == rekeyed:

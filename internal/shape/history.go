@@ -26,6 +26,21 @@ func (h History) latest(name string) *Kind {
 	return new(Kind)
 }
 
+// since returns the shapes that were recorded after the last shape of a kind.
+func (h History) since(name string) History {
+	for i := range slices.Backward(h) {
+		if h[i].Name == name {
+			return h[i+1:]
+		}
+	}
+	return h
+}
+
+// displaces reports whether the shape drops a kind, or uses that kind's name for other data.
+func (k *Kind) displaces(name string) bool {
+	return k.Alias == name || slices.Contains(k.Dropped, DroppedKind(name))
+}
+
 // Dropped returns all that the shapes of a kind have dropped.
 func (h History) Dropped(name string) (paths []string) {
 	for _, k := range h.of(name) {
@@ -48,10 +63,24 @@ func (h History) Predates(k Kind) bool {
 	return len(own) == 0
 }
 
-// EndsWith reports whether the latest shape of the kind says all that k says.
+// EndsWith reports whether the history says all that k says. It does not if another kind has displaced k, or if
+// a kind that k displaces has returned.
 func (h History) EndsWith(k Kind) bool {
 	latest := h.latest(k.Name)
+	if slices.ContainsFunc(h.since(k.Name), func(other Kind) bool { return other.displaces(k.Name) }) {
+		return false
+	}
+	for _, other := range h {
+		if k.displaces(other.Name) && !h.hasDisplaced(k.Name, other.Name) {
+			return false
+		}
+	}
 	return latest.Detailed && latest.sameTypes(&k) && (k.Again || !latest.Again) && subset(k.Dropped, h.Dropped(k.Name))
+}
+
+// hasDisplaced reports whether a kind has displaced another one, which has not returned since.
+func (h History) hasDisplaced(name, other string) bool {
+	return slices.ContainsFunc(h.since(other).of(name), func(k Kind) bool { return k.displaces(other) })
 }
 
 // Changed reports whether a place of k differs from that of the kind's latest shape, if there is one.
@@ -128,12 +157,18 @@ func (h History) Missing(program []Kind) (names []string) {
 
 // CheckMissing returns an error if a program may have renamed a missing kind that has data. The new kind would
 // start empty. A program without a new kind passes, because calls of the missing kind merely fail, as they do
-// after a rollback. So does a program that has been known to lack the kind.
+// after a rollback. So does a program that has been known to lack the kind since that kind last ran. It is
+// also an error if the missing kind's name now leads to the data of another kind.
 func (h History) CheckMissing(program []Kind, missing string) error {
+	if slices.ContainsFunc(program, func(k Kind) bool { return h.hasDisplaced(k.Name, missing) }) {
+		return nil
+	}
 	var added []string
 	for _, k := range program {
-		if slices.Contains(h.Dropped(k.Name), DroppedKind(missing)) {
-			return nil
+		// An outline has no alias, so the name may have been taken before this check existed.
+		mayPredate := h.Predates(k) && !h.latest(missing).Detailed
+		if k.Alias == missing && !mayPredate {
+			return fmt.Errorf("the store has data of %s, which StoredAs(%q) would hide; move that data first, or declare Drops(%q)", missing, k.Name, DroppedKind(missing))
 		}
 		if h.latest(k.Name).Name == "" {
 			added = append(added, k.Name)
