@@ -54,7 +54,8 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 			problems = append(problems, fmt.Sprintf("%s has the unsupported type %v; use %s, or a struct whose fields are exported and have such types", name, t, allowed))
 			return
 		}
-		form[len(form)-1].declare(strings.TrimPrefix(name[len(root):], "."), t.Kind())
+		added := &form[len(form)-1]
+		added.declared = added.declaration(strings.TrimPrefix(name[len(root):], "."), t.Kind())
 	}
 	add(key, root, 0)
 	types := make([]string, len(form))
@@ -65,15 +66,15 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 	return form, kind.KeyType(strings.Join(types, ",")), problems
 }
 
-// declare sets f.declared. The name is empty if the key has no fields.
-func (f *keyField) declare(name string, k reflect.Kind) {
+// declaration returns the text for f.declared. The name is empty if the key has no fields.
+func (f keyField) declaration(name string, k reflect.Kind) string {
 	typ := f.typ
 	if k == reflect.Int || k == reflect.Uint { // a shape must not depend on the platform
 		typ += "64"
 	} else if f.bits != 0 {
 		typ = k.String()
 	}
-	f.declared = strings.TrimSpace(name + " " + typ)
+	return strings.TrimSpace(name + " " + typ)
 }
 
 // hasPrivateFields reports whether a struct has unexported fields, which its package is free to

@@ -239,7 +239,7 @@ func (o *order[N]) ProtoReflect() protoreflect.Message {
 func orderDescriptor(statuses []string) protoreflect.MessageDescriptor {
 	enum := &descriptorpb.EnumDescriptorProto{Name: new("Status")}
 	for i, name := range statuses {
-		enum.Value = append(enum.Value, &descriptorpb.EnumValueDescriptorProto{Name: &name, Number: proto.Int32(int32(i))})
+		enum.Value = append(enum.Value, &descriptorpb.EnumValueDescriptorProto{Name: &name, Number: new(int32(i))})
 	}
 	status := &descriptorpb.FieldDescriptorProto{
 		Name: new("status"), Number: proto.Int32(1), Type: descriptorpb.FieldDescriptorProto_TYPE_ENUM.Enum(), TypeName: new(".test.Status"),

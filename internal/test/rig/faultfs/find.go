@@ -31,6 +31,8 @@ var errUnsettled = errors.New("the files are changing")
 // repeats the search until no file has appeared or disappeared meanwhile, and all tables are complete.
 // It returns the files that any of the searches has found.
 func Find(fs vfs.FS, dir, text string) (found []string, err error) {
+	pause := time.NewTicker(searchPause)
+	defer pause.Stop()
 	for range maxSearches {
 		var more []string
 		more, err = search(fs, dir, []byte(text))
@@ -38,7 +40,7 @@ func Find(fs vfs.FS, dir, text string) (found []string, err error) {
 		if !errors.Is(err, errUnsettled) && !errors.Is(err, os.ErrNotExist) {
 			break
 		}
-		time.Sleep(searchPause)
+		<-pause.C
 	}
 	slices.Sort(found)
 	return slices.Compact(found), err
