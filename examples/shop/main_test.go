@@ -17,14 +17,20 @@ const role = "SHOP_TEST_ROLE"
 // set replaces an order, for the tests of the projection.
 var set = grains.Write[Order, struct{}]("Order", "Set")
 
+// deleted is the status with which set deletes an order.
+const deleted = "deleted"
+
 func TestMain(m *testing.M) {
 	hashRounds = 1
 	switch os.Getenv(role) {
 	case "shop":
 		main()
 	case "orders":
-		serve.Main(grains.New("Order", grains.OnWrite(set, func(o *Order, _ *grains.Turn, to Order) (none struct{}, _ error) {
+		serve.Main(grains.New("Order", grains.OnWrite(set, func(o *Order, t *grains.Turn, to Order) (none struct{}, _ error) {
 			*o = to
+			if to.Status == deleted {
+				t.Delete()
+			}
 			return none, nil
 		})).TrackChanges())
 	case "projector":

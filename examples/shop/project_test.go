@@ -48,6 +48,11 @@ func TestKills(t *testing.T) {
 	}
 	node := startNode()
 	projectors := []*nodeproc.Process{run(t, "projector", "", addr, url), run(t, "projector", "", addr, url)}
+	defer func() {
+		if t.Failed() {
+			t.Logf("the node's log:\n%s\nthe projectors' errors: %q, %q", node.Stderr(), projectors[0].Stderr(), projectors[1].Stderr())
+		}
+	}()
 	c, err := client.Dial(t.Context(), addr)
 	must(t, err)
 	defer c.Close()
@@ -94,9 +99,12 @@ func TestKills(t *testing.T) {
 // write changes random orders until ctx ends. Its errors do not matter, because the test reads the orders.
 func write(ctx context.Context, c *client.Client) {
 	for ctx.Err() == nil {
-		var order Order // an empty state deletes the order
-		if rand.N(5) > 0 {
-			order = Order{Purchase{Cents: rand.Int64()}, fmt.Sprint("c", rand.N(9)), time.Now().Truncate(time.Millisecond), "paid"}
+		order := Order{Purchase{Cents: rand.Int64()}, fmt.Sprint("c", rand.N(9)), time.Now().Truncate(time.Millisecond), "paid"}
+		switch rand.N(8) {
+		case 0:
+			order = Order{}
+		case 1:
+			order.Status = deleted
 		}
 		_, _ = set.Call(ctx, c, fmt.Sprint("o", rand.N(200)), order)
 	}
@@ -108,8 +116,14 @@ func awaitEqual(t *testing.T, addr string, db *pgx.Conn) {
 	c, err := client.Dial(t.Context(), addr)
 	must(t, err)
 	defer c.Close()
+	var want, got string
+	defer func() {
+		if got != want {
+			t.Logf("the table has\n%s\nthe node has\n%s", got, want)
+		}
+	}()
 	poll.Within(t, patience, "the table equals the orders", func() bool {
-		var want, got string
+		want = ""
 		for m, err := range grains.All[Order](t.Context(), c, "Order", grains.Range[string]{}) {
 			must(t, err)
 			want += fmt.Sprintf("%s %s %d %s %d;", m.Key, m.State.Customer, m.State.Cents, m.State.Status, m.State.Placed.UnixMilli())
