@@ -65,9 +65,11 @@ cluster: build consul postgres ## Start a local cluster of three nodes with Cons
 
 # Build tags divide the tests into three tiers; see CONTRIBUTING.md. Many tests spend their time
 # waiting, so more of them run at once than there are CPUs. make lint includes go vet.
-TEST = scripts/test.sh -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m -run='$(RUN)'
+TEST = $(FAST_BUILDS) scripts/test.sh -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m -run='$(RUN)'
+# Compiling and linking take less time without debugging information, and with fewer garbage collections.
+FAST_BUILDS = GOGC=400 GOFLAGS='-gcflags=all=-dwarf=false -ldflags=-w $(shell go env GOFLAGS)'
 # The packages that wait longest start first.
-WAITING = ./internal/test/cluster ./storage/postgres ./internal/command ./internal/test/crash ./internal/test/repo/listings
+WAITING = ./internal/test/cluster ./storage/postgres ./internal/command ./internal/test/crash ./internal/test/repo/listings ./internal/test/e2e ./internal/test/sim
 # The packages whose first tier also runs with the race detector.
 ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
 # EVERYTHING is not empty if no variable selects tests.
