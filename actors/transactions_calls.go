@@ -17,14 +17,22 @@ import (
 func isCall(st Step) bool { return st.Call != nil }
 
 // refuseSteps returns an error if a client names an internal method. A stored result is returned without a
-// turn, in which the kind would refuse the caller.
+// turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text.
 func (r *Runtime) refuseSteps(by *callinfo.Info, steps []Step) error {
 	for i := range steps {
 		st := &steps[i]
 		if st.Call == nil || by.FromGrain() || r.kinds[st.KindIndex].restricter == nil {
 			continue
 		}
-		if err := r.kinds[st.KindIndex].restricter.RefuseClient(st.Command); err != nil {
+		restricter := r.kinds[st.KindIndex].restricter
+		if err := restricter.RefuseClient(st.Command); err != nil {
+			return blame(steps, i, err)
+		}
+		command, _ := st.Command.(*quernv1.GrainCommand)
+		if command.GetEncoding() != quernv1.Encoding_ENCODING_JSON || command.GetStrict() {
+			continue
+		}
+		if err := restricter.RefuseJSON(command); err != nil {
 			return blame(steps, i, err)
 		}
 	}

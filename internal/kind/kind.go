@@ -154,12 +154,15 @@ type Aliased interface {
 	Aliases() []string
 }
 
-// Restricter is a Kind that may have internal methods, which only grains may call.
+// Restricter is a Kind that refuses some commands before their turns, such as a client's call of an internal method.
 type Restricter interface {
 	Kind
 	// RefuseClient returns a DENIED error if the command's method is internal, and nil otherwise.
 	// RefuseClient may be called concurrently.
 	RefuseClient(command proto.Message) error
+	// RefuseJSON returns an INVALID_FIELD error if the command's request, which is JSON and not strict, would
+	// silently leave a field zero that it was meant to set. RefuseJSON may be called concurrently.
+	RefuseJSON(command proto.Message) error
 }
 
 // Replayer is a Kind that can convert a stored reply, because a retry may ask for a different

@@ -1,0 +1,38 @@
+package txn_test
+
+import (
+	"testing"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+func TestACallInJSONTakesNothingForZero(t *testing.T) {
+	type change struct {
+		Balance int
+		Note    string
+	}
+	set := grains.Write[change, none]("Account", "Replace")
+	kind := accounts(grains.OnWrite(set, func(a *account, _ *grains.Turn, to change) (none, error) {
+		a.Balance = to.Balance
+		return none{}, nil
+	}))
+	atHomeAndAway(t, func(r *rig, key string) {
+		t := r.t
+		commit := func(method, request string) error {
+			txn := handles.NewTxn(r, ann)
+			txn.Call(&quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
+			return txn.Commit(t.Context())
+		}
+		if err := commit("Replace", `{"Balance":5,"Note":null,"Trace":"of a later client"}`); err != nil {
+			t.Errorf("a further member was refused: %v", err)
+		}
+		wantError(t, commit("Add", `null`), failure.InvalidField, "null instead of a number")
+		wantError(t, commit("Replace", `{"Balance":null}`), failure.InvalidField, `"Balance" in the JSON is null`)
+		wantError(t, commit("Replace", `{"Balanse":7,"Note":""}`), failure.InvalidField, `did you mean "Balance"`)
+		wantError(t, commit("Replace", `{"Cents":7}`), failure.InvalidField, "none of its known fields")
+		r.want(balance, map[string]int{key: 5})
+	}, kind)
+}
