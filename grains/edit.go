@@ -36,7 +36,7 @@ func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
 	readable := s.readable(t)
 	switch {
 	case readable && bytes.Equal(have.GetReply(), want.GetReply()): // for example, the edit is being repeated
-		return false, nil
+		return false, h.checkWhole(t, in.GetState(), have.GetReply())
 	case string(have.GetReply()) != in.GetWas():
 		return false, failure.New(failure.ConditionFailed, "the state of %s/%s has changed since it was read; nothing was done", h.name, t.Key())
 	case readable && h.form.message && !s.showsEverything(t, in.GetWas()):

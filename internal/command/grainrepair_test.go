@@ -132,6 +132,7 @@ func TestAnEditTakesNothingForZero(t *testing.T) {
 		repairStep{edit(`{"Left":null,"Bin":""}`), 1, `"Left" .* is null`},
 		repairStep{edit(`{"Left":6,"Bin":null}`), 1, `"Bin" .* is null`},
 		repairStep{edit(`{"Left":6,"Bin":"","Left":0}`), 1, `"Left" .* twice`},
+		repairStep{edit(`{"Left":6,"Left":5,"Bin":""}`), 1, `"Left" .* twice`}, // decodes to the old state
 	)
 	if left, err := os.ReadDir(drafts); err != nil || len(left) > 0 {
 		t.Errorf("the empty draft is left: %v, %v", left, err)

@@ -172,6 +172,9 @@ func (s *gapSearch) elements(b, was []byte, search func(b, was []byte)) {
 }
 
 func (s *gapSearch) value(n *node, b, was []byte) {
+	if n.mode&quoted != 0 && n.kind != kindMarshaler && string(b) == `"null"` { // encoding/json removes the quotes first
+		b = []byte("null")
+	}
 	searchElement := func(b, was []byte) { s.value(n.elem, b, was) }
 	switch {
 	case n.kind == kindMarshaler:

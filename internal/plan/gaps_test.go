@@ -44,6 +44,8 @@ func TestGaps(t *testing.T) {
 		Price price           `json:",omitzero"`
 		Grade grade           `json:",omitzero"`
 		Raw   json.RawMessage `json:",omitzero"`
+		Total int64           `json:",omitzero,string"`
+		Most  *int64          `json:",omitzero,string"`
 	}
 	for _, test := range []struct {
 		text, was string
@@ -62,6 +64,8 @@ func TestGaps(t *testing.T) {
 		{text: `{}`, was: `{"ID":0,"L":1}`, want: &plan.Gap{Kind: plan.Omitted, Path: "L", Known: true, Erases: true}},
 		{text: `{"Pair":[1]}`, want: &plan.Gap{Kind: plan.Missing, Path: "Pair[1]"}},
 		{text: `{"Pair":[1,2,3]}`, want: &plan.Gap{Kind: plan.Surplus, Path: "Pair[2]"}},
+		{text: `{"Total":"1","Most":"null"}`},
+		{text: `{"Total":"null"}`, want: &plan.Gap{Kind: plan.NullNumber, Path: "Total"}},
 		{text: `{"Grade":null}`, want: &plan.Gap{Kind: plan.NullNumber, Path: "Grade"}},
 		{text: `{"Price":{"cents":null}}`, want: &plan.Gap{Kind: plan.NullNumber, Path: "Price.Cents"}},
 		{text: `{"Price":{}}`, was: `{"Price":{"Cents":5}}`, want: &plan.Gap{Kind: plan.Missing, Path: "Price.Cents", Known: true, Erases: true}},
