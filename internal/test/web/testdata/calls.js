@@ -20,7 +20,7 @@ const checks = [
     [() => set(request), [], "TypeError 0"],
     [() => api.watch("/Item/Get", "a", request, () => {})(), [], "TypeError 0"],
   ]),
-  ...[undefined, null, {}, [], NaN, true, () => {}, Promise.resolve("a"), 2 ** 60, "\ud83d"].flatMap((key) => [
+  ...[undefined, null, {}, [], NaN, true, () => {}, Promise.resolve("a"), 2 ** 60, "\ud83d", new Date("never"), Object(NaN)].flatMap((key) => [
     [() => api.call("/Item/Set", key, 1), [], "TypeError 0"],
     [() => api.watch("/Item/Get", key, {}, () => {})(), [], "TypeError 0"],
     [() => api.follow("/Item/log", key, () => {})(), [], "TypeError 0"],

@@ -116,10 +116,11 @@ const lastSegment = (url) => new URL(url).pathname.split("/").filter(Boolean).po
 
 // nameOf returns a key as a string. It accepts an object only if its class defines a text, as that of an ID does.
 function nameOf(key, what) {
-  const hasText = typeof key === "object" && typeof key?.toString === "function" && !Array.isArray(key) && !String(key).startsWith("[object ");
+  const isInvalid = (key instanceof Date || key instanceof Number) && Number.isNaN(Number(key));
+  const hasText = typeof key === "object" && !isInvalid && typeof key?.toString === "function" && !Array.isArray(key) && !String(key).startsWith("[object ");
   const isExact = typeof key === "number" && Math.abs(key) <= Number.MAX_SAFE_INTEGER;
   if (typeof key !== "string" && typeof key !== "bigint" && !isExact && !hasText) {
-    const shown = Object(key) === key ? Object.prototype.toString.call(key) : String(key);
+    const shown = Object(key) === key && !isInvalid ? Object.prototype.toString.call(key) : String(key);
     throw new TypeError(`${what} is ${shown}, but must be a string, a BigInt or a number below 2^53`);
   }
   const name = String(key);
