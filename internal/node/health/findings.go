@@ -65,9 +65,13 @@ type Facts struct {
 // Findings returns the problems of the node.
 func (f *Facts) Findings() []*quernv1.Finding {
 	var found findings
+	storeAway := false
 	lifetimes := make(map[string]time.Duration) // certificate lifetimes; metrics are visited in name order, so each lifetime is stored before it is needed
 	eachGauge(f.Metrics, func(name, label string, value float64) {
 		remaining := time.Duration(value * float64(time.Second))
+		if name == "quern_store_open" {
+			storeAway = value == 0
+		}
 		switch {
 		case name == "quern_store_open" && value == 0 && f.Postgres:
 			found.add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
@@ -111,6 +115,9 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		switch {
 		case v.Err != nil:
 			found.add(true, "", "Correct the node's settings and restart it.", "the node cannot own shards: %v", v.Err)
+		case !v.Fresh && storeAway: // a node that cannot commit ends its session, even if Consul is healthy
+			found.add(true, "", "Bring back the store, and the node rejoins. If it does not, check Consul.",
+				"the node is not in the cluster, and can own no shards")
 		case !v.Fresh:
 			found.add(true, "QuernConsulAway", `Bring Consul back, or check that it has a leader with "consul operator raft list-peers".`,
 				"Consul is unreachable: the shards of a failed node cannot be taken over")

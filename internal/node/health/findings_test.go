@@ -5,6 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/VictoriaMetrics/metrics"
+
+	"github.com/quern-io/quern/cluster/controller"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
@@ -40,6 +43,20 @@ func TestRemedyForFailedBackups(t *testing.T) {
 		found := backupFindings([]*quernv1.ClusterNode{{Backups: &quernv1.BackupStatus{Error: why}}})
 		if len(found) != 1 || !strings.Contains(found[0].GetRemedy(), want) {
 			t.Errorf("%s: got %v, want %q", why, found, want)
+		}
+	}
+}
+
+// TestAFailedStoreIsNotBlamedOnConsul checks the findings of a node that has no session, which is also the
+// case after it has left the cluster because of its store.
+func TestAFailedStoreIsNotBlamedOnConsul(t *testing.T) {
+	t.Parallel()
+	for open, want := range map[float64]string{0: "not in the cluster", 1: "Consul is unreachable"} {
+		set := metrics.NewSet()
+		set.NewGauge("quern_store_open", func() float64 { return open })
+		found := (&Facts{Activity: new(quernv1.NodeActivity), Metrics: set, View: new(controller.View)}).Findings()
+		if len(found) == 0 || !strings.Contains(found[len(found)-1].GetWhat(), want) {
+			t.Errorf("quern_store_open is %v: got %v, want %q", open, found, want)
 		}
 	}
 }
