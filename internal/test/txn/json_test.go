@@ -31,7 +31,7 @@ func TestACallInJSONTakesNothingForZero(t *testing.T) {
 		}
 		wantError(t, commit("Add", `null`), failure.InvalidField, "null instead of a number")
 		wantError(t, commit("Replace", `{"Balance":null}`), failure.InvalidField, `"Balance" in the JSON is null`)
-		wantError(t, commit("Replace", `{"Balanse":7,"Note":""}`), failure.InvalidField, `did you mean "Balance"`)
+		wantError(t, commit("Replace", `{"Balancx":7,"Note":""}`), failure.InvalidField, `did you mean "Balance"`)
 		wantError(t, commit("Replace", `{"Cents":7}`), failure.InvalidField, "none of its known fields")
 		r.want(balance, map[string]int{key: 5})
 	}, kind)
