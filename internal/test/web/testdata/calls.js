@@ -28,6 +28,12 @@ const checks = [
   ...[null, "", " ", {}].map((idempotencyKey) => [() => set(1, { idempotencyKey }), [], "TypeError 0"]),
   ...[7, 7n, "7", { toString: () => "7" }].map((key) => [() => api.call("/Item/Set", key, 1).then(() => sent[0].query.get("key")), [], "7 1"]),
   [() => set(undefined).then(() => sent[0].body), [], "{} 1"],
+  [() => api.call("/Item/Set", "a").then(() => sent[0].body), [], "undefined 1"],
+  [() => api.post("/buy").then(() => sent[0].body), [], "undefined 1"],
+  [() => set(200 * 86_400e9).then(() => sent[0].body), [], "17280000000000000 1"],
+  [async () => (await set(1)) / 86_400e9, [text("17280000000000000")], "200 1"],
+  [async () => typeof (await set(1)), [text("17280000000000001")], "bigint 1"],
+  [() => api.call("/Item/Set", 1728e13, 1).then(() => sent[0].query.get("key")), [], "17280000000000000 1"],
   [() => set({ Note: undefined, At: null, Mass: 1e30 }).then(() => sent[0].body), [], `{"At":null,"Mass":1e+30} 1`],
   ...[`{"ID":235191684988928001,"Text":"\\" 235191684988928001","N":[-9223372036854775808,18446744073709551615,0.1234567890123456,1]}`].map((body) =>
     [async () => (await set(await set(1)), sent[1].body), [text(body)], `${body} 2`]),

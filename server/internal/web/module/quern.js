@@ -41,10 +41,12 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     send: (login, body, signal) => send(new URL("views", root), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
   });
 
-  async function exchange(path, request, isMethod, { idempotencyKey = randomID(), signal = AbortSignal.timeout(timeout) } = {}) {
+  // args holds the request and the options. If the caller has passed neither, the body is empty.
+  async function exchange(path, isMethod, args) {
+    const [request, { idempotencyKey = randomID(), signal = AbortSignal.timeout(timeout) } = {}] = args;
     // Invalid arguments must throw here, or they would be retried like a lost connection.
     const url = new URL(path, root);
-    const body = stringifyExactly(request);
+    const body = args.length === 0 ? undefined : stringifyExactly(request);
     const all = headersOf(currentLogin(), { "Idempotency-Key": nameOf(idempotencyKey, "the idempotency key") });
     if (all["idempotency-key"] === "") throw new TypeError("the idempotency key is empty");
     signal.throwIfAborted();
@@ -83,7 +85,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     }
   }
 
-  const call = async (method, key, request, options) => exchange(`.${pathOf(method, key, { keyed: "writes" })}`, request, true, options);
+  const call = async (method, key, ...args) => exchange(`.${pathOf(method, key, { keyed: "writes" })}`, true, args);
 
   async function attempt(...args) {
     try {
@@ -96,7 +98,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
 
   return {
     call, attempt,
-    post: (path, request, options) => exchange(path, request, false, options),
+    post: (path, ...args) => exchange(path, false, args),
     watch: (method, key, request, onReply, { onError } = {}) =>
       views.open(pathOf(method, key, { request: stringifyExactly(request) }), onReply, onError),
     follow: (feed, key, onEntry, { after = 0, onError } = {}) =>
@@ -118,7 +120,7 @@ const lastSegment = (url) => new URL(url).pathname.split("/").filter(Boolean).po
 function nameOf(key, what) {
   const isInvalid = (key instanceof Date || key instanceof Number) && Number.isNaN(Number(key));
   const hasText = typeof key === "object" && !isInvalid && typeof key?.toString === "function" && !Array.isArray(key) && !String(key).startsWith("[object ");
-  const isExact = typeof key === "number" && Math.abs(key) <= Number.MAX_SAFE_INTEGER;
+  const isExact = typeof key === "number" && Math.abs(key) <= 2 ** 64 && !mayBeRounded(key);
   if (typeof key !== "string" && typeof key !== "bigint" && !isExact && !hasText) {
     const shown = Object(key) === key && !isInvalid ? Object.prototype.toString.call(key) : String(key);
     throw new TypeError(`${what} is ${shown}, but must be a string, a BigInt or a number below 2^53`);
@@ -128,11 +130,13 @@ function nameOf(key, what) {
   return name;
 }
 
-// mayBeRounded reports whether a number may stand for another integer of 64 bits.
-const mayBeRounded = (n) => Math.abs(n) > Number.MAX_SAFE_INTEGER && Math.abs(n) <= 2 ** 64;
+// mayBeRounded reports whether a number may stand for another integer of 64 bits. Whole millions are taken
+// as they are written, because Go's durations and times in nanoseconds have that form.
+const mayBeRounded = (n) => isLarge(n) && !String(n).endsWith("000000");
+const isLarge = (n) => Math.abs(n) > Number.MAX_SAFE_INTEGER && Math.abs(n) <= 2 ** 64;
 
 // stringifyExactly is like JSON.stringify, but writes a BigInt as a number, and throws instead of changing a value.
-// A missing request becomes {}, which suits a struct. The node would take an empty body for the number 0 too.
+// An undefined request becomes {}, which suits a struct. The node would take an empty body for the number 0 too.
 function stringifyExactly(request = {}) {
   const mark = randomID();
   const text = JSON.stringify(request, function (name, value) {
@@ -154,11 +158,17 @@ function stringifyExactly(request = {}) {
 
 const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
+// needsBigInt reports whether a token of JSON is an integer that could not be sent back as a number.
+function needsBigInt(token) {
+  const n = Number(token);
+  return /^-?\d+$/.test(token) && isLarge(n) && (mayBeRounded(n) || String(n) !== token);
+}
+
 // parseExactly is like JSON.parse, but returns a BigInt for an integer that a number cannot hold.
 function parseExactly(text) {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   const mark = randomID();
-  const marked = text.replace(stringOrNumber, (token) => (/^-?\d+$/.test(token) && mayBeRounded(Number(token)) ? `"${mark}${token}"` : token));
+  const marked = text.replace(stringOrNumber, (token) => (needsBigInt(token) ? `"${mark}${token}"` : token));
   return JSON.parse(marked, (_, value) => (typeof value === "string" && value.startsWith(mark) ? BigInt(value.slice(mark.length)) : value));
 }
 
