@@ -12,7 +12,7 @@ import (
 // The keep-alive pings of gRPC take 13 s to notice a node that hangs. So a unary read that has no reply yet
 // asks whether its node is alive, at the pace at which a stream does.
 
-// healthCheck needs no rights. Any reply will do, even that of a proxy that does not know the method.
+// healthCheck needs no rights. Any reply will do, even from a proxy that does not know the method.
 const healthCheck = "/grpc.health.v1.Health/Check"
 
 // watchSilence closes the gRPC connection if its node falls silent before stop is called. The calls on that

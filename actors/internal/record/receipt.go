@@ -34,7 +34,7 @@ func (r Receipt) Refusal() *failure.Error {
 	return receiptRefusal.Restore("", map[string]string{"home": r.Home, "key": r.IdempotencyKey, "hash": strconv.FormatUint(r.Hash, 16)})
 }
 
-// DecodeReceipt returns the receipt in the record of an idempotency key, or nil if the record is none.
+// DecodeReceipt returns the receipt in the record of an idempotency key, or nil if the record is not a receipt.
 func DecodeReceipt(id string, stored []byte) *Receipt {
 	if !strings.HasPrefix(id, receiptPrefix) {
 		return nil

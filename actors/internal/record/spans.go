@@ -8,7 +8,7 @@ import (
 )
 
 // Span is the range of numbers that one activation of a shard has given to the changes of a kind. A number
-// outside all spans belongs to another copy of the store. The key of a span is that of the kind's marker,
+// outside all spans belongs to another copy of the store. A span has the key of the kind's marker,
 // followed by Last, or by OpenSpan for the latest span.
 type Span struct {
 	First uint64

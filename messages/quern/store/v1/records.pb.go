@@ -874,7 +874,7 @@ func (x *GuardMark) GetUsedAtMs() int64 {
 	return 0
 }
 
-// GrainState is the state of one grain of a user-defined kind. A grain with an empty state has
+// GrainState is the state of one grain of a user-defined kind. A grain that does not exist has
 // no record. A reader rejects a record in which this message has an unknown field. Unknown
 // fields inside `state`, by contrast, are preserved.
 //
