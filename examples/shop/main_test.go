@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 				t.Delete()
 			}
 			return none, nil
-		})).TrackChanges())
+		}), grains.Upgrade(1, fromV1)).TrackChanges()) // the state has the same version as in the shop
 	case "projector":
 		ctx := context.Background()
 		node, err := client.Dial(ctx, os.Args[1])
