@@ -79,6 +79,9 @@ func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error
 		if err == nil {
 			err = d.Decode(&value)
 		}
+		if err != nil && valued { // protojson would blame the field text, which comes first
+			return nil, fmt.Errorf("unexpected text or end at byte %d: %w", d.InputOffset(), err)
+		}
 		name, named := token.(string)
 		if err != nil || !named {
 			return object, nil //nolint:nilerr // as above
