@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Versioned is a state type that states its version, which is one more than that of its kind's last [Upgrade].
+// Versioned is a state type that states its version, which is one more than the number in its kind's last [Upgrade].
 //
 // A query returns states in the node's version, so it must know the version of the caller's type. It does if
 // the program has passed that type to [New] or to an Upgrade, and then also converts the states of earlier

@@ -136,7 +136,7 @@ func (h History) checkPlace(k *Kind, place *Value) (found []string) {
 }
 
 // excusesAsFirst reports whether a removed field was dropped under the name that release 0.4.0 asked for, which
-// is that of its first occurrence.
+// is the path of its first occurrence.
 func (s stage) excusesAsFirst(c *conflict, now *Value, dropped []string) bool {
 	if s.detailed || c.first == "" {
 		return false
