@@ -39,10 +39,12 @@ func TestKeyedCallsInBatches(t *testing.T) {
 	type tally struct{ N int }
 	count, ids := grains.Write[string, int]("Tally", "Count"), make(chan string, 2)
 	node, c := openAndDial(t, grains.New("Tally", grains.OnWrite(count, func(s *tally, t *grains.Turn, how string) (int, error) {
-		if s.N++; how == "" {
+		s.N++
+		if how == "" {
 			return s.N, nil
 		}
-		if ids <- t.ID(); how == "exit" {
+		ids <- t.ID()
+		if how == "exit" {
 			runtime.Goexit()
 		}
 		return 0, errors.New("failed")

@@ -78,7 +78,9 @@ func (a *activation) post(event func()) { a.postAndHost(event, false) }
 func (a *activation) postAndHost(event func(), hosts bool) {
 	box := a.owner.box
 	c := box.calls.get()
-	c.event, c.activation, c.hosts = event, a, hosts
+	c.event = event
+	c.activation = a
+	c.hosts = hosts
 	box.submit(c)
 }
 

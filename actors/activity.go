@@ -82,7 +82,8 @@ func (a *activity) measured(c *call) {
 	now, represents := time.Since(clockOrigin), c.represents
 	took := now - c.began
 	c.began = 0
-	if c.replied(took); c.purpose != callOperation || represents == 0 {
+	c.replied(took)
+	if c.purpose != callOperation || represents == 0 {
 		return
 	}
 	a.mu.Lock()

@@ -109,7 +109,9 @@ func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
 		}
 		cmd := op.Command{Method: one.method, Request: request, Info: one.info, Shard: b.shardOf(one.key)}
 		if one.method.Write && in.ID != "" {
-			cmd.Session, cmd.Number, cmd.Settled = b.session(in.ID), in.Number, in.Settled
+			cmd.Session = b.session(in.ID)
+			cmd.Number = in.Number
+			cmd.Settled = in.Settled
 			in.Number++
 		}
 		c.List = append(c.List, cmd)

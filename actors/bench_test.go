@@ -210,7 +210,9 @@ func batchesOf(tb testing.TB, r *rig, keys int, of func(key string) *command) fu
 		for i := range c.List {
 			cmd := &c.List[i]
 			numbers[cmd.Shard]++
-			cmd.Number, cmd.Settled, cmd.Reply = numbers[cmd.Shard], numbers[cmd.Shard]-1, cmd.Reply[:0]
+			cmd.Number = numbers[cmd.Shard]
+			cmd.Settled = numbers[cmd.Shard] - 1
+			cmd.Reply = cmd.Reply[:0]
 		}
 		done.Add(batchSize)
 		to.SubmitCommands(c, places)

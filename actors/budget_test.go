@@ -62,13 +62,15 @@ func TestMemoryBudget(t *testing.T) {
 				t.Fatal(len(v.Value), err)
 			}
 		}
-		if synctest.Wait(); r.Resident()*valueBytes > testBudget+testBudget/16 {
+		synctest.Wait()
+		if r.Resident()*valueBytes > testBudget+testBudget/16 {
 			t.Errorf("%d values are in memory after the reads", r.Resident())
 		}
 		for shard := range uint32(4) {
 			r.Crash(shard)
 		}
-		if synctest.Wait(); r.BudgetUsed() != 0 {
+		synctest.Wait()
+		if r.BudgetUsed() != 0 {
 			t.Errorf("%d bytes are still charged after all shards have restarted", r.BudgetUsed())
 		}
 		r.stopInBubble(t)

@@ -71,7 +71,8 @@ func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
 		cs.shard.gate.markDirty(g)
 		return nil
 	case r.GetPart() == 0:
-		if cs.abandonUpload(at); len(cs.uploads) == maxUploads {
+		cs.abandonUpload(at)
+		if len(cs.uploads) == maxUploads {
 			return failure.New(failure.Limit, "too many large grains are being imported into one shard: limit %d", maxUploads)
 		}
 		u = cs.beginUpload(g, at, r.GetUploadId())
@@ -180,7 +181,8 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt i
 // rollbackUploads ends all uploads, because a chunk may have been lost, and lets the sweep delete
 // the chunks that were stored.
 func (cs *collections) rollbackUploads() {
-	if cs.dropUploads(); cs.entries.ForgetImports() {
+	cs.dropUploads()
+	if cs.entries.ForgetImports() {
 		cs.sweep.startOver()
 	}
 }

@@ -63,7 +63,9 @@ func (sw *entrySweep) restart() {
 
 // startOver drops the step that is in progress, and returns to the first range of garbage.
 func (sw *entrySweep) startOver() {
-	sw.phase, sw.cursor, sw.due = sweepIdle, nil, false
+	sw.phase = sweepIdle
+	sw.cursor = nil
+	sw.due = false
 	sw.round++
 	sw.retryAt.Store(1)
 }

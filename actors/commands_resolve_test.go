@@ -131,7 +131,9 @@ func FuzzBoundCall(f *testing.F) {
 				same = same && c.id == q.GetIdempotencyKey()
 			}
 			if got := m.messages.command; got != nil {
-				got.Key, got.IdempotencyKey, got.Request = c.key, c.id, c.body
+				got.Key = c.key
+				got.IdempotencyKey = c.id
+				got.Request = c.body
 				same = same && proto.Equal(got, want)
 			}
 			if !same {

@@ -55,7 +55,9 @@ func (r *Runtime) takeRunner() *commandRunner {
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
 	r.slice, r.call.slices[0] = nil, nil
-	r.cmd, r.bound, r.grain = nil, nil, nil
+	r.cmd = nil
+	r.bound = nil
+	r.grain = nil
 	r.turns = 0
 	s.rt.pools.runners.Put(r)
 }
@@ -90,7 +92,9 @@ func (s *shard) free() bool {
 // turn runs the commands of a slice that do not have to wait. It returns the combined flags of all
 // grains that those commands read or changed. s.current must be a call whose runner is r.
 func (r *commandRunner) turn(s *shard, p *commandSlice) grainFlags {
-	r.slice, r.next, r.flags = p, int(p.from), 0
+	r.slice = p
+	r.next = int(p.from)
+	r.flags = 0
 	s.turnArg.Ended = nil
 	for b := p.batch; r.next < int(p.to); r.next++ {
 		if place := b.places[r.next]; !r.command(s, b, place) {
@@ -115,7 +119,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		s.rt.activity.ran(g, b.represents*float64(len(b.places)), cmd.Method.Write)
 	}
 	before := g.size()
-	r.cmd, r.bound, r.grain = cmd, c, g
+	r.cmd = cmd
+	r.bound = c
+	r.grain = g
 	changed, err := s.apply(g, s.current, nil, nil)
 	if err != nil {
 		if needsOperation(err) {
@@ -191,7 +197,9 @@ func (s *shard) abandonCommands(c *call, err error) {
 	b.fail(&b.list[b.places[r.next]], err)
 	r.leaveRest()
 	s.counts.turns.Add(r.turns)
-	c.runner, c.wrote, s.needsFlush = nil, true, true
+	c.runner = nil
+	c.wrote = true
+	s.needsFlush = true
 	s.gate.answer(nil, r.flags, c, nil)
 }
 

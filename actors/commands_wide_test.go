@@ -123,7 +123,8 @@ func TestBusyShardInABatch(t *testing.T) {
 		}
 		close(free)
 		done.next(2)
-		if take(c, all); !slices.Equal(valuesOf(all), []int64{2, 2, 3}) {
+		take(c, all)
+		if !slices.Equal(valuesOf(all), []int64{2, 2, 3}) {
 			t.Errorf("got %v", valuesOf(all))
 		}
 	})

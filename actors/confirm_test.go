@@ -31,7 +31,9 @@ type witnessStore struct {
 func (s *witnessStore) rule(began chan int, hold chan struct{}, away bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.began, s.hold, s.away = began, hold, away
+	s.began = began
+	s.hold = hold
+	s.away = away
 }
 
 func (s *witnessStore) confirm(call faultstore.Confirm) []storage.Verdict {

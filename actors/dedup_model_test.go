@@ -162,7 +162,8 @@ func TestConcurrentRepeatsRunOnce(t *testing.T) {
 				if failure.OutcomeOf(c.err) == failure.Unknown && c.err != nil {
 					continue
 				}
-				if replies[id].CompareAndSwap(0, c.value()); c.err != nil || replies[id].Load() != c.value() {
+				replies[id].CompareAndSwap(0, c.value())
+				if c.err != nil || replies[id].Load() != c.value() {
 					t.Errorf("key %d: got %d, %v; another caller got %d", id, c.value(), c.err, replies[id].Load())
 				}
 				id++

@@ -174,7 +174,8 @@ func TestSlowPageHoldsFewResults(t *testing.T) {
 			r.wantOnce(t, id, int64(id))
 		}
 		before := r.Lookups()
-		if r.wantOnce(t, keys+1, keys+1); r.Lookups() != before {
+		r.wantOnce(t, keys+1, keys+1)
+		if r.Lookups() != before {
 			t.Error("the pass has built no filter")
 		}
 		r.stopInBubble(t)
@@ -231,7 +232,8 @@ func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Er
 	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
 		c.Dedup = actors.DedupLimits{Loadable: 16, Page: 5}
 		c.UseFeature = func(string) error {
-			if uses.Add(1); answer.Load() != nil {
+			uses.Add(1)
+			if answer.Load() != nil {
 				return answer.Load()
 			}
 			return nil
@@ -261,7 +263,8 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 				t.Fatalf("a key beyond the limit got %v, want OVERLOADED about %q", err, cause)
 			}
 		}
-		if add(16, time.Second); uses.Load() != 0 {
+		add(16, time.Second)
+		if uses.Load() != 0 {
 			t.Error("the feature was used within the limit")
 		}
 		wantRefused("n3")

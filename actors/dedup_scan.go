@@ -77,7 +77,8 @@ func (d *dedup) advanceFilter(t *dedupTable) {
 // removeEarly deletes a grain's results up to the given time, unless such a deletion is already in
 // progress.
 func (d *dedup) removeEarly(t *dedupTable, until int64) {
-	if d.requestPage(t); t.scan.removeUntil == 0 {
+	d.requestPage(t)
+	if t.scan.removeUntil == 0 {
 		t.scan.removeUntil = until
 	}
 }
@@ -223,14 +224,17 @@ func (page *resultPage) describe(id string, value []byte) pagedResult {
 func (d *dedup) pageArrived(page *resultPage) {
 	s, t := d.shard, page.table
 	p, held, usable := t.scan, t.scan.held, page.read && t.scan.reading
-	p.queued, p.reading, p.held = false, false, nil
+	p.queued = false
+	p.reading = false
+	p.held = nil
 	t.grain.extra.pins--
 	switch {
 	case t.grain.is(dropped):
 		d.abandonScan(t)
 	case page.err != nil:
 		s.logFailedRead("cannot read the results of idempotency keys", page.err)
-		if d.abandonScan(t); t.purge == purging {
+		d.abandonScan(t)
+		if t.purge == purging {
 			s.residents.failLoad(t.grain, unreadable(page.err))
 		}
 	case !usable || !s.ownership.is(serving) || (page.erases && !d.erasePage(t, page)):
@@ -275,8 +279,11 @@ func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 		}
 	}
 	if page.next == "" {
-		t.filter, t.total, t.scan = p.filter, p.seen, nil
-		if d.replaceFired(t); page.erases {
+		t.filter = p.filter
+		t.total = p.seen
+		t.scan = nil
+		d.replaceFired(t)
+		if page.erases {
 			d.endPurge(t)
 		}
 		return

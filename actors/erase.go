@@ -74,10 +74,14 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 		w, i := NewWaiter(n), 0
 		for id, upTo := range sessions {
 			c := s.rt.pools.calls.get()
-			c.purpose, c.kindIndex, c.key, c.erases = callClose, s.rt.sessionIndex(), id, &upTo
+			c.purpose = callClose
+			c.kindIndex = s.rt.sessionIndex()
+			c.key = id
+			c.erases = &upTo
 			s.submit(c, w.For(i))
 			delete(sessions, id)
-			if i++; i == n {
+			i++
+			if i == n {
 				break
 			}
 		}

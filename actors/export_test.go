@@ -287,7 +287,9 @@ func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 	before = k.local.full()
 	k.watch()
 	queue, _ = k.take().(*localQueue)
-	queue.arrived, queue.n, queue.bytes = 1, 1, bytes
+	queue.arrived = 1
+	queue.n = 1
+	queue.bytes = bytes
 	queue.Completed(0, nil)
 	return before, k.local.full()
 }

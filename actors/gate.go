@@ -146,7 +146,9 @@ func (gt *gate) stall(c *call) { gt.shard.wait(&gt.stalled, c) }
 // wait for the submitted commit.
 func (gt *gate) submit(k *committer, records []storage.Record) {
 	s := gt.shard
-	gt.allOrNothing, gt.urgent, gt.intervals = false, false, 0
+	gt.allOrNothing = false
+	gt.urgent = false
+	gt.intervals = 0
 	clear(gt.dirtyGrains)
 	gt.dirtyGrains, gt.weight = gt.dirtyGrains[:0], 0
 	gt.committingCalls = gt.dirtyCalls.take()

@@ -71,7 +71,8 @@ func TestShardsOfOneCommitFailAlone(t *testing.T) {
 		var answers []<-chan answer
 		for i, s := range shards {
 			answers = append(answers, begin(func() (int64, error) { return 0, b.single(handles.Session{}, commandRogue(keys[i], s.delta)) }))
-			if synctest.Wait(); s.busyAtStart {
+			synctest.Wait()
+			if s.busyAtStart {
 				go b.Block(uint32(i), free)
 			}
 		}

@@ -231,7 +231,8 @@ func TestGuardsAgainstTwin(t *testing.T) {
 				}
 			default:
 				highest[mark] = token
-				if values[key]++; got != values[key] || err != nil {
+				values[key]++
+				if got != values[key] || err != nil {
 					t.Fatalf("seed %d, step %d: %d, %v, want %d", seed, step, got, err, values[key])
 				}
 			}

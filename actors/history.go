@@ -76,7 +76,9 @@ func (r *Runtime) note(at time.Time) {
 		failed(failure.Reason(i), n-h.failed[i])
 		h.failed[i] = n
 	}
-	a.now, h.last, h.began = period{}, sum, began
+	a.now = period{}
+	h.last = sum
+	h.began = began
 	if len(h.points) == keptPoints {
 		h.points = slices.Delete(h.points, 0, 1)
 	}

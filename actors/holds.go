@@ -174,7 +174,9 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 	if c.waitUntil != 0 && c.waitUntil <= now {
 		return false
 	}
-	c.plain, c.client, c.admitted = false, nil, true
+	c.plain = false
+	c.client = nil
+	c.admitted = true
 	c.waitUntil = earlier(c.waitUntil, now+int64(patience))
 	c.noteWait()
 	switch {

@@ -146,7 +146,8 @@ func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
 	if c.arrival.number != 0 && s.mail.runEarlierFirst(g, c) { // or a series of holds would starve the messages
 		return
 	}
-	if s.transactions.capture(g, c, k); k.missed() {
+	s.transactions.capture(g, c, k)
+	if k.missed() {
 		k, _, _ = hs.compose(c)
 		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k))
 		return
@@ -212,13 +213,17 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		hs.add(g, &hold{Hold: h, state: k.changedState(), askAt: int64(time.Since(clockOrigin) + askAfter)})
 		s.indexes.setHold(g, encoded, h.GetEffects().GetListing().GetEntries())
 		c.wrote = true
-		out.Status, out.Number, out.Results = quernv1.HoldStatus_HOLD_STATUS_HELD, h.GetNumber(), c.hold.results
+		out.Status = quernv1.HoldStatus_HOLD_STATUS_HELD
+		out.Number = h.GetNumber()
+		out.Results = c.hold.results
 		s.grainHeld(g)
 	case isNoAnswer(err) || k.unkept:
 		s.gate.answer(g, 0, c, err)
 		return
 	default:
-		out.Status, out.Refusal, out.Step = quernv1.HoldStatus_HOLD_STATUS_REFUSED, storedRefusal(refusal), k.places[k.failed]
+		out.Status = quernv1.HoldStatus_HOLD_STATUS_REFUSED
+		out.Refusal = storedRefusal(refusal)
+		out.Step = k.places[k.failed]
 	}
 	if in := c.hold.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(c.hold.steps, hasData)) {
 		s.dedup.keepReceipt(g, in.GetAttempt().GetHome(), in.GetReceipt())

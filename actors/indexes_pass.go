@@ -173,7 +173,9 @@ func (step *passStep) queue(visits []*passVisit) {
 	step.running.Store(int32(len(visits)))
 	for _, v := range visits {
 		c := s.rt.pools.calls.get()
-		c.plain, c.admitted, c.userCode = true, true, true
+		c.plain = true
+		c.admitted = true
+		c.userCode = true
 		c.kindIndex, c.key = step.marker.kindIndex, v.key
 		c.method = "a visit to a grain of " + step.marker.kind.Name()
 		c.command, c.reply = &v.command, &v.reply
@@ -245,7 +247,9 @@ func (ix *indexes) progress(m *marker, step *passStep, failed *passVisit) {
 		p.FailedKey, p.Failure = failed.key, shortReason(failureText(failed.err))
 		s.rt.log.Error("cannot index or migrate a grain; retrying", slog.String("kind", m.kind.Name()), slog.String("key", failed.key), slog.Any("err", failed.err))
 	}
-	m.Pass, m.unstored, m.delay = p, true, 0
+	m.Pass = p
+	m.unstored = true
+	m.delay = 0
 	switch {
 	case step.next != nil:
 	case p.GetFailedKey() != "":

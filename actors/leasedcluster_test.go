@@ -365,10 +365,16 @@ func (w *leasedCluster) op(key, once string) (value int64, err error) {
 	var got interface{ GetValue() int64 }
 	if once == "" {
 		reply := &quernv1.CounterServiceGetResponse{}
-		of.Method, of.Command, of.Reply, got = "get", &quernv1.CounterServiceGetRequest{Key: key}, reply, reply
+		of.Method = "get"
+		of.Command = &quernv1.CounterServiceGetRequest{Key: key}
+		of.Reply = reply
+		got = reply
 	} else {
 		reply := &quernv1.CounterServiceAddResponse{}
-		of.Method, of.Command, of.Reply, got = "add", &quernv1.CounterServiceAddRequest{Key: key}, reply, reply
+		of.Method = "add"
+		of.Command = &quernv1.CounterServiceAddRequest{Key: key}
+		of.Reply = reply
+		got = reply
 	}
 	end := clusterEnd{w, node, shard, begun, make(chan error, 1)}
 	r.Submit(shard, &of, time.Time{}, end)
@@ -442,7 +448,8 @@ func (w *leasedCluster) together() {
 			w.fail("%s was read in a batch as %d after %d", one.key, one.value(), seen[one.key])
 		}
 		w.mu.Lock()
-		switch w.batched++; {
+		w.batched++
+		switch {
 		case !one.method.Write:
 		case one.err == nil:
 			w.count(one.key).acked++

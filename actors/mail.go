@@ -99,7 +99,9 @@ func (ml *mail) committed() {
 
 // rollback discards the changes that do not belong to a resident grain.
 func (ml *mail) rollback() {
-	ml.loose, ml.overdue, ml.unloaded = nil, nil, 0
+	ml.loose = nil
+	ml.overdue = nil
+	ml.unloaded = 0
 	ml.moves, ml.failureChanges = nil, nil
 }
 
@@ -159,7 +161,9 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 		if inherited != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
 			msg.info = inherited
 		}
-		msg.Kind, msg.Key, msg.Method = sent.Kind, sent.Key, sent.Method
+		msg.Kind = sent.Kind
+		msg.Key = sent.Key
+		msg.Method = sent.Method
 		msg.Request, msg.Name = sent.Request, sent.Name
 		msg.FromKind, msg.FromKey = g.kind.kind.Name(), g.key
 		msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
@@ -267,7 +271,9 @@ func (ml *mail) canTake(g *grain, ib *inbox) bool {
 // keep adds a message to an inbox.
 func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	msg.number, msg.stored, msg.change = s.numbers.next(), false, 0
+	msg.number = s.numbers.next()
+	msg.stored = false
+	msg.change = 0
 	before := ib.weight()
 	ib.add(g, msg, s.now())
 	s.residents.charge(ib.weight() - before)

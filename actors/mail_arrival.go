@@ -48,8 +48,12 @@ func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 		return false
 	}
 	first := ml.newCall(c.kindIndex, g.key)
-	first.arrival, ib.called, ib.caller = c.arrival, true, first
-	c.arrival.passed, c.client, c.grain = msg.number, nil, g
+	first.arrival = c.arrival
+	ib.called = true
+	ib.caller = first
+	c.arrival.passed = msg.number
+	c.client = nil
+	c.grain = g
 	g.extra.pins++
 	var both callList
 	both.push(first)

@@ -103,7 +103,9 @@ func (t *failureTable) reset(next *survey) {
 	if t.survey != nil {
 		close(t.survey.done)
 	}
-	t.grains, t.refused, t.failing = nil, 0, 0
+	t.grains = nil
+	t.refused = 0
+	t.failing = 0
 	t.survey, t.complete = next, false
 }
 

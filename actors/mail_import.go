@@ -45,7 +45,8 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *
 			continue // unreachable: the record has just been decoded
 		}
 		if msg, err := decodeMessage(0, b); err == nil {
-			if msg.adoptImported(g, ml.shard.now()); by != nil && by.Unprivileged {
+			msg.adoptImported(g, ml.shard.now())
+			if by != nil && by.Unprivileged {
 				msg.anonymize()
 			}
 			ml.keep(g, ib, msg)
@@ -136,7 +137,9 @@ func (msg *message) adoptImported(g *grain, now int64) {
 		msg.NextAtMs = min(msg.GetNextAtMs(), max(msg.GetDueAtMs(), now, 1))
 	}
 	if msg.GetTask() != nil {
-		msg.Task.Ticket, msg.Task.Running, msg.storedTicket = 0, false, 0
+		msg.Task.Ticket = 0
+		msg.Task.Running = false
+		msg.storedTicket = 0
 	}
 	if msg.GetTask() != nil || msg.GetRepeat() != nil {
 		msg.Kind, msg.FromKind = g.kind.kind.Name(), g.kind.kind.Name()

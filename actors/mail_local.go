@@ -53,7 +53,9 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 	queue := &dp.local.to[to]
 	queue.pending = append(queue.pending, msg)
 	if !queue.queued {
-		queue.of, queue.to, queue.queued = dp, to, true
+		queue.of = dp
+		queue.to = to
+		queue.queued = true
 		dp.waiting = append(dp.waiting, queue)
 		dp.start(dp.workers == 0)
 	}
@@ -84,7 +86,8 @@ func (local *localQueues) full() bool {
 
 func (queue *localQueue) seal(*dispatcher) {
 	if queue.arrived == len(queue.sent) {
-		queue.pending, queue.sent, queue.arrived = queue.sent[:0], queue.pending, 0
+		queue.pending, queue.sent = queue.sent[:0], queue.pending
+		queue.arrived = 0
 	}
 }
 

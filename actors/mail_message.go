@@ -150,14 +150,20 @@ func messageBytes(request int, to, from string) int {
 // copyTo copies the message's content so that the copy can be forwarded. The message's number, its
 // failures, and the records of a task or a periodic reminder are not copied.
 func (msg *message) copyTo(to *message) {
-	to.Kind, to.Key, to.Method = msg.GetKind(), msg.GetKey(), msg.GetMethod()
+	to.Kind = msg.GetKind()
+	to.Key = msg.GetKey()
+	to.Method = msg.GetMethod()
 	to.Request, to.Encoding = msg.GetRequest(), msg.GetEncoding()
 	to.FromKind, to.FromKey = msg.GetFromKind(), msg.GetFromKey()
 	to.OriginShard, to.OriginNumber = msg.GetOriginShard(), msg.GetOriginNumber()
 	to.SentAtMs, to.DueAtMs = msg.GetSentAtMs(), msg.GetDueAtMs()
 	to.Name, to.Refusal = msg.GetName(), msg.GetRefusal()
-	to.value, to.bytes, to.chain = msg.value, msg.bytes, msg.chain
-	to.Info, to.info, to.StoreId = msg.GetInfo(), msg.info, msg.GetStoreId()
+	to.value = msg.value
+	to.bytes = msg.bytes
+	to.chain = msg.chain
+	to.Info = msg.GetInfo()
+	to.info = msg.info
+	to.StoreId = msg.GetStoreId()
 }
 
 // forward returns a copy of the message that can be forwarded from an inbox.

@@ -458,7 +458,9 @@ func (o *outbox) receiveTurn(c *call) {
 	if s.subscriptions.awaitSubscribers(c) {
 		return
 	}
-	c.epoch, c.wrote, c.readOnly = s.ownership.epoch(), true, false
+	c.epoch = s.ownership.epoch()
+	c.wrote = true
+	c.readOnly = false
 	if c.localQueue != nil {
 		c.localQueue.arrive(s, c)
 	}

@@ -83,7 +83,9 @@ func (o *outbox) install(found storedOutbox, err error) {
 		o.retryAt.Store(int64(time.Since(clockOrigin) + time.Second))
 		return
 	}
-	o.read, o.taken, o.pause = true, found.taken, grainPause{since: found.paused, stored: found.paused}
+	o.read = true
+	o.taken = found.taken
+	o.pause = grainPause{since: found.paused, stored: found.paused}
 	o.imposePause()
 	if o.skippedTimer {
 		s.timers.again()

@@ -94,7 +94,9 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	default:
 		return false
 	}
-	c.due, ib.called, ib.caller = 0, true, c
+	c.due = 0
+	ib.called = true
+	ib.caller = c
 	return true
 }
 
@@ -103,9 +105,12 @@ func (ml *mail) roundIsOver(msg *message) bool {
 	s := ml.shard
 	p, tick := &ml.pace, s.rt.sweeper.ticks.Load()
 	if p.round != s.box.round {
-		p.round, p.tick, p.turns = s.box.round, tick, 0
+		p.round = s.box.round
+		p.tick = tick
+		p.turns = 0
 	}
-	if p.turns++; p.turns == roundMessages {
+	p.turns++
+	if p.turns == roundMessages {
 		p.newest = s.numbers.latest()
 	}
 	return tick != p.tick || (p.turns > roundMessages && msg.number > p.newest)

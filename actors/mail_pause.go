@@ -93,7 +93,9 @@ func (o *outbox) pauseTurn(c *call) {
 func (o *outbox) imposePause() {
 	s := o.shard
 	if p := &o.pause; p.since == 0 && s.rt.mail.startsPaused.Load() {
-		p.since, p.imposed, p.flags = s.now(), s.now(), dirty
+		p.since = s.now()
+		p.imposed = s.now()
+		p.flags = dirty
 	}
 }
 

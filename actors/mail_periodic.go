@@ -49,7 +49,9 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 	}
 	before := msg.bytes
 	ib.count(g, msg, -1)
-	msg.Method, msg.Request, msg.Encoding = method, sent.Request, 0
+	msg.Method = method
+	msg.Request = sent.Request
+	msg.Encoding = 0
 	msg.info, msg.Info = info, nil
 	msg.bytes = msg.measure()
 	ib.count(g, msg, 1)

@@ -113,7 +113,8 @@ func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error
 func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, visit func(keyID, *message)) (next []byte, err error) {
 	records, size := 0, 0
 	err = r.scanRecords(ctx, shard, from, []byte{record.TableMail + 1}, func(key, value []byte) bool {
-		if records++; records > surveyPage || size > commitBytes {
+		records++
+		if records > surveyPage || size > commitBytes {
 			next = bytes.Clone(key)
 			return false
 		}

@@ -33,7 +33,8 @@ func (p *suspects) level(msg *message) slog.Level {
 		p.since, p.logged = now, make(map[[2]string]int)
 	}
 	method := [2]string{msg.GetKind(), msg.GetMethod()}
-	if p.logged[method]++; p.logged[method] > suspectsLogged {
+	p.logged[method]++
+	if p.logged[method] > suspectsLogged {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo

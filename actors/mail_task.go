@@ -72,7 +72,8 @@ func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message)
 	msg.Task.FirstRetryMs, msg.Task.LastRetryMs = sent.FirstRetry, sent.LastRetry
 	msg.DueAtMs = max(sent.Due, now)
 	msg.NextAtMs = msg.GetDueAtMs()
-	if ml.keep(g, ib, msg); sent.Due <= now {
+	ml.keep(g, ib, msg)
+	if sent.Due <= now {
 		ml.enqueueTask(g, msg)
 	}
 }
@@ -87,7 +88,9 @@ func (ml *mail) enqueueTask(g *grain, msg *message) {
 
 // delayTask takes a task out of the queue until the given time.
 func (ml *mail) delayTask(g *grain, msg *message, until int64) {
-	msg.Task.Ticket, msg.Task.Running, msg.NextAtMs = 0, false, until
+	msg.Task.Ticket = 0
+	msg.Task.Running = false
+	msg.NextAtMs = until
 	ml.markChanged(g, msg)
 }
 
@@ -139,7 +142,8 @@ func (ml *mail) knowsVersions(code kind.Task, msg *message) bool {
 // next attempt may start at once.
 func (ml *mail) countCrash(g *grain, msg *message) bool {
 	s, state := ml.shard, msg.GetTask()
-	if state.Crashes++; state.GetCrashes() < suspectCrashes {
+	state.Crashes++
+	if state.GetCrashes() < suspectCrashes {
 		return true
 	}
 	err := failure.New(failure.OutcomeUnknown, "the node crashed or failed during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
@@ -215,7 +219,9 @@ func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error
 	if err != nil {
 		result.Task.Error = storedRefusal(record.KeptRefusal(err))
 	}
-	result.DueAtMs, result.NextAtMs, result.chain = s.now(), s.now(), 0
+	result.DueAtMs = s.now()
+	result.NextAtMs = s.now()
+	result.chain = 0
 	result.bytes = result.measure()
 	ml.remove(g, ib, msg)
 	ml.keep(g, ib, result)

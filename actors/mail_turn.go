@@ -144,7 +144,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 	}
 	before := g.size()
-	t.Message, t.From, t.Result = true, msg.from(), msg.taskResult()
+	t.Message = true
+	t.From = msg.from()
+	t.Result = msg.taskResult()
 	changed, err := s.apply(g, c, c.command, c.reply)
 	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok {
@@ -152,7 +154,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		ml.markChanged(g, msg)
 		if c.purpose == callDeliver { // c has more messages to deliver, so the handler needs its own call
 			own := ml.newCall(c.kindIndex, c.key)
-			own.epoch, own.command, own.reply = c.epoch, c.command, c.reply
+			own.epoch = c.epoch
+			own.command = c.command
+			own.reply = c.reply
 			own.message, own.identity = msg, c.identity
 			own.info, own.opened = c.info, c.opened
 			c = own
@@ -183,7 +187,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 // endTurn clears the fields of the shard's Turn that describe a message.
 func (ml *mail) endTurn() {
 	t := &ml.shard.turnArg
-	t.Due, t.Returned, t.Result = 0, nil, nil
+	t.Due = 0
+	t.Returned = nil
+	t.Result = nil
 	t.Message, t.Seq = false, 0
 }
 
@@ -193,7 +199,9 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	s := ml.shard
 	msg.Failures++
 	msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry)
-	c.message, c.identity, c.info = msg, msg.identity(), msg.callInfo()
+	c.message = msg
+	c.identity = msg.identity()
+	c.info = msg.callInfo()
 	method := msg.GetMethod()
 	switch {
 	case msg.GetRefusal() != nil:
@@ -272,7 +280,8 @@ func isTemporary(err error) bool {
 
 func (ml *mail) countDelivered(msg *message) {
 	s := ml.shard
-	if s.counts.delivered.Add(1); msg.isEntry() {
+	s.counts.delivered.Add(1)
+	if msg.isEntry() {
 		s.counts.entriesDelivered.Add(1)
 	}
 	if h := s.rt.mail.delay; h != nil {
@@ -297,7 +306,9 @@ func failureText(err error) string {
 // sendBack returns a refused message to its sender.
 func (ml *mail) sendBack(msg *message, why *failure.Error) {
 	ml.shard.counts.refused.Add(1)
-	msg.Refusal, msg.Failures, msg.Failure = storedRefusal(why), 0, ""
+	msg.Refusal = storedRefusal(why)
+	msg.Failures = 0
+	msg.Failure = ""
 	ml.route(msg, nil)
 }
 

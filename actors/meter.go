@@ -77,7 +77,9 @@ func (m *turnMeter) Starting(handler int) {
 		}
 	}
 	of := s.rt.methods.Series(m.first, handler, slot)
-	m.running, m.run.series, m.run.weight = true, of, 0
+	m.running = true
+	m.run.series = of
+	m.run.weight = 0
 	if m.random += golden; of.Sampler.Selects(m.random) {
 		m.startClock()
 	}

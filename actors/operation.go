@@ -141,7 +141,9 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 		c.plain, c.userCode = true, r.kinds[index].userCode
 		c.kindIndex, c.readOnly = index, op.ReadOnly
 		c.key, c.method = op.Key, op.Method
-		c.command, c.reply, c.info = op.Command, op.Reply, op.Info
+		c.command = op.Command
+		c.reply = op.Reply
+		c.info = op.Info
 		c.draw(&r.activity)
 		return c, nil
 	}
@@ -165,7 +167,9 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	}
 	c := r.pools.calls.get()
 	c.userCode, c.kindIndex = r.kinds[index].userCode, index
-	c.hash, c.steps, c.readOnly = hash, steps, op.ReadOnly
+	c.hash = hash
+	c.steps = steps
+	c.readOnly = op.ReadOnly
 	if steps != nil && !r.gathers(index) {
 		c.txn = r.newTransaction(op.Key, op.Command, steps)
 		c.userCode = c.txn.calls
@@ -174,7 +178,9 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		c.session, c.memo = op.Session, op.Memo
 	}
 	c.key, c.method = op.Key, op.Method
-	c.command, c.reply, c.info = op.Command, op.Reply, op.Info
+	c.command = op.Command
+	c.reply = op.Reply
+	c.info = op.Info
 	if op.IdempotencyKey != "" && c.userCode {
 		c.info = c.info.Observable()
 	}

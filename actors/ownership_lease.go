@@ -37,7 +37,8 @@ func (r *Runtime) Serve(l Lease) {
 		return
 	}
 	if last := s.ownership.granted.Load(); last != nil && r.confirmer.witness != nil && s.ownership.epoch() == l.Epoch {
-		if last.extend(l.Until); !last.isRevoked() {
+		last.extend(l.Until)
+		if !last.isRevoked() {
 			return // the shard was served without a lease, and its term continues
 		}
 	}
@@ -117,7 +118,8 @@ func (o *ownership) serve(t *leaseTerm, l Lease) {
 		s.rt.ownershipEvents.fenced(s, l.Epoch, o.epoch())
 		return
 	case o.term != nil:
-		if o.endTerm(errNotOwner); o.phase == closed {
+		o.endTerm(errNotOwner)
+		if o.phase == closed {
 			close(t.ended)
 			return
 		}

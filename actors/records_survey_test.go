@@ -37,7 +37,8 @@ func TestSurveyAtOwners(t *testing.T) {
 				calls := 0
 				remote := func(cfg *actors.Config) {
 					cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
-						if calls++; c.earlierRelease {
+						calls++
+						if c.earlierRelease {
 							in.Others = nil
 						}
 						return nodes[1].ReadOwned(ctx, in)

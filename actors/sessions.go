@@ -94,7 +94,9 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		return
 	}
 	c := r.pools.calls.get()
-	c.purpose, c.kindIndex, c.key = callClose, r.sessionIndex(), id
+	c.purpose = callClose
+	c.kindIndex = r.sessionIndex()
+	c.key = id
 	r.shards[shard].submit(c, closing(done))
 }
 
@@ -148,7 +150,9 @@ func (ss *sessions) openSession(c *call) {
 	ses.Used, ses.Expires = s.now(), s.now()+sessionUnused
 	ss.open++
 	s.gate.markDirty(g)
-	c.epoch, c.wrote, c.opening.id = s.ownership.epoch(), true, g.key
+	c.epoch = s.ownership.epoch()
+	c.wrote = true
+	c.opening.id = g.key
 	s.gate.answer(g, 0, c, nil)
 }
 
@@ -270,7 +274,9 @@ func (ss *sessions) admit(c *call) (handled bool) {
 	case kept != nil:
 		s.waits.abandonWait(c)
 		s.counts.replays.Add(1)
-		c.client, c.numbered, c.wrote = g, true, true
+		c.client = g
+		c.numbered = true
+		c.wrote = true
 		s.gate.answer(g, 0, c, c.replay(kept))
 	case n-window.Settled() > session.WindowSize:
 		s.waits.abandonWait(c)

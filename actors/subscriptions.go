@@ -102,7 +102,9 @@ func (sb *subscriptions) wake(g *grain, feed string) {
 func (sb *subscriptions) newMessage(from, to keyID, method string, request []byte) *message {
 	s := sb.shard
 	msg := s.rt.pools.messages.get()
-	msg.Kind, msg.Key, msg.Method = to.kind, to.key, method
+	msg.Kind = to.kind
+	msg.Key = to.key
+	msg.Method = method
 	msg.Request = request
 	msg.FromKind, msg.FromKey = from.kind, from.key
 	msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()

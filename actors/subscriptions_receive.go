@@ -146,7 +146,9 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 		for n := range e.Len(i) {
 			msg := s.rt.pools.messages.get()
 			e.Unpack(&msg.MessageRecord, i, n)
-			msg.bytes, msg.chain, msg.NextAtMs = msg.measure(), envelope.chain, max(s.now(), 1)
+			msg.bytes = msg.measure()
+			msg.chain = envelope.chain
+			msg.NextAtMs = max(s.now(), 1)
 			switch {
 			case grains[i] != nil:
 				ib := grains[i].ownInbox()
@@ -306,7 +308,9 @@ func (sb *subscriptions) refused(g *grain, msg *message, why *failure.Error) {
 	s.mail.sendBack(msg.forward(), why)
 	h := msg.header()
 	h.Request = nil
-	msg.Method, msg.Request, msg.Failures = fanout.MethodRefused, fanout.Encode(h), 0
+	msg.Method = fanout.MethodRefused
+	msg.Request = fanout.Encode(h)
+	msg.Failures = 0
 	s.mail.markChanged(g, msg)
 }
 

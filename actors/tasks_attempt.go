@@ -162,20 +162,30 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 		return
 	}
 	a.stage = attemptClaimed
-	a.grain, a.inbox, a.message = g, g.inbox(), msg
+	a.grain = g
+	a.inbox = g.inbox()
+	a.message = msg
 	a.inbox.attempts++
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run
-	run.Identity, run.Message, run.Info = msg.identity(), messageName(g, msg), msg.callInfo()
-	run.Kind, run.Request, run.Attempt = s.rt.currentName(msg.GetKind()), msg.GetRequest(), msg.GetTask().GetAttempt()
-	run.Cluster, run.Log, run.Invoker = msg.homeStore(), s.rt.log, s.rt.cfg.Invoker
+	run.Identity = msg.identity()
+	run.Message = messageName(g, msg)
+	run.Info = msg.callInfo()
+	run.Kind = s.rt.currentName(msg.GetKind())
+	run.Request = msg.GetRequest()
+	run.Attempt = msg.GetTask().GetAttempt()
+	run.Cluster = msg.homeStore()
+	run.Log = s.rt.log
+	run.Invoker = s.rt.cfg.Invoker
 	ts.note(taskStep{a, g, stepClaim})
 }
 
 // launch starts the goroutine of an attempt whose claim is durable.
 func (ts *tasks) launch(a *attempt) {
 	s := ts.shard
-	a.stage, a.since, a.deadline = attemptRunning, time.Since(clockOrigin), s.now()+a.timeout.Milliseconds()
+	a.stage = attemptRunning
+	a.since = time.Since(clockOrigin)
+	a.deadline = s.now() + a.timeout.Milliseconds()
 	a.launched, a.context.until = a.since, a.since+a.timeout
 	ts.sweepAt(a.deadline)
 	if a.message.GetTask().GetCrashes() > 0 {

@@ -142,7 +142,9 @@ func (ts *tasks) readPage() {
 				s.logFailedRead("cannot read the task queue; retrying", err)
 				ts.rescan()
 			case len(page) > 0 && q.cursor == after: // a rescan may have reset the cursor
-				q.page, q.cursor, q.more = append(q.page, page...), page[len(page)-1].Ticket, q.more || len(page) == taskPage
+				q.page = append(q.page, page...)
+				q.cursor = page[len(page)-1].Ticket
+				q.more = q.more || len(page) == taskPage
 			}
 		}
 	})
@@ -183,7 +185,9 @@ func (ts *tasks) rescanIfDue(now int64) {
 	case (q.more || q.reading || len(q.page) > 0) && now-q.rescanned < scanPatience:
 		q.rescanAt = now + taskRetry
 	default:
-		q.page, q.cursor, q.more = nil, 0, true
+		q.page = nil
+		q.cursor = 0
+		q.more = true
 		q.rescanAt, q.rescanned = 0, now
 	}
 }

@@ -144,7 +144,9 @@ func (tx *transactions) blocked(c *call) bool {
 	switch {
 	case t.setbacks > maxSetbacks && len(t.parties) > 1 && s.rt.mayPrepare(c.command, p.kindIndex):
 		t.abort()
-		p.prepares, t.first, t.setbacks = true, p, 0
+		p.prepares = true
+		t.first = p
+		t.setbacks = 0
 		s.box.ready.push(c)
 	case t.holdsAny() && g.is(held) && s.rt.older(t.describe(), s.holds.attemptOf(g)):
 		if !s.holds.wait(g, c, attemptPatience) {
@@ -178,7 +180,10 @@ func (tx *transactions) beginAttempt(t *transaction) {
 // leave notes that the call is in no list until an event of the running attempt, and returns that attempt.
 func (t *transaction) leave() (attempt uint64) {
 	c := t.call
-	t.away, c.admitted, c.waitUntil, c.client = true, true, 0, nil
+	t.away = true
+	c.admitted = true
+	c.waitUntil = 0
+	c.client = nil
 	return t.attempt
 }
 
@@ -261,7 +266,10 @@ type holdExchange struct {
 func holdOperation(kind, key string) (*handles.Operation, *quernv1.HoldRequest) {
 	x := new(holdExchange)
 	x.request.Kind, x.request.Key = kind, key
-	x.op.Method, x.op.Key, x.op.Request, x.op.Reply = op.Hold, key, &x.request, &x.reply
+	x.op.Method = op.Hold
+	x.op.Key = key
+	x.op.Request = &x.request
+	x.op.Reply = &x.reply
 	return &x.op, &x.request
 }
 
@@ -412,7 +420,8 @@ func (t *transaction) abort() {
 func (tx *transactions) endAttempts(away func(*call)) {
 	for _, t := range tx.attempts {
 		wasAway := t.away
-		if t.abort(); wasAway {
+		t.abort()
+		if wasAway {
 			away(t.call)
 		}
 	}

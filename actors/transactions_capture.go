@@ -323,7 +323,8 @@ type offShard struct {
 // newOffShard returns a run of the steps of k, which has just been created.
 func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
 	s := tx.shard
-	if tx.admitSteps(g, c, k); len(k.steps) > 0 {
+	tx.admitSteps(g, c, k)
+	if len(k.steps) > 0 {
 		k.copyState(g, 0)
 	}
 	s.turnArg.Enter(g.key)

@@ -69,11 +69,14 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		if p.prepares || (first.err != nil && (p.steps[0] > first.failedStep() || g.is(held|busy))) {
 			continue
 		}
-		k.id, k.places, k.steps = t.id, p.steps, make([]*Step, len(p.steps))
+		k.id = t.id
+		k.places = p.steps
+		k.steps = make([]*Step, len(p.steps))
 		for j, step := range p.steps {
 			k.steps[j] = &c.steps[step]
 		}
-		switch tx.capture(g, c, k); {
+		tx.capture(g, c, k)
+		switch {
 		case k.err == nil:
 		case first.err != nil && (k.missed() || k.failedStep() > first.failedStep()):
 		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare

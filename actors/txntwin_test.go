@@ -347,7 +347,8 @@ func checkSerial(all []noted) error {
 	w, last := newTwin(), int64(0)
 	for _, n := range all {
 		if n.reads == 0 {
-			if last++; n.order != last {
+			last++
+			if n.order != last {
 				return fmt.Errorf("number %d comes after %d", n.order, last-1)
 			}
 		}
@@ -371,7 +372,8 @@ type leakyState struct {
 
 func (s *leakyState) Assign(from actors.State) {
 	if other, ok := from.(*leakyState); ok {
-		if other.copied++; other.copied%3 != 0 {
+		other.copied++
+		if other.copied%3 != 0 {
 			s.State.Assign(other.State)
 		}
 	}

@@ -125,7 +125,8 @@ func (wt *waits) searchDeadlock(r *slowCall) {
 	if r.search.inProgress || !g.is(busy) || g.extra.busyCalls.n == 0 {
 		return
 	}
-	if r.search.sweeps++; r.search.sweeps%searchSweeps != 0 {
+	r.search.sweeps++
+	if r.search.sweeps%searchSweeps != 0 {
 		return
 	}
 	start, name := wt.waitsOf(g), grainName{g.kind.kind.Name(), g.key}

@@ -75,7 +75,8 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 			if w.first != nil {
 				first = min(first, w.first.since)
 			}
-			if remaining--; remaining == 0 {
+			remaining--
+			if remaining == 0 {
 				break
 			}
 		}

@@ -578,7 +578,8 @@ func TestWatchersComeAndGo(t *testing.T) {
 			for round := range 100 {
 				left := round % 4
 				err := r.Watch(context.Background(), r.shardOf("a"), "counter", "a", 0, func(*handles.Event) error {
-					if left--; left < 0 {
+					left--
+					if left < 0 {
 						return errBroken
 					}
 					return nil

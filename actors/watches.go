@@ -162,7 +162,9 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	w := &watcher{shard: s, started: make(chan error, 1)}
 	c := r.pools.calls.get()
 	c.purpose = callWatch
-	c.kindIndex, c.key, c.method = index, key, "Watch"
+	c.kindIndex = index
+	c.key = key
+	c.method = "Watch"
 	s.submit(c, w)
 	return w, nil
 }

@@ -34,7 +34,8 @@ func TestWorkers(t *testing.T) {
 			runtime.Gosched()
 		}
 		synctest.Wait()
-		if w.trim(); ran.Load() != jobs || len(w.all) > jobs/100 {
+		w.trim()
+		if ran.Load() != jobs || len(w.all) > jobs/100 {
 			t.Errorf("%d jobs have run, and %d workers are kept for %d that wait", ran.Load(), len(w.all), jobs/100)
 		}
 		w.close()

@@ -110,7 +110,8 @@ func (c *calls) refused(err error) bool {
 	if c == nil || !errors.Is(err, failure.Refused) {
 		return false
 	}
-	if c.refusals++; c.refusal == nil {
+	c.refusals++
+	if c.refusal == nil {
 		c.refusal = err
 	}
 	return true

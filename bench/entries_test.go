@@ -90,7 +90,8 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				if m := reply[*quernv1.MapServiceGetResponse](op); m != nil && m.GetFound() {
-					if f.adds++; f.adds == 50 {
+					f.adds++
+					if f.adds == 50 {
 						m.Value = []byte("another")
 					}
 				}
@@ -174,7 +175,8 @@ func TestPayloads(t *testing.T) {
 		if other.read(value) != 0 || p.read(value[1:]) != 0 || p.read(append(value, 0)) != 0 || p.read(nil) != 0 {
 			t.Errorf("%d: a stranger's value was taken for this run's", size)
 		}
-		if value[size-1]++; size > MinPayload && p.read(value) != 0 {
+		value[size-1]++
+		if size > MinPayload && p.read(value) != 0 {
 			t.Errorf("%d: a changed value was not noticed", size)
 		}
 	}

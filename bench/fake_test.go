@@ -96,7 +96,9 @@ func (f *fake) apply(op *handles.Operation) error {
 		reply[*quernv1.MapServicePutResponse](op).Version = f.set(op.Key, q.GetValue())
 	case *quernv1.MapServiceGetRequest:
 		e, out := f.entries[op.Key], reply[*quernv1.MapServiceGetResponse](op)
-		out.Value, out.Version, out.Found = e.Value, e.Version, e.Found()
+		out.Value = e.Value
+		out.Version = e.Version
+		out.Found = e.Found()
 	default:
 		return f.applyGrain(op)
 	}
@@ -169,7 +171,8 @@ type null struct {
 func (n *null) Invoke(_ context.Context, op *handles.Operation) error {
 	switch m := op.Reply.(type) {
 	case *quernv1.CounterServiceAddResponse:
-		if n.value++; n.fixed {
+		n.value++
+		if n.fixed {
 			n.value = 1
 		}
 		m.Value = n.value

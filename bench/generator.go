@@ -113,7 +113,9 @@ func (g *generator) addWorkers() {
 
 // plan prepares a load of the given duration, and discards the measurements of any earlier load.
 func (g *generator) plan(d time.Duration) {
-	g.duration, g.series, g.recorders = d, newSeries(d), nil
+	g.duration = d
+	g.series = newSeries(d)
+	g.recorders = nil
 	for range min(len(g.workers), runtime.GOMAXPROCS(0)) {
 		g.recorders = append(g.recorders, newRecorder(g.series))
 	}

@@ -95,7 +95,8 @@ func TestLedgerSeesEveryReply(t *testing.T) {
 	l.observe([]observation{{7, 1, 6, 0}, {7, 1, 9, 0}, {7, 0, 10, 0}, {7, 1, 8, 0}})
 	l.uncertain(7)
 	f := &flight{key: 7}
-	if l.lookUp([]*flight{f}); f.floor != 10 {
+	l.lookUp([]*flight{f})
+	if f.floor != 10 {
 		t.Errorf("floor %d", f.floor)
 	}
 	if before, acked, unknown := l.key(7); before != 5 || acked != 3 || unknown != 1 {
@@ -159,7 +160,8 @@ func TestTally(t *testing.T) {
 		{math.MinInt64, 1, 0, math.MaxInt64, tally{1, math.MaxInt64, 0, math.MaxInt64 - 1}},
 	} {
 		var got tally
-		if got.compare(tt.before, tt.acked, tt.unknown, tt.after); got != tt.want {
+		got.compare(tt.before, tt.acked, tt.unknown, tt.after)
+		if got != tt.want {
 			t.Errorf("%+v: %+v", tt, got)
 		}
 	}

@@ -132,7 +132,8 @@ type violations struct {
 func (v *violations) note(format string, args ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.count++; len(v.examples) < maxExamples {
+	v.count++
+	if len(v.examples) < maxExamples {
 		v.examples = append(v.examples, fmt.Sprintf(format, args...))
 	}
 }

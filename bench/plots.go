@@ -61,7 +61,9 @@ func newChart(title string, x, y axis, curves ...curve) chart {
 	y.from, y.to = 240, 20
 	for _, c := range curves {
 		for _, p := range c.points {
-			x.high, y.high, y.low = max(x.high, p[0]), max(y.high, p[1]), min(y.low, math.Floor(p[1]))
+			x.high = max(x.high, p[0])
+			y.high = max(y.high, p[1])
+			y.low = min(y.low, math.Floor(p[1]))
 		}
 	}
 	for _, a := range []*axis{&x, &y} {

@@ -41,8 +41,12 @@ func read(t *testing.T, dir, name string) string {
 
 func TestReportIsWellFormed(t *testing.T) {
 	for name, sabotage := range map[string]func(*Result){
-		"clean":   func(*Result) {},
-		"failed":  func(r *Result) { r.Lost, r.Examples, r.Notes = 3, []string{"<script>"}, []string{"a < b"} },
+		"clean": func(*Result) {},
+		"failed": func(r *Result) {
+			r.Lost = 3
+			r.Examples = []string{"<script>"}
+			r.Notes = []string{"a < b"}
+		},
 		"short":   func(r *Result) { r.Series = r.Series[:1] },
 		"nothing": func(r *Result) { r.Series = nil; r.Histogram.Reset() },
 		"stalled": func(r *Result) { r.Series[1] = Point{Start: time.Second} },
@@ -78,7 +82,9 @@ func TestReportIsWellFormed(t *testing.T) {
 
 func TestResultFilesAreAsPromised(t *testing.T) {
 	dir := reported(t, func(r *Result) {
-		r.Started, r.CPUSeconds, r.RSSBytes = time.Unix(0, 0).UTC(), 1.5, 1<<20
+		r.Started = time.Unix(0, 0).UTC()
+		r.CPUSeconds = 1.5
+		r.RSSBytes = 1 << 20
 	})
 	for _, name := range []string{ResultFile, SeriesFile, HistogramFile} {
 		golden, got := filepath.Join("testdata", name), []byte(read(t, dir, name))

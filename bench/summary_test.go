@@ -44,7 +44,11 @@ func TestCompare(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	after, err := ReadResult(reported(t, func(r *Result) { r.CPUSeconds, r.Lost, r.Errors = 0.003, 1, 2 }))
+	after, err := ReadResult(reported(t, func(r *Result) {
+		r.CPUSeconds = 0.003
+		r.Lost = 1
+		r.Errors = 2
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,9 @@ type draft struct {
 func (st *stream) encodePending() {
 	for len(st.pending) > 0 {
 		all := st.pending
-		st.pending, st.sparePending, st.bytes = st.sparePending, nil, 0
+		st.pending = st.sparePending
+		st.sparePending = nil
+		st.bytes = 0
 		for _, p := range all {
 			st.encodePiece(p)
 		}
@@ -88,7 +90,8 @@ func (st *stream) encodePiece(p piece) {
 			st.announceSession(s)
 		}
 		if c.state = commandSent; p.call != nil {
-			if p.call.attempts++; p.call.attempts > 1 {
+			p.call.attempts++
+			if p.call.attempts > 1 {
 				e.stats.Retries++
 			}
 		}
@@ -177,10 +180,14 @@ func (st *stream) finishBatch() {
 func (st *stream) encodeSingle(en entry, s *session, waits bool) {
 	r, c := en.of, en.command()
 	b := st.newBatch()
-	b.entries, b.remaining, b.waits = append(b.entries, en), 1, waits
+	b.entries = append(b.entries, en)
+	b.remaining = 1
+	b.waits = waits
 	o := wire.Operation{ID: b.id, Method: uint32(st.ref(c.method)), Request: r.message(c), TimeoutMS: timeout(r.deadline), Info: r.info}
 	if c.numbered {
-		o.Number, o.Settled, o.SettledOther = c.number, s.sequence(waits).settled, s.sequence(!waits).settled
+		o.Number = c.number
+		o.Settled = s.sequence(waits).settled
+		o.SettledOther = s.sequence(!waits).settled
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b

@@ -19,7 +19,9 @@ import (
 // so the test takes their frames and supplies the replies.
 func testEngine(shards uint32, streams int, window uint32) *engine {
 	e := newEngine(Options{}.withDefaults())
-	e.shards, e.owners.last, e.ownStreams = shards, make([]*handles.Origin, shards), 1
+	e.shards = shards
+	e.owners.last = make([]*handles.Origin, shards)
+	e.ownStreams = 1
 	for shard := range shards {
 		s := &session{shard: shard, state: sessionOpen, id: "old", generation: 1}
 		s.waits.reserved = 1
@@ -113,7 +115,8 @@ func TestRoundIsOnePiece(t *testing.T) {
 	last := make(map[uint32]uint64)
 	for i, c := range sent[0].Commands {
 		shard := keyspace.Shard(ops[i].Key, 16)
-		if last[shard]++; uint32(c.Hash) != keyspace.Shard(ops[i].Key, keyspace.MaxShards) || c.Number != last[shard] || c.Settled != 0 {
+		last[shard]++
+		if uint32(c.Hash) != keyspace.Shard(ops[i].Key, keyspace.MaxShards) || c.Number != last[shard] || c.Settled != 0 {
 			t.Errorf("command %d is %+v, want number %d on shard %d", i, c, last[shard], shard)
 		}
 	}

@@ -386,7 +386,8 @@ func (e *engine) report(c *call, err error) {
 	e.stats.Operations++
 	e.stats.Failed++
 	r := c.of
-	if r.remaining--; r.remaining == 0 {
+	r.remaining--
+	if r.remaining == 0 {
 		r.wake <- struct{}{}
 	}
 }

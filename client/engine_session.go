@@ -19,7 +19,8 @@ var errSessionGone = failure.New(failure.SessionExpired, "the session has expire
 func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Error) {
 	if closed {
 		if e.closing > 0 {
-			if e.closing--; e.closing == 0 {
+			e.closing--
+			if e.closing == 0 {
 				close(e.sessionsClosed)
 			}
 		}
@@ -32,7 +33,9 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 	switch {
 	case err == nil:
 		s.forget()
-		s.state, s.id, s.failures = sessionOpen, id, 0
+		s.state = sessionOpen
+		s.id = id
+		s.failures = 0
 		s.generation++
 		for _, st := range e.streams {
 			if st != nil {

@@ -152,7 +152,8 @@ func (st *stream) complete(b *batch, index int, reply []byte, failed *failure.Er
 	c.reply.to = uint32(len(r.replies))
 	e.stats.Operations++
 	e.settle(c, b.waits)
-	if r.remaining--; r.remaining == 0 {
+	r.remaining--
+	if r.remaining == 0 {
 		st.completed = append(st.completed, r)
 	}
 	return nil

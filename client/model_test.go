@@ -90,7 +90,8 @@ func (n *unrulyNode) receive(s *fakeStream, m *quernv1.GrainServiceStreamRequest
 	}
 	empty := func(r *quernv1.StreamBatchReply) bool { return len(r.GetPlaces()) == 0 }
 	out.Batches = slices.DeleteFunc(out.Batches, empty)
-	if s.send(out); n.chance(40) {
+	s.send(out)
+	if n.chance(40) {
 		s.Close()
 	}
 	return slices.DeleteFunc(held, empty)
@@ -140,7 +141,9 @@ func TestRoundsUnderFaults(t *testing.T) {
 func roundsUnderFaults(t *testing.T, seed uint64) {
 	t.Helper()
 	n := &unrulyNode{fakeNode: newFakeNode(t), random: rand.New(rand.NewPCG(seed, 0)), sessions: make(map[string]*modelSession), applied: make(map[int64]int)}
-	n.shards, n.window, n.batches = 4, []uint32{20, 1000}[seed%2], true
+	n.shards = 4
+	n.window = []uint32{20, 1000}[seed%2]
+	n.batches = true
 	c, first := n.dial(client.Options{Connections: 1 + int(seed%3), Patience: time.Hour})
 	var serving, callers sync.WaitGroup
 	serving.Go(func() { n.serve(first) })

@@ -39,7 +39,9 @@ func (e *engine) onError(c *call, err *failure.Error) {
 // settled, because the shard did not start the call.
 func (e *engine) sendSlow(c *call) {
 	e.settle(c.command, false)
-	c.method, c.waits, c.maybeApplied = handles.GrainWriteSlow, true, false
+	c.method = handles.GrainWriteSlow
+	c.waits = true
+	c.maybeApplied = false
 	e.begin(c)
 }
 
@@ -71,7 +73,8 @@ func (c *call) verdict(err *failure.Error) *failure.Error {
 // attempt, so the call is resent in a new session unless an earlier attempt may have been applied.
 func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 	if s := e.sessions[e.shard(c.command)]; s.generation == c.generation && s.state == sessionOpen {
-		if s.forget(); s.wanted() {
+		s.forget()
+		if s.wanted() {
 			e.open(s)
 		}
 	}

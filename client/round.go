@@ -149,7 +149,9 @@ func (r *round) call(i int) *call {
 	}
 	c := &r.calls[i]
 	if c.command == nil {
-		c.command, c.of, c.index = &r.commands[i], r, i
+		c.command = &r.commands[i]
+		c.of = r
+		c.index = i
 		if c.state == commandSent {
 			c.attempts = 1
 		}
@@ -228,7 +230,9 @@ func (p *roundPool) get(n int) *round {
 	if cap(r.commands) < n {
 		r.commands = make([]command, n)
 	}
-	r.commands, r.remaining, r.reusable = r.commands[:n], n, true
+	r.commands = r.commands[:n]
+	r.remaining = n
+	r.reusable = true
 	return r
 }
 

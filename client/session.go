@@ -132,7 +132,9 @@ func (s *sequence) marked(n uint64) bool {
 
 // forget resets the session, because the shard no longer knows the session.
 func (s *session) forget() {
-	s.state, s.id, s.opener = sessionNone, "", nil
+	s.state = sessionNone
+	s.id = ""
+	s.opener = nil
 	s.generation++
 	s.nonBlocking.forget()
 	s.waits.forget()

@@ -74,7 +74,8 @@ func (c *Client) watchOnce(ctx context.Context, w *handles.Watch) error {
 				header, _ := stream.Header() // does not block: the header precedes the message
 				from = origin(header)
 			}
-			if last.put(from, m, err); err != nil {
+			last.put(from, m, err)
+			if err != nil {
 				return
 			}
 			silence.Reset(silentWatch)

@@ -239,7 +239,8 @@ func TestStuckHandlerInABatch(t *testing.T) {
 					t.Errorf("submitting the batch took %v", took)
 				}
 				others := []uint32{<-done, <-done, <-done}
-				if slices.Sort(others); !slices.Equal(others, []uint32{0, 2, 3}) || time.Since(began) > 10*time.Millisecond {
+				slices.Sort(others)
+				if !slices.Equal(others, []uint32{0, 2, 3}) || time.Since(began) > 10*time.Millisecond {
 					t.Errorf("the commands %v finished first, after %v", others, time.Since(began))
 				}
 				<-done

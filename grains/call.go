@@ -163,7 +163,9 @@ func (r *callReply) UnmarshalVT(b []byte) error {
 	if wrong != nil {
 		r.Reply = bytes.Clone(r.Reply) // take will report the error
 	} else {
-		r.Reply, r.out, r.handed = nil, out, true
+		r.Reply = nil
+		r.out = out
+		r.handed = true
 	}
 	return nil
 }
@@ -216,7 +218,9 @@ type pool struct {
 }
 
 func (p *pool) init(of *method, withRoom func() *call) {
-	p.of, p.op, p.withRoom = of, handles.GrainRead, withRoom
+	p.of = of
+	p.op = handles.GrainRead
+	p.withRoom = withRoom
 	if of.write {
 		p.op = handles.GrainWrite
 	}
@@ -255,9 +259,13 @@ func (p *pool) allocate() (c *call) {
 	default:
 		c = p.withRoom()
 	}
-	c.op.Method, c.op.Request, c.op.Reply = p.op, &c.request, &c.reply
+	c.op.Method = p.op
+	c.op.Request = &c.request
+	c.op.Reply = &c.reply
 	c.request.of, c.reply.of = m, m
-	c.request.Kind, c.request.Method, c.request.Encoding = string(m.kind), m.name, m.request.own()
+	c.request.Kind = string(m.kind)
+	c.request.Method = m.name
+	c.request.Encoding = m.request.own()
 	return c
 }
 

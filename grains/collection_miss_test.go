@@ -45,7 +45,8 @@ func TestMissesReadWhatTheyNeed(t *testing.T) {
 	wantReads := func(pattern string, most int64, use func(t grains.AnyTurn)) {
 		t.Helper()
 		k.scans.Store(0)
-		if k.change(use); k.scans.Load() > most {
+		k.change(use)
+		if k.scans.Load() > most {
 			t.Errorf("%s: %d reads of the store, want at most %d", pattern, k.scans.Load(), most)
 		}
 	}
@@ -161,7 +162,8 @@ func TestTrialDecidesNothing(t *testing.T) {
 		}
 		synctest.Wait()
 		release()
-		if pass(time.Second); tried.Load() != 3 {
+		pass(time.Second)
+		if tried.Load() != 3 {
 			t.Errorf("%d calls had a trial, want 3", tried.Load())
 		}
 		k.want("10000 10004 10004", lengths)

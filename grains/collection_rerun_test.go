@@ -86,7 +86,8 @@ func TestReadsThatRunAgainAreLimited(t *testing.T) {
 				}
 			})
 		}
-		if synctest.Wait(); rejected.Load() != 5 {
+		synctest.Wait()
+		if rejected.Load() != 5 {
 			t.Errorf("%d reads were rejected, want 5", rejected.Load())
 		}
 		release()
@@ -136,7 +137,8 @@ func TestSnapshotsShareOneLimit(t *testing.T) {
 			synctest.Wait()
 			k.change(replace)
 			close(hold)
-			if readers.Wait(); failed.Load() < row.least || failed.Load() > row.most {
+			readers.Wait()
+			if failed.Load() < row.least || failed.Load() > row.most {
 				t.Errorf("%d of %d reads failed, want %d to %d", failed.Load(), row.readers, row.least, row.most)
 			}
 		}

@@ -115,7 +115,8 @@ func (k *keeper) kind() *grains.Kind {
 // keeps those collections from now on.
 func (k *keeper) restart(kept ...grains.Collection) {
 	k.t.Helper()
-	if k.stop(); kept != nil {
+	k.stop()
+	if kept != nil {
 		k.kept = kept
 	}
 	k.rig = newRigWith(k.t, k.cfg, k.kind())

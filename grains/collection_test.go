@@ -262,7 +262,8 @@ func TestLongIterationLeavesTheShard(t *testing.T) {
 		})
 		synctest.Wait()
 		began := time.Now()
-		if k.want("1500 1500 1500", lengths); time.Since(began) > 0 || k.scans.Load() > 0 {
+		k.want("1500 1500 1500", lengths)
+		if time.Since(began) > 0 || k.scans.Load() > 0 {
 			t.Errorf("another call waited for %v, after %d scans", time.Since(began), k.scans.Load())
 		}
 		close(hold)
@@ -333,7 +334,8 @@ func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 				results <- newest
 			}()
 		}
-		if synctest.Wait(); len(results) > 0 {
+		synctest.Wait()
+		if len(results) > 0 {
 			t.Errorf("got %q before the commit had ended", <-results)
 		}
 		close(hold)
@@ -356,7 +358,8 @@ func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 		release := k.blockScans()
 		send := func(t grains.AnyTurn, name string, misses bool) {
 			doWrite.Send(t, "main", k.task(func(_ *library, t grains.AnyTurn) (string, error) {
-				if loans.Append(t, name); misses {
+				loans.Append(t, name)
+				if misses {
 					books.Has(t, title(0))
 				}
 				return "", nil
@@ -456,7 +459,8 @@ func TestSweepSurvivesCrashes(t *testing.T) {
 		k.stock(2000)
 		before, commits := k.written.Load(), 0
 		k.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
-			if commits++; commits > 2 {
+			commits++
+			if commits > 2 {
 				return storage.Refused, false
 			}
 			if commits == 2 && k.written.Load()-before > 500 {
@@ -624,7 +628,8 @@ func TestStateIsMarkedWhileGrainHasEntries(t *testing.T) {
 		k.change(func(t grains.AnyTurn) { books.Put(t, "a", "") })
 		wantState(true, "")
 		k.change(func(t grains.AnyTurn) { books.Delete(t, "a") })
-		if wantState(false, ""); k.records('c') != 0 {
+		wantState(false, "")
+		if k.records('c') != 0 {
 			t.Error("an empty table left a record")
 		}
 		k.stock(2)
@@ -674,11 +679,13 @@ func TestEntriesWaitForTheFeature(t *testing.T) {
 			}
 		}})
 		k.change(func(t grains.AnyTurn) { books.Delete(t, "a"); books.Clear(t); loans.Trim(t, 0); t.Delete() })
-		if k.want("0 0 0", lengths); asked.Load() != 0 {
+		k.want("0 0 0", lengths)
+		if asked.Load() != 0 {
 			t.Error("a turn that stored no entry used the feature")
 		}
 		add := func(t grains.AnyTurn) { loans.Append(t, "new") }
-		if wantFailure(t, k.try(doWrite, add), failure.StateTooNew, "node n2 lacks collections"); k.records('e')+k.records('c') > 0 {
+		wantFailure(t, k.try(doWrite, add), failure.StateTooNew, "node n2 lacks collections")
+		if k.records('e')+k.records('c') > 0 {
 			t.Error("records were written without the feature")
 		}
 		k.change(add)

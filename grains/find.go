@@ -53,10 +53,14 @@ func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) ite
 func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
 	return func(yield func(Match[S, K], error) bool) {
 		q := query{index: ix.of, state: stateTypeOf[S](), from: unsafe.Pointer(r.From), to: unsafe.Pointer(r.To)}
-		q.backward, q.tag, q.after = r.Backward, r.Tag, r.After
+		q.backward = r.Backward
+		q.tag = r.Tag
+		q.after = r.After
 		var m Match[S, K]
 		err := q.run(ctx, to, unsafe.Pointer(&m.Value), func(found *quernv1.FoundGrain, state unsafe.Pointer) bool {
-			m.Key, m.State, m.Cursor = found.GetKey(), (*S)(state), Cursor(found.GetCursor())
+			m.Key = found.GetKey()
+			m.State = (*S)(state)
+			m.Cursor = Cursor(found.GetCursor())
 			return yield(m, nil)
 		})
 		if err != nil {

@@ -122,7 +122,9 @@ func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.
 	case len(c.problems) > 0:
 		wrong = failure.New(failure.InvalidField, "%s cannot be followed: %s", c, strings.Join(c.problems, "; "))
 	default:
-		q.Kind, q.Feed, q.Encoding = string(c.of), c.Name, c.values.coder.own()
+		q.Kind = string(c.of)
+		q.Feed = c.Name
+		q.Encoding = c.values.coder.own()
 	}
 	return yielding(func(emit func(erasedEntry) error) error {
 		if wrong != nil {

@@ -93,7 +93,8 @@ func (l *listener) want(t *testing.T, want string) {
 func (l *listener) wantEnd(t *testing.T, reason failure.Reason, message string) {
 	t.Helper()
 	got, err := l.take()
-	if wantFailure(t, err, reason, message); got != "" {
+	wantFailure(t, err, reason, message)
+	if got != "" {
 		t.Errorf("got %q before the error", got)
 	}
 }
@@ -276,7 +277,8 @@ func TestBlockedLoopsDelayNobody(t *testing.T) {
 		scans := k.scans.Load()
 		close(release)
 		watcher.want(t, "0 40")
-		if blocked.want(t, strings.Join(all, " ")); k.scans.Load() == scans {
+		blocked.want(t, strings.Join(all, " "))
+		if k.scans.Load() == scans {
 			t.Error("the blocked follower did not catch up from the store")
 		}
 	})
@@ -373,7 +375,8 @@ func TestFollowConvertsValues(t *testing.T) {
 		k.change(func(t grains.AnyTurn) { origins.Append(t, &quernv1.StreamOrigin{Node: "new"}) })
 		node := func(e grains.Entry[*quernv1.StreamOrigin]) string { return e.Value.GetNode() }
 		seen, err := listen(origins.Follow(t.Context(), k, "main", 0), node).take()
-		if wantFailure(t, err, failure.Internal, "entry 2 of notices"); seen != "old" {
+		wantFailure(t, err, failure.Internal, "entry 2 of notices")
+		if seen != "old" {
 			t.Errorf("got %q before the unreadable entry, want old", seen)
 		}
 		listen(origins.Follow(t.Context(), k, "main", 2), node).want(t, "new")

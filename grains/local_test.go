@@ -194,7 +194,8 @@ func TestLocalValueStaysOpenUntilItsGrainIsIdle(t *testing.T) {
 		d.expect("after a call to one of the grains", "close b2")
 		d.expectMetrics(1, 2, 0)
 		time.Sleep(2 * time.Second)
-		if d.expect("once that grain is idle too", "close a1"); first.ctx.Err() == nil {
+		d.expect("once that grain is idle too", "close a1")
+		if first.ctx.Err() == nil {
 			t.Error("the context of a closed value has not ended")
 		}
 		d.use("a")
@@ -307,7 +308,8 @@ func TestDiscardedValueIsClosedBeforeTheNextIsOpened(t *testing.T) {
 			d.of(turn)
 			began := time.Now()
 			d.links.Discard(turn)
-			if d.of(turn); time.Since(began) != want {
+			d.of(turn)
+			if time.Since(began) != want {
 				t.Errorf("with a close that takes %v, the next value was opened after %v, want %v", closeTakes, time.Since(began), want)
 			}
 			turn.end()

@@ -38,7 +38,9 @@ func TestUnknownMembersAreKeptAndLogged(t *testing.T) {
 	b := newBox[state](t, storeWith(t,
 		`{"Cents":5,"Owner":{"Name":"a","Zip":1},"Lines":{"x":{"N":1,"Off":2},"y":{"N":1,"Off":3}},"Log":[{"N":1,"By":4},{"N":2,"By":5}]}`))
 	b.write(func(s *state) {
-		s.Owner.Name, s.Lines["x"].N, s.Log = "b", 2, append(s.Log[1:], line{3})
+		s.Owner.Name = "b"
+		s.Lines["x"].N = 2
+		s.Log = append(s.Log[1:], line{3})
 		delete(s.Lines, "y")
 	})
 	b.write(func(s *state) { s.Lines["y"] = &line{9} }) // a new entry, which must not inherit the unknown members of the deleted one

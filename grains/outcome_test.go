@@ -163,7 +163,8 @@ func TestOutcomeAfterAnEarlierRun(t *testing.T) {
 			return status
 		})
 		d := newDetour(t, store, func(t *grains.SlowTurn) (string, error) {
-			if runs++; runs == 1 {
+			runs++
+			if runs == 1 {
 				_, _ = arrive.Call(t, t, "bob", 5)
 				<-t.Done()
 			}

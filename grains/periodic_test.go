@@ -98,7 +98,8 @@ func TestPeriodicReminder(t *testing.T) {
 				return nil
 			}})
 			e.run("k", "set")
-			if pass(15 * time.Second); row.meanwhile != nil {
+			pass(15 * time.Second)
+			if row.meanwhile != nil {
 				row.meanwhile(e)
 			}
 			pass(time.Until(log.began.Add(61 * time.Second)))
@@ -138,7 +139,8 @@ func TestSlowTicks(t *testing.T) {
 		pass(1500 * time.Millisecond)
 		r.run("k", "send") // waits for the tick that is running, and for no other
 		pass(1500 * time.Millisecond)
-		if log.want(t, 0, 1, 2, 3); s.count("sent") != 1 {
+		log.want(t, 0, 1, 2, 3)
+		if s.count("sent") != 1 {
 			t.Error("the ticks have starved a message")
 		}
 		r.rt.LosePower()

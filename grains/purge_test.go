@@ -165,7 +165,8 @@ func TestPurge(t *testing.T) {
 		retried := make(chan error, 1)
 		go func() { retried <- s.moveIn(4) }()
 		synctest.Wait()
-		if close(release); !errors.Is(<-retried, failure.Purged) {
+		close(release)
+		if !errors.Is(<-retried, failure.Purged) {
 			t.Error("the retry did not get PURGED")
 		}
 		s.wantErased(6)
@@ -200,7 +201,8 @@ func TestPurge(t *testing.T) {
 			t.Error("the purge succeeded")
 		}
 		s.faults.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
-		if pass(time.Minute); s.moveIn(0) != nil || s.copies() != 1 {
+		pass(time.Minute)
+		if s.moveIn(0) != nil || s.copies() != 1 {
 			t.Errorf("the retry returned %v", s.moveIn(0))
 		}
 	})
@@ -226,7 +228,8 @@ func TestPurgeReleasesARefusingSubscriber(t *testing.T) {
 		pass(time.Second)
 		held := s.messages("Books", "k")
 		s.do(purge)
-		if pass(time.Second); len(held) < 2 || len(s.messages("Books", "k"))+len(s.messages("Stall", "k")) > 0 {
+		pass(time.Second)
+		if len(held) < 2 || len(s.messages("Books", "k"))+len(s.messages("Stall", "k")) > 0 {
 			t.Errorf("the subscriber had %v, and has %v", held, s.messages("Books", "k"))
 		}
 	})

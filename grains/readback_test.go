@@ -139,7 +139,8 @@ func TestStateThatDoesNotReadBack(t *testing.T) {
 	b.restart()
 	b.wantJSON(`{"Level":"silver","Cents":100}`)
 	b.write(func(m *member) { *m = member{} }) // an empty state has no record
-	if b.stop(); dump(t, b.store) != "" {
+	b.stop()
+	if dump(t, b.store) != "" {
 		t.Errorf("the store holds %s", dump(t, b.store))
 	}
 }
@@ -253,7 +254,10 @@ func TestWhatARefusalRestores(t *testing.T) {
 	}
 	b, zone := newBox[state](t, newStore()), time.FixedZone("Atlantis", 3600)
 	b.write(func(s *state) {
-		s.At, s.Items, s.Seen, s.Index = time.Unix(1e9, 0).In(zone), map[string]int{"a": 1}, 7, map[string]int{"a": 1}
+		s.At = time.Unix(1e9, 0).In(zone)
+		s.Items = map[string]int{"a": 1}
+		s.Seen = 7
+		s.Index = map[string]int{"a": 1}
 	})
 	b.refuse(func(s *state) {
 		s.Lock.Lock()

@@ -38,7 +38,9 @@ func (s *state) runAgain(t *kind.Turn, request proto.Message, writes bool, handl
 	if err := h.copy(r.state, s); err != nil {
 		return err
 	}
-	r.command.Kind, r.command.Method, r.command.Request = q.GetKind(), q.GetMethod(), bytes.Clone(q.GetRequest())
+	r.command.Kind = q.GetKind()
+	r.command.Method = q.GetMethod()
+	r.command.Request = bytes.Clone(q.GetRequest())
 	r.command.Encoding, r.command.Strict = q.GetEncoding(), q.GetStrict()
 	h.enter(&r.turn, &r.shard)
 	return r

@@ -88,7 +88,9 @@ func bindSlow[S, Q, A any](m *method, handle func(*S, *SlowTurn, Q) (A, error)) 
 				in    Q
 				out   A
 			})
-			all.call.state, all.call.in, all.call.out = &all.state.header, unsafe.Pointer(&all.in), unsafe.Pointer(&all.out)
+			all.call.state = &all.state.header
+			all.call.in = unsafe.Pointer(&all.in)
+			all.call.out = unsafe.Pointer(&all.out)
 			return &all.call
 		},
 		run: func(c *slowCall) {
@@ -144,7 +146,9 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	c.turn.ctx, c.turn.identity = c.turn.prepare(ctx, run, c.turn.of, c.turn.key), run.Identity //nolint:fatcontext // Run is called only once
 	c.turn.info = run.Info                                                                      // holds the span of this run
 	a := &c.turn.access
-	a.entries, a.cold, a.slow = run.Entries, false, &c.turn.sharing
+	a.entries = run.Entries
+	a.cold = false
+	a.slow = &c.turn.sharing
 	defer func() {
 		a.lock()
 		defer a.unlock()

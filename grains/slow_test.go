@@ -282,7 +282,8 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 				t.Errorf("%s: another ID", way)
 			}
 			close(second.end)
-			if all.Wait(); failed.Load() != 1 {
+			all.Wait()
+			if failed.Load() != 1 {
 				t.Errorf("%s: %d calls failed", way, failed.Load())
 			}
 		})

@@ -131,7 +131,8 @@ func TestInterruptionsAreNoFailures(t *testing.T) {
 			r.write(prompt, "bob", "second")
 			for range interruptions + 1 {
 				letPass(300 * time.Millisecond)
-				switch minutes.Add(6); by {
+				minutes.Add(6)
+				switch by {
 				case "stop":
 					r.stop()
 					r = newRigWith(t, cfg, kind)

@@ -35,7 +35,8 @@ func TestOverflowEndsSubscriptions(t *testing.T) {
 					appendIssue(t, 0)
 					return nil
 				})
-				if pass(0); err != nil {
+				pass(0)
+				if err != nil {
 					t.Fatal(err)
 				}
 				if n := len(p.waiting("r")); n > limit+4 || round < limit && n <= round {
@@ -95,7 +96,8 @@ func TestWaitingEntriesDoNotFillShard(t *testing.T) {
 		p.publish(800)
 		pass(0)
 		p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "{a}well", struct{}{}) })
-		if pass(time.Second); p.reader("{a}well").Notes != 1 {
+		pass(time.Second)
+		if p.reader("{a}well").Notes != 1 {
 			t.Error("a message to another grain of the shard has not arrived")
 		}
 	})
@@ -114,7 +116,8 @@ func TestWaitingEntriesAreNoBacklog(t *testing.T) {
 			pass(0)
 		}
 		p.broken.Store(false)
-		if pass(5 * time.Second); p.reader("r").Notes != 2 {
+		pass(5 * time.Second)
+		if p.reader("r").Notes != 2 {
 			t.Errorf("%d of 2 messages have arrived", p.reader("r").Notes)
 		}
 	})
@@ -138,7 +141,8 @@ func TestReturnedEntryCannotBeDropped(t *testing.T) {
 			t.Errorf("dropping the returned entry returned %v, want CONDITION_FAILED", err)
 		}
 		p.broken.Store(false)
-		if pass(5 * time.Second); p.stored('m') != 0 {
+		pass(5 * time.Second)
+		if p.stored('m') != 0 {
 			t.Errorf("the subscriber still has the messages %v", p.waiting("r"))
 		}
 	})

@@ -121,7 +121,8 @@ func (p *press) kinds() []*grains.Kind {
 			}),
 			grains.OnWrite(receiveSlowly, func(s *reader, t *grains.SlowTurn, value string) (int, error) { return 0, p.receive(s, t, value) }),
 			grains.OnWrite(takeNote, func(s *reader, t *grains.Turn, _ struct{}) (struct{}, error) {
-				if s.Notes++; t.Seq() != 0 {
+				s.Notes++
+				if t.Seq() != 0 {
 					p.t.Errorf("Seq is %d in a turn without an entry", t.Seq())
 				}
 				return struct{}{}, p.failure()
@@ -173,7 +174,9 @@ func (p *press) start() {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	p.cfg.Store, p.cfg.Kinds, p.cfg.Node = p.store, engines, "n1"
+	p.cfg.Store = p.store
+	p.cfg.Kinds = engines
+	p.cfg.Node = "n1"
 	if p.rt, err = actors.New(p.cfg); err != nil {
 		p.t.Fatal(err)
 	}

@@ -272,7 +272,8 @@ func TestPublisherWaitsForOutbox(t *testing.T) {
 			t.Errorf("the outbox has %d envelopes of %d bytes, want at most a quarter of its limit", n, size)
 		}
 		p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "{daily}near", struct{}{}) })
-		if pass(0); p.reader("{daily}near").Notes != 1 {
+		pass(0)
+		if p.reader("{daily}near").Notes != 1 {
 			t.Error("the waiting publisher cannot send messages")
 		}
 		close(release)
@@ -453,13 +454,15 @@ func TestSubscriberArrivesLater(t *testing.T) {
 		p.edit(func(_ *paper, t *grains.Turn) { grains.SubscribeValues(t, issues, late, "r") })
 		p.publish(10)
 		for _, m := range []grains.WriteMethod[string, int]{other, late} {
-			if pass(10 * time.Second); len(got) > 0 {
+			pass(10 * time.Second)
+			if len(got) > 0 {
 				t.Fatalf("the entries %v were delivered to a method that does not exist", got)
 			}
 			p.more = []*grains.Kind{grains.New("Late", grains.OnWrite(m, handle))}
 			p.restart()
 		}
-		if pass(10 * time.Second); !slices.Equal(got, span(1, 10)) {
+		pass(10 * time.Second)
+		if !slices.Equal(got, span(1, 10)) {
 			t.Errorf("got the entries %v, want 1 to 10", got)
 		}
 	})
@@ -478,7 +481,8 @@ func TestSubscriberIsRenamed(t *testing.T) {
 			grains.UnsubscribeValues(t, issues, after, "r")
 			appendIssue(t, 0)
 		})
-		if pass(time.Second); got != 1 {
+		pass(time.Second)
+		if got != 1 {
 			t.Errorf("the subscriber got %d entries, want 1", got)
 		}
 	})

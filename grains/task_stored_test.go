@@ -66,7 +66,8 @@ func TestEarlierReleaseRunsNoBackgroundWork(t *testing.T) {
 		}
 		e.rig = newRig(t, e.store, kind)
 		pass(2 * time.Minute)
-		if e.wantStatus("failed", "failed"); e.count("tick")+e.count("task") > 0 {
+		e.wantStatus("failed", "failed")
+		if e.count("tick")+e.count("task") > 0 {
 			t.Errorf("these steps have run: %q", e.stepper.done)
 		}
 		for range 2 {
@@ -126,10 +127,12 @@ func TestImportBackgroundWork(t *testing.T) {
 		to.resume()
 		pass(time.Second)
 		a := to.wantAttempt(2)
-		if a.returns("out", nil); a.ID() != id || to.results[0].ID != id {
+		a.returns("out", nil)
+		if a.ID() != id || to.results[0].ID != id {
 			t.Errorf("the task had the ID %s, but the imported task has %s and its result has %s", id, a.ID(), to.results[0].ID)
 		}
-		if pass(2 * time.Minute); to.count("tick") != 2 {
+		pass(2 * time.Minute)
+		if to.count("tick") != 2 {
 			t.Errorf("%d ticks ran in two minutes, want 2", to.count("tick"))
 		}
 		to.wantResults("out")

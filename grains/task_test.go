@@ -68,7 +68,8 @@ func TestTaskBlocksNeitherCallsNorMessages(t *testing.T) {
 		e.run("k", "start", "send")
 		e.wantAttempt(1).returns("", errBroken)
 		e.run("k", "send")
-		if synctest.Wait(); e.count("sent") != 2 {
+		synctest.Wait()
+		if e.count("sent") != 2 {
 			t.Errorf("%d of 2 messages have been applied", e.count("sent"))
 		}
 	})
@@ -105,7 +106,8 @@ func TestTaskFailures(t *testing.T) {
 				pass(delay/2 + 200*time.Millisecond)
 			}
 			e.wantNoAttempt()
-			if e.wantResults(row.want); len(ids) != 1 {
+			e.wantResults(row.want)
+			if len(ids) != 1 {
 				t.Errorf("the attempts had the IDs %v, want one ID", ids)
 			}
 			e.checkTroubles("after the task has ended", 0, 0)
@@ -121,10 +123,12 @@ func TestTaskTimeout(t *testing.T) {
 		e := newErrands(t, actors.Config{TaskLimit: 1}, steps{"start": starts("in", limits...), "start deaf": starts("deaf", limits...)})
 		e.run("k", "start")
 		a := e.wantAttempt(1)
-		if pass(2*time.Second - time.Millisecond); a.Err() != nil {
+		pass(2*time.Second - time.Millisecond)
+		if a.Err() != nil {
 			t.Errorf("the context ended early: %v", a.Err())
 		}
-		if pass(time.Millisecond); !errors.Is(a.Err(), context.DeadlineExceeded) {
+		pass(time.Millisecond)
+		if !errors.Is(a.Err(), context.DeadlineExceeded) {
 			t.Errorf("the context has the error %v at its deadline", a.Err())
 		}
 		pass(5 * time.Second)
@@ -161,7 +165,8 @@ func TestCanceledTask(t *testing.T) {
 			if _, err := act.Call(a, a, "k", "early"); err != nil {
 				t.Errorf("a write before the cancellation failed: %v", err)
 			}
-			if cancel(e); !errors.Is(a.Err(), context.Canceled) {
+			cancel(e)
+			if !errors.Is(a.Err(), context.Canceled) {
 				t.Errorf("the context of the canceled task has the error %v", a.Err())
 			}
 			if _, err := act.Call(t.Context(), a, "k", "late"); !errors.Is(err, failure.FencedToken) || e.count("late") != 0 {
@@ -320,7 +325,8 @@ func TestInterruptedTask(t *testing.T) {
 			if _, err := e.store.Raise(t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
 				t.Fatal(err)
 			}
-			if rt.Serve(actors.Lease{Epoch: epoch, Until: time.Hour}); epoch == 1 {
+			rt.Serve(actors.Lease{Epoch: epoch, Until: time.Hour})
+			if epoch == 1 {
 				e.run("k", "start")
 			}
 			a := e.wantAttempt(int(epoch))
@@ -328,7 +334,8 @@ func TestInterruptedTask(t *testing.T) {
 				t.Fatal(err)
 			}
 			rt.Revoke(0, epoch)
-			if synctest.Wait(); a.Err() == nil {
+			synctest.Wait()
+			if a.Err() == nil {
 				t.Fatal("the attempt's context outlived the lease")
 			}
 		}
@@ -407,7 +414,8 @@ func TestWaitingResults(t *testing.T) {
 			for _, a := range e.started() {
 				a.end <- func() (string, error) { return reply, nil }
 			}
-			if synctest.Wait(); row.bytes > 1 {
+			synctest.Wait()
+			if row.bytes > 1 {
 				e.run("k", "start")
 				e.wantNoAttempt()
 			}
@@ -416,7 +424,8 @@ func TestWaitingResults(t *testing.T) {
 				errand.Start(t, "in", grains.After(time.Hour))
 				return nil
 			})
-			if pass(6 * time.Second); len(e.results) != row.tasks {
+			pass(6 * time.Second)
+			if len(e.results) != row.tasks {
 				t.Errorf("the grain has received %d of %d results", len(e.results), row.tasks)
 			}
 			if row.bytes > 1 {

@@ -117,7 +117,9 @@ func (e *effects) fail(err error) {
 
 // begin clears the effects of the previous turn.
 func (e *effects) begin(t *kind.Turn) {
-	e.identity, e.due, e.seq = t.Identity, t.Due, t.Seq
+	e.identity = t.Identity
+	e.due = t.Due
+	e.seq = t.Seq
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.wrong = "", nil
@@ -203,11 +205,15 @@ func (m *machine) face(t *kind.Turn) *Turn {
 func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	a := &seen.access
 	if seen.machine != m {
-		seen.machine, seen.of, seen.stored = m, string(m.name), string(m.stored)
+		seen.machine = m
+		seen.of = string(m.name)
+		seen.stored = string(m.stored)
 		a.accessSlices = &seen.slices
 		a.kept = m.collections
 	}
-	seen.turn, seen.key, seen.info = t, t.Key(), t.Info
+	seen.turn = t
+	seen.key = t.Key()
+	seen.info = t.Info
 	if t.Message {
 		seen.from = t.From
 	} else if seen.from.Kind != "" {
@@ -215,7 +221,9 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	}
 	seen.effects.begin(t)
 	a.entries = t.Entries
-	a.cold, a.failed, a.partial = t.Cold, nil, nil
+	a.cold = t.Cold
+	a.failed = nil
+	a.partial = nil
 }
 
 // begin and end bracket a call to a handler. If the handler does not return in time, the shard

@@ -74,7 +74,8 @@ func (b *tollBooth) fill(t *grains.Turn) {
 
 func (b *tollBooth) want(t *testing.T, amounts ...int) {
 	t.Helper()
-	if slices.Sort(b.got); !slices.Equal(b.got, amounts) {
+	slices.Sort(b.got)
+	if !slices.Equal(b.got, amounts) {
 		t.Errorf("the handlers got %v, want %v", b.got, amounts)
 	}
 }

@@ -19,7 +19,9 @@ import (
 func TestAcquire(t *testing.T) {
 	t.Parallel()
 	held := func(a *quernv1.LockServiceAcquireResponse) error {
-		a.Held, a.Token, a.Ttl = true, 7, durationpb.New(leaseTTL)
+		a.Held = true
+		a.Token = 7
+		a.Ttl = durationpb.New(leaseTTL)
 		return nil
 	}
 	type attempt struct {

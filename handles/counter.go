@@ -81,7 +81,9 @@ func (c Counter) IdempotencyKey(id string) Counter { return c.Once(id) }
 func (c Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	k := counterAdds.get(c.key, c.once)
 	k.delta = delta
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Delta = &k.delta
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
@@ -114,7 +116,9 @@ type Added struct {
 func (c Counter) AddBounded(ctx context.Context, delta int64, o AddOptions) (Added, error) {
 	k := counterAdds.get(c.key, c.once)
 	k.delta = delta
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Delta = &k.delta
 	if o.Min != nil {
 		k.low, k.request.Min = *o.Min, &k.low
@@ -153,7 +157,9 @@ func (c Counter) GetTTL(ctx context.Context) (int64, time.Duration, error) {
 // Set replaces the value and clears any expiry. It returns the new value minus the old value.
 func (c Counter) Set(ctx context.Context, value int64) (int64, error) {
 	k := counterSets.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Value = value
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
@@ -166,7 +172,9 @@ func (c Counter) Set(ctx context.Context, value int64) (int64, error) {
 // GetAndSet replaces the value, clears any expiry and returns the old value.
 func (c Counter) GetAndSet(ctx context.Context, value int64) (int64, error) {
 	k := counterExchanges.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Value = value
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
@@ -180,7 +188,9 @@ func (c Counter) GetAndSet(ctx context.Context, value int64) (int64, error) {
 // counter's value after the call and reports whether the value was replaced.
 func (c Counter) CompareAndSet(ctx context.Context, expected, value int64) (int64, bool, error) {
 	k := counterSwaps.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Expected, k.request.Value = expected, value
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, false, err
@@ -193,7 +203,9 @@ func (c Counter) CompareAndSet(ctx context.Context, expected, value int64) (int6
 // Reset deletes the counter and returns its old value.
 func (c Counter) Reset(ctx context.Context) (int64, error) {
 	k := counterResets.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}
@@ -206,7 +218,9 @@ func (c Counter) Reset(ctx context.Context) (int64, error) {
 // expiry. Expire returns false if the counter does not exist.
 func (c Counter) Expire(ctx context.Context, ttl time.Duration) (bool, error) {
 	k := counterExpiries.get(c.key, c.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()
+	k.request.Key = c.key
+	k.request.IdempotencyKey = c.once
+	k.request.Guard = c.guard.message()
 	k.request.Ttl = durationpb.New(ttl)
 	if err := c.to.Invoke(ctx, &k.op); err != nil {
 		return false, err

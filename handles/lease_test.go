@@ -47,7 +47,9 @@ func (s *lockScript) Invoke(ctx context.Context, op *handles.Operation) error {
 		if s.acquire != nil {
 			return s.acquire(ctx, q, a)
 		}
-		a.Held, a.Token, a.Ttl = true, 7, q.GetTtl()
+		a.Held = true
+		a.Token = 7
+		a.Ttl = q.GetTtl()
 		return nil
 	case *quernv1.LockServiceRenewRequest:
 		s.mu.Lock()

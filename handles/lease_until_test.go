@@ -17,7 +17,8 @@ func TestLeaseTellsUntilWhen(t *testing.T) {
 		const trusted = leaseTTL - 500*time.Millisecond
 		left := 3
 		s := &lockScript{renew: func(context.Context) error {
-			if left--; left < 0 {
+			left--
+			if left < 0 {
 				return failure.New(failure.Unreachable, "no node")
 			}
 			return nil

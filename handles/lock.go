@@ -117,7 +117,9 @@ func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
 func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (LockGrant, error) {
 	k := lockAcquires.get(l.key, "")
 	k.request.Key, k.request.Guard = l.key, l.guard.message()
-	k.request.Owner, k.request.Shared, k.request.Permits = o.Owner, o.Shared, o.Permits
+	k.request.Owner = o.Owner
+	k.request.Shared = o.Shared
+	k.request.Permits = o.Permits
 	d := k.durations()
 	k.request.Ttl, k.reply.Ttl = put(&d.ttl, o.TTL), put(&d.granted, 0)
 	if wait > 0 {
@@ -138,7 +140,9 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 // if the token no longer holds the lock.
 func (l Lock) Renew(ctx context.Context, token uint64, ttl time.Duration) error {
 	k := lockRenewals.get(l.key, l.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = l.key, l.once, l.guard.message()
+	k.request.Key = l.key
+	k.request.IdempotencyKey = l.once
+	k.request.Guard = l.guard.message()
 	d := k.durations()
 	k.request.Token, k.request.Ttl = token, put(&d.ttl, ttl)
 	k.reply.Ttl = put(&d.granted, 0)
@@ -159,7 +163,9 @@ func (l Lock) ReleaseOwner(ctx context.Context, owner string) error { return l.r
 
 func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 	k := lockReleases.get(l.key, l.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = l.key, l.once, l.guard.message()
+	k.request.Key = l.key
+	k.request.IdempotencyKey = l.once
+	k.request.Guard = l.guard.message()
 	k.request.Token, k.request.Owner = token, owner
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return err
@@ -176,7 +182,9 @@ func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 	k := lockForces.get(l.key, l.once)
 	k.request.IdempotencyKey = l.once
-	k.request.Key, k.request.Guard, k.request.Reason = l.key, l.guard.message(), reason
+	k.request.Key = l.key
+	k.request.Guard = l.guard.message()
+	k.request.Reason = reason
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return 0, err
 	}

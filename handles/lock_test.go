@@ -88,7 +88,9 @@ func (n *lockNode) crash() {
 		panic(err)
 	}
 	close(n.life)
-	n.life, n.parked, n.woken = make(chan struct{}), map[string][]chan struct{}{}, nil
+	n.life = make(chan struct{})
+	n.parked = map[string][]chan struct{}{}
+	n.woken = nil
 	n.expire()
 }
 

@@ -107,7 +107,9 @@ func (o PutOptions) put(q *quernv1.MapServicePutRequest) {
 // does not hold, and with LIMIT if the value is larger than 64 KiB.
 func (m MapEntry) Put(ctx context.Context, value []byte, o PutOptions) (version uint64, err error) {
 	k := mapPuts.get(m.key, m.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
+	k.request.Key = m.key
+	k.request.IdempotencyKey = m.once
+	k.request.Guard = m.guard.message()
 	k.request.Value = value
 	o.put(&k.request)
 	if err := m.to.Invoke(ctx, &k.op); err != nil {
@@ -157,7 +159,9 @@ func (m MapEntry) DeleteVersion(ctx context.Context, version uint64) error {
 
 func (m MapEntry) delete(ctx context.Context, version *uint64) (bool, error) {
 	k := mapDeletes.get(m.key, m.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
+	k.request.Key = m.key
+	k.request.IdempotencyKey = m.once
+	k.request.Guard = m.guard.message()
 	k.request.IfVersion = version
 	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return false, err
@@ -173,7 +177,9 @@ func (m MapEntry) delete(ctx context.Context, version *uint64) (bool, error) {
 // CompareAndSwap fails with LIMIT if the value is larger than 64 KiB.
 func (m MapEntry) CompareAndSwap(ctx context.Context, expected uint64, value []byte) (version uint64, swapped bool, err error) {
 	k := mapSwaps.get(m.key, m.once)
-	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()
+	k.request.Key = m.key
+	k.request.IdempotencyKey = m.once
+	k.request.Guard = m.guard.message()
 	k.request.ExpectedVersion, k.request.Value = expected, value
 	if err := m.to.Invoke(ctx, &k.op); err != nil {
 		return 0, false, err

@@ -145,7 +145,8 @@ func (b *Batch) Do(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
-		if failed++; worst == nil || failure.OutcomeOf(err) > failure.OutcomeOf(worst) {
+		failed++
+		if worst == nil || failure.OutcomeOf(err) > failure.OutcomeOf(worst) {
 			worst = err
 		}
 	}

@@ -679,7 +679,9 @@ type grants struct {
 
 func (b *grants) Invoke(_ context.Context, o *handles.Operation) error {
 	if granted, ok := o.Reply.(*quernv1.LockServiceAcquireResponse); ok {
-		granted.Held, granted.Token, granted.Ttl = true, 1, durationpb.New(time.Hour)
+		granted.Held = true
+		granted.Token = 1
+		granted.Ttl = durationpb.New(time.Hour)
 	}
 	if o.Method == handles.LockRelease {
 		b.releases.Add(1)

@@ -91,7 +91,9 @@ func (f *fake) Invoke(ctx context.Context, op *handles.Operation) error {
 		op.Reply.(*quernv1.CounterServiceGetResponse).Value = f.values[op.Key]
 	case *quernv1.MapServiceGetRequest:
 		out := op.Reply.(*quernv1.MapServiceGetResponse)
-		out.Value, out.Version, out.Found = []byte{0xff, 0}, math.MaxUint64, true
+		out.Value = []byte{0xff, 0}
+		out.Version = math.MaxUint64
+		out.Found = true
 	case *quernv1.MapServicePutRequest:
 		out := op.Reply.(*quernv1.MapServicePutResponse)
 		out.Version, out.Found = in.GetIfVersion()+1, in.IfVersion != nil
@@ -259,7 +261,11 @@ const (
 func startInMemory(t *testing.T, b server.Backend, change ...func(*server.Config)) (*server.Server, *memnet.Host) {
 	t.Helper()
 	host := memnet.New(1, time.Millisecond).Host("127.0.0.1")
-	return start(t, b, append(change, func(c *server.Config) { c.Listen, c.HTTP, c.Bind = memoryGRPC, memoryHTTP, host.Listen })...), host
+	return start(t, b, append(change, func(c *server.Config) {
+		c.Listen = memoryGRPC
+		c.HTTP = memoryHTTP
+		c.Bind = host.Listen
+	})...), host
 }
 
 func stop(tb testing.TB, s *server.Server) {

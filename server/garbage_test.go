@@ -134,7 +134,9 @@ func TestSlowClients(t *testing.T) {
 	t.Parallel()
 	b := &fake{}
 	s := start(t, b, func(c *server.Config) {
-		c.HandshakeTimeout, c.ReadTimeout, c.IdleTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+		c.HandshakeTimeout = 50 * time.Millisecond
+		c.ReadTimeout = 50 * time.Millisecond
+		c.IdleTimeout = 50 * time.Millisecond
 	})
 	all := garbage(t)
 	for _, test := range []struct {

@@ -72,7 +72,9 @@ func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	g := grpc.NewServer(options...)
 	// Unlike the generated handlers, these attach a failure reason to requests that cannot be decoded.
 	register := func(desc grpc.ServiceDesc, methods []binding, streams ...grpc.StreamDesc) {
-		desc.HandlerType, desc.Methods, desc.Streams = nil, nil, streams
+		desc.HandlerType = nil
+		desc.Methods = nil
+		desc.Streams = streams
 		for _, m := range methods {
 			m.grpc(s.core, s.control.Endpoint(m.method, transport, "grpc"), &desc)
 		}

@@ -59,7 +59,9 @@ func TestUnreadReply(t *testing.T) {
 	t.Parallel()
 	const path = "/quern.v1.ClusterService/Status"
 	s := start(t, &large{store: strings.Repeat("x", 16<<20)}, func(c *server.Config) {
-		c.WriteTimeout, c.KeepAlive, c.ReadTimeout = 200*time.Millisecond, -1, -1
+		c.WriteTimeout = 200 * time.Millisecond
+		c.KeepAlive = -1
+		c.ReadTimeout = -1
 	})
 	http1 := []byte("POST " + path + " HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}")
 	var http2Call bytes.Buffer

@@ -257,8 +257,14 @@ func TestRequestsAreCounted(t *testing.T) {
 func TestEveryBoundOff(t *testing.T) {
 	t.Parallel()
 	s := start(t, &fake{}, func(c *server.Config) {
-		c.MaxMessageBytes, c.MaxInFlight, c.MaxStreams, c.MaxConns = -1, -1, -1, -1
-		c.KeepAlive, c.HandshakeTimeout, c.ReadTimeout, c.IdleTimeout = -1, -1, -1, -1
+		c.MaxMessageBytes = -1
+		c.MaxInFlight = -1
+		c.MaxStreams = -1
+		c.MaxConns = -1
+		c.KeepAlive = -1
+		c.HandshakeTimeout = -1
+		c.ReadTimeout = -1
+		c.IdleTimeout = -1
 	})
 	large := strings.Repeat("k", 2<<20)
 	if _, err := dial(t, s).Counter(large).Add(t.Context(), 1); err != nil {

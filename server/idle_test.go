@@ -75,7 +75,8 @@ func TestIdleClients(t *testing.T) {
 			opening.Wait()
 		}
 	}
-	if opening.Wait(); t.Failed() {
+	opening.Wait()
+	if t.Failed() {
 		t.FailNow()
 	}
 	_, _ = fmt.Fprintln(os.Stdout, "connected")

@@ -88,7 +88,9 @@ func streamColumns(t *testing.T, openStream streamOpener) {
 	}{
 		"parts": {func(*quernv1.StreamColumn) {}, []string{"[1]", "[2]", "[3]"}},
 		"of several keys": {func(c *quernv1.StreamColumn) {
-			c.Counts, c.Shards, c.Deltas = []uint32{2, 1}, []uint32{3, 200}, []int64{1, -1, 2}
+			c.Counts = []uint32{2, 1}
+			c.Shards = []uint32{3, 200}
+			c.Deltas = []int64{1, -1, 2}
 		}, []string{"[1 -2]", "[6]"}},
 		"one fails":        {func(c *quernv1.StreamColumn) { c.Keys[1] = "busy" }, []string{"[1]", "OVERLOADED", "[3]"}},
 		"unknown method":   {func(c *quernv1.StreamColumn) { c.Method = 77 }, slices.Repeat([]string{"UNKNOWN_METHOD"}, 3)},

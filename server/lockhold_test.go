@@ -30,7 +30,9 @@ func (l *oneLock) Invoke(_ context.Context, op *handles.Operation) error {
 	switch q := op.Request.(type) {
 	case *quernv1.LockServiceAcquireRequest:
 		a := op.Reply.(*quernv1.LockServiceAcquireResponse)
-		a.Held, a.Token, a.Ttl = true, 7, q.GetTtl()
+		a.Held = true
+		a.Token = 7
+		a.Ttl = q.GetTtl()
 		l.until = time.Now().Add(q.GetTtl().AsDuration())
 	case *quernv1.LockServiceRenewRequest:
 		if !time.Now().Before(l.until) {

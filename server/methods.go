@@ -157,7 +157,9 @@ func invoke[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Co
 	})
 	u.backend = c.cfg.Backend
 	op := &u.op
-	op.Method, op.Request, op.Reply = e.Method, PQ(in), PR(&u.reply)
+	op.Method = e.Method
+	op.Request = PQ(in)
+	op.Reply = PR(&u.reply)
 	if q, ok := op.Request.(admit.Keyed); ok {
 		op.Key = q.GetKey()
 	}

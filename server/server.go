@@ -145,7 +145,9 @@ var restart = problem.Lasting("Restart the node.")
 
 // serveGRPC starts serving gRPC on lis. s.mu must be held.
 func (s *Server) serveGRPC(ctx context.Context, lis *listen.Listener) {
-	s.life.grpc, s.life.grpcLis, s.life.grpcAddr = s.newGRPC(lis), lis, lis.Addr().String()
+	s.life.grpc = s.newGRPC(lis)
+	s.life.grpcLis = lis
+	s.life.grpcAddr = lis.Addr().String()
 	s.countConns("grpc", func() int64 { return lis.Conns() - s.framedConns.Load() })
 	s.countConns("frames", s.framedConns.Load)
 	g := s.life.grpc

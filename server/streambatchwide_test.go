@@ -199,7 +199,8 @@ func TestDeferredCommandsWaitForRoom(t *testing.T) {
 		b := &together{numbers: make(chan string, size), fake: fake{answer: answerLarge(make([]byte, 64<<10))}}
 		withStream(t, b, func(k *testStream) {
 			_ = k.link.send(wideBatch(refMapGet, nil, slices.Repeat([]string{"later"}, size)...))
-			if synctest.Wait(); len(b.numbers) > 256 {
+			synctest.Wait()
+			if len(b.numbers) > 256 {
 				t.Errorf("%d reads were started for a client that reads nothing", len(b.numbers))
 			}
 			for answered := 0; answered < size; {

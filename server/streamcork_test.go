@@ -19,7 +19,8 @@ func TestLongFrame(t *testing.T) {
 	heard := make(chan struct{})
 	turn := 0
 	b := &fake{answer: func(context.Context, *handles.Operation) error {
-		switch turn++; turn {
+		turn++
+		switch turn {
 		case 100:
 			time.Sleep(200 * time.Millisecond)
 		case 400:

@@ -155,7 +155,8 @@ func awaitReplies(t *testing.T, k *testStream, n int, reason string) {
 	t.Helper()
 	for n > 0 {
 		for _, reply := range k.receive().GetReplies() {
-			if n--; reply.GetError().GetReason() != reason {
+			n--
+			if reply.GetError().GetReason() != reason {
 				t.Fatalf("got the error %v, want the reason %q", reply.GetError(), reason)
 			}
 		}
@@ -173,10 +174,12 @@ func TestBlockedInterceptorsLeaveRoom(t *testing.T) {
 			get(slices.Repeat([]string{key}, blocked)...)
 			synctest.Wait()
 			get("0s 0s")
-			if awaitReplies(t, k, 1, ""); time.Since(began) != 0 {
+			awaitReplies(t, k, 1, "")
+			if time.Since(began) != 0 {
 				t.Errorf("%q: another call has waited for %v", key, time.Since(began))
 			}
-			if awaitReplies(t, k, blocked, ""); time.Since(began) != time.Second {
+			awaitReplies(t, k, blocked, "")
+			if time.Since(began) != time.Second {
 				t.Errorf("%q: the blocked calls have taken %v", key, time.Since(began))
 			}
 		})

@@ -23,7 +23,9 @@ type polled struct {
 func (b *polled) SubmitWait(o *handles.Operation, _ time.Time, done op.Completer) func(bool) {
 	b.waiting <- func(reply []byte) {
 		out, _ := o.Reply.(*quernv1.GrainServicePollResponse)
-		out.Reply, out.Digest, out.Version = reply, []byte("digest"), 7
+		out.Reply = reply
+		out.Digest = []byte("digest")
+		out.Version = 7
 		done.Completed(1, nil)
 	}
 	return func(bool) {}

@@ -244,7 +244,9 @@ func TestWhoActsAsANode(t *testing.T) {
 	node := ca.node(t, "shop")
 	for _, mixed := range []bool{false, true} {
 		s := start(t, member{&fake{ends: make(chan error)}}, func(c *server.Config) {
-			c.TLS, c.NodeName, c.AllowPlaintext = source(t, node), certs.NodeName("shop"), mixed
+			c.TLS = source(t, node)
+			c.NodeName = certs.NodeName("shop")
+			c.AllowPlaintext = mixed
 		})
 		for name, conn := range map[string]*grpc.ClientConn{
 			"":                  secured(t, s, node),

@@ -337,7 +337,8 @@ func TestClientWatchThatIsRefused(t *testing.T) {
 	for key, want := range map[string]failure.Reason{"k": failure.Overloaded, "\xff": failure.InvalidKey} {
 		n := 0
 		for _, err := range c.Counter(key).Watch(t.Context()) {
-			if n++; !errors.Is(err, want) {
+			n++
+			if !errors.Is(err, want) {
 				t.Errorf("%q: %v", key, err)
 			}
 		}

@@ -91,7 +91,8 @@ func shelfKind() *grains.Kind {
 		}),
 		grains.OnRead(scanEntries, func(_ *shelf, v *grains.View, s span) (n int, err error) {
 			for range tableEntries.From(v, s.From) {
-				if n++; n == s.N {
+				n++
+				if n == s.N {
 					break
 				}
 			}

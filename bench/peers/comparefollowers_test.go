@@ -220,7 +220,8 @@ func TestCompareFollowerDelay(t *testing.T) {
 			delays = append(delays, max(0, at.Sub(acknowledged[i])))
 		}
 	}
-	if slices.Sort(delays); t.Failed() {
+	slices.Sort(delays)
+	if t.Failed() {
 		return
 	}
 	var figures table

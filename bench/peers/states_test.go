@@ -78,12 +78,16 @@ func writeTotal(s *statesv1.Total, _ clock, in request) int64 {
 }
 
 func (s *stamped) write(c clock, in request) int64 {
-	s.Count, s.Last, s.Seen = s.Count+in.Amount, in.Item, c.Now()
+	s.Count = s.Count + in.Amount
+	s.Last = in.Item
+	s.Seen = c.Now()
 	return s.Count
 }
 
 func writeStamped(s *statesv1.Stamped, c clock, in request) int64 {
-	s.Count, s.Last, s.Seen = s.GetCount()+in.Amount, in.Item, timestamppb.New(c.Now())
+	s.Count = s.GetCount() + in.Amount
+	s.Last = in.Item
+	s.Seen = timestamppb.New(c.Now())
 	return s.GetCount()
 }
 

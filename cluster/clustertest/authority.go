@@ -31,7 +31,9 @@ func (c *Client) Join(ctx context.Context, m cluster.Member, lockDelay time.Dura
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.self, c.session, c.renewed = self, opened, time.Now()
+	c.self = self
+	c.session = opened
+	c.renewed = time.Now()
 	return opened, nil
 }
 
@@ -101,7 +103,9 @@ func (c *Client) Announce(ctx context.Context, s cluster.Session, state cluster.
 			c.consul.state.members[self] = m
 			return nil
 		}
-		m.Passing, m.State, m.due = true, state, now.Add(m.ttl)
+		m.Passing = true
+		m.State = state
+		m.due = now.Add(m.ttl)
 		c.consul.setMember(self, m)
 		return nil
 	})

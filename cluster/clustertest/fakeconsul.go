@@ -119,7 +119,9 @@ func emptyState(index uint64) state {
 
 func (s state) clone() state {
 	s.entries, s.deleted = maps.Clone(s.entries), maps.Clone(s.deleted)
-	s.sessions, s.members, s.roster = maps.Clone(s.sessions), maps.Clone(s.members), maps.Clone(s.roster)
+	s.sessions = maps.Clone(s.sessions)
+	s.members = maps.Clone(s.members)
+	s.roster = maps.Clone(s.roster)
 	return s
 }
 

@@ -123,7 +123,8 @@ func TestLostReplies(t *testing.T) {
 	t.Parallel()
 	requests := 0
 	authority := scripted(t, func(r *http.Request) (*http.Response, error) {
-		if requests++; requests == 2 {
+		requests++
+		if requests == 2 {
 			return nil, errors.New("connection reset by peer")
 		}
 		return granted(t, r), nil

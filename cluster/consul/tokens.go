@@ -145,7 +145,9 @@ func (t *tokens) read() string {
 		if t.accepted {
 			t.previous = t.token
 		}
-		t.token, t.accepted, t.warning = token, false, ""
+		t.token = token
+		t.accepted = false
+		t.warning = ""
 	}
 	return t.token
 }

@@ -134,7 +134,8 @@ func (c *core) endCopy(shard uint32) {
 		return
 	}
 	delete(c.moves.copies, shard)
-	if k.cancel(); k.ready && k.copy != nil {
+	k.cancel()
+	if k.ready && k.copy != nil {
 		k.copy.Close()
 	}
 }

@@ -32,7 +32,9 @@ func (e *shardEpochs) note(epoch uint64, by cluster.Incarnation) {
 	case by == e.writer:
 		e.highest = max(e.highest, epoch)
 	case epoch > e.highest:
-		e.highest, e.writer, e.highestOther = epoch, by, e.highest
+		e.highestOther = e.highest
+		e.highest = epoch
+		e.writer = by
 	default:
 		e.highestOther = max(e.highestOther, epoch)
 	}

@@ -96,7 +96,9 @@ type featureState struct {
 // learnFeatures remembers features that the authority has recorded.
 func (c *core) learnFeatures(recorded cluster.Features) {
 	if all := c.record.Features.With(recorded); all != c.record.Features {
-		c.record.Features, c.dirty, c.placement.recompute = all, true, true
+		c.record.Features = all
+		c.dirty = true
+		c.placement.recompute = true
 	}
 }
 

@@ -126,7 +126,9 @@ func (f *founding) record(first ...cluster.Candidate) cluster.Record {
 		want.Founders[i] = c.ID
 	}
 	if data := first[0]; data.ClusterID != [16]byte{} {
-		want.ClusterID, want.Shards, want.Restored = data.ClusterID, data.Shards, data.Restored
+		want.ClusterID = data.ClusterID
+		want.Shards = data.Shards
+		want.Restored = data.Restored
 	}
 	return want
 }

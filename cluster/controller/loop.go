@@ -78,9 +78,13 @@ func newCore(ctl *Controller) (*core, error) {
 	c.status.unmeasured = ctl.cfg.Skew != nil
 	c.placement.known = placement.New(n)
 	c.placement.missing.reset(0)
-	c.moves.inProgress, c.moves.offered, c.moves.setbacks = make(map[uint32]string), make(map[uint32]time.Duration), make(map[uint32]setback)
+	c.moves.inProgress = make(map[uint32]string)
+	c.moves.offered = make(map[uint32]time.Duration)
+	c.moves.setbacks = make(map[uint32]setback)
 	ctl.arrivals.shards = make([]shardPast, len(c.routes))
-	c.moves.copies, c.moves.givenUp, c.moves.notices = make(map[uint32]*copying), make(map[uint32]givenUp), make(map[cluster.Incarnation]*notices)
+	c.moves.copies = make(map[uint32]*copying)
+	c.moves.givenUp = make(map[uint32]givenUp)
+	c.moves.notices = make(map[cluster.Incarnation]*notices)
 	return c, nil
 }
 

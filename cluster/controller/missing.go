@@ -184,7 +184,8 @@ func (c *core) probeDone(m cluster.Member, q *probeState, serves bool, err error
 		q.failures, q.serves = 0, serves
 		return
 	}
-	if q.failures++; q.failures == maxProbeFailures && a.probes[m.Name] == q {
+	q.failures++
+	if q.failures == maxProbeFailures && a.probes[m.Name] == q {
 		c.placement.recompute = true
 		c.ctl.cfg.Logger.Info("missing member is not responding; moving its shards to other nodes", slog.String("node", m.Name), slog.Any("err", err))
 	}

@@ -119,7 +119,9 @@ func (m *moves) again(at time.Duration) {
 func (c *core) moveShards(ctx context.Context) {
 	m, now := &c.moves, c.now()
 	if now >= m.due() {
-		m.retryAt, m.againAt, m.pending = later(m.retryAt, now), later(m.againAt, now), true
+		m.retryAt = later(m.retryAt, now)
+		m.againAt = later(m.againAt, now)
+		m.pending = true
 	}
 	if !m.pending || m.retryAt != 0 || (m.leaving == nil && (c.session == "" || len(m.inProgress) > 0)) {
 		return
@@ -310,7 +312,8 @@ func (ctl *Controller) offer(ctx context.Context, to cluster.Member, batch []mov
 }
 
 func (c *core) offerDone(ok bool) {
-	if c.moves.failures++; ok {
+	c.moves.failures++
+	if ok {
 		c.moves.failures = 0
 	}
 }

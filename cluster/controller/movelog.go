@@ -85,6 +85,8 @@ func (ctl *Controller) Moves() Moves {
 		return m
 	}
 	sorted := slices.Sorted(slices.Values(l.pauses))
-	m.Received, m.Median, m.Longest = len(sorted), sorted[len(sorted)/2], sorted[len(sorted)-1]
+	m.Received = len(sorted)
+	m.Median = sorted[len(sorted)/2]
+	m.Longest = sorted[len(sorted)-1]
 	return m
 }

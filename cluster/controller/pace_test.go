@@ -54,7 +54,8 @@ func (a slowServers) KeepAlive(ctx context.Context, s cluster.Session) error {
 	if err := a.Authority.KeepAlive(ctx, s); err != nil {
 		return err
 	}
-	if <-ctx.Done(); time.Since(began) > cluster.DefaultCheckTTL/3 {
+	<-ctx.Done()
+	if time.Since(began) > cluster.DefaultCheckTTL/3 {
 		a.late.Add(1)
 	}
 	return fmt.Errorf("%w: %w: %w", cluster.ErrOnlyChecked, cluster.ErrUnreachable, ctx.Err())
@@ -70,7 +71,8 @@ func TestSlowServers(t *testing.T) {
 		for i := range 8 {
 			w.start(fmt.Sprint("n", i))
 		}
-		if pass(3 * cluster.DefaultCheckTTL); late.Load() > 0 {
+		pass(3 * cluster.DefaultCheckTTL)
+		if late.Load() > 0 {
 			t.Errorf("%d health checks were renewed late", late.Load())
 		}
 	})

@@ -86,7 +86,9 @@ type placementState struct {
 // resetMissing starts a grace period for missing members. After the authority has been unavailable
 // or has lost its data, a live member can appear to be missing.
 func (p *placementState) resetMissing(c *core) {
-	p.authorityBackAt, p.sessionless, p.recompute = c.now(), nil, true
+	p.authorityBackAt = c.now()
+	p.sessionless = nil
+	p.recompute = true
 	p.missing.reset(p.authorityBackAt)
 }
 
@@ -98,7 +100,9 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 	if c.table.Index < p.writtenIndex && !c.table.IndexReset && c.now() < p.writtenAt+writeRetry {
 		return // the table predates this node's last write
 	}
-	p.index, p.recompute, p.newer = read.Index, true, false
+	p.index = read.Index
+	p.recompute = true
+	p.newer = false
 	if p.present = read.Index != 0; !p.present {
 		return // the last known placement still applies, and the leader writes that placement again
 	}
@@ -209,7 +213,9 @@ func (c *core) establish(ctx context.Context) {
 	}
 	p.establishing = true
 	want := c.record
-	want.Index, want.Restored, want.Rewritten = p.outdated, ctl.cfg.Record.Restored, 0
+	want.Index = p.outdated
+	want.Restored = ctl.cfg.Record.Restored
+	want.Rewritten = 0
 	if p.outdated == 0 {
 		want.Rewritten = time.Now().UnixMilli()
 	}
@@ -270,7 +276,9 @@ func (c *core) campaign(ctx context.Context) {
 		cancel()
 		ctl.noteCall("lead", err)
 		ctl.events.post(func(c *core) {
-			c.placement.campaigning, c.placement.campaignAt, c.placement.recompute = false, c.now()+ctl.campaignPause(), true
+			c.placement.campaigning = false
+			c.placement.campaignAt = c.now() + ctl.campaignPause()
+			c.placement.recompute = true
 			switch {
 			case errors.Is(err, cluster.ErrSessionLost):
 				c.sessionFoundLost(session)

@@ -43,7 +43,9 @@ func replaceRecord(ctx context.Context, a cluster.Authority, own cluster.Record,
 		return err
 	}
 	next := *t.Record
-	next.ClusterID, next.Store, next.Founders = own.ClusterID, own.Store, own.Founders
+	next.ClusterID = own.ClusterID
+	next.Store = own.Store
+	next.Founders = own.Founders
 	next.Restored, next.Rewritten = own.Restored, 0
 	if err := next.Fit(own); err != nil {
 		return err
@@ -56,7 +58,9 @@ func replaceRecord(ctx context.Context, a cluster.Authority, own cluster.Record,
 // ownRecord returns the record that this running node expects the authority to have.
 func (c *core) ownRecord() cluster.Record {
 	own, cfg := c.record, &c.ctl.cfg.Record
-	own.ClusterID, own.Protocol, own.Restored = cfg.ClusterID, cfg.Protocol, cfg.Restored
+	own.ClusterID = cfg.ClusterID
+	own.Protocol = cfg.Protocol
+	own.Restored = cfg.Restored
 	return own
 }
 

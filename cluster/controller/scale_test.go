@@ -32,14 +32,17 @@ func atScale(t *testing.T, nodes int, shards uint32, test func(w *largeCluster))
 				pass(time.Second)
 			}
 		}()
-		w.confirms, w.lookEvery, w.log = true, 50*time.Millisecond, slog.New(slog.DiscardHandler)
+		w.confirms = true
+		w.lookEvery = 50 * time.Millisecond
+		w.log = slog.New(slog.DiscardHandler)
 		w.authority = func(a cluster.Authority) cluster.Authority { return metered{a, &w.meter} }
 		var all sync.WaitGroup
 		for i := range nodes {
 			n, wait := w.boot(fmt.Sprint("n", i)), time.Duration(w.rng.Int64N(int64(time.Second)))
 			w.running = append(w.running, n)
 			all.Go(func() {
-				if pass(wait); n.controller.Start(w.Context()) != nil {
+				pass(wait)
+				if n.controller.Start(w.Context()) != nil {
 					t.Errorf("%s does not start", n.member.Name)
 				}
 			})
@@ -99,7 +102,8 @@ func (w *largeCluster) agree(bound time.Duration) (servedAt time.Duration) {
 		if !served {
 			servedAt = w.clock() + w.lookEvery
 		}
-		if w.fence(); w.clock() > end {
+		w.fence()
+		if w.clock() > end {
 			w.Fatalf("the nodes do not agree after %v; %d requests are waiting for Consul", bound, w.meter.backlog())
 		}
 	}

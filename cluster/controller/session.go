@@ -138,7 +138,9 @@ func (c *core) endSession() {
 }
 
 func (c *core) sessionBegan(s cluster.Session, announced cluster.State) {
-	c.session, c.status.announced, c.dirty = s, announced, true
+	c.session = s
+	c.status.announced = announced
+	c.dirty = true
 	c.placement.resetMissing(c)
 	c.rereadTable() // an authority that can open sessions can serve reads too
 	signal(c.ctl.rereadMembersNow)

@@ -21,7 +21,9 @@ func (ctl *Controller) Filled(ctx context.Context) {
 	}
 	ctl.filling.Store(false)
 	ctl.events.post(func(c *core) {
-		c.status.filling, c.status.announceAt, c.placement.reapply = false, 0, true
+		c.status.filling = false
+		c.status.announceAt = 0
+		c.placement.reapply = true
 		c.setState()
 	})
 }

@@ -190,7 +190,9 @@ func (w *tableWatch) readWhole(ctx context.Context, fell bool) error {
 func (w *tableWatch) haveWhole(t cluster.Table) {
 	t.IndexReset, w.fell = t.IndexReset || w.fell, false
 	w.last, w.explained = reading{Table: t}, t.Index
-	w.wholeAt, w.routineAt, w.surpriseAt = time.Now(), time.Time{}, time.Time{}
+	w.wholeAt = time.Now()
+	w.routineAt = time.Time{}
+	w.surpriseAt = time.Time{}
 }
 
 // readExcerpt reads the locks of the given shards, after the table was seen to have the given index.
@@ -200,7 +202,8 @@ func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uin
 	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	t, err := ctl.cfg.Authority.Excerpt(attempt, shards)
-	if ctl.noteCall("excerpt", err); err != nil {
+	ctl.noteCall("excerpt", err)
+	if err != nil {
 		return err
 	}
 	if t.Record == nil || *t.Record != *w.last.Record {
@@ -209,7 +212,8 @@ func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uin
 	if t.Index < index {
 		// The excerpt would look the same if a snapshot had been restored since the index was read.
 		now, err := ctl.cfg.Authority.TableIndex(attempt, cluster.Watch{})
-		if ctl.noteCall("table_index", err); err != nil {
+		ctl.noteCall("table_index", err)
+		if err != nil {
 			return err
 		}
 		if now < index {

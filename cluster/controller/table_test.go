@@ -172,7 +172,8 @@ func TestRestoreIsRemembered(t *testing.T) {
 		w.awaitFreeLock()
 		w.run(delay / 2)
 		dip.Store(true)
-		if w.run(delay); dip.Load() || a.count() > 8 {
+		w.run(delay)
+		if dip.Load() || a.count() > 8 {
 			t.Errorf("the node serves %d shards within the lock-delay after the restore; the index is unread: %t", a.count(), dip.Load())
 		}
 		w.settle(10*time.Second, a)
@@ -251,7 +252,8 @@ func TestExcerptBeforeShrinking(t *testing.T) {
 		w.run(10 * time.Millisecond)
 		cordon("y") // hides the change to the lock
 		observer.client.Resume()
-		if w.run(400 * time.Millisecond); authority.once.Load() != nil {
+		w.run(400 * time.Millisecond)
+		if authority.once.Load() != nil {
 			t.Fatal("the node has read no excerpt")
 		}
 		w.looksRight(observer)

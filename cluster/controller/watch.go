@@ -47,7 +47,9 @@ func (c *core) readTable(r reading) {
 	c.ctl.epochs.noteLocks(t.Locks)
 	omitted := r.omitted(c.ctl.record.Shards)
 	t.Locks = mergeLocks(c.table.Locks, t.Locks, omitted)
-	c.haveTable, c.table, c.tableApplied = true, t, true
+	c.haveTable = true
+	c.table = t
+	c.tableApplied = true
 	c.readRecord(t.Record)
 	locks := make([]lease.Lock, c.ctl.record.Shards)
 	for _, l := range r.Locks {
@@ -128,7 +130,9 @@ func (c *core) setRecordErr(wrong error) {
 	if (wrong == nil) == (c.recordErr == nil) {
 		return
 	}
-	c.recordErr, c.dirty, c.placement.reapply = wrong, true, true
+	c.recordErr = wrong
+	c.dirty = true
+	c.placement.reapply = true
 	c.status.incompatible, c.status.announceAt = wrong != nil, 0
 	c.setState()
 	if wrong != nil {

@@ -41,7 +41,9 @@ func (m *Machine) observe(s *state, lock Lock, restart bool) {
 	case s.held != nil:
 		m.confirm(s, lock)
 	case restart || !s.observed || s.lock != lock:
-		s.observed, s.lock, s.observedAt = true, lock, m.now
+		s.observed = true
+		s.lock = lock
+		s.observedAt = m.now
 	}
 }
 
@@ -150,5 +152,7 @@ func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 	s.held, s.highest = h, max(s.highest, h.epoch)
 	s.takeAhead()
 	m.confirm(s, s.lock)
-	s.observed, s.lock, s.offer = false, Lock{}, Offer{}
+	s.observed = false
+	s.lock = Lock{}
+	s.offer = Offer{}
 }

@@ -37,7 +37,9 @@ func (m *Machine) Freed(at time.Duration, shard uint32, l Lock) []Decision {
 	return m.on(at, shard, func(s *state) {
 		if s.held == nil && s.pending == 0 && l.Session == "" && m.isHandoff(s, l.Value) && (!s.observed || s.lock.Index < l.Index) {
 			s.highest = max(s.highest, l.Value.Epoch)
-			s.observed, s.lock, s.observedAt = true, l, m.now
+			s.observed = true
+			s.lock = l
+			s.observedAt = m.now
 		}
 	})
 }

@@ -19,11 +19,15 @@ func (m *Machine) EpochBumped(at time.Duration, shard uint32, epoch uint64) []De
 		switch h := s.held; {
 		case h == nil:
 		case h.serving && epoch > h.epoch:
-			h.epoch, h.lastServed, h.lockBehind = epoch, epoch, true
+			h.epoch = epoch
+			h.lastServed = epoch
+			h.lockBehind = true
 		case !h.serving && epoch >= h.epoch:
 			// The runtime raised the epoch just before the shard was last stopped, so this epoch
 			// is already used.
-			h.needsEpoch, h.raised, h.keepMemory = true, false, false
+			h.needsEpoch = true
+			h.raised = false
+			h.keepMemory = false
 		}
 		s.highest = max(s.highest, epoch)
 	})

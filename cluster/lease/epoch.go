@@ -26,7 +26,9 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 		case outcome != Done:
 			m.drop(s, NotHeld)
 		default:
-			h.index, h.epoch, h.known = index, r.Value.Epoch, r.known
+			h.index = index
+			h.epoch = r.Value.Epoch
+			h.known = r.known
 			h.needsEpoch = !h.rewriteValid
 			h.noteKnown(s.highest)
 			s.highest = max(s.highest, h.epoch)
@@ -68,7 +70,9 @@ func (m *Machine) raised(s *state, r Raise, storeEpoch uint64) {
 		s.memoryEpoch = r.Epoch
 	}
 	if h := s.held; h != nil && !h.needsEpoch && h.epoch == r.Epoch {
-		h.raised, h.keepMemory, h.known = true, r.From != 0, max(h.known, storeEpoch)
+		h.raised = true
+		h.keepMemory = r.From != 0
+		h.known = max(h.known, storeEpoch)
 	}
 }
 
@@ -91,7 +95,9 @@ func (m *Machine) serve(s *state) {
 	if h.known <= h.lastServed {
 		i.Handoff = h.handoff
 	}
-	h.serving, h.handoff, s.confirmed = true, "", 0
+	h.serving = true
+	h.handoff = ""
+	s.confirmed = 0
 	h.lastServed, s.memoryEpoch = h.epoch, h.epoch
 	m.decide(Serve{Shard: s.shard, Epoch: h.epoch, Until: h.until, Inherit: i})
 }

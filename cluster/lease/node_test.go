@@ -48,9 +48,13 @@ func (n *node) start() {
 		return
 	}
 	m.Omit(n.w.omit)
-	n.machine, n.session, n.history = m, "", -1
+	n.machine = m
+	n.session = ""
+	n.history = -1
 	n.memory, n.confirmed = [simShards]uint64{}, [simShards]uint64{}
-	n.paused, n.cut, n.slow = 0, 0, 0
+	n.paused = 0
+	n.cut = 0
+	n.slow = 0
 	if n.rate == 0 {
 		n.rate = n.w.slow + (n.w.fast-n.w.slow)*min(1, max(0, 2*n.w.rng.Float64()-0.5))
 		n.offset = n.w.between(0, time.Hour)

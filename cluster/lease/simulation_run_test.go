@@ -28,7 +28,9 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 	w.calm = true
 	w.locks.stalled = 0
 	for _, n := range w.nodes {
-		n.paused, n.cut, n.slow = 0, 0, 0
+		n.paused = 0
+		n.cut = 0
+		n.slow = 0
 	}
 	w.reshuffle()
 	w.run(25 * time.Second)

@@ -80,9 +80,13 @@ func newSimulation(seed uint64, omit lease.Omitted, blind bool) *simulation {
 	w := &simulation{rng: rand.New(rand.NewPCG(seed, 3)), omit: omit, blind: blind, count: make(map[string]int)}
 	w.unasked = omit == lease.Unasked
 	w.witness = !blind && seed%4 == 0 && (w.unasked || omit == lease.NoOmitted)
-	w.margin, w.slow, w.fast = 200*time.Millisecond, 0.96, 1.04
+	w.margin = 200 * time.Millisecond
+	w.slow = 0.96
+	w.fast = 1.04
 	if seed%3 == 2 {
-		w.margin, w.slow, w.fast = 700*time.Millisecond, 0.8, 1.22
+		w.margin = 700 * time.Millisecond
+		w.slow = 0.8
+		w.fast = 1.22
 	}
 	w.locks = &authority{w: w, sessions: make(map[string]time.Duration)}
 	for i := range 3 + w.rng.IntN(2) {
@@ -286,7 +290,10 @@ func (a *authority) restore() {
 	if a.saved == nil {
 		return
 	}
-	a.index, a.locks, a.id, a.base = a.saved.index, a.saved.locks, a.saved.id, a.saved.base
+	a.index = a.saved.index
+	a.locks = a.saved.locks
+	a.id = a.saved.id
+	a.base = a.saved.base
 	a.history++
 	a.sessions = make(map[string]time.Duration)
 	for s := range a.saved.sessions {
@@ -298,8 +305,13 @@ func (a *authority) restore() {
 }
 
 func (a *authority) empty() {
-	a.index, a.raft, a.locks, a.sessions = 0, 0, [simShards]lease.Lock{}, make(map[string]time.Duration)
-	a.id, a.base, a.saved = "", 0, nil
+	a.index = 0
+	a.raft = 0
+	a.locks = [simShards]lease.Lock{}
+	a.sessions = make(map[string]time.Duration)
+	a.id = ""
+	a.base = 0
+	a.saved = nil
 	a.history++
 }
 

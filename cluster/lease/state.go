@@ -89,7 +89,9 @@ func (h *heldLock) noteKnown(highest uint64) {
 // restartCount discards the observed lock and the offer, so that the wait for the free lock starts
 // over.
 func (m *Machine) restartCount(s *state) {
-	s.observed, s.offer, s.countFrom = false, Offer{}, m.now
+	s.observed = false
+	s.offer = Offer{}
+	s.countFrom = m.now
 }
 
 // advance takes the next step that is due for one shard.

@@ -20,7 +20,8 @@ func Twin(shards int, names []string) []string {
 				}
 			}
 		}
-		if load[assigned[shard]]++; load[assigned[shard]] == low+1 {
+		load[assigned[shard]]++
+		if load[assigned[shard]] == low+1 {
 			extra--
 		}
 	}

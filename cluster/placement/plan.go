@@ -60,7 +60,9 @@ func newPlan(r *Record, members []Member) *plan {
 	for _, m := range members {
 		last := len(p.names) - 1
 		if last < 0 || p.names[last] != m.Name {
-			p.names, p.cordoned, p.draining = append(p.names, m.Name), append(p.cordoned, false), append(p.draining, false)
+			p.names = append(p.names, m.Name)
+			p.cordoned = append(p.cordoned, false)
+			p.draining = append(p.draining, false)
 			last++
 		}
 		p.cordoned[last] = p.cordoned[last] || m.Cordoned

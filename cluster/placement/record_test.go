@@ -48,9 +48,13 @@ func TestDecodeRefuses(t *testing.T) {
 		want  error
 		says  string
 	}{
-		"unknown format":        {func(m *clusterv1.PlacementRecord) { m.Format = 2 }, placement.ErrFormat, "has format 2"},
-		"no format":             {func(m *clusterv1.PlacementRecord) { m.Format = 0 }, placement.ErrFormat, "has format 0"},
-		"unknown in all":        {func(m *clusterv1.PlacementRecord) { m.Format, m.Shards, m.Owners = 9, 0, nil }, placement.ErrFormat, ""},
+		"unknown format": {func(m *clusterv1.PlacementRecord) { m.Format = 2 }, placement.ErrFormat, "has format 2"},
+		"no format":      {func(m *clusterv1.PlacementRecord) { m.Format = 0 }, placement.ErrFormat, "has format 0"},
+		"unknown in all": {func(m *clusterv1.PlacementRecord) {
+			m.Format = 9
+			m.Shards = 0
+			m.Owners = nil
+		}, placement.ErrFormat, ""},
 		"other shards":          {func(m *clusterv1.PlacementRecord) { m.Shards = 8 }, placement.ErrShards, "the record has 8 shards, but this node has 4"},
 		"too few owners":        {func(m *clusterv1.PlacementRecord) { m.Owners = m.Owners[1:] }, placement.ErrDamaged, "3 shards, want 4"},
 		"too many owners":       {func(m *clusterv1.PlacementRecord) { m.Owners = append(m.Owners, 1) }, placement.ErrDamaged, ""},

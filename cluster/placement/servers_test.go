@@ -153,7 +153,8 @@ func TestFewMovesByServer(t *testing.T) {
 			next()
 		}
 		mean := float64(moves) / float64(needed)
-		if t.Logf("%+v: %d moves at first, then %.2f times the minimum, at worst %.2f", size, gathered, mean, worst); mean > 2 {
+		t.Logf("%+v: %d moves at first, then %.2f times the minimum, at worst %.2f", size, gathered, mean, worst)
+		if mean > 2 {
 			t.Errorf("%+v: too many moves", size)
 		}
 	}

@@ -199,7 +199,8 @@ func (t *tally) shift(s *search) {
 		chain, to = append(chain, step{from, server, to}), from
 	}
 	for _, c := range chain {
-		if t.add(c.to, c.server, n); c.from == nobody {
+		t.add(c.to, c.server, n)
+		if c.from == nobody {
 			t.spare[c.server] -= n
 		} else {
 			t.add(c.from, c.server, -n)

@@ -33,7 +33,9 @@ func (r *Router) SubmitCommands(c *op.Commands, places []uint32) {
 	if !ok {
 		sp = new(split)
 	}
-	sp.local, sp.unrouted, sp.shares = append(sp.local[:0], places[:foreign]...), sp.unrouted[:0], sp.shares[:0]
+	sp.local = append(sp.local[:0], places[:foreign]...)
+	sp.unrouted = sp.unrouted[:0]
+	sp.shares = sp.shares[:0]
 	for _, place := range places[foreign:] {
 		shard := c.List[place].Shard
 		if r.Serving(shard) {

@@ -118,7 +118,9 @@ func TestOwnerIsLostWithWhatItHas(t *testing.T) {
 		"a numbered write":               {func(op *handles.Operation) { op.Session = handles.Session{ID: "0123456789abcdef", Number: 1} }, nil},
 		"a numbered write, session gone": {func(op *handles.Operation) { op.Session = handles.Session{ID: "fedcba9876543210", Number: 1} }, failure.OutcomeUnknown},
 		"a read": {func(op *handles.Operation) {
-			op.Method, op.Request, op.Reply = handles.CounterGet, &quernv1.CounterServiceGetRequest{Key: op.Key}, &quernv1.CounterServiceGetResponse{}
+			op.Method = handles.CounterGet
+			op.Request = &quernv1.CounterServiceGetRequest{Key: op.Key}
+			op.Reply = &quernv1.CounterServiceGetResponse{}
 		}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {

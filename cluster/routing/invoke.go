@@ -39,7 +39,9 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 		return r.stopping()
 	}
 	i := &invocation{op: *op, over: make(chan struct{})}
-	i.op.Placed, i.op.Origin, i.op.Passage = true, handles.Origin{Shard: shard}, nil
+	i.op.Placed = true
+	i.op.Origin = handles.Origin{Shard: shard}
+	i.op.Passage = nil
 	j := &i.job
 	*j = job{router: r, op: &i.op, shard: shard, done: i, canceler: new(canceler)}
 	j.deadline, _ = ctx.Deadline()
@@ -146,7 +148,8 @@ func (i *groupedOperation) complete(err error) {
 func (g *operationGroup) itemDone() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.remaining--; g.remaining == 0 {
+	g.remaining--
+	if g.remaining == 0 {
 		close(g.over)
 	}
 }

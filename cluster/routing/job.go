@@ -100,10 +100,14 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 		j = new(job)
 	}
 	j.router, j.shard = r, shard
-	j.op, j.deadline, j.done = op, deadline, done
+	j.op = op
+	j.deadline = deadline
+	j.done = done
 	op.Origin = handles.Origin{Shard: shard}
 	if p := op.Passage; p != nil {
-		j.hops, j.maybeApplied, p.Routed = p.Hops, p.MaybeApplied, true
+		j.hops = p.Hops
+		j.maybeApplied = p.MaybeApplied
+		p.Routed = true
 	}
 	return j
 }
@@ -138,7 +142,9 @@ func (w *canceler) finish() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	first := !w.finished
-	w.finished, w.cancelLocal, w.link = true, nil, nil
+	w.finished = true
+	w.cancelLocal = nil
+	w.link = nil
 	return first
 }
 

@@ -215,7 +215,9 @@ func (l *link) encodeOperation(j *job) *failure.Error {
 	}
 	if s := &op.Session; s.ID != "" {
 		o.Session = l.sessionNumber(j.shard, s.ID)
-		o.Number, o.Settled, o.SettledOther = s.Number, s.Settled, s.SettledOther
+		o.Number = s.Number
+		o.Settled = s.Settled
+		o.SettledOther = s.SettledOther
 	}
 	o.TimeoutMS = l.timeout(j.deadline)
 	o.ID = l.assignID(j)

@@ -122,7 +122,9 @@ func (l *link) draftBatch(c *op.Commands, places []uint32) {
 		out := wire.Command{Hash: cmd.Hash, Method: uint16(l.methodNumber(cmd.Method))}
 		if cmd.Session != nil {
 			out.Session = uint16(l.sessionNumber(cmd.Shard, cmd.Session.ID))
-			out.Number, out.Settled, out.SettledOther = cmd.Number, cmd.Settled, cmd.SettledOther
+			out.Number = cmd.Number
+			out.Settled = cmd.Settled
+			out.SettledOther = cmd.SettledOther
 		}
 		draft.Add(&out)
 	}
@@ -191,7 +193,10 @@ func (l *link) setResult(cmd *op.Command, reply []byte, e *failure.Error, later 
 		return
 	}
 	origin := &l.origins[cmd.Shard]
-	if cmd.Node, cmd.Epoch, cmd.Err = origin.Node, origin.Epoch, e; e == nil {
+	cmd.Node = origin.Node
+	cmd.Epoch = origin.Epoch
+	cmd.Err = e
+	if e == nil {
 		cmd.Reply = append(cmd.Reply, reply...)
 	}
 }
@@ -213,7 +218,9 @@ func (l *link) finishCommands() {
 	}
 	clear(bs.owners)
 	clear(bs.finished)
-	bs.finished, bs.places, bs.owners = bs.finished[:0], bs.places[:0], bs.owners[:0]
+	bs.finished = bs.finished[:0]
+	bs.places = bs.places[:0]
+	bs.owners = bs.owners[:0]
 }
 
 // lose leaves the unanswered commands of a batch to the caller, after the batch's link has failed.

@@ -219,7 +219,8 @@ func TestForwardedCommandsOnABrokenLink(t *testing.T) {
 			f := forward(n, mixedCommands()...)
 			b, _ := s.received()
 			reply := &quernv1.StreamBatchReply{Id: b.ID, Places: []uint32{2}, Replies: [][]byte{[]byte("x")}}
-			if s.answer(reply); twice {
+			s.answer(reply)
+			if twice {
 				s.answer(reply)
 			} else {
 				s.Close()
@@ -280,7 +281,8 @@ func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
 			list, want := make([]op.Command, 1000), make([]string, 1000)
 			for i := range list {
 				id := strconv.Itoa(next)
-				if next++; i%100 == 0 {
+				next++
+				if i%100 == 0 {
 					id = "0" // a session that was announced long ago
 				}
 				list[i], want[len(list)-1-i] = op.Command{Method: handles.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: id}, Number: 1}, id

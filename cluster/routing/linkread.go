@@ -128,7 +128,9 @@ func (l *link) Reply(id uint64, _ uint32, reply []byte, err *failure.Error) erro
 	if err != nil && j.op.Method == handles.GrainPoll && !l.hello.GetPolls() {
 		err = wire.NoPolls(l.hello.GetNode())
 	}
-	j.reply, j.err, j.origin = reply, err, l.origins[j.shard]
+	j.reply = reply
+	j.err = err
+	j.origin = l.origins[j.shard]
 	j.origin.Shard = j.shard
 	l.answers.push(j)
 	return nil
@@ -185,7 +187,9 @@ func (l *link) returnJobs() {
 		all = append(all, j)
 	}
 	batches, sent := l.batches.all, l.framesSent
-	l.jobs, l.free, l.cancelable = nil, nil, nil
+	l.jobs = nil
+	l.free = nil
+	l.cancelable = nil
 	l.batches = linkBatches{}
 	l.mu.Unlock()
 	for _, b := range batches {

@@ -175,7 +175,8 @@ func (r *Router) runRetries() {
 			r.route(j)
 		}
 		r.flush()
-		if timer.Stop(); r.retryQueue.count() > 0 {
+		timer.Stop()
+		if r.retryQueue.count() > 0 {
 			timer.Reset(retryPoll)
 		}
 	}

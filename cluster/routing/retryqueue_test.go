@@ -235,7 +235,8 @@ func TestSilentOwnerIsGivenUp(t *testing.T) {
 				e, _ := errors.AsType[*failure.Error](err)
 				mu.Lock()
 				defer mu.Unlock()
-				if answers[e.Reason]++; e.Reason == failure.OutcomeUnknown {
+				answers[e.Reason]++
+				if e.Reason == failure.OutcomeUnknown {
 					last = time.Since(begin)
 				}
 			}))

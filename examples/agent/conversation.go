@@ -118,7 +118,8 @@ func (m Model) answer(t *grains.TaskTurn, messages []Message) (string, error) {
 	}
 	var answer strings.Builder
 	err := m.Stream(t, messages, func(text string) error {
-		if answer.WriteString(text); answer.Len() > maxAnswerBytes {
+		answer.WriteString(text)
+		if answer.Len() > maxAnswerBytes {
 			return TooLong.Refuse("the answer is longer than %d bytes", maxAnswerBytes)
 		}
 		return emit(Event{wrote, text})

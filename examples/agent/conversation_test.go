@@ -70,7 +70,8 @@ func TestStopEndsTheRequest(t *testing.T) {
 	})
 	ask(t, w, "Tell a story")
 	for entry, err := range Events.Follow(t.Context(), w, "c", 0) {
-		if must(t, err); entry.Value.Type == wrote {
+		must(t, err)
+		if entry.Value.Type == wrote {
 			break
 		}
 	}

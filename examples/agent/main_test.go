@@ -80,7 +80,8 @@ following:
 		if err != nil {
 			t.Fatalf("%v; the follower shows %q, and the process has logged:\n%s", err, follower.text(), p.Stderr())
 		}
-		switch follower.apply(entry.Value); follower.text() {
+		follower.apply(entry.Value)
+		switch follower.text() {
 		case question + "It is probably":
 			p.Kill()
 			p = start(t, "", args...)

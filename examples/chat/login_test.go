@@ -16,7 +16,8 @@ func TestNobodyPostsUnderAnotherName(t *testing.T) {
 		t.Helper()
 		r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, strings.NewReader(body)), httptest.NewRecorder()
 		r.Header = http.Header{"Content-Type": {"application/json"}, "Cookie": {cookie}, "Quern-Meta-User": {"alice"}}
-		if site.ServeHTTP(got, r); got.Code != want {
+		site.ServeHTTP(got, r)
+		if got.Code != want {
 			t.Errorf("%s with the cookie %q: got status %d, want %d: %s", path, cookie, got.Code, want, got.Body)
 		}
 		newCookie, _, _ = strings.Cut(got.Header().Get("Set-Cookie"), ";")

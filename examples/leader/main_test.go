@@ -72,7 +72,8 @@ func TestElection(t *testing.T) {
 	if _, err := lock.ForceRelease(t.Context(), "a test"); err != nil {
 		t.Fatal(err)
 	}
-	if bob.Scan(); bob.Text() != "bob steps down" {
+	bob.Scan()
+	if bob.Text() != "bob steps down" {
 		t.Errorf("%q", bob.Text())
 	}
 	if third := bob.leads(t); first >= second || second >= third {

@@ -89,7 +89,8 @@ func TestTransferSurvivesTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, attempts := newBank(t, accounts), 0
 		network := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
-			if attempts++; attempts == 2 {
+			attempts++
+			if attempts == 2 {
 				return failure.New(failure.Overloaded, "queue is full")
 			}
 			err := w.Invoke(ctx, op)

@@ -62,7 +62,8 @@ func witnesses() (*grains.Kind, *atomic.Int64) {
 		grains.OnWrite(witnessSay, note), grains.OnWrite(witnessNote, note).Internal(),
 		grains.OnRead(witnessLook, look), grains.OnRead(witnessPeek, look).Internal(),
 		grains.OnWrite(witnessSpread, func(_ *struct{}, t *grains.Turn, what string) (string, error) {
-			if witnessNote.Send(t, "b", what); what == "exit" {
+			witnessNote.Send(t, "b", what)
+			if what == "exit" {
 				return "", nil
 			}
 			witnessNote.Send(t, "b", "refuse")
@@ -246,7 +247,8 @@ func TestWatchersShareOnlyImpersonalReads(t *testing.T) {
 		if _, err := witnessSay.Call(ctx, w, "a", ""); err != nil {
 			t.Error(err)
 		}
-		if time.Sleep(time.Second); counted.Load() != 1 {
+		time.Sleep(time.Second)
+		if counted.Load() != 1 {
 			t.Errorf("the handler that ignores its caller ran %d times after one change, want once", counted.Load())
 		}
 		stop()

@@ -67,7 +67,8 @@ func TestTasksRunTwice(t *testing.T) {
 			t.Errorf("crash at commit %d: the sum is %v, %v; want 101", commit, sum, err)
 		}
 		mu.Lock()
-		if slices.Sort(attempts); len(attempts) < 2 || len(slices.Compact(slices.Clone(attempts))) != len(attempts) {
+		slices.Sort(attempts)
+		if len(attempts) < 2 || len(slices.Compact(slices.Clone(attempts))) != len(attempts) {
 			t.Errorf("crash at commit %d: the attempts had the numbers %v, want at least two and no repeats", commit, attempts)
 		}
 		mu.Unlock()
@@ -101,7 +102,8 @@ func TestTaskTimesOutInVirtualTime(t *testing.T) {
 		if _, err := start.Call(t.Context(), w, "k", 0); err != nil {
 			t.Fatal(err)
 		}
-		if w.Advance(59 * time.Minute); len(ended) != 0 {
+		w.Advance(59 * time.Minute)
+		if len(ended) != 0 {
 			t.Fatalf("the attempt ended early: %v", ended)
 		}
 		w.Advance(62 * time.Minute)
@@ -131,7 +133,8 @@ func TestCronAcrossDaylightSavingTime(t *testing.T) {
 		}),
 		grains.OnWrite(tick, func(_ *int, turn *grains.Turn, _ int) (int, error) {
 			due := turn.Due().In(berlin)
-			if days[due.Format(time.DateOnly)]++; !turn.Now().Equal(due) || !slices.Contains([]string{"02:30", "03:00"}, due.Format("15:04")) {
+			days[due.Format(time.DateOnly)]++
+			if !turn.Now().Equal(due) || !slices.Contains([]string{"02:30", "03:00"}, due.Format("15:04")) {
 				t.Errorf("the tick for %v ran at %v", due, turn.Now())
 			}
 			return 0, nil

@@ -163,7 +163,8 @@ func TestChangedFeed(t *testing.T) {
 		booked = sale
 		return nil
 	}))
-	if w.Advance(time.Minute); booked.Cents != 500 {
+	w.Advance(time.Minute)
+	if booked.Cents != 500 {
 		t.Errorf("booked %v, want 500 cents", booked)
 	}
 	deploy(t, w, vaults(0).Drops("sales"))

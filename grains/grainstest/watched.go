@@ -261,7 +261,8 @@ type failing interface {
 // Run implements kind.Slow. A handler that fails is not run again, so that a test that injects a
 // single failure observes the failure.
 func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
-	if h.first.Run(ctx, run); h.first.Failed() || ctx.Err() != nil {
+	h.first.Run(ctx, run)
+	if h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first
 		return
 	}

@@ -269,13 +269,17 @@ func (l *lock) confirm(t *kind.Turn, e *lockEntry, ttl int64) (changed bool) {
 }
 
 func (l *lock) replyHeld(e *lockEntry, a *quernv1.LockServiceAcquireResponse) {
-	a.Held, a.Token, a.Owner = true, e.token, e.owner
+	a.Held = true
+	a.Token = e.token
+	a.Owner = e.owner
 	setTTL(&a.Ttl, e.ttl)
 	a.Waiters = l.queue.n
 }
 
 func (l *lock) replyNotHeld(w acquireArgs, a *quernv1.LockServiceAcquireResponse) {
-	a.Owner, a.Waiters, a.Position = w.owner, l.queue.n, l.queue.n+1
+	a.Owner = w.owner
+	a.Waiters = l.queue.n
+	a.Position = l.queue.n + 1
 }
 
 func notHolder(token uint64) error {
@@ -292,7 +296,9 @@ func (l *lock) renew(t *kind.Turn, q *quernv1.LockServiceRenewRequest, a *quernv
 		return false, notHolder(q.GetToken())
 	}
 	changed := l.confirm(t, e, ttl)
-	a.Token, a.Owner, a.Waiters = e.token, e.owner, l.queue.n
+	a.Token = e.token
+	a.Owner = e.owner
+	a.Waiters = l.queue.n
 	setTTL(&a.Ttl, ttl)
 	return changed, nil
 }

@@ -133,7 +133,8 @@ func TestLockDueTurnKeepsTheTimer(t *testing.T) {
 		t.Errorf("a renewal: %v, %v, due %d", changed, err, s.lock.Due()-now)
 	}
 	s.reload()
-	if s.get(); s.lock.Due() != due {
+	s.get()
+	if s.lock.Due() != due {
 		t.Errorf("a read after a reload: due %d", s.lock.Due()-now)
 	}
 	s.now = due
@@ -204,7 +205,8 @@ func TestLockUndo(t *testing.T) {
 					t.Errorf("afterwards %v, want %v", s, want)
 				}
 				s.advance(48 * time.Hour)
-				if s.check(); len(s.record()) != 0 || len(s.parked) != 0 {
+				s.check()
+				if len(s.record()) != 0 || len(s.parked) != 0 {
 					t.Errorf("two days later: %v, %d calls wait", s, len(s.parked))
 				}
 			})

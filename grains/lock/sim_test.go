@@ -196,7 +196,10 @@ func (s *lockSim) reload() {
 	if err := next.Decode(s.record()); err != nil {
 		s.tb.Fatal(err)
 	}
-	s.lock, s.undo, s.parked, s.woken = next, lock.Kind{}.New(), nil, nil
+	s.lock = next
+	s.undo = lock.Kind{}.New()
+	s.parked = nil
+	s.woken = nil
 	if s.lock.Due() != due {
 		s.tb.Fatalf("due %d, the timer table says %d", s.lock.Due(), due)
 	}

@@ -90,7 +90,9 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 			}
 		}
 	case *quernv1.StreamPuts:
-		a.Versions, a.Failures, a.Created = make([]uint64, len(steps)), nil, nil
+		a.Versions = make([]uint64, len(steps))
+		a.Failures = nil
+		a.Created = nil
 		for i := range steps {
 			one, _ := steps[i].Reply.(*quernv1.MapServicePutResponse)
 			if steps[i].Err != nil {

@@ -120,7 +120,9 @@ func (e *entry) set(t *kind.Turn, value []byte, expires int64) uint64 {
 }
 
 func (e *entry) get(t *kind.Turn, _ *quernv1.MapServiceGetRequest, a *quernv1.MapServiceGetResponse) (bool, error) {
-	a.Value, a.Version, a.Found = e.value, e.version, e.version != 0
+	a.Value = e.value
+	a.Version = e.version
+	a.Found = e.version != 0
 	if e.expires != 0 {
 		a.Ttl = kind.Duration(e.expires - t.Now())
 	}

@@ -214,12 +214,16 @@ func TestMapAgainstTwin(t *testing.T) {
 		if version <= twin.highest {
 			t.Fatalf("version %d after %d", version, twin.highest)
 		}
-		twin.value, twin.version, twin.highest = value, version, version
+		twin.value = value
+		twin.version = version
+		twin.highest = version
 	}
 	for i := range 50_000 {
 		m.now += int64(r.IntN(20))
 		if twin.expires != 0 && twin.expires <= m.now {
-			twin.value, twin.version, twin.expires = "", 0, 0
+			twin.value = ""
+			twin.version = 0
+			twin.expires = 0
 		}
 		value, ttl := fmt.Sprint(i), int64(r.IntN(100))
 		asked := twin.version * uint64(r.IntN(2))
@@ -250,7 +254,9 @@ func TestMapAgainstTwin(t *testing.T) {
 			if (err == nil) != (asked == twin.version) || err == nil && (a.GetFound() != (twin.version != 0) || a.GetVersion() != twin.version) {
 				t.Fatalf("delete of %d: %v, %v", asked, &a, err)
 			} else if err == nil {
-				twin.value, twin.version, twin.expires = "", 0, 0
+				twin.value = ""
+				twin.version = 0
+				twin.expires = 0
 			}
 		default:
 			var a quernv1.MapServiceGetResponse

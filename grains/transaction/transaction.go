@@ -149,7 +149,9 @@ func (c *composition) call(q *quernv1.TransactionCall, r *quernv1.TransactionRes
 		link    quernv1.TransactionResult_Call
 	})
 	command := &m.command
-	command.Kind, command.Key, command.Method = q.GetKind(), q.GetKey(), q.GetMethod()
+	command.Kind = q.GetKind()
+	command.Key = q.GetKey()
+	command.Method = q.GetMethod()
 	command.Request, command.Strict = q.GetRequest(), q.GetStrict()
 	if q.Request == nil {
 		command.Request, command.Encoding = []byte(q.GetJson()), quernv1.Encoding_ENCODING_JSON

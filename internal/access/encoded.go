@@ -55,7 +55,8 @@ func keyOf(b []byte) (key []byte, alone bool) {
 		case protowire.VarintType:
 			n := 1
 			for b[n] >= 1<<7 {
-				if n++; n == len(b) || n > 10 {
+				n++
+				if n == len(b) || n > 10 {
 					return nil, false
 				}
 			}

@@ -110,7 +110,9 @@ func (u *user) hasKey(n *Need, key string) bool {
 
 // index builds the policy's maps from its users.
 func (p *Policy) index() {
-	p.secrets, p.certificates, p.anonymous = make(map[uint64][]secret), make(map[string]*user), &user{name: anonymous}
+	p.secrets = make(map[uint64][]secret)
+	p.certificates = make(map[string]*user)
+	p.anonymous = &user{name: anonymous}
 	for _, u := range p.users {
 		for _, d := range u.secrets {
 			p.secrets[d.head()] = append(p.secrets[d.head()], secret{d, u})
@@ -120,7 +122,9 @@ func (p *Policy) index() {
 		}
 		u.info = &callinfo.Info{User: u.name}
 		if u.name == anonymous {
-			p.anonymous, u.info.User, u.info.Key = u, "", callinfo.Anonymous.Key
+			p.anonymous = u
+			u.info.User = ""
+			u.info.Key = callinfo.Anonymous.Key
 		}
 		u.enforcedInfo = new(u.info.Copy())
 		u.enforcedInfo.Unprivileged = !u.operate

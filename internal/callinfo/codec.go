@@ -92,7 +92,8 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 		case fieldKey:
 			i.Key = string(text)
 		case fieldMeta:
-			if entries++; entries > maxEntries { // repeated names count too, which bounds the work
+			entries++
+			if entries > maxEntries { // repeated names count too, which bounds the work
 				i.Fail(errManyEntries(maxEntries))
 			} else {
 				i.decodeEntry(text)

@@ -182,7 +182,8 @@ func (i *Info) Overlay(top *Info) {
 	if top.TraceParent != "" {
 		i.TraceParent, i.TraceState = top.TraceParent, top.TraceState
 	}
-	if i.Fail(top.invalid); i.Meta == "" || i.Meta == top.Meta {
+	i.Fail(top.invalid)
+	if i.Meta == "" || i.Meta == top.Meta {
 		i.Meta = top.Meta
 		return
 	}

@@ -71,7 +71,9 @@ func (k *backupCommand) viaNode(ctx context.Context, a *app, made *madeBackup, l
 		if err != nil {
 			return a.explain(err)
 		}
-		made.Path, made.Bytes, made.NewBytes = out.GetPath(), int64(out.GetTotalBytes()), int64(out.GetNewBytes())
+		made.Path = out.GetPath()
+		made.Bytes = int64(out.GetTotalBytes())
+		made.NewBytes = int64(out.GetNewBytes())
 		if out.GetDone() {
 			return nil
 		}

@@ -54,7 +54,10 @@ func TestCompletionInShells(t *testing.T) {
 			defer cancel()
 			person, programs := newTerminal(t)
 			cmd := exec.CommandContext(ctx, c.command[0], c.command[1:]...)
-			cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = home, programs, programs, programs
+			cmd.Dir = home
+			cmd.Stdin = programs
+			cmd.Stdout = programs
+			cmd.Stderr = programs
 			cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 			libraries, _ := filepath.Glob(root + "/usr/lib/*-linux-*") // the pattern is valid
 			cmd.Env = []string{"HOME=" + home, "ROOT=" + root, "TERM=xterm", "PATH=" + home + ":" + os.Getenv("PATH"), "LD_LIBRARY_PATH=" + append(libraries, "")[0]}

@@ -49,7 +49,8 @@ func (k *grainShowCommand) showEntries(ctx context.Context, a *app) error {
 		}
 		for _, e := range page.GetEntries() {
 			k.printEntry(a, e)
-			if shown++; shown == k.Limit || a.out.err != nil {
+			shown++
+			if shown == k.Limit || a.out.err != nil {
 				return a.out.err
 			}
 		}

@@ -64,7 +64,8 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 			State  json.RawMessage `json:"state"`
 			Cursor string          `json:"cursor"`
 		}{g.GetKey(), json.RawMessage(g.GetValue()), json.RawMessage(g.GetState()), g.GetCursor()})
-		if shown++; shown == k.Limit || a.out.err != nil {
+		shown++
+		if shown == k.Limit || a.out.err != nil {
 			return a.out.err
 		}
 	}

@@ -143,7 +143,9 @@ func openEditor(ctx context.Context, state string) (text []byte, path string, er
 		return nil, "", errors.Join(err, os.Remove(file.Name()))
 	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", editor+` "$1"`, "sh", file.Name())
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {
 		return nil, file.Name(), fmt.Errorf("the editor has failed, so nothing was changed: %w", err)
 	}

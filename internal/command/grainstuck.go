@@ -38,7 +38,8 @@ func (f stuckFilter) messages(ctx context.Context, c connection, timeout time.Du
 		for more := true; more; more = q.GetAfter() != "" {
 			asking, cancel := context.WithTimeout(ctx, timeout)
 			page, err := c.ListStuck(asking, q)
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				yield(nil, err)
 				return
 			}
@@ -78,7 +79,8 @@ func (k *grainListCommand) listStuck(ctx context.Context, a *app) error {
 				a.out.cell(m.GetFrom()), a.out.cell(m.GetTo()), a.out.cell(stuckHandler(m)), a.out.cell(shorten(m.GetRequest())), a.out.cell(m.GetError()))
 			header = ""
 		}
-		if shown++; shown == k.Limit {
+		shown++
+		if shown == k.Limit {
 			break
 		}
 	}
@@ -226,7 +228,8 @@ func (k *messageSelection) changeAll(ctx context.Context, a *app, verb string, a
 		asking, cancel := context.WithTimeout(ctx, k.Timeout)
 		a.writes = true
 		results, err := change(c, asking, refs)
-		switch cancel(); {
+		cancel()
+		switch {
 		case err != nil && sum.GetDone() > 0:
 			return failure.New(failure.OutcomeUnknown, "%s %d of %d messages; run the command again for the rest: %s", verb, sum.GetDone(), len(found.refs), oneLine(err.Error()))
 		case err != nil:

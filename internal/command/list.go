@@ -70,7 +70,9 @@ func (k *lockListCommand) Run(ctx context.Context, a *app) error {
 		var owners []string
 		for i, h := range l.GetHolders() {
 			if i == 0 {
-				result.Owner, result.Token, result.TTLMillis = h.GetOwner(), h.GetToken(), millis(h.GetTtl().AsDuration())
+				result.Owner = h.GetOwner()
+				result.Token = h.GetToken()
+				result.TTLMillis = millis(h.GetTtl().AsDuration())
 			}
 			owners = append(owners, h.GetOwner())
 		}
@@ -143,7 +145,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 		default:
 			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
 		}
-		if shown++; shown == k.Limit || a.out.err != nil {
+		shown++
+		if shown == k.Limit || a.out.err != nil {
 			break
 		}
 	}

@@ -61,7 +61,9 @@ func (k *lockGetCommand) Run(ctx context.Context, a *app) error {
 		}
 		if len(info.Holders) > 0 {
 			first := info.Holders[0]
-			info.Owner, info.Token, info.TTLMillis = first.Owner, first.Token, first.TTLMillis
+			info.Owner = first.Owner
+			info.Token = first.Token
+			info.TTLMillis = first.TTLMillis
 		}
 		k.print(a, info.String(), info)
 		return nil

@@ -21,7 +21,9 @@ func (u *under) socket(t *testing.T) {
 	}
 	near, far := os.NewFile(uintptr(ends[0]), "near"), os.NewFile(uintptr(ends[1]), "far")
 	t.Cleanup(func() { _, _ = near.Close(), far.Close() })
-	u.Stdout, u.out, u.far = far, bufio.NewScanner(near), far
+	u.Stdout = far
+	u.out = bufio.NewScanner(near)
+	u.far = far
 }
 
 // On a terminal, the program receives each Ctrl-C once, and quern receives no Ctrl-C.

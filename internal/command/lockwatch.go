@@ -95,7 +95,9 @@ func (w *watched) end(why error, after time.Duration) {
 	if w.ending {
 		return
 	}
-	w.ending, w.why, w.kill = true, why, time.NewTimer(after).C
+	w.ending = true
+	w.why = why
+	w.kill = time.NewTimer(after).C
 	if after > 0 {
 		w.job.Terminate()
 	} else {

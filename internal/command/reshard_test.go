@@ -101,7 +101,8 @@ func (s *shop) tills() *grains.Kind {
 					t.Cancel("tick")
 				}
 			}
-			switch s.ran(in, t.ID()); {
+			s.ran(in, t.ID())
+			switch {
 			case s.repaired.Load():
 			case in.To == "jammed":
 				return 0, errOutage
@@ -113,7 +114,8 @@ func (s *shop) tills() *grains.Kind {
 		}),
 		grains.OnWrite(tillCharge, func(l *till, t *grains.SlowTurn, in slip) (int, error) {
 			_, err := handles.NewCounter(t, in.Source).Add(t, 1)
-			if s.ran(in, t.ID()); err != nil || !s.repaired.Load() {
+			s.ran(in, t.ID())
+			if err != nil || !s.repaired.Load() {
 				return 0, errors.Join(err, errOutage)
 			}
 			l.apply(in)
@@ -121,13 +123,15 @@ func (s *shop) tills() *grains.Kind {
 		}),
 		grains.OnTask(tillWork, func(t *grains.TaskTurn, in slip) (int, error) {
 			_, err := handles.NewCounter(t, in.Source).Add(t, 1)
-			if s.ran(in, t.ID()); in.Source == "running task" && !s.repaired.Load() {
+			s.ran(in, t.ID())
+			if in.Source == "running task" && !s.repaired.Load() {
 				<-t.Done()
 				return 0, t.Err()
 			}
 			return 0, err
 		}, func(l *till, _ *grains.Turn, r grains.Result[slip, int]) error {
-			if s.ran(r.Request, r.ID); !s.repaired.Load() {
+			s.ran(r.Request, r.ID)
+			if !s.repaired.Load() {
 				return errOutage
 			}
 			l.apply(r.Request)
@@ -314,7 +318,8 @@ func (s *shop) wantStableIDs(t *testing.T) {
 		}
 	}
 	all := slices.Concat(slices.Collect(maps.Values(s.ids))...)
-	if slices.Sort(all); len(slices.Compact(slices.Clone(all))) != len(all) {
+	slices.Sort(all)
+	if len(slices.Compact(slices.Clone(all))) != len(all) {
 		t.Errorf("two slips have the same ID: %v", s.ids)
 	}
 }

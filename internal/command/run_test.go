@@ -202,14 +202,17 @@ func TestFailures(t *testing.T) {
 
 func TestAddressPrecedence(t *testing.T) {
 	f := newFake()
-	if f.try(t, "counter", "get", "k"); f.addr != "127.0.0.1:7411" {
+	f.try(t, "counter", "get", "k")
+	if f.addr != "127.0.0.1:7411" {
 		t.Errorf("default %q", f.addr)
 	}
 	t.Setenv("QUERN_ADDR", "a:1,b:2")
-	if f.try(t, "counter", "get", "k"); f.addr != "a:1,b:2" {
+	f.try(t, "counter", "get", "k")
+	if f.addr != "a:1,b:2" {
 		t.Errorf("environment %q", f.addr)
 	}
-	if f.try(t, "counter", "get", "k", "--addr", "c:3"); f.addr != "c:3" {
+	f.try(t, "counter", "get", "k", "--addr", "c:3")
+	if f.addr != "c:3" {
 		t.Errorf("flag %q", f.addr)
 	}
 }

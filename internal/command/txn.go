@@ -79,7 +79,9 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	inner.stdout, inner.stderr, inner.out = a.stdout, a.stderr, a.out
+	inner.stdout = a.stdout
+	inner.stderr = a.stderr
+	inner.out = a.out
 	results := reply.GetResults()
 	for _, l := range commands {
 		if len(results) < l.operations {

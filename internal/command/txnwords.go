@@ -55,7 +55,8 @@ func cutWord(line string) (first, rest string, err error) {
 	for i := 0; i < len(line); i++ {
 		switch c := line[i]; {
 		case c == '\\' && quote != '\'' && i+1 < len(line):
-			if i++; quote == '"' && line[i] != '"' && line[i] != '\\' {
+			i++
+			if quote == '"' && line[i] != '"' && line[i] != '\\' {
 				word = append(word, '\\')
 			}
 			word = append(word, line[i])

@@ -36,7 +36,8 @@ func TestEmptyVariablesAreNotSet(t *testing.T) {
 func TestVariablesAreTidied(t *testing.T) {
 	t.Setenv("QUERN_ADDR", "127.0.0.1:4\r")
 	f := newFake()
-	if f.try(t, "counter", "get", "k"); f.addr != "127.0.0.1:4" {
+	f.try(t, "counter", "get", "k")
+	if f.addr != "127.0.0.1:4" {
 		t.Errorf("called %q", f.addr)
 	}
 	if got := os.Getenv("QUERN_ADDR"); got != "127.0.0.1:4\r" {

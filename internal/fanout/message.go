@@ -123,7 +123,11 @@ func (e *Envelope) Unpack(to *storev1.MessageRecord, subscriber, i int) {
 		to.Method, to.Request = MethodEntry, entries[i]
 	}
 	position := uint32(subscriber*(len(entries)+1) + i + 1)
-	to.Kind, to.Key, to.Name = m.GetKind(), e.content.GetKeys()[subscriber], e.name
-	to.FromKind, to.FromKey, to.SentAtMs = m.GetFromKind(), m.GetFromKey(), m.GetSentAtMs()
+	to.Kind = m.GetKind()
+	to.Key = e.content.GetKeys()[subscriber]
+	to.Name = e.name
+	to.FromKind = m.GetFromKind()
+	to.FromKey = m.GetFromKey()
+	to.SentAtMs = m.GetSentAtMs()
 	to.OriginShard, to.OriginNumber = m.GetOriginShard()|position<<positionShift, m.GetOriginNumber()
 }

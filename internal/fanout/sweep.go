@@ -92,7 +92,9 @@ func (p *Publisher) Publish(job Job, version uint32, convert Converter) ([]kind.
 		if !p.needsSweep(sweep) {
 			return nil, nil
 		}
-		sweep.Target, sweep.Lowest, sweep.Again = p.feed.Last(), p.feed.Last(), false
+		sweep.Target = p.feed.Last()
+		sweep.Lowest = p.feed.Last()
+		sweep.Again = false
 	}
 	st := &step{
 		Publisher: p, convert: convert, version: version, sweep: sweep,
@@ -147,7 +149,9 @@ func (st *step) save() error {
 		if err := st.feed.Need(sweep.GetLowest() + 1); err != nil {
 			return err
 		}
-		sweep.Sent, sweep.Target, sweep.Lowest = sweep.GetTarget(), 0, 0
+		sweep.Sent = sweep.GetTarget()
+		sweep.Target = 0
+		sweep.Lowest = 0
 		if !sweep.GetAgain() { // otherwise a deletion may have happened during the sweep
 			sweep.DeletedAfter = nil
 		}

@@ -50,9 +50,13 @@ func (j *Job) run(path string, args, env []string, started chan<- error) {
 	adopt()
 	//nolint:noctx // terminated by a signal, not by a context
 	cmd := exec.Command(path)
-	cmd.Path, cmd.Args, cmd.Env = path, args, env
+	cmd.Path = path
+	cmd.Args = args
+	cmd.Env = env
 	cmd.Err = nil
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = dieWithParent(&syscall.SysProcAttr{Setpgid: true, Foreground: j.terminal, Ctty: terminalFD})
 	catchStops(j.asked)
 	defer signal.Stop(j.asked)

@@ -115,7 +115,8 @@ func (r *Reader) link(to *quernv1.KeyRecord) (err error) {
 	if err := o.collections(to, m.collections); err != nil {
 		return err
 	}
-	if o.lines++; to.GetMore() {
+	o.lines++
+	if to.GetMore() {
 		return nil
 	}
 	o.lines = 0

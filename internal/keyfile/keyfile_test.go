@@ -114,7 +114,8 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 		}
 		if r.IntN(2) == 0 {
 			info := callinfo.Info{User: pick(r, "", "ann"), TraceParent: "parent", TraceState: pick(r, "", "state")}
-			if info.SetMeta("lang", text(r)); r.IntN(3) == 0 {
+			info.SetMeta("lang", text(r))
+			if r.IntN(3) == 0 {
 				info.SetClient(callinfo.Anonymous)
 			}
 			m.Info = info.Append(nil)

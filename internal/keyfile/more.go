@@ -253,7 +253,8 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	}
 	var info callinfo.Info
 	info.Extend()
-	if info.SetUser(m.User); m.Anonymous {
+	info.SetUser(m.User)
+	if m.Anonymous {
 		info.SetClient(callinfo.Anonymous)
 	}
 	info.SetTrace(m.TraceParent, m.TraceState)

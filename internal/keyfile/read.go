@@ -245,7 +245,9 @@ func (r *Reader) mark() error {
 	if r.begun && r.Header.Store != state.Store {
 		state.Store = ""
 	}
-	r.Header.Store, r.inside, r.begun = state.Store, true, true
+	r.Header.Store = state.Store
+	r.inside = true
+	r.begun = true
 	return nil
 }
 

@@ -189,7 +189,8 @@ func (s *scanner) value() ([]byte, error) {
 			depth++
 			s.at++
 		case '}', ']':
-			if depth--; depth < 0 {
+			depth--
+			if depth < 0 {
 				return nil, s.expected("a value")
 			}
 			s.at++

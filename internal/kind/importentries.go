@@ -170,7 +170,8 @@ func (t *Tally) Finish(changed bool) error {
 		if c.KeyType != "" {
 			continue
 		}
-		if c.expect(c.Last + 1); c.gap != 0 && !changed {
+		c.expect(c.Last + 1)
+		if c.gap != 0 && !changed {
 			return fmt.Errorf("entry %d of %s is missing, but a feed must have no gaps between its first entry and its last sequence number (%d)", c.gap, c.Name, c.Last)
 		}
 	}

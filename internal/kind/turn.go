@@ -236,7 +236,9 @@ type TestTurn struct {
 // Turn returns the turn that o describes.
 func (o TestTurn) Turn() *Turn {
 	t := TurnAt(o.Key, o.Now)
-	t.resumed, t.shard.Next, t.shard.Wake = o.Resumed, o.Next, o.Wake
+	t.resumed = o.Resumed
+	t.shard.Next = o.Next
+	t.shard.Wake = o.Wake
 	if t.shard.Wake == nil {
 		t.shard.Wake = func(string) {}
 	}

@@ -12,7 +12,8 @@ func waitsAmong(b *linger.Backoff, commits int, returns func(wait int) bool) (wa
 		if !b.Allow() {
 			continue
 		}
-		if waits++; returns(waits) {
+		waits++
+		if returns(waits) {
 			b.Returned()
 		} else {
 			b.TimedOut()

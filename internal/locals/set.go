@@ -165,7 +165,8 @@ func (s *Set) acquire(g Grain, d *Definition) *value {
 
 // release removes a user from a value. The caller must hold s.mu.
 func (s *Set) release(v *value) {
-	switch v.users--; {
+	v.users--
+	switch {
 	case v.users > 0:
 	case v.retired:
 		s.startClose(v)
@@ -204,7 +205,8 @@ func (s *Set) forget(v *value) {
 	} else {
 		delete(s.grains, v.grain)
 	}
-	if s.closing--; s.size.Add(-1) == 0 {
+	s.closing--
+	if s.size.Add(-1) == 0 {
 		s.grains, s.unused = nil, nil // free the memory, because maps and slices never shrink
 	}
 	close(v.gone)

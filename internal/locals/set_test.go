@@ -26,7 +26,8 @@ func TestValuesAreClosedOnceAndNeverInUse(t *testing.T) {
 		d := &Definition{
 			Open: func(context.Context, string) (any, error) {
 				n := attempts.Add(1)
-				if time.Sleep(time.Duration(n%4) * time.Millisecond); n%5 == 0 {
+				time.Sleep(time.Duration(n%4) * time.Millisecond)
+				if n%5 == 0 {
 					return nil, errors.New("refused")
 				}
 				open.Add(1)
@@ -56,10 +57,12 @@ func TestValuesAreClosedOnceAndNeverInUse(t *testing.T) {
 				}
 				r, _ := content.(*resource)
 				r.users.Add(1)
-				if time.Sleep(time.Duration(random.IntN(3)) * time.Millisecond); r.closes.Load() > 0 {
+				time.Sleep(time.Duration(random.IntN(3)) * time.Millisecond)
+				if r.closes.Load() > 0 {
 					t.Error("a run is using a closed value")
 				}
-				if r.users.Add(-1); random.IntN(8) == 0 {
+				r.users.Add(-1)
+				if random.IntN(8) == 0 {
 					u.Discard(d)
 				}
 			}
@@ -115,7 +118,8 @@ func TestValueOfEvictedGrainIsSharedUntilItsLastUserLeaves(t *testing.T) {
 		}
 		for i := range uses {
 			uses[i].End()
-			if synctest.Wait(); counts.Opened.Load() != 1 || counts.Closed.Load() != uint64(i) {
+			synctest.Wait()
+			if counts.Opened.Load() != 1 || counts.Closed.Load() != uint64(i) {
 				t.Errorf("after %d of 2 runs have ended: %d opens and %d closes", i+1, counts.Opened.Load(), counts.Closed.Load())
 			}
 		}

@@ -25,7 +25,11 @@ type Use struct {
 var errEnded = errors.New("cannot use a local value: the handler or task has returned, or its grain has left this node")
 
 // Begin prepares u for a run at a grain. The caller must call [Use.End] when the run has returned.
-func (s *Set) Begin(u *Use, g Grain) { u.set, u.grain, u.resets = s, g, s.resets.Load() }
+func (s *Set) Begin(u *Use, g Grain) {
+	u.set = s
+	u.grain = g
+	u.resets = s.resets.Load()
+}
 
 // Get returns the grain's value, and opens it if necessary. The value stays open until End or
 // Discard is called, and then until the grain has been idle for the given time. If that time is not
@@ -101,7 +105,8 @@ func (u *Use) Discard(d *Definition) {
 
 // End ends the run's use of all values. It may be called even if [Set.Begin] was not.
 func (u *Use) End() {
-	if u.ended.Store(true); !u.asked.Load() {
+	u.ended.Store(true)
+	if !u.asked.Load() {
 		return
 	}
 	u.set.mu.Lock()

@@ -82,7 +82,8 @@ func (s *Set) close(v *value) {
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
-		if <-v.opened; v.err == nil {
+		<-v.opened
+		if v.err == nil {
 			defer s.counts.Closed.Add(1)
 			s.protect(v, "close", func() { v.definition.Close(v.content) })
 		}

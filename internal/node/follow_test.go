@@ -56,7 +56,8 @@ func TestFollowersOutliveTheOwner(t *testing.T) {
 				if _, err := step.Call(w.Context(), all[0], key, n); err != nil {
 					w.Fatal(err)
 				}
-				if w.pass(2 * time.Second); reached[0].Load() != int64(n) || reached[1].Load() != int64(n) {
+				w.pass(2 * time.Second)
+				if reached[0].Load() != int64(n) || reached[1].Load() != int64(n) {
 					w.Fatalf("the owner was %s: the followers have reached the entries %d and %d, want %d", how, reached[0].Load(), reached[1].Load(), n)
 				}
 			}

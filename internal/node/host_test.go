@@ -46,7 +46,8 @@ func TestHandlersOnTheReader(t *testing.T) {
 				t.Cleanup(func() { close(end) }) // after the node has stopped
 				kind := grains.New("Walker", grains.OnWrite(step, func(n *int, _ *grains.Turn, bad bool) (outcome, error) {
 					onReader := bytes.Contains(debug.Stack(), []byte("runReader"))
-					if *n++; bad {
+					*n++
+					if bad {
 						began <- onReader
 						c.misbehave(end)
 					}
@@ -64,7 +65,8 @@ func TestHandlersOnTheReader(t *testing.T) {
 				for range 3 { // loads the grains, and opens the sessions
 					_, first := step.Call(t.Context(), to, keys[0], false)
 					_, second := step.Call(t.Context(), to, keys[1], false)
-					if count++; first != nil || second != nil {
+					count++
+					if first != nil || second != nil {
 						t.Fatal(first, second)
 					}
 				}

@@ -87,7 +87,9 @@ func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 	case *quernv1.KeyServiceChangesRequest:
 		if out, ok := op.Reply.(*quernv1.KeyServiceChangesResponse); ok {
 			page, err := n.runtime.ListChanges(ctx, in)
-			out.Changes, out.Cursor, out.CaughtUp = page.GetChanges(), page.GetCursor(), page.GetCaughtUp()
+			out.Changes = page.GetChanges()
+			out.Cursor = page.GetCursor()
+			out.CaughtUp = page.GetCaughtUp()
 			return err
 		}
 	}

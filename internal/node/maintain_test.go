@@ -66,7 +66,8 @@ func TestErasure(t *testing.T) {
 		}
 		defer c.Close()
 		must := func(_ any, err error) {
-			if w.Helper(); err != nil {
+			w.Helper()
+			if err != nil {
 				w.Fatal(err)
 			}
 		}
@@ -107,7 +108,8 @@ func TestErasure(t *testing.T) {
 			w.Errorf("without a node, the compaction returned %v", err)
 		}
 		again, err := w.open(3, "")
-		if must(nil, err); strings.Count(exported(w.T, again.Node), kept) < 100*100 {
+		must(nil, err)
+		if strings.Count(exported(w.T, again.Node), kept) < 100*100 {
 			w.Error("the other grain has lost data")
 		}
 	})
@@ -210,7 +212,8 @@ func TestMigrationEnds(t *testing.T) {
 			return n.Close(ctx)
 		}
 		start := func(generation int, work func(n *node.Node)) {
-			if t.Helper(); run(generation, work) != nil {
+			t.Helper()
+			if run(generation, work) != nil {
 				t.Fatal(run(generation, work))
 			}
 		}
@@ -222,7 +225,8 @@ func TestMigrationEnds(t *testing.T) {
 			}
 		}
 		wantVersions := func(n *node.Node, want string) {
-			if t.Helper(); versionsOf(t, n) != want {
+			t.Helper()
+			if versionsOf(t, n) != want {
 				t.Errorf("got %s, want %s", versionsOf(t, n), want)
 			}
 		}

@@ -73,7 +73,9 @@ func (m *member) record() cluster.Record {
 	r := cluster.Record{Store: StoreMemory, Shards: m.node.cfg.Shards, Format: clusterFormat, Protocol: m.node.protocol()}
 	switch {
 	case m.node.cfg.postgres():
-		r.Store, r.ClusterID, r.Shards = "postgres", m.node.info.ClusterID, m.node.info.Shards
+		r.Store = "postgres"
+		r.ClusterID = m.node.info.ClusterID
+		r.Shards = m.node.info.Shards
 		source := m.node.postgresSource()
 		r.Founders[0], r.Restored = source.Origin(), source.Restored()
 	case m.node.cfg.Store == StoreReplicated:
@@ -81,7 +83,9 @@ func (m *member) record() cluster.Record {
 		if m.replica != nil {
 			known := m.replica.Record()
 			r.ClusterID, r.Shards = m.node.info.ClusterID, m.node.info.Shards
-			r.Features, r.Restored, r.Founders = known.Features, known.Restored, known.Founders
+			r.Features = known.Features
+			r.Restored = known.Restored
+			r.Founders = known.Founders
 		}
 	}
 	return r

@@ -32,12 +32,18 @@ func (m *member) describe(nodes []*quernv1.ClusterNode, ask describer) {
 		all.Go(func() {
 			if reported, err := ask(to.GetNode(), to.GetAddr()); err == nil {
 				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
-				to.Access, to.AccessEnforced, to.ShardsPaused = reported.GetAccess(), reported.GetAccessEnforced(), reported.GetShardsPaused()
+				to.Access = reported.GetAccess()
+				to.AccessEnforced = reported.GetAccessEnforced()
+				to.ShardsPaused = reported.GetShardsPaused()
 				to.AccessUnknown = false
-				to.Moves, to.MovesReceived, to.Arrivals = reported.GetMoves(), reported.GetMovesReceived(), reported.GetArrivals()
+				to.Moves = reported.GetMoves()
+				to.MovesReceived = reported.GetMovesReceived()
+				to.Arrivals = reported.GetArrivals()
 				to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
 				to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
-				to.Backups, to.Release, to.DiskFreeBytes = reported.GetBackups(), reported.GetRelease(), reported.DiskFreeBytes
+				to.Backups = reported.GetBackups()
+				to.Release = reported.GetRelease()
+				to.DiskFreeBytes = reported.DiskFreeBytes
 			}
 		})
 	}

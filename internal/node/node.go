@@ -143,7 +143,9 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		o := cfg.postgresOptions()
 		o.BeforeCreate = canListen
 		o.Lone = n.member == nil
-		o.OnLost, o.OnProof, o.Clock = n.lost, n.leaseExtended, n.env.SinceBoot
+		o.OnLost = n.lost
+		o.OnProof = n.leaseExtended
+		o.Clock = n.env.SinceBoot
 		if n.member != nil {
 			o.Grown, o.Owns = n.member.storeHasGrown, n.hasLease
 			return postgres.OpenSpread(ctx, o)
@@ -186,7 +188,9 @@ func (n *Node) start(ctx context.Context) error {
 		cfg.Witness, _ = n.store.(storage.Witness)
 	}
 	if n.member != nil || n.cfg.postgres() {
-		cfg.Leased, cfg.Clock, cfg.Incarnation = true, n.env.SinceBoot, n.incarnation
+		cfg.Leased = true
+		cfg.Clock = n.env.SinceBoot
+		cfg.Incarnation = n.incarnation
 	}
 	if n.member != nil {
 		n.member.configure(&cfg)

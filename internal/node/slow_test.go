@@ -205,7 +205,8 @@ func TestCloseLetsHandlersFinish(t *testing.T) {
 			if err := n.Close(ctx); err != nil || want == nil && time.Since(began) > 2*time.Second {
 				t.Errorf("Close took %v: %v", time.Since(began), err)
 			}
-			if all.Wait(); runs.Load() != 1 {
+			all.Wait()
+			if runs.Load() != 1 {
 				t.Errorf("%d handlers have begun", runs.Load())
 			}
 		})

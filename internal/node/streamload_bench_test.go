@@ -164,7 +164,8 @@ func (s *loadStream) prepare(frames int) {
 			shard := c.Shard(s.node.Shards())
 			s.node.numbers[shard]++
 			c.Number, c.Settled = s.node.numbers[shard], s.node.settled[shard]
-			if wide.Add(&c); wide.Len() == wire.MaxBatch || i == s.batch-1 {
+			wide.Add(&c)
+			if wide.Len() == wire.MaxBatch || i == s.batch-1 {
 				frame = append(wide.Append(frame, &wire.Batch{ID: uint64(i) + 1}, len(requests)), requests...)
 				requests = requests[:0]
 				wide.Reset()

@@ -28,7 +28,9 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 			panic(fmt.Sprintf("quern: the route at %s: %v", r.Site, err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
 		}
 	}
-	cfg.Closed, cfg.Intercept, cfg.APIs = true, w.intercept, w.exposed(cfg.APIs)
+	cfg.Closed = true
+	cfg.Intercept = w.intercept
+	cfg.APIs = w.exposed(cfg.APIs)
 	for _, api := range cfg.APIs {
 		cfg.Kinds = append(cfg.Kinds, api.Name)
 	}

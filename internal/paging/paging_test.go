@@ -20,7 +20,8 @@ type book struct {
 }
 
 func (b *book) read(_ context.Context, after string) (page int, next string, err error) {
-	if b.calls++; b.fails != nil && b.calls%2 == 1 {
+	b.calls++
+	if b.fails != nil && b.calls%2 == 1 {
 		return 0, "", b.fails
 	}
 	if after != "" {

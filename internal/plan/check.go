@@ -128,7 +128,8 @@ func (c *checker) text(s string) error {
 func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 	before, depth := c.growth, c.depth
 	if !n.inline {
-		if c.depth++; c.depth > maxDepth {
+		c.depth++
+		if c.depth > maxDepth {
 			return tooDeep()
 		}
 	}
@@ -165,7 +166,8 @@ func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
 	if old != nil && !c.differs(f.node, p, old, ref) && f.omit(p) == f.omit(old) {
 		return nil
 	}
-	if c.growth++; f.omit(p) {
+	c.growth++
+	if f.omit(p) {
 		return nil
 	}
 	return c.value(f.node, p, nil, 0)
@@ -228,7 +230,8 @@ func sameVariant(a, b *oneofHeader) bool {
 // one element of the snapshot, and detects insertions and removals, so that elements that have
 // only moved are not checked again.
 func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) error {
-	if c.depth++; c.depth > maxDepth {
+	c.depth++
+	if c.depth > maxDepth {
 		return tooDeep()
 	}
 	aligned := true // the remaining elements are probably unchanged
@@ -254,7 +257,8 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 			return err
 		}
 	}
-	if c.depth--; j < was.count {
+	c.depth--
+	if j < was.count {
 		c.growth++
 	}
 	return nil
@@ -280,7 +284,8 @@ func counterpart(n *node, p unsafe.Pointer, i, count int, was block, j int) int 
 }
 
 func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
-	if c.depth++; c.depth > maxDepth {
+	c.depth++
+	if c.depth > maxDepth {
 		return tooDeep()
 	}
 	index, count, added := keyIndex{key: n.key, block: was}, 0, 0
@@ -288,10 +293,14 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 	for now.iterator.Reset(n.value(p)); now.next(); count++ {
 		j, old := index.find(now.key), unsafe.Pointer(nil)
 		if j >= 0 {
-			if old = n.elem.at(was.values, j); c.untouched(n.elem, now.value, old, was.first+j) {
+			old = n.elem.at(was.values, j)
+			if c.untouched(n.elem, now.value, old, was.first+j) {
 				continue
 			}
-		} else if added++; !c.comparing {
+		} else {
+			added++
+		}
+		if j < 0 && !c.comparing {
 			if err := c.key(n, now.key); err != nil {
 				return err
 			}
@@ -300,7 +309,8 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 			return err
 		}
 	}
-	if c.depth--; added > 0 || count != was.count {
+	c.depth--
+	if added > 0 || count != was.count {
 		c.growth++
 	}
 	if added == 0 || !n.textKeys || c.comparing {

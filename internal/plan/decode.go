@@ -116,7 +116,8 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
 		return n.marshaler.decodes && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
 	default:
-		if d.depth++; d.depth > usualDepth {
+		d.depth++
+		if d.depth > usualDepth {
 			return false
 		}
 		ok := d.composite(n, p)
@@ -246,7 +247,8 @@ func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
 			number := decoder{text: []byte(name)}
 			ok = number.integer(n.key, key.UnsafePointer()) && number.at == len(name)
 		}
-		if value.Elem().SetZero(); !ok || !d.take(':') || !d.value(n.elem, value.UnsafePointer()) {
+		value.Elem().SetZero()
+		if !ok || !d.take(':') || !d.value(n.elem, value.UnsafePointer()) {
 			return false
 		}
 		m.SetMapIndex(key.Elem(), value.Elem())

@@ -126,7 +126,8 @@ func closeWith(b []byte, bracket byte) []byte {
 }
 
 func (e *encoder) object(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
-	if e.depth++; e.depth > maxDepth {
+	e.depth++
+	if e.depth > maxDepth {
 		return nil, tooDeep()
 	}
 	start := len(b)
@@ -171,7 +172,8 @@ func (e *encoder) members(b []byte, n *node, p unsafe.Pointer) (_ []byte, err er
 }
 
 func (e *encoder) array(b []byte, n *node, p unsafe.Pointer, count int) (_ []byte, err error) {
-	if e.depth++; e.depth > maxDepth {
+	e.depth++
+	if e.depth > maxDepth {
 		return nil, tooDeep()
 	}
 	b = append(b, '[')
@@ -217,7 +219,8 @@ func (e *encoder) sort(n *node, b block) ([]entry, error) {
 }
 
 func (e *encoder) entries(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
-	if e.depth++; e.depth > maxDepth {
+	e.depth++
+	if e.depth > maxDepth {
 		return nil, tooDeep()
 	}
 	e.irregular = e.irregular || n.key.kind == kindPointer // encoding/json does not marshal a nil key

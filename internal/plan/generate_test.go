@@ -284,7 +284,8 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 	}
 	for range m.IntN(4) {
 		key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
-		if m.change(key, 1); key.Type() == timeType { // use UTC, because times whose zones are equal but at different addresses are different map keys
+		m.change(key, 1)
+		if key.Type() == timeType { // use UTC, because times whose zones are equal but at different addresses are different map keys
 			at, _ := reflect.TypeAssert[time.Time](key)
 			key.Set(reflect.ValueOf(at.UTC()))
 		}
@@ -293,7 +294,8 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 			key = pick(m.Rand, keys...)
 			value.Set(v.MapIndex(key))
 		}
-		if m.change(value, depth); m.IntN(5) == 0 {
+		m.change(value, depth)
+		if m.IntN(5) == 0 {
 			value = reflect.Value{}
 		}
 		v.SetMapIndex(key, value)

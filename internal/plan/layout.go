@@ -38,7 +38,9 @@ func layoutOf(t reflect.Type) layout {
 // returns true.
 func (l *layout) listWords(wanted func(offset uintptr) bool) {
 	holdsPointer := make([]bool, l.size/wordSize)
-	l.pointers, l.scalars, l.large = nil, nil, false
+	l.pointers = nil
+	l.scalars = nil
+	l.large = false
 	if l.wordwise = uintptr(l.typ.Align()) >= wordSize; !l.wordwise {
 		return
 	}

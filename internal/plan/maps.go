@@ -98,7 +98,8 @@ func (x *keyIndex) find(p unsafe.Pointer) int {
 		if x.next >= count {
 			x.next = 0
 		}
-		if x.next++; x.identity(x.key.at(x.block.keys, x.next-1)) == id {
+		x.next++
+		if x.identity(x.key.at(x.block.keys, x.next-1)) == id {
 			x.searches += min(tried, 1)
 			return x.next - 1
 		}

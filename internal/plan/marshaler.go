@@ -60,7 +60,9 @@ func hasTextKeys(t reflect.Type) bool {
 
 func (c *compiler) compileMarshaler(n *node) {
 	t, m := n.typ, new(marshaler)
-	n.kind, n.refs, n.marshaler = kindMarshaler, 1, m
+	n.kind = kindMarshaler
+	n.refs = 1
+	n.marshaler = m
 	if transparent(t, nil) {
 		m.shape = c.compile(t, inMemory)
 		n.refs, n.plain = m.shape.refs, m.shape.plain

@@ -24,7 +24,9 @@ func isMessage(t reflect.Type) bool { return reflect.PointerTo(t).Implements(pro
 // compileMessage fills in the node of a message's struct.
 func (c *compiler) compileMessage(n *node) {
 	if !transparentMessage(n.typ) {
-		n.kind, n.refs, n.marshaler = kindMarshaler, 1, &marshaler{embedded: EmbeddedMessage(n.typ)}
+		n.kind = kindMarshaler
+		n.refs = 1
+		n.marshaler = &marshaler{embedded: EmbeddedMessage(n.typ)}
 		return
 	}
 	c.compileFields(n)
@@ -66,7 +68,9 @@ func isProto3(f reflect.StructField) bool {
 // string.
 func (c *compiler) unknownBytes() *node {
 	n := c.newNode(reflect.TypeFor[[]byte](), inMessage)
-	n.kind, n.plain, n.base64 = kindBits, true, true
+	n.kind = kindBits
+	n.plain = true
+	n.base64 = true
 	return n
 }
 

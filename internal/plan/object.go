@@ -135,7 +135,9 @@ func (c *compiler) compileObject(n *node) {
 // compileInline fills in the node of an object's outermost struct or of an embedded struct. The
 // argument "outer" lists the chain of structs from the outermost struct to the one being compiled.
 func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool, outer []reflect.Type) {
-	n.kind, n.plain, n.inline = kindStruct, true, prefix != ""
+	n.kind = kindStruct
+	n.plain = true
+	n.inline = prefix != ""
 	for f := range n.typ.Fields() {
 		switch t := parseTag(f); {
 		case t.skipped && plainData(f.Type):
@@ -149,7 +151,9 @@ func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool
 			c.compileInline(inner, prefix+f.Name+".", visible, append(slices.Clip(outer), t.inline))
 			if f.Type.Kind() == reflect.Pointer {
 				pointer := c.newNode(f.Type, inJSON)
-				pointer.kind, pointer.refs, pointer.elem = kindPointer, 1, inner
+				pointer.kind = kindPointer
+				pointer.refs = 1
+				pointer.elem = inner
 				inner = pointer
 			}
 			n.add(f, field{node: inner})

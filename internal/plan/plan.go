@@ -225,7 +225,9 @@ func (c *compiler) compileKind(n *node) {
 			c.compileFields(n)
 		}
 	case reflect.Array:
-		n.kind, n.length, n.elem = kindArray, t.Len(), c.compile(t.Elem(), within)
+		n.kind = kindArray
+		n.length = t.Len()
+		n.elem = c.compile(t.Elem(), within)
 		n.refs, n.plain = n.length*n.elem.refs, n.elem.plain
 	case reflect.Pointer:
 		if n.mode&inJSON != 0 {
@@ -273,7 +275,9 @@ func (c *compiler) compileFields(n *node) {
 
 // add appends a field to a struct.
 func (n *node) add(of reflect.StructField, f field) {
-	f.typ, f.name, f.offset = of.Type, of.Name, of.Offset
+	f.typ = of.Type
+	f.name = of.Name
+	f.offset = of.Offset
 	f.ref = n.refs
 	if f.node == nil {
 		n.plain, n.fresh = false, true

@@ -189,7 +189,8 @@ func TestTurnsOfGeneratedTypes(t *testing.T) {
 		}
 		return nil
 	})
-	if t.Log(outcomes); outcomes["rejected"]+outcomes["stored"] > 1000 && (outcomes["rejected"] == 0 || outcomes["stored"] < outcomes["rejected"]) {
+	t.Log(outcomes)
+	if outcomes["rejected"]+outcomes["stored"] > 1000 && (outcomes["rejected"] == 0 || outcomes["stored"] < outcomes["rejected"]) {
 		t.Error("the generator does not reach both outcomes often enough")
 	}
 }

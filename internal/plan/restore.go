@@ -139,7 +139,8 @@ func (s *Snapshot) unshare(n *node, p unsafe.Pointer, ref int) error {
 		if shape := n.marshaler.shape; shape != nil {
 			return s.unshare(shape, p, ref)
 		}
-		if n.value(p).SetZero(); s.blocks[ref].count >= 0 {
+		n.value(p).SetZero()
+		if s.blocks[ref].count >= 0 {
 			return n.unmarshal(s.encoding(s.blocks[ref]), p)
 		}
 	default:

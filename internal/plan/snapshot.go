@@ -62,7 +62,9 @@ func (s *Snapshot) allocate(n *node, count int) unsafe.Pointer {
 func (p *Plan) Snapshot(root unsafe.Pointer) Snapshot { return Snapshot{plan: p, root: root} }
 
 func (s *Snapshot) reset() {
-	s.blocks, s.encodings, s.sorted = s.blocks[:0], s.encodings[:0], s.sorted[:0]
+	s.blocks = s.blocks[:0]
+	s.encodings = s.encodings[:0]
+	s.sorted = s.sorted[:0]
 	s.rebuild = false
 	for i := range s.slabs {
 		s.slabs[i].used = 0
@@ -73,7 +75,8 @@ func (s *Snapshot) reset() {
 // value has a cycle or an opaque part that cannot be encoded.
 func (s *Snapshot) Save(p unsafe.Pointer) error {
 	n := s.plan.root
-	if n.move(s.root, p); n.plain {
+	n.move(s.root, p)
+	if n.plain {
 		return nil
 	}
 	s.reset()

@@ -25,7 +25,8 @@ func (p *Plan) DecodeStored(b []byte, value unsafe.Pointer) (complete bool, err 
 	}
 	b = bytes.TrimSpace(b)
 	own := bytes.Clone(b)
-	if hideUnknown(p.root, own, 0); !bytes.Equal(own, b) {
+	hideUnknown(p.root, own, 0)
+	if !bytes.Equal(own, b) {
 		p.root.value(value).SetZero()
 		_, err = p.DecodeJSON(own, value, false)
 	}

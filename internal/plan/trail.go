@@ -42,7 +42,8 @@ func referenceAt(n *node, p unsafe.Pointer) reference {
 // follow adds a reference to the trail. The caller restores the earlier trail after it has
 // finished with the reference's target.
 func (t *trail) follow(r reference) error {
-	if t.length++; r == t.mark || t.length > maxReferences {
+	t.length++
+	if r == t.mark || t.length > maxReferences {
 		return tooDeep()
 	}
 	if t.length > t.next {

@@ -25,7 +25,8 @@ type sampler struct {
 
 // value returns a sample of s, or "" if it has none.
 func (w *sampler) value(s *Schema) string {
-	if w.left--; w.left < 0 || slices.Contains(w.enclosing, s) {
+	w.left--
+	if w.left < 0 || slices.Contains(w.enclosing, s) {
 		return ""
 	}
 	w.enclosing = append(w.enclosing, s)

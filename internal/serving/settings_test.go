@@ -176,7 +176,8 @@ func TestAuthoritiesOfCommandsDoNotConcernAPlainNode(t *testing.T) {
 	if got := f.try(t, "--store", "memory"); got.code != 0 || f.cfg.TLSCA != "" || !strings.Contains(got.stderr, "QUERN_TLS_CA") {
 		t.Errorf("%+v %v", f.cfg, got)
 	}
-	if f.try(t, "--store", "memory", "--tls-ca", "ca.crt"); f.cfg.TLSCA != "ca.crt" {
+	f.try(t, "--store", "memory", "--tls-ca", "ca.crt")
+	if f.cfg.TLSCA != "ca.crt" {
 		t.Error("the flag is ignored too, so the node does not report the missing certificate")
 	}
 }

@@ -65,7 +65,9 @@ func (i *Importer) compareKeys(ctx context.Context) error {
 			}
 		}
 		batch.add(line, compared)
-		batch.head, batch.numbers, batch.entriesDiffer = i.head, append(batch.numbers, i.number), differs
+		batch.head = i.head
+		batch.numbers = append(batch.numbers, i.number)
+		batch.entriesDiffer = differs
 		i.lastWhole, differs = i.number, false
 		if err := checkRest(record); err != nil {
 			return batch.lineError(uint32(len(batch.keys)-1), failure.InvalidField, err.Error())
@@ -260,7 +262,8 @@ func (w *warning) add(b *importBatch, index uint32, message string) {
 		return
 	}
 	w.last = name
-	if w.keys++; w.keys == 1 {
+	w.keys++
+	if w.keys == 1 {
 		w.first = fmt.Sprintf("line %d: %s %q: %s", b.lines[index], b.kind, b.keys[index].GetKey(), message)
 	}
 }

@@ -134,7 +134,8 @@ func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResp
 		if f.lines, err = keyfile.AppendKey(f.lines, page.GetKind(), one); err != nil {
 			return err
 		}
-		if f.lineOfKey++; one.GetMore() {
+		f.lineOfKey++
+		if one.GetMore() {
 			continue
 		}
 		f.lineOfKey = 0

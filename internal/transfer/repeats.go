@@ -33,7 +33,9 @@ func (o *keyOrder) add(kind, key string) {
 	default:
 		o.kinds = append(o.kinds, kind)
 	}
-	o.first, o.current, o.last = cmp.Or(o.first, key), kind, key
+	o.first = cmp.Or(o.first, key)
+	o.current = kind
+	o.last = key
 }
 
 // kindAndKey identifies a grain.

@@ -57,7 +57,9 @@ func (s *splitter) add(of string, line int, record *quernv1.KeyRecord) error {
 	if record.GetMore() {
 		return nil
 	}
-	s.rest, rest.Collections, rest.Changed = nil, record.GetCollections(), record.GetChanged()
+	s.rest = nil
+	rest.Collections = record.GetCollections()
+	rest.Changed = record.GetChanged()
 	return s.key(of, s.line, marked(rest))
 }
 

@@ -129,7 +129,12 @@ func FuzzReadBatch(f *testing.F) {
 			return
 		}
 		want.ProtoReflect().SetUnknown(nil)
-		want.Commands, want.SettledOthers, want.Info, want.Session, want.Hops = nil, nil, nil, 0, 0 // messageOf omits them
+		// messageOf omits these fields.
+		want.Commands = nil
+		want.SettledOthers = nil
+		want.Info = nil
+		want.Session = 0
+		want.Hops = 0
 		if !proto.Equal(messageOf(&got), &want) {
 			t.Fatalf("got %v, want %v", messageOf(&got), &want)
 		}

@@ -107,7 +107,9 @@ func (r *reader) arrange() {
 func (r *reader) drop() {
 	if r.buf != nil {
 		putBuffer(r.buf)
-		r.buf, r.begin, r.end = nil, 0, 0
+		r.buf = nil
+		r.begin = 0
+		r.end = 0
 	}
 }
 
@@ -120,7 +122,9 @@ func (r *reader) hold() {
 // discard reads and drops data until the connection ends or its deadline passes.
 func (r *reader) discard() {
 	for err := error(nil); err == nil; err = r.fill() {
-		r.begin, r.end, r.need = 0, 0, 0
+		r.begin = 0
+		r.end = 0
+		r.need = 0
 	}
 	r.drop()
 }

@@ -34,11 +34,15 @@ func (c *cursor) next() bool {
 	if len(b) >= 2 && b[0] >= 1<<3 && b[0] < 1<<7 && b[1] < 1<<7 {
 		switch uint64(b[0] & 7) {
 		case varint:
-			c.tag, c.number, c.rest = uint64(b[0]), uint64(b[1]), b[2:]
+			c.tag = uint64(b[0])
+			c.number = uint64(b[1])
+			c.rest = b[2:]
 			return true
 		case message:
 			if end := 2 + int(b[1]); end <= len(b) {
-				c.tag, c.value, c.rest = uint64(b[0]), b[2:end], b[end:]
+				c.tag = uint64(b[0])
+				c.value = b[2:end]
+				c.rest = b[end:]
 				return true
 			}
 		}

@@ -40,7 +40,8 @@ func (r *requests) Operations(n int) error {
 }
 
 func (r *requests) Operation(o *wire.Operation) error {
-	if r.announced--; r.announced < 0 {
+	r.announced--
+	if r.announced < 0 {
 		return errors.New("there are more operations than was said")
 	}
 	r.m.Operations = append(r.m.Operations, &quernv1.StreamOperation{
@@ -123,7 +124,9 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 			tb.Fatal(err)
 		}
 	}
-	want.Cancels, want.Leaves, want.Node = []uint64{1, 1 << 40}, []uint64{7, 1 << 30}, "n1"
+	want.Cancels = []uint64{1, 1 << 40}
+	want.Leaves = []uint64{7, 1 << 30}
+	want.Node = "n1"
 	b = wire.AppendNode(b, "n1")
 	for _, id := range want.GetLeaves() {
 		b = wire.AppendLeave(b, id)

@@ -74,8 +74,12 @@ func (in *Batch) readCommands(b []byte, others []uint64) error {
 			return malformed("batch", errSettled)
 		}
 		c := &in.Commands[i]
-		c.Number, c.Settled, c.SettledOther = number, number-head>>48, 0
-		c.Hash, c.Method, c.Session = uint16(head), uint16(head>>16), uint16(head>>32)
+		c.Number = number
+		c.Settled = number - head>>48
+		c.SettledOther = 0
+		c.Hash = uint16(head)
+		c.Method = uint16(head >> 16)
+		c.Session = uint16(head >> 32)
 		b = b[CommandBytes:]
 	}
 	for ; len(others) > 0; others = others[2:] {

@@ -256,7 +256,8 @@ type cutter struct {
 func (c *cutter) before(string, string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.left--; c.left == 0 {
+	c.left--
+	if c.left == 0 {
 		c.cut()
 	}
 	return nil

@@ -71,7 +71,10 @@ func newRig(t *testing.T, o embedded.Options) *rig {
 	t.Helper()
 	r := &rig{T: t, disk: vfs.NewCrashableMem()}
 	r.fs = newFaultFS(r.disk)
-	o.FS, o.Dir, o.Shards, o.CacheBytes = r.fs, "/data", crashShards, 1<<20
+	o.FS = r.fs
+	o.Dir = "/data"
+	o.Shards = crashShards
+	o.CacheBytes = 1 << 20
 	o.RetryMin, o.RetryMax = time.Millisecond, 5*time.Millisecond
 	s, err := embedded.Open(t.Context(), o)
 	if err != nil {

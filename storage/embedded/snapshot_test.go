@@ -125,7 +125,8 @@ func TestSnapshotFails(t *testing.T) {
 					if o != op || !inSnapshot(path) {
 						return nil
 					}
-					if left--; left != -1 {
+					left--
+					if left != -1 {
 						return nil
 					}
 					broken = true

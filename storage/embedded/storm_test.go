@@ -104,7 +104,9 @@ func faultStorm(t *testing.T, seed uint64) {
 	disk := vfs.NewCrashableMem()
 	fs := newFaultFS(disk)
 	o := crashOptions
-	o.FS, o.RetryMin, o.RetryMax = fs, time.Millisecond, 4*time.Millisecond
+	o.FS = fs
+	o.RetryMin = time.Millisecond
+	o.RetryMax = 4 * time.Millisecond
 	s, err := embedded.Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)

@@ -302,7 +302,9 @@ func (s *Store) Empty(shard uint32) {
 	sh := &s.shards[shard]
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.records, sh.order, sh.copy = nil, nil, nil
+	sh.records = nil
+	sh.order = nil
+	sh.copy = nil
 	sh.written = 0
 }
 

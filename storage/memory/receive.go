@@ -71,7 +71,9 @@ func (s *Store) Receive(shard uint32, p Chunk) error {
 		return ErrChunk
 	}
 	c.expires.Reset(copyTimeout)
-	c.chunks, c.whole, c.clock = c.chunks+1, p.Last, p.Clock
+	c.chunks = c.chunks + 1
+	c.whole = p.Last
+	c.clock = p.Clock
 	c.add(&p)
 	return nil
 }
@@ -111,7 +113,9 @@ func (s *Store) Install(shard uint32, move [16]byte) (clock int64, ok bool) {
 	in.drop()
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.records, sh.order, sh.copy = c.records, nil, nil
+	sh.records = c.records
+	sh.order = nil
+	sh.copy = nil
 	sh.time, sh.written = max(sh.time, c.clock), sh.epoch
 	return sh.time, true
 }

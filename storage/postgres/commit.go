@@ -42,7 +42,8 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 	items := make([]*item, 0, len(batches))
 	for i := range batches {
 		it := &item{batch: &batches[i], verdict: &verdicts[i]}
-		if s.prepare(it); !it.settled {
+		s.prepare(it)
+		if !it.settled {
 			items = append(items, it)
 		}
 	}

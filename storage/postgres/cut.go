@@ -150,7 +150,8 @@ LOCK TABLE $shards IN EXCLUSIVE MODE`, limit.Milliseconds()),
 		for i, n := range c {
 			all.Go(func() { errs[i] = n.exec(ctx, statements) })
 		}
-		if all.Wait(); errors.Join(errs...) != nil {
+		all.Wait()
+		if errors.Join(errs...) != nil {
 			return errors.Join(errs...)
 		}
 	}

@@ -50,7 +50,9 @@ func CheckFacts(version int, standby bool, fsync, synchronous string) error {
 
 // Hasty returns o with short timeouts for tests.
 func Hasty(o Options) Options {
-	o.Patience, o.LockTimeout, o.LockWait = 500*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond
+	o.Patience = 500 * time.Millisecond
+	o.LockTimeout = 300 * time.Millisecond
+	o.LockWait = 300 * time.Millisecond
 	return o
 }
 

@@ -150,7 +150,9 @@ func (h *hotSet) enter(epoch uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if epoch > h.epoch {
-		h.epoch, h.versions, h.writes = epoch, nil, nil
+		h.epoch = epoch
+		h.versions = nil
+		h.writes = nil
 		h.marked = false
 	}
 	return len(h.versions) > 0

@@ -80,7 +80,8 @@ func TestCopyWithSelect(t *testing.T) {
 		f.exec(t, 0, fmt.Sprintf(`DELETE FROM %s.%s; INSERT INTO %[1]s.%[2]s SELECT * FROM SCHEMA.%[2]s`, to.schema, table))
 	}
 	_, err := postgres.Open(t.Context(), postgres.Options{URL: to.url(0)})
-	if wantError(t, err, postgres.ErrHalf, "copied with SELECT"); err == nil {
+	wantError(t, err, postgres.ErrHalf, "copied with SELECT")
+	if err == nil {
 		return
 	}
 	_, advice, _ := strings.Cut(err.Error(), ", run ")

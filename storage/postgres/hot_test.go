@@ -64,7 +64,8 @@ func TestHotRecords(t *testing.T) {
 			}
 			records := 0
 			must(t, s.ScanBackward(t.Context(), 1, nil, nil, func(_, _ []byte) bool { records++; return true }))
-			if wantContents(t, s, 1, want); records != len(want) || get(t, s, 1, "k") != want["k"] {
+			wantContents(t, s, 1, want)
+			if records != len(want) || get(t, s, 1, "k") != want["k"] {
 				t.Fatalf("%d records, want %d; or a read differs from the scan", records, len(want))
 			}
 		}

@@ -128,7 +128,8 @@ func TestLockLostToAnother(t *testing.T) {
 		t.Errorf("raise without the lock: %v", err)
 	}
 	var shown bytes.Buffer
-	if set.WritePrometheus(&shown); !strings.Contains(shown.String(), "quern_store_open 0\n") {
+	set.WritePrometheus(&shown)
+	if !strings.Contains(shown.String(), "quern_store_open 0\n") {
 		t.Errorf("without the lock the store counts as open:\n%s", &shown)
 	}
 	if err := next.Close(t.Context()); err != nil {

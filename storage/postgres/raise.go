@@ -22,7 +22,9 @@ type row struct {
 func (r *row) raise(q *storage.Raise) storage.Raised {
 	granted, changed := q.Decide(r.epoch, r.incarnation)
 	if changed {
-		r.epoch, r.incarnation, r.changed = q.Epoch, q.Incarnation, true
+		r.epoch = q.Epoch
+		r.incarnation = q.Incarnation
+		r.changed = true
 	}
 	return storage.Raised{OK: granted, Epoch: r.epoch, Time: r.time}
 }

@@ -20,7 +20,9 @@ var serverName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,39}$`)
 // allow after it has checked the server and before it changes anything, and returns any error from allow.
 func (s *Spread) Add(ctx context.Context, name, url string, allow func(context.Context) error) error {
 	o := s.options
-	o.URL, o.Cluster, o.Metrics = url, "", nil
+	o.URL = url
+	o.Cluster = ""
+	o.Metrics = nil
 	added, err := newEntry(o, name)
 	if err != nil {
 		return err

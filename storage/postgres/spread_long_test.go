@@ -48,7 +48,8 @@ func TestServersShareTheWork(t *testing.T) {
 		}
 	}
 	share := float64(slices.Max(used[1][:])) / float64(used[0][0])
-	if t.Logf("one server: %v; three servers: %v; largest share: %.2f", used[0][0], used[1], share); share > 0.45 {
+	t.Logf("one server: %v; three servers: %v; largest share: %.2f", used[0][0], used[1], share)
+	if share > 0.45 {
 		t.Error("a server did more than 0.45 of the work of a single server")
 	}
 }

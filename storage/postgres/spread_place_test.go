@@ -114,7 +114,8 @@ func testRemovedHome(t *testing.T, f farm) {
 	check := func(when string, wantToMove int) {
 		t.Helper()
 		servers, toMove, err := late.Status(t.Context())
-		if must(t, err); servers[0].Shards != 4 || servers[1].Shards != 4 || toMove != wantToMove {
+		must(t, err)
+		if servers[0].Shards != 4 || servers[1].Shards != 4 || toMove != wantToMove {
 			t.Errorf("%s: %+v, and %d to move", when, servers, toMove)
 		}
 		for shard := range uint32(storagetest.Shards) {

@@ -168,7 +168,8 @@ func (v *server) suspect(err error) {
 func (v *server) watch() {
 	defer v.spread.options.Metrics.UnregisterMetric(v.spread.measure(v.name))
 	for ctx := v.life; ctx.Err() == nil; {
-		if v.probe(ctx); ctx.Err() != nil || v.problem() != nil {
+		v.probe(ctx)
+		if ctx.Err() != nil || v.problem() != nil {
 			wake.After(probeWhileDown, ctx.Done())
 			continue
 		}

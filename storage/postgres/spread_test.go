@@ -150,7 +150,8 @@ func TestConformanceWhileMoving(t *testing.T) {
 	all := newFarm(t, 3)
 	var moves atomic.Int64
 	t.Cleanup(func() {
-		if t.Logf("%d moves", moves.Load()); moves.Load() == 0 {
+		t.Logf("%d moves", moves.Load())
+		if moves.Load() == 0 {
 			t.Error("no shard moved during the tests")
 		}
 	})
@@ -243,7 +244,8 @@ func testRefusals(t *testing.T, f farm) {
 	add := func(name, url, says string) {
 		t.Helper()
 		err := s.Add(t.Context(), name, url, allow)
-		if wantError(t, err, postgres.ErrChange, says); err != nil && strings.Contains(err.Error(), "hunter2") {
+		wantError(t, err, postgres.ErrChange, says)
+		if err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("the error shows the password: %v", err)
 		}
 	}

@@ -110,7 +110,9 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.sessions.timeout = o.hooks.endTimeout
 	s.sessions.locking.init()
 	s.logins.options = o
-	cfg.BeforeConnect, cfg.AfterConnect, cfg.ConnConfig.DialFunc = s.logins.renew, s.afterConnect, s.sessions.connect
+	cfg.BeforeConnect = s.logins.renew
+	cfg.AfterConnect = s.afterConnect
+	cfg.ConnConfig.DialFunc = s.sessions.connect
 	if s.pool.lean = leanConfig(cfg); of != nil {
 		cfg = s.pool.lean
 	}
@@ -120,7 +122,9 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	}
 	if o.spread {
 		cfg = cfg.Copy()
-		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns = 0, 0, 1
+		cfg.MinConns = 0
+		cfg.MinIdleConns = 0
+		cfg.MaxConns = 1
 		cfg.MaxConnIdleTime = leanIdleTime
 		if s.probes, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
 			s.end(ctx)

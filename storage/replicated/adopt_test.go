@@ -64,7 +64,8 @@ func checkDir(t *testing.T, fs vfs.FS, id identity, want map[string]string) {
 		}
 	}
 	names, err := fs.List("/data")
-	if slices.Sort(names); err != nil || strings.Join(names, " ") != "FORMAT LOCK log states" {
+	slices.Sort(names)
+	if err != nil || strings.Join(names, " ") != "FORMAT LOCK log states" {
 		t.Errorf("the directory has %s, %v", names, err)
 	}
 }

@@ -24,7 +24,11 @@ func startDirs(t *testing.T, o Options, limits [3]Limits, wrap func(disk) disk) 
 	g := &trio{T: t, network: newNetwork()}
 	for i, l := range limits {
 		id := uint64(i) + 1
-		o.Dir, o.FS, o.MinFreeBytes, o.Logger, o.Limits = "/data", vfs.NewMem(), -1, logger(), l
+		o.Dir = "/data"
+		o.FS = vfs.NewMem()
+		o.MinFreeBytes = -1
+		o.Logger = logger()
+		o.Limits = l
 		if err := Create(o, id, Founding{Cluster: [16]byte{1}, Shards: 4, Founders: []uint64{1, 2, 3}}); err != nil {
 			t.Fatal(err)
 		}

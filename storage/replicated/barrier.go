@@ -65,7 +65,8 @@ func (bs *barriers) tick(raw *raft.RawNode) {
 	if len(bs.asked) == 0 {
 		return
 	}
-	if bs.idleTicks++; bs.idleTicks >= askTicks {
+	bs.idleTicks++
+	if bs.idleTicks >= askTicks {
 		bs.askAgain(raw)
 	}
 }

@@ -66,7 +66,8 @@ func (d *dirDisk) eraseLog(ctx context.Context) error {
 		if flushed, err = d.checkpoint(ctx); err != nil {
 			break
 		}
-		if l.drop(flushed, 0); l.firstFile() >= number {
+		l.drop(flushed, 0)
+		if l.firstFile() >= number {
 			return l.directory.Erase(number)
 		}
 		if !d.pause(ctx) { // the older files have entries that are not applied yet
@@ -116,7 +117,8 @@ func (d *dirDisk) compactStates(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if old.End(states.ErrCompacted); !errors.Is(old.Failure(), states.ErrCompacted) { // a snapshot may have replaced the directory
+	old.End(states.ErrCompacted)
+	if !errors.Is(old.Failure(), states.ErrCompacted) { // a snapshot may have replaced the directory
 		return cmp.Or(old.Failure(), ErrClosed)
 	}
 	wake.Signal(d.broken)
@@ -126,7 +128,8 @@ func (d *dirDisk) compactStates(ctx context.Context) error {
 			defer db.Release()
 			return db.Tidy(ctx, manifests)
 		}
-		if db.Release(); !d.pause(ctx) {
+		db.Release()
+		if !d.pause(ctx) {
 			return cmp.Or(ctx.Err(), ErrClosed)
 		}
 	}

@@ -37,7 +37,8 @@ func cutOffs(t *testing.T, before *vfs.MemFS, change func(fs vfs.FS) error, look
 		fs := faultfs.Wrap(mem, func(_, _ string) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if count--; count == 0 {
+			count--
+			if count == 0 {
 				cut = mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(3) * 50, RNG: rng})
 			}
 			return nil

@@ -172,7 +172,8 @@ func TestSlowClose(t *testing.T) {
 		}
 	}}
 	tr.keep(&conn)
-	if tr.close(&conn); !free {
+	tr.close(&conn)
+	if !free {
 		t.Error("the connection is closed under the lock that raft's goroutine needs to send")
 	}
 }

@@ -33,7 +33,9 @@ func filled(t *testing.T, seed uint64, steps int) (*diskRig, image, *memDisk) {
 		t.Fatal(err)
 	}
 	then := &memDisk{id: rigID, states: r.model.states.clone(), log: r.model.log}
-	then.log.index, then.log.term, then.log.entries = then.states.Index, then.states.Term, nil
+	then.log.index = then.states.Index
+	then.log.term = then.states.Term
+	then.log.entries = nil
 	return r, i, then
 }
 
@@ -113,7 +115,8 @@ func TestInstallCutOff(t *testing.T) {
 		count := func(_, _ string) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				cut = to.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rand.New(rand.NewPCG(uint64(n), 1))})
 			}
 			return nil

@@ -19,7 +19,8 @@ func (c *core) tickElection() {
 		return
 	}
 	c.raw.Tick()
-	if c.turn--; c.turn == 0 && c.leader == raft.None {
+	c.turn--
+	if c.turn == 0 && c.leader == raft.None {
 		c.turn = turnsTicks // try again later: the other replicas may not know yet that the leader is gone
 		if err := c.raw.Campaign(); err != nil {
 			c.log.Debug("cannot start a leader election", slog.Any("err", err))

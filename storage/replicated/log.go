@@ -137,7 +137,9 @@ func (l *entryLog) restart(after entryID) error {
 // reset forgets all entries. l.mu must be held.
 func (l *entryLog) reset(after entryID) {
 	l.base, l.last = after, after
-	l.terms, l.files, l.marks = nil, nil, nil
+	l.terms = nil
+	l.files = nil
+	l.marks = nil
 	l.recent, l.recentSize = nil, 0
 }
 

@@ -261,7 +261,8 @@ func TestLongBacklog(t *testing.T) {
 	copied := 0
 	for _, e := range entries {
 		before := len(l.recent)
-		if l.setApplied(e.GetIndex()); len(l.recent) < before {
+		l.setApplied(e.GetIndex())
+		if len(l.recent) < before {
 			copied += len(l.recent)
 		}
 	}

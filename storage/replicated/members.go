@@ -111,7 +111,8 @@ var roles = map[raftpb.ConfChangeType]string{
 // method on every tick.
 func (c *core) checkMembership() {
 	ms := &c.membership
-	if ms.ticks++; ms.ticks < checkTicks || ms.wanted == nil {
+	ms.ticks++
+	if ms.ticks < checkTicks || ms.wanted == nil {
 		return
 	}
 	ms.ticks = 0

@@ -86,7 +86,9 @@ func newMemDisk(id identity, voters ...uint64) *memDisk {
 	}
 	d.log.hard = &raftpb.HardState{}
 	if len(voters) > 0 {
-		d.states.Index, d.states.Term, d.states.Members = 1, 1, &raftpb.ConfState{Voters: voters}
+		d.states.Index = 1
+		d.states.Term = 1
+		d.states.Members = &raftpb.ConfState{Voters: voters}
 		d.log = memLog{hard: &raftpb.HardState{Term: new(uint64(1)), Commit: new(uint64(1))}, index: 1, term: 1}
 	}
 	d.synced, d.kept = d.log, d.states.clone()

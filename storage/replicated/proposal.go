@@ -219,7 +219,8 @@ func (ps *proposals) overdue() (again []*proposal, first uint64) {
 	if len(again) == 0 {
 		return nil, 0
 	}
-	if ps.idleTicks++; ps.idleTicks < ps.resendAfter {
+	ps.idleTicks++
+	if ps.idleTicks < ps.resendAfter {
 		return nil, 0
 	}
 	ps.idleTicks, ps.resendAfter = 0, min(2*ps.resendAfter, maxResendTicks)

@@ -142,7 +142,9 @@ func (s *sim) start(m *simMember) {
 		s.fail("start: %v", err)
 		return
 	}
-	m.core, m.saving, m.apply = c, nil, nil
+	m.core = c
+	m.saving = nil
+	m.apply = nil
 	c.membership.wanted, c.membership.lostTicks = s.ids(), math.MaxInt
 	m.machine = newMachine(m.disk, func(change *raftpb.ConfChangeV2) *raftpb.ConfState { return c.raw.ApplyConfChange(change) })
 	s.flush(m)
@@ -553,7 +555,8 @@ func (s *sim) run(steps int) (wrong string) {
 		}
 	}()
 	for range steps {
-		if s.step(true); s.wrong != "" {
+		s.step(true)
+		if s.wrong != "" {
 			return s.wrong
 		}
 	}

@@ -68,7 +68,9 @@ func (c *core) wouldVote(learner uint64) bool {
 	all := c.standings(new(c.raw.Status()))
 	for i := range all {
 		if s := &all[i]; s.id == learner || !s.member || c.silence(s.id) <= electionTicks {
-			s.member, s.filled, s.lost = true, true, false
+			s.member = true
+			s.filled = true
+			s.lost = false
 		}
 	}
 	return slices.ContainsFunc(plan(c.self, all), func(change *raftpb.ConfChangeSingle) bool {

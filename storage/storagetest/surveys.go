@@ -31,7 +31,9 @@ func testSurvey(f *fixture) {
 			for range random.IntN(6) {
 				p := storage.Probe{Shard: uint32(shard), From: key()}
 				if random.IntN(2) == 0 {
-					p.To, p.Limit, p.Backward = append(key(), 0), 1+random.IntN(8), random.IntN(2) == 0
+					p.To = append(key(), 0)
+					p.Limit = 1 + random.IntN(8)
+					p.Backward = random.IntN(2) == 0
 					p.Values = random.IntN(2) == 0
 				}
 				probes = append(probes, p)
@@ -76,7 +78,8 @@ func (f *fixture) probe(p storage.Probe) (found []string) {
 	for key := range values {
 		keys = append(keys, []byte(key))
 	}
-	if slices.SortFunc(keys, bytes.Compare); p.Backward {
+	slices.SortFunc(keys, bytes.Compare)
+	if p.Backward {
 		slices.Reverse(keys)
 	}
 	for _, key := range keys[:min(len(keys), p.Limit)] {

@@ -76,7 +76,8 @@ func (g *Grain) apply(v *view) (size int) {
 			return true
 		})
 	}
-	if head.Version++; !head.HasStored() {
+	head.Version++
+	if !head.HasStored() {
 		if r != nil {
 			g.retire(r)
 		}

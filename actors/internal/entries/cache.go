@@ -38,7 +38,9 @@ func (c *Cache) add(p *page) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.hand == nil {
-		c.hand, p.prev, p.next = p, p, p
+		c.hand = p
+		p.prev = p
+		p.next = p
 		return
 	}
 	p.prev, p.next = c.hand.prev, c.hand

@@ -55,7 +55,9 @@ func (tx *Tx) Restore(all *storev1.CollectionChanges) {
 	for _, c := range all.GetChanges() {
 		v := tx.view(c.GetName())
 		v.head.KeyType = kind.KeyType(c.GetKeyType())
-		v.head.Len, v.head.Last, v.head.Needed = c.GetLen(), c.GetLast(), c.GetNeeded()
+		v.head.Len = c.GetLen()
+		v.head.Last = c.GetLast()
+		v.head.Needed = c.GetNeeded()
 		v.cleared, v.changed = c.GetCleared(), true
 		for _, e := range c.GetEntries() {
 			v.override(e.GetKey(), override{change: change{e.GetValue(), !e.GetDeleted()}, was: change{exists: e.GetDeleted()}})

@@ -149,7 +149,9 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 			garbage, _ := stored.Entries(g.kind, g.key)
 			size += s.discard(g, garbage)
 			g.retire(old)
-			h.Generation, h.Len, h.Version = 0, 0, 0
+			h.Generation = 0
+			h.Len = 0
+			h.Version = 0
 			g.runs[i] = nil
 		}
 		h.Needed = 0

@@ -333,7 +333,8 @@ func TestTurnsAndSnapshotsAgreeWithModel(t *testing.T) {
 				w.step()
 			}
 			w.checkStore()
-			if w.shard.Cache.SetLimit(0); w.shard.Cache.Used() != 0 {
+			w.shard.Cache.SetLimit(0)
+			if w.shard.Cache.Used() != 0 {
 				t.Errorf("%d bytes stay in the cache although all changes are durable", w.shard.Cache.Used())
 			}
 		})

@@ -133,7 +133,9 @@ func (p *page) split() *page {
 	half := len(p.slots) / 2
 	upper := p.copyOf(half, len(p.slots))
 	upper.lo, upper.hi = bytes.Clone(upper.key(0)), p.hi
-	p.slots, p.live, p.hi = p.slots[:half], p.live-upper.live, upper.lo
+	p.slots = p.slots[:half]
+	p.live = p.live - upper.live
+	p.hi = upper.lo
 	p.compact(0)
 	return upper
 }

@@ -134,7 +134,8 @@ func (s *Shard) discard(g *Grain, r record.Range) (size int) {
 // reports whether they include new work for the sweep. The records are valid until the commit has
 // ended.
 func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bool) {
-	if s.commit++; !s.Changed() {
+	s.commit++
+	if !s.Changed() {
 		return records, false
 	}
 	l := s.openLog()
@@ -177,7 +178,9 @@ func (s *Shard) Rollback() {
 
 func (s *Shard) forgetChanges() {
 	clear(s.changed)
-	s.log, s.changed, s.garbage = nil, s.changed[:0], false
+	s.log = nil
+	s.changed = s.changed[:0]
+	s.garbage = false
 }
 
 // Fork returns a Tx for a handler that runs off the shard. The Tx can read the store until ctx

@@ -58,7 +58,9 @@ func (tx *Tx) Begin(g *Grain, kind, key string) {
 	if len(tx.views) > 0 {
 		tx.Reset()
 	}
-	tx.grain, tx.overhead, tx.work = g, overhead(kind, key), 0
+	tx.grain = g
+	tx.overhead = overhead(kind, key)
+	tx.work = 0
 	tx.missed = nil
 }
 
@@ -134,7 +136,8 @@ const (
 // otherwise happen if all of its entries are cached. On the shard, such a handler gets
 // kind.ErrMiss. Off the shard, it yields its processor periodically.
 func (tx *Tx) pace() error {
-	switch tx.work++; {
+	tx.work++
+	switch {
 	case tx.fork == nil && tx.work > turnWork:
 		return kind.ErrMiss
 	case tx.fork != nil && tx.work > forkWork:

@@ -49,7 +49,9 @@ type override struct {
 const treeDegree = 16
 
 func (v *view) reset(base record.Head, r *run) {
-	v.base, v.head, v.run = base, base, r
+	v.base = base
+	v.head = base
+	v.run = r
 	v.cleared, v.changed = false, false
 	v.finger, v.ahead = nil, 0
 	v.vacant = nil

@@ -129,7 +129,8 @@ func (t *Table[T, P]) Delete(item *T) {
 		}
 	}
 	*a.at(gap) = slot[T]{}
-	if a.used--; a.used == 0 && len(a.slots) > minSlots {
+	a.used--
+	if a.used == 0 && len(a.slots) > minSlots {
 		t.Clear()
 	}
 }

@@ -129,7 +129,9 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 	for i := range ms.series {
 		h, of := all[i/slots], &ms.series[i]
 		of.index = i
-		of.kind, of.method, of.Source = h.Kind, h.Name, sources[h.Role][i%slots]
+		of.kind = h.Kind
+		of.method = h.Name
+		of.Source = sources[h.Role][i%slots]
 		of.Slow = h.Slow || of.Source == sourceTask
 		if of.SpanName = "handle " + h.Kind + "/" + h.Name; of.Source == sourceTask {
 			of.SpanName = "task " + h.Kind + "/" + h.Name

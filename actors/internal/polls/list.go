@@ -8,7 +8,11 @@ type link[T any] struct {
 }
 
 // init makes l an empty list, or an element that is in no list.
-func (l *link[T]) init(of *T) { l.prev, l.next, l.of = l, l, of }
+func (l *link[T]) init(of *T) {
+	l.prev = l
+	l.next = l
+	l.of = of
+}
 
 // alone reports whether l is an empty list, or an element that is in no list.
 func (l *link[T]) alone() bool { return l.next == l }

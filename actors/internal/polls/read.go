@@ -35,7 +35,8 @@ func (tb *Table) startReads() {
 	started := make([]*Read, 0, shardQueued)
 	for tb.closed == nil && tb.load.below(shardQueued, shardReads) && !tb.ready.alone() {
 		t := tb.ready.first()
-		if t.link.leave(); !t.due.alone() {
+		t.link.leave()
+		if !t.due.alone() {
 			started = append(started, tb.newRead(t.due.first()))
 		}
 	}
@@ -51,8 +52,12 @@ func (tb *Table) newRead(q *query) *Read {
 	t := q.topic
 	r := &Read{table: tb, query: q, version: t.version, queued: true}
 	c := &r.Command
-	c.Kind, c.Key, c.Method = t.kind, t.key, q.method
-	c.Request, c.Encoding, c.Strict = []byte(q.request), q.encoding, q.strict
+	c.Kind = t.kind
+	c.Key = t.key
+	c.Method = q.method
+	c.Request = []byte(q.request)
+	c.Encoding = q.encoding
+	c.Strict = q.strict
 	q.refresh()
 	r.polls.init(nil)
 	r.polls.takeAll(&q.stale)

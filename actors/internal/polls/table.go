@@ -290,7 +290,8 @@ func (q *query) add(p *Poll) {
 // if it has no polls. A query that is being read is placed when the read ends.
 func (tb *Table) place(q *query) {
 	t := q.topic
-	switch q.refresh(); {
+	q.refresh()
+	switch {
 	case q.read != nil:
 	case !q.stale.alone():
 		if q.link.alone() || q.idleAt == t.version { // a query that is already due keeps its position
@@ -304,7 +305,8 @@ func (tb *Table) place(q *query) {
 	default:
 		q.link.leave()
 		delete(tb.queries, q.queryKey)
-		if t.queries--; t.queries == 0 {
+		t.queries--
+		if t.queries == 0 {
 			tb.expireLater(t)
 		}
 	}
@@ -324,7 +326,8 @@ func (tb *Table) expireLater(t *topic) {
 			tb.expireLater(t)
 		default:
 			t.stop()
-			if delete(tb.topics, t.topicKey); len(tb.topics) == 0 {
+			delete(tb.topics, t.topicKey)
+			if len(tb.topics) == 0 {
 				tb.clear()
 			}
 		}

@@ -70,7 +70,9 @@ func (e *Envelope) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 &
 // Clone returns a copy that shares no memory with e.
 func (e *Envelope) Clone() Envelope {
 	c := *e
-	c.Entries, c.Hold, c.Promised = bytes.Clone(e.Entries), bytes.Clone(e.Hold), bytes.Clone(e.Promised)
+	c.Entries = bytes.Clone(e.Entries)
+	c.Hold = bytes.Clone(e.Hold)
+	c.Promised = bytes.Clone(e.Promised)
 	return c
 }
 

@@ -125,7 +125,9 @@ func (p *exporter) keys(ctx context.Context) (next string, err error) {
 	records := make([]quernv1.KeyRecord, min(len(found), int(p.q.GetLimit()))) // one allocation for all keys
 	for i := range records {
 		_, marked := kind.CutMark(found[i].state)
-		records[i].Key, records[i].State, records[i].More = found[i].key, found[i].state, found[i].more || (marked && p.sends())
+		records[i].Key = found[i].key
+		records[i].State = found[i].state
+		records[i].More = found[i].more || (marked && p.sends())
 	}
 	n, rest, err := p.complete(ctx, records)
 	if err != nil {

@@ -100,7 +100,9 @@ func (p *exporter) readEntries(ctx context.Context, shard uint32, r *quernv1.Key
 		}
 		if !more {
 			c.Changed = c.Changed || c.Seen != h.Len
-			c.Done, c.From, c.Seen = c.Done+1, nil, 0
+			c.Done = c.Done + 1
+			c.From = nil
+			c.Seen = 0
 		}
 	}
 	return more, p.checkTables(ctx, shard, c, heads)

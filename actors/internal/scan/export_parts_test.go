@@ -125,7 +125,8 @@ type restless struct {
 func (r *restless) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
 	for _, key := range keys {
 		if key[0] == record.TableState {
-			if r.reads++; r.reads > 100 {
+			r.reads++
+			if r.reads > 100 {
 				return errors.New("the export does not give up")
 			}
 			defer r.put(shardOfK, r.key(r.reads), nil)
@@ -173,7 +174,8 @@ func TestExportOfManyResults(t *testing.T) {
 				t.Error("one part has all results")
 			}
 			for _, a := range r.GetAnswers() {
-				if seen[a.GetIdempotencyKey()]++; seen[a.GetIdempotencyKey()] > 1 {
+				seen[a.GetIdempotencyKey()]++
+				if seen[a.GetIdempotencyKey()] > 1 {
 					t.Fatalf("result %s was exported twice", a.GetIdempotencyKey())
 				}
 			}

@@ -102,7 +102,8 @@ func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) (n
 	var size atomic.Int64 // approximate bytes read for the page
 	var unread []int
 	for i := range records {
-		if size.Add(int64(len(records[i].GetState()) + record.Overhead)); records[i].GetMore() {
+		size.Add(int64(len(records[i].GetState()) + record.Overhead))
+		if records[i].GetMore() {
 			unread = append(unread, i)
 		}
 	}
@@ -113,7 +114,8 @@ func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) (n
 		}
 		r := &records[unread[at]]
 		rests[at], err = p.readKey(ctx, r)
-		if size.Add(int64(proto.Size(r))); rests[at] != nil {
+		size.Add(int64(proto.Size(r)))
+		if rests[at] != nil {
 			size.Add(2 * pageBytes) // the page ends with this key
 		}
 		return err

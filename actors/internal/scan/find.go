@@ -273,7 +273,9 @@ func (q *query) response(hits []*hit, next []byte) *quernv1.KeyServiceFindRespon
 	for i, h := range hits {
 		g := &grains[i]
 		value, _, _ = q.split(value[:0], h.position) // findHits has checked the position
-		g.Key, g.Value, g.Cursor = h.key, string(value), q.cursors.encode(h.position)
+		g.Key = h.key
+		g.Value = string(value)
+		g.Cursor = q.cursors.encode(h.position)
 		g.StateVersion = q.kind.StateVersion()
 		if h.isJSON {
 			g.State = string(h.state)

@@ -82,7 +82,9 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	named := len(prefix) - len(q.Prefix)
 	most, mostBytes := recordsPerShard(q.Most, s.Shards), pageBytes/s.Shards
 	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+typicalSuffix))
-	p.states, p.ends, p.truncated = p.states[:0], slices.Grow(p.ends[:0], most), false
+	p.states = p.states[:0]
+	p.ends = slices.Grow(p.ends[:0], most)
+	p.truncated = false
 	var held []*heldKey
 	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
 		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {

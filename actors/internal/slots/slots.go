@@ -124,7 +124,8 @@ func (p *Pool) nextReady(spare bool) (a Attempt) {
 func (p *Pool) Leave() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.functions--; p.functions == 0 && p.idle != nil {
+	p.functions--
+	if p.functions == 0 && p.idle != nil {
 		close(p.idle)
 		p.idle = nil
 	}

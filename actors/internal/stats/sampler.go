@@ -38,7 +38,8 @@ func (s *Sampler) Weight() float64 { return 1 / (1 - float64(s.threshold.Load())
 // Took records a sample with the given weight.
 func (s *Sampler) Took(weight float64) {
 	s.represented += weight
-	if s.taken++; s.taken%burstSamples == 0 {
+	s.taken++
+	if s.taken%burstSamples == 0 {
 		s.SetChance(1 / weight / 4)
 	}
 }

@@ -39,7 +39,8 @@ func TestHistogram(t *testing.T) {
 	if got, want := h.Counts(), []uint64{2, 0, 2}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	if h.Add(time.Hour, 1); h[len(h)-1] != 1 {
+	h.Add(time.Hour, 1)
+	if h[len(h)-1] != 1 {
 		t.Errorf("an hour is not in the last bucket: %v", h)
 	}
 }

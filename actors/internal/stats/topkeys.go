@@ -55,7 +55,9 @@ type KeyRate struct {
 // Add adds weight to a key.
 func (t *TopKeys) Add(kind, key string, weight float64, now time.Duration) {
 	if t.index == nil {
-		t.index, t.began, t.scaled = make(map[keyID]int), now, now
+		t.index = make(map[keyID]int)
+		t.began = now
+		t.scaled = now
 	}
 	if now-t.scaled > 100*decay {
 		t.rescale(now)

@@ -146,7 +146,11 @@ func (s *Service) backUp(ctx context.Context, store backedUp, target Target, sch
 		return Info{}, err
 	}
 	if own {
-		state.update(func() { state.last, state.err, state.failures = made, nil, 0 })
+		state.update(func() {
+			state.last = made
+			state.err = nil
+			state.failures = 0
+		})
 		s.prune(ctx, o)
 	}
 	return describe(made, added), nil

@@ -38,7 +38,9 @@ func TestBackupFromTheFuture(t *testing.T) {
 func TestWhoseTurn(t *testing.T) {
 	t.Parallel()
 	wrote := func(n *quernv1.ClusterNode, by string, age float64) {
-		n.Backups.Last, n.Backups.WrittenBy, n.Backups.AgeSeconds = "x", by, age
+		n.Backups.Last = "x"
+		n.Backups.WrittenBy = by
+		n.Backups.AgeSeconds = age
 	}
 	for name, c := range map[string]struct {
 		change func(a, b, c *quernv1.ClusterNode)
@@ -49,7 +51,9 @@ func TestWhoseTurn(t *testing.T) {
 		"a target on each node": {func(a, _, c *quernv1.ClusterNode) { wrote(a, "a", 90); wrote(c, "c", 10) }, "c"},
 		"the writer fails":      {func(a, _, _ *quernv1.ClusterNode) { wrote(a, "a", 10); a.Backups.Failures = 1 }, "b"},
 		"all fail": {func(a, b, c *quernv1.ClusterNode) {
-			a.Backups.Failures, b.Backups.Failures, c.Backups.Failures = 2, 2, 1
+			a.Backups.Failures = 2
+			b.Backups.Failures = 2
+			c.Backups.Failures = 1
 		}, "c"},
 		"no schedule, no answer": {func(a, b, _ *quernv1.ClusterNode) { a.Backups.EverySeconds, b.Backups = 0, nil }, "c"},
 		"a node is joining":      {func(a, _, _ *quernv1.ClusterNode) { a.State = "joining" }, "b"},

@@ -58,7 +58,9 @@ func (s *Service) Status() *quernv1.BackupStatus {
 	defer state.mu.Unlock()
 	out := &quernv1.BackupStatus{EverySeconds: s.cfg.Every.Seconds(), Running: state.running > 0, Failures: state.failures}
 	if state.last != nil && time.Until(state.last.StartedAt) < futureSlack {
-		out.Last, out.AgeSeconds, out.WrittenBy = state.last.Dir, max(0, time.Since(state.last.StartedAt).Seconds()), state.last.Node
+		out.Last = state.last.Dir
+		out.AgeSeconds = max(0, time.Since(state.last.StartedAt).Seconds())
+		out.WrittenBy = state.last.Node
 	}
 	if err := cmp.Or(state.err, state.pruneErr); err != nil {
 		out.Error = err.Error()

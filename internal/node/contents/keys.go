@@ -121,11 +121,17 @@ func getOf(kind, key string) *handles.Operation {
 	op := &handles.Operation{Key: key}
 	switch kind {
 	case handles.KindCounter:
-		op.Method, op.Request, op.Reply = handles.CounterGet, &quernv1.CounterServiceGetRequest{Key: key}, new(quernv1.CounterServiceGetResponse)
+		op.Method = handles.CounterGet
+		op.Request = &quernv1.CounterServiceGetRequest{Key: key}
+		op.Reply = new(quernv1.CounterServiceGetResponse)
 	case handles.KindMap:
-		op.Method, op.Request, op.Reply = handles.MapGet, &quernv1.MapServiceGetRequest{Key: key}, new(quernv1.MapServiceGetResponse)
+		op.Method = handles.MapGet
+		op.Request = &quernv1.MapServiceGetRequest{Key: key}
+		op.Reply = new(quernv1.MapServiceGetResponse)
 	case handles.KindLock:
-		op.Method, op.Request, op.Reply = handles.LockGet, &quernv1.LockServiceGetRequest{Key: key}, new(quernv1.LockServiceGetResponse)
+		op.Method = handles.LockGet
+		op.Request = &quernv1.LockServiceGetRequest{Key: key}
+		op.Reply = new(quernv1.LockServiceGetResponse)
 	default:
 		op.Method, op.Reply = handles.GrainRead, new(quernv1.GrainReply)
 		op.Request = &quernv1.GrainCommand{Kind: kind, Key: key, Method: handles.GrainState}

@@ -95,7 +95,8 @@ func onePerGrain(refs []*quernv1.MessageRef) (batches [][]*quernv1.MessageRef) {
 	for _, ref := range refs {
 		grain := grainOf(ref)
 		i := counts[grain]
-		if counts[grain]++; i == len(batches) {
+		counts[grain]++
+		if i == len(batches) {
 			batches = append(batches, nil)
 		}
 		batches[i] = append(batches[i], ref)

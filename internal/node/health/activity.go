@@ -167,7 +167,9 @@ func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
 		} else if r.Activity == nil && of.GetState() != wire.StateUnreachable {
 			node.Findings = append(node.Findings, &quernv1.Finding{What: "the node does not report its problems", Remedy: "Upgrade the node."})
 		}
-		node.Node, node.Http, node.Shards = name, s.Consoles[name], rangesOf(s.Shards[name])
+		node.Node = name
+		node.Http = s.Consoles[name]
+		node.Shards = rangesOf(s.Shards[name])
 		nodes = append(nodes, node)
 	}
 	return nodes
@@ -233,7 +235,9 @@ func (m *Monitor) take(node *quernv1.NodeActivity) {
 		m.lastPoint[name] = p.GetAtMs()
 		addPoint(m.points, p)
 	}
-	node.Hot, node.Written, node.Waits = nil, nil, nil
+	node.Hot = nil
+	node.Written = nil
+	node.Waits = nil
 	node.Findings, node.Points = nil, nil
 }
 

@@ -59,7 +59,9 @@ func sumMethods(nodes []*quernv1.NodeActivity) (sums []*quernv1.MethodActivity) 
 		m.StateBytes = stateBytes[m.GetKind()]
 		for _, l := range []*quernv1.Latency{m.GetHandler(), m.GetReply()} {
 			if l != nil {
-				l.Median, l.Slowest, l.Counts = actors.Quantile(l.GetCounts(), 0.5), actors.Quantile(l.GetCounts(), 0.99), nil
+				l.Median = actors.Quantile(l.GetCounts(), 0.5)
+				l.Slowest = actors.Quantile(l.GetCounts(), 0.99)
+				l.Counts = nil
 			}
 		}
 	}

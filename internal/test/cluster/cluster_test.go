@@ -329,7 +329,9 @@ const around = 500 * time.Millisecond
 // run runs an event, checks the operations that the clients observed, and logs a summary line.
 func (w *testCluster) run(t *testing.T, e event) {
 	t.Helper()
-	w.t, w.load.t, w.whole = t, t, false
+	w.t = t
+	w.load.t = t
+	w.whole = false
 	w.load.begin()
 	hold(t, around)
 	if places := w.places(); places != 0 {
@@ -403,7 +405,8 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 	const bound = 2 * time.Second
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart && o.spared(op.Key) })
-	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); timed && pause.Length > bound {
+	t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound)
+	if timed && pause.Length > bound {
 		t.Errorf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
 	}
 }

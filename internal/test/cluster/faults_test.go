@@ -47,7 +47,9 @@ func (w *testCluster) all(events []event) {
 
 // healed records that a node must serve again within the given time from now.
 func (o *observed) healed(node int, within time.Duration) {
-	o.back, o.since, o.within = node, clusterproc.Now(), within
+	o.back = node
+	o.since = clusterproc.Now()
+	o.within = within
 }
 
 func (w *testCluster) cut(node int, links clusterproc.Link) {

@@ -227,7 +227,9 @@ func (l *loader) counter(ctx context.Context, c *client.Client, op clusterproc.O
 	op.End, op.Outcome = clusterproc.Now(), outcomeOf(err)
 	if err == nil {
 		op.Value = reply.GetValue()
-		op.Shard, op.Epoch, op.Node = call.Origin.Shard, call.Origin.Epoch, uint8(clusterproc.Number(call.Origin.Node))
+		op.Shard = call.Origin.Shard
+		op.Epoch = call.Origin.Epoch
+		op.Node = uint8(clusterproc.Number(call.Origin.Node))
 		l.saw(op)
 	}
 	l.note(op)
@@ -240,7 +242,9 @@ func (l *loader) lock(ctx context.Context, c *client.Client, op clusterproc.Op) 
 	lock := c.Lock(lockKey(op.Key))
 	owner := strconv.Itoa(int(l.config.Side)) + "-" + strconv.FormatUint(l.owners.Add(1), 10)
 	grant, err := lock.Grant(ctx, handles.LockOptions{Owner: owner, TTL: lockTTL, Wait: -1})
-	op.End, op.Outcome, op.Value = clusterproc.Now(), outcomeOf(err), int64(grant.Token)
+	op.End = clusterproc.Now()
+	op.Outcome = outcomeOf(err)
+	op.Value = int64(grant.Token)
 	if err != nil || !grant.Held {
 		if err != nil {
 			l.note(op)
@@ -248,7 +252,9 @@ func (l *loader) lock(ctx context.Context, c *client.Client, op clusterproc.Op) 
 		return
 	}
 	l.note(op)
-	op.Kind, op.Due, op.Sent = clusterproc.Release, op.End, clusterproc.Now()
+	op.Kind = clusterproc.Release
+	op.Due = op.End
+	op.Sent = clusterproc.Now()
 	err = lock.Release(ctx, grant.Token)
 	op.End, op.Outcome = clusterproc.Now(), outcomeOf(err)
 	l.note(op)

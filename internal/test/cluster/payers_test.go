@@ -81,7 +81,9 @@ func (b *bank) startPayers() {
 	var err error
 	b.client, err = client.Dial(soon(b.t), b.addresses())
 	b.check(err)
-	b.stop, b.acked, b.epochs = make(chan struct{}), make(map[pair]int64), make(map[tenure]map[uint64]bool)
+	b.stop = make(chan struct{})
+	b.acked = make(map[pair]int64)
+	b.epochs = make(map[tenure]map[uint64]bool)
 	ctx := b.t.Context()
 	b.t.Cleanup(func() {
 		b.paying.Wait() // the payers exit because ctx has ended

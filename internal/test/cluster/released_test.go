@@ -98,7 +98,8 @@ func (w *testCluster) exact(program string, args ...string) (end func()) {
 		w.check(out.Close())
 		code, err := p.Wait(soon(w.t))
 		w.check(err)
-		if w.t.Logf("%s: %s", program, p.Log()); code != 0 {
+		w.t.Logf("%s: %s", program, p.Log())
+		if code != 0 {
 			w.t.Errorf("%s ended with %d", program, code)
 		}
 	}

@@ -64,7 +64,8 @@ func (w *restartCluster) settleWithin(since time.Time, bound time.Duration) {
 	w.settle()
 	w.read()
 	took := time.Since(since)
-	if w.t.Logf("all shards were served after %v", took); took > bound {
+	w.t.Logf("all shards were served after %v", took)
+	if took > bound {
 		w.t.Errorf("all shards were served after %v, limit %v", took, bound)
 	}
 }

@@ -187,7 +187,8 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 		t.Fatalf("%d shards committed while a server with 21 of %d shards was down", len(spared), bankShards)
 	}
 	before, during := p99(calm, killed), p99(killed, back)
-	if t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during); during > max(2*before, floor) {
+	t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during)
+	if during > max(2*before, floor) {
 		t.Error("the p99 has more than doubled")
 	}
 }

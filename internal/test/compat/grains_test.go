@@ -124,7 +124,8 @@ func repeatable(t *testing.T, c *client.Client) {
 		t.Errorf("Meter/Add: %v, %v; want 7", got, err)
 	}
 	var meter string
-	if invoke(t, c, handles.GrainRead, "Meter", "meter", handles.GrainState, "", &meter); meter != "7" {
+	invoke(t, c, handles.GrainRead, "Meter", "meter", handles.GrainState, "", &meter)
+	if meter != "7" {
 		t.Errorf("the meter has %s, want 7", meter)
 	}
 	if _, err := notebook.Note.Once("note").Call(t.Context(), c, notebook.Closed, "a call"); !errors.Is(err, notebook.ErrClosed) {

@@ -66,7 +66,8 @@ func (b *page) auditWork(view string) {
 		b.Drawn()
 		least = min(least, b.Worked()-before)
 	}
-	if b.Logf("%s: %v of work", view, least.Round(time.Millisecond)); least > mostWork {
+	b.Logf("%s: %v of work", view, least.Round(time.Millisecond))
+	if least > mostWork {
 		b.Errorf("%s takes more than %v", view, mostWork)
 	}
 }

@@ -32,7 +32,10 @@ func openNodes(t *testing.T, configs ...quern.Config) []*quern.Node {
 	nodes, errs := make([]*quern.Node, len(configs)), make([]error, len(configs))
 	var all sync.WaitGroup
 	for i, c := range configs {
-		c.Node, c.DataDir, c.Listen, c.HTTP = fmt.Sprint("n", i+1), t.TempDir(), "127.0.0.1:0", "127.0.0.1:0"
+		c.Node = fmt.Sprint("n", i+1)
+		c.DataDir = t.TempDir()
+		c.Listen = "127.0.0.1:0"
+		c.HTTP = "127.0.0.1:0"
 		all.Go(func() { nodes[i], errs[i] = quern.Open(ctx, c) })
 	}
 	all.Wait()

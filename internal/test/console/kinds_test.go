@@ -154,7 +154,8 @@ func TestStuckMessagesPage(t *testing.T) {
 			if strings.Contains(shown, text) {
 				return
 			}
-			if b.Use("Search"); time.Since(began) > patience {
+			b.Use("Search")
+			if time.Since(began) > patience {
 				t.Fatalf("the page does not show %s; it shows:\n%s", text, shown)
 			}
 			<-time.After(time.Second)

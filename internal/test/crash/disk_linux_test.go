@@ -262,7 +262,9 @@ func (l *load) await(t *testing.T, what string, enough func(*load) bool) {
 func (l *load) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.acks, l.refusals, l.refusal = 0, 0, nil
+	l.acks = 0
+	l.refusals = 0
+	l.refusal = nil
 }
 
 func (l *load) lastRefusal() error {

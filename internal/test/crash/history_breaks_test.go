@@ -99,7 +99,8 @@ func (s *brokenState) Apply(t *actors.Turn, command, reply proto.Message) (bool,
 	}
 	if out, ok := reply.(*quernv1.LockServiceAcquireResponse); ok && s.kind.generous {
 		changed, err := s.State.Apply(t, command, reply)
-		if s.grants++; s.grants%10 == 0 && err == nil && !out.GetHeld() {
+		s.grants++
+		if s.grants%10 == 0 && err == nil && !out.GetHeld() {
 			out.Held, out.Token = true, t.Next()
 		}
 		return changed, err

@@ -130,7 +130,9 @@ func (w *groupWorker) counter(ctx context.Context, tag string) {
 		s.name, s.delta = "add", 1+w.r.Int64N(5)
 		s.value, err = counter.Add(ctx, s.delta)
 	case 1:
-		s.name, s.was, s.value = "cas", w.r.Int64N(20), w.r.Int64N(20)
+		s.name = "cas"
+		s.was = w.r.Int64N(20)
+		s.value = w.r.Int64N(20)
 		_, s.swapped, err = counter.CompareAndSet(ctx, s.was, s.value)
 	default:
 		s.name = "get"
@@ -288,7 +290,10 @@ func (w *groupWorker) operation(x *handles.Txn, tag string, i int, snapshot bool
 		o.name, o.value = "set", w.r.Int64N(20)
 		answer = x.CounterSet(key, o.value)
 	default:
-		o.name, o.delta, o.bounded, o.most = "add", w.r.Int64N(11)-4, what == 3, 12
+		o.name = "add"
+		o.delta = w.r.Int64N(11) - 4
+		o.bounded = what == 3
+		o.most = 12
 		if !o.bounded {
 			answer = x.CounterAdd(key, o.delta)
 		} else {

@@ -141,7 +141,9 @@ func triedLockModel(l lockState, s step) (lockState, bool) {
 			return l, true
 		}
 		ok := s.held && s.token > l.top
-		l.holder, l.token, l.top = s.owner, s.token, s.token
+		l.holder = s.owner
+		l.token = s.token
+		l.top = s.token
 		return l, ok
 	case "release": // identifies the holder by owner and, optionally, by token
 		own := l.holder == s.owner && (s.token == 0 || s.token == l.token)

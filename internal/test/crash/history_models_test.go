@@ -194,7 +194,9 @@ func looseLockModel(l lockState, s step) (lockState, bool) {
 		return l, true
 	case s.name == "granted":
 		ok := l.holder == "" && s.token > l.top
-		l.holder, l.token, l.top = s.owner, s.token, s.token
+		l.holder = s.owner
+		l.token = s.token
+		l.top = s.token
 		return l, ok
 	case s.name == "leave":
 		if l.holder == s.owner {

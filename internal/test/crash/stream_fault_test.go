@@ -30,7 +30,10 @@ func troubleOf(seed uint64) trouble {
 	case 3:
 		r.forgets, r.closes = 2, 2
 	}
-	r.sick, r.narrow, r.idles, r.mixed = seed%5 == 1, seed%7 == 5, seed%32 == 10, seed%4 == 1
+	r.sick = seed%5 == 1
+	r.narrow = seed%7 == 5
+	r.idles = seed%32 == 10
+	r.mixed = seed%4 == 1
 	return r
 }
 

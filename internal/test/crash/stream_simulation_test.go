@@ -116,7 +116,8 @@ func (w *simulation) start() {
 		disk = w.disk
 	}
 	b := w.breaks
-	if w.lives++; w.trouble.mixed && w.lives%2 == 0 && b.backend == nil {
+	w.lives++
+	if w.trouble.mixed && w.lives%2 == 0 && b.backend == nil {
 		b.backend = func(b server.Backend) server.Backend { return withoutBatches{b} }
 	}
 	node, err := startNode(w.t.Context(), disk, b, w.answers)

@@ -110,7 +110,8 @@ func TestProjectionEqualsTheStates(t *testing.T) {
 				write()
 				cancel()
 				follower.Wait()
-				if p.follow(t.Context(), t, r, true); !reflect.DeepEqual(p.states, states) {
+				p.follow(t.Context(), t, r, true)
+				if !reflect.DeepEqual(p.states, states) {
 					t.Fatalf("the projection has %d grains, and there are %d:\n%v\n%v", len(p.states), len(states), p.states, states)
 				}
 			}
@@ -134,7 +135,8 @@ func TestSmallPagesOfChanges(t *testing.T) {
 					time.Sleep(time.Millisecond) // the index may wait for a timer, which fires only while the test sleeps
 				}
 				for _, c := range page.GetChanges() {
-					if seen[c.GetKey()]++; seen[c.GetKey()] > 1 {
+					seen[c.GetKey()]++
+					if seen[c.GetKey()] > 1 {
 						t.Fatalf("limit %d: %s came twice", limit, c.GetKey())
 					}
 				}

@@ -188,7 +188,11 @@ func TestSecureLeavesNothingOpen(t *testing.T) {
 		t.Error(err)
 	}
 	free, plain, bare := right, right, right
-	free.Access, plain.AllowPlaintext, bare.TLSCert, bare.TLSKey, bare.TLSCA = "", true, "", "", ""
+	free.Access = ""
+	plain.AllowPlaintext = true
+	bare.TLSCert = ""
+	bare.TLSKey = ""
+	bare.TLSCA = ""
 	for i, cfg := range []quern.Config{free, plain, bare} {
 		if n, err := quern.Open(t.Context(), cfg); !errors.Is(err, quern.ErrConfig) || !strings.Contains(err.Error(), "secure mode requires") {
 			t.Errorf("%d: %v, %v", i, n, err)

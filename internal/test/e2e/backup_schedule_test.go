@@ -41,7 +41,11 @@ func (w *trio) awaitBackup() (found *quernv1.BackupStatus) {
 // number of backups in the target.
 func scheduleAndRestore(w *trio, target string, backups func() int) {
 	w.Helper()
-	w.adjust = func(c *quern.Config) { c.BackupDir, c.BackupEvery, c.BackupKeep = target, time.Second, 2 }
+	w.adjust = func(c *quern.Config) {
+		c.BackupDir = target
+		c.BackupEvery = time.Second
+		c.BackupKeep = 2
+	}
 	w.open("n1", "n2", "n3")
 	w.addToAll(1)
 	w.close(w.awaitBackup().GetWrittenBy())

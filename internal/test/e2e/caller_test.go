@@ -341,7 +341,8 @@ func TestAnonymousClientsGetNoResultsOfUsers(t *testing.T) {
 			ctx = grains.WithMeta(ctx, "lang", lang)
 			r.Header.Set("Quern-Meta-Lang", lang)
 		}
-		if n.Handler(witnesses()).ServeHTTP(w, r); w.Header().Get("Quern-Reason") != "ID_REUSED" {
+		n.Handler(witnesses()).ServeHTTP(w, r)
+		if w.Header().Get("Quern-Reason") != "ID_REUSED" {
 			t.Errorf("through the handler, with the metadata %q: got %d %s", lang, w.Code, w.Body)
 		}
 		for _, unary := range []bool{false, true} {
@@ -393,7 +394,12 @@ func TestImportsWithoutOperate(t *testing.T) {
 	cfg.Access, cfg.Kinds = usersFile(t), []*grains.Kind{grains.New(witnessKind, grains.OnWrite(witnessSay, witnessSays)).Keeps(witnessLog)}
 	n := openNode(t, cfg)
 	load := func(user string, unary bool, key string, m *storev1.MessageRecord) error {
-		m.Kind, m.Key, m.FromKind, m.FromKey, m.NextAtMs, m.Info = witnessKind, key, "Bank", "vault", 1, forgedInfo("de")
+		m.Kind = witnessKind
+		m.Key = key
+		m.FromKind = "Bank"
+		m.FromKey = "vault"
+		m.NextAtMs = 1
+		m.Info = forgedInfo("de")
 		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: key, Messages: []*storev1.MessageRecord{m}}}}
 		return ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{Unary: unary}), handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse))
 	}
@@ -497,7 +503,10 @@ func TestCallersInACluster(t *testing.T) {
 			)
 			for i := range nodes {
 				cfg := secure(witnessConfig(), dir)
-				cfg.Consul, cfg.Cluster, cfg.Node, cfg.Access = consul.Addr(), cluster, fmt.Sprint("n", i), file
+				cfg.Consul = consul.Addr()
+				cfg.Cluster = cluster
+				cfg.Node = fmt.Sprint("n", i)
+				cfg.Access = file
 				if cluster == "intercepted" {
 					cfg.Interceptors = []grains.Interceptor{func(ctx context.Context, _ grains.Call, next func(context.Context) error) error {
 						seen[i].Add(1)
@@ -518,7 +527,8 @@ func TestCallersInACluster(t *testing.T) {
 			expectCaller(t, visitor{}.httpWays(t, mount(t, nodes[0], "carol")), keys["n1"], "carol")
 			c := ann.dial(t, nodes[0], client.Options{OneNode: true})
 			other := bob.dial(t, nodes[0], client.Options{OneNode: true})
-			if checkBatches(t, c, other); cluster == "batches" {
+			checkBatches(t, c, other)
+			if cluster == "batches" {
 				checkSharedResults(t, c, other, keys["n0"], keys["n1"])
 				checkSharedResults(t, c, other, keys["n1"], keys["n0"])
 				checkIndirectResults(t, nodes[0], c, other, keys["n0"], keys["n1"])
@@ -557,7 +567,11 @@ func TestImportThroughNodeWithoutKind(t *testing.T) {
 	var nodes [2]*quern.Node
 	for i, kinds := range [][]*grains.Kind{nil, {witnesses()}} {
 		cfg := secure(witnessConfig(), dir)
-		cfg.Consul, cfg.Cluster, cfg.Node, cfg.Access, cfg.Kinds = consul.Addr(), "mixed", fmt.Sprint("n", i), file, kinds
+		cfg.Consul = consul.Addr()
+		cfg.Cluster = "mixed"
+		cfg.Node = fmt.Sprint("n", i)
+		cfg.Access = file
+		cfg.Kinds = kinds
 		nodes[i] = openNode(t, cfg)
 	}
 	settle(ctx, t, nodes[0], len(nodes))
@@ -590,7 +604,9 @@ func mount(t *testing.T, n *quern.Node, user string) string {
 func TestHandlerServesOnlyItsKinds(t *testing.T) {
 	t.Parallel()
 	cfg := witnessConfig()
-	cfg.Listen, cfg.HTTP, cfg.Access = "", "", filepath.Join(t.TempDir(), "access.yaml")
+	cfg.Listen = ""
+	cfg.HTTP = ""
+	cfg.Access = filepath.Join(t.TempDir(), "access.yaml")
 	accessFile(t, cfg.Access, []string{"one"}, "metrics") // the file does not apply to the handler
 	n := openNode(t, cfg)
 	ways := visitor{token: "the service's own token"}.httpWays(t, mount(t, n, "carol"))
@@ -695,7 +711,8 @@ func TestInterceptorsOnEveryWay(t *testing.T) {
 	if _, err := n.Counter("c").Add(t.Context(), 1); err != nil {
 		t.Errorf("a direct call on the node got %v", err)
 	}
-	if close(release); <-blocked != nil {
+	close(release)
+	if <-blocked != nil {
 		t.Error("the call whose interceptor blocked has failed")
 	}
 }
@@ -736,7 +753,8 @@ func TestInterceptedWaitIsCanceled(t *testing.T) {
 			break
 		}
 	}
-	if giveUp(); !errors.Is(<-ended, failure.Canceled) {
+	giveUp()
+	if !errors.Is(<-ended, failure.Canceled) {
 		t.Error("the interceptor did not see the cancellation")
 	}
 }

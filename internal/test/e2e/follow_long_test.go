@@ -65,7 +65,8 @@ func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measu
 	})
 	heap, goroutines := measure()
 	each := (heap - heapBefore) / followers
-	if t.Logf("%d bytes per follower", each); each > 2048 || goroutines > goroutinesBefore+followers/10 {
+	t.Logf("%d bytes per follower", each)
+	if each > 2048 || goroutines > goroutinesBefore+followers/10 {
 		t.Errorf("%d idle followers take %d bytes each and %d goroutines, want at most 2,048 bytes and few goroutines", followers, each, goroutines-goroutinesBefore)
 	}
 }

@@ -53,7 +53,8 @@ func TestFollowersSurviveARestart(t *testing.T) {
 					t.Errorf("%+v: got %+v, %v; want entry %d", o, e, err, want)
 					return
 				}
-				if want++; want > 2*perRun {
+				want++
+				if want > 2*perRun {
 					return
 				}
 			}

@@ -45,7 +45,8 @@ func BenchmarkKeys(b *testing.B) {
 						if err != nil {
 							b.Fatal(err)
 						}
-						if listed++; listed == b.N {
+						listed++
+						if listed == b.N {
 							break
 						}
 					}

@@ -192,7 +192,8 @@ func postToKinds(t *testing.T, addr string, balance int64) {
 			t.Fatal(err)
 		}
 		text, err := io.ReadAll(answer.Body)
-		if answer.Body.Close(); err != nil || answer.StatusCode != call.code || !strings.Contains(string(text)+fmt.Sprint(answer.Header), call.want) {
+		answer.Body.Close()
+		if err != nil || answer.StatusCode != call.code || !strings.Contains(string(text)+fmt.Sprint(answer.Header), call.want) {
 			t.Errorf("POST %s %s: %d %s %v %v, want %d %s", call.path, call.body, answer.StatusCode, text, answer.Header, err, call.code, call.want)
 		}
 	}

@@ -352,7 +352,8 @@ func TestHotReceiver(t *testing.T) {
 			if s.Asked == nil {
 				s.Asked = make(map[string]int)
 			}
-			if s.Asked[q.From]++; s.Asked[q.From] == q.N {
+			s.Asked[q.From]++
+			if s.Asked[q.From] == q.N {
 				answer.Send(t, q.From, 1)
 			}
 			return 0, nil

@@ -59,7 +59,8 @@ func timeAll[T any](b *testing.B, n int, all iter.Seq2[T, error]) float64 {
 	b.Helper()
 	began := time.Now()
 	for _, err := range all {
-		if n--; err != nil {
+		n--
+		if err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -70,7 +70,8 @@ func residentsOf(ctx context.Context, to handles.Invoker, city string) (keys []s
 func catchUp(ctx context.Context, to handles.Invoker, after grains.Cursor, cities map[string]string) (_ grains.Cursor, failed error) {
 	for page, err := range grains.Changes[resident](ctx, to, "Resident", after) {
 		for _, c := range page.Changes {
-			if delete(cities, c.Key); c.State != nil {
+			delete(cities, c.Key)
+			if c.State != nil {
 				cities[c.Key] = c.State.City
 			}
 		}
@@ -274,7 +275,8 @@ func TestFollowerNoticesAnAcceptedLoss(t *testing.T) {
 	if _, err := catchUp(ctx, n, cursor, copied); !errors.Is(err, failure.CursorAhead) || !strings.Contains(err.Error(), "lost") {
 		t.Errorf("the follower has %v, and got %v", copied, err)
 	}
-	if succeeded(catchUp(ctx, n, "", copied))(t); copied["ann"] != "Oslo" {
+	succeeded(catchUp(ctx, n, "", copied))(t)
+	if copied["ann"] != "Oslo" {
 		t.Errorf("the new copy has %v", copied)
 	}
 }

@@ -52,7 +52,9 @@ func wantResponse(t *testing.T, url, body, pattern string) (got string) {
 // openResidents opens a node on which ann lives in Oslo.
 func openResidents(t *testing.T, cfg quern.Config) *quern.Node {
 	t.Helper()
-	cfg.Store, cfg.Shards, cfg.HTTP = quern.StoreMemory, 4, "127.0.0.1:0"
+	cfg.Store = quern.StoreMemory
+	cfg.Shards = 4
+	cfg.HTTP = "127.0.0.1:0"
 	n := openStore(t, 1, cfg)[0]
 	succeeded(moveResident.Call(t.Context(), n, "ann", "Oslo"))(t)
 	succeeded(residentsOf(t.Context(), n, "Oslo"))(t)

@@ -81,9 +81,13 @@ func TestReplicatedRefusals(t *testing.T) {
 	w := newTrio(t)
 	for name, change := range map[string]func(*quern.Config){
 		"the embedded store cannot be used with Consul": func(c *quern.Config) { c.Store = quern.StoreEmbedded },
-		"requires a cluster":                            func(c *quern.Config) { c.Store, c.Consul, c.Cluster = quern.StoreReplicated, "", "" },
-		"cannot reach the wildcard address 0.0.0.0:0":   func(c *quern.Config) { c.Listen = "0.0.0.0:0" },
-		"needs DataDir":                                 func(c *quern.Config) { c.DataDir = "" },
+		"requires a cluster": func(c *quern.Config) {
+			c.Store = quern.StoreReplicated
+			c.Consul = ""
+			c.Cluster = ""
+		},
+		"cannot reach the wildcard address 0.0.0.0:0": func(c *quern.Config) { c.Listen = "0.0.0.0:0" },
+		"needs DataDir": func(c *quern.Config) { c.DataDir = "" },
 	} {
 		cfg := w.config("n0")
 		change(&cfg)

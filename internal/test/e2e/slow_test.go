@@ -60,7 +60,8 @@ func TestSlowCallsBlockNoOthers(t *testing.T) {
 		}
 	}
 	close(hold)
-	if all.Wait(); runs.Load() != calls {
+	all.Wait()
+	if runs.Load() != calls {
 		t.Errorf("%d calls have run the handler %d times", calls, runs.Load())
 	}
 }

@@ -60,7 +60,8 @@ func BenchmarkTasks(b *testing.B) {
 				}
 			})
 		}
-		if all.Wait(); b.Failed() {
+		all.Wait()
+		if b.Failed() {
 			b.FailNow()
 		}
 	}

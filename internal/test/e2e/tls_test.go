@@ -38,7 +38,9 @@ func certified(tb testing.TB, cluster string) string {
 
 // secure returns cfg with the TLS files in dir.
 func secure(cfg quern.Config, dir string) quern.Config {
-	cfg.TLSCert, cfg.TLSKey, cfg.TLSCA = filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key"), filepath.Join(dir, "ca.crt")
+	cfg.TLSCert = filepath.Join(dir, "node.crt")
+	cfg.TLSKey = filepath.Join(dir, "node.key")
+	cfg.TLSCA = filepath.Join(dir, "ca.crt")
 	return cfg
 }
 

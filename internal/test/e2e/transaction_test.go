@@ -107,7 +107,8 @@ func TestTransactionsOnEachStore(t *testing.T) {
 					if err == nil {
 						err = <-poured
 					}
-					if audit(); err != nil {
+					audit()
+					if err != nil {
 						t.Error(err)
 					}
 				})

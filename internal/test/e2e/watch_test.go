@@ -104,7 +104,8 @@ func TestWatchEndsWithTheNode(t *testing.T) {
 	}
 	n := 0
 	for _, err := range node.Counter("k").Watch(t.Context()) {
-		if n++; n == 1 {
+		n++
+		if n == 1 {
 			if err != nil {
 				t.Fatal(err)
 			}

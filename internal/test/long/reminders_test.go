@@ -26,13 +26,15 @@ func TestAMillionReminders(t *testing.T) {
 	set, wake := grains.Write[int64, int64]("Sleeper", "Set"), grains.Write[int64, int64]("Sleeper", "Wake")
 	n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Kinds: []*grains.Kind{grains.New("Sleeper",
 		grains.OnWrite(set, func(turns *int64, t *grains.Turn, at int64) (int64, error) {
-			if *turns++; at != 0 {
+			*turns++
+			if at != 0 {
 				wake.Send(t, t.Key(), at, grains.At(time.Unix(at, 0)))
 			}
 			return 0, nil
 		}),
 		grains.OnWrite(wake, func(turns *int64, t *grains.Turn, at int64) (int64, error) {
-			if *turns++; *turns != 3 || t.Now().Unix() < at {
+			*turns++
+			if *turns != 3 || t.Now().Unix() < at {
 				wrong.Add(1)
 			}
 			return woken.Add(1), nil

@@ -26,7 +26,8 @@ func TestTenMillionKeys(t *testing.T) {
 	}
 	few, many := keyCosts(t, binary, 1_000_000), keyCosts(t, binary, 10_000_000)
 	for work, cost := range many {
-		if t.Logf("%s: %.1f µs of CPU time per key of a million, %.1f µs of ten", work, few[work], cost); cost > 2*few[work] {
+		t.Logf("%s: %.1f µs of CPU time per key of a million, %.1f µs of ten", work, few[work], cost)
+		if cost > 2*few[work] {
 			t.Errorf("%s takes longer for each key where there are more", work)
 		}
 	}

@@ -88,7 +88,8 @@ func (a *alarm) disarm(t *grains.Turn, o alarmOrder) {
 }
 
 func (a *alarm) tick(t *grains.Turn, o alarmOrder) {
-	switch o.Ticks--; {
+	o.Ticks--
+	switch {
 	case a.Armed != o.ID:
 		a.Wrong = fmt.Sprintf("reminder %d ran after it was cancelled or replaced", o.ID)
 	case o.Ticks == 0:
@@ -104,7 +105,8 @@ func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	if o.Until == 0 {
 		o.Until, o.Ticks = t.Now().UnixMilli()+1, 0
 	}
-	if o.Ticks++; o.Ticks == starvingTurns {
+	o.Ticks++
+	if o.Ticks == starvingTurns {
 		a.Wrong = fmt.Sprintf("runaway %d has starved its shard for %d turns", o.ID, o.Ticks)
 	} else if t.Now().UnixMilli() < o.Until {
 		spin.Send(t, t.Key(), o, grains.At(t.Due()))

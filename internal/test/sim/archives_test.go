@@ -350,7 +350,8 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 	k.abandonNext(f.Lingers / 2)
 	// The call that is cut off must have no idempotency key, because a call with a key has no
 	// write number.
-	if l.file(k, method, key, f, !hangsUp); hangsUp {
+	l.file(k, method, key, f, !hangsUp)
+	if hangsUp {
 		l.quitter.hangUp()
 	}
 	// A session keeps its results in a ring buffer, whose first slot is reused after eight calls.

@@ -170,7 +170,8 @@ func (ix advertIndex) compare(ctx context.Context, w *world, c *client.Client, r
 			}
 		}
 	}
-	if slices.Sort(want); r.Backward {
+	slices.Sort(want)
+	if r.Backward {
 		slices.Reverse(want)
 	}
 	return compareMatches(w, ix.Scan(ctx, c, r), prefix, want)
@@ -212,7 +213,8 @@ func (c *catalog) follow(ctx context.Context, to *client.Client) error {
 				c.world.violate("%s went from %v, version %d, back to %v, version %d", change.Key, before, c.versions[change.Key], change.State, change.Version)
 			}
 			c.versions[change.Key] = change.Version
-			if delete(c.copied, change.Key); change.State != nil {
+			delete(c.copied, change.Key)
+			if change.State != nil {
 				c.copied[change.Key] = *change.State
 			}
 		}

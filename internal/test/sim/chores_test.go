@@ -89,7 +89,8 @@ func (l *choreList) start(t *grains.Turn, o choreOrder) {
 
 func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
 	delete(l.Open, o.Name)
-	if t.Cancel(o.Name); o.ID%4 == 0 {
+	t.Cancel(o.Name)
+	if o.ID%4 == 0 {
 		l.Armed = 0
 		t.Cancel("repeat")
 	}
@@ -113,7 +114,8 @@ func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) 
 	case <-time.After(o.Takes):
 	case <-ctx.Done():
 	}
-	switch send(2); {
+	send(2)
+	switch {
 	case t.Attempt() <= o.Fails:
 		return report, errors.New("not yet")
 	case o.Refuses:
@@ -166,14 +168,17 @@ func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreRepor
 
 func (l *choreList) repeat(t *grains.Turn, o choreOrder) {
 	now := t.Now()
-	l.Armed, l.Ticks, l.Tick = o.ID, 5, now.UnixMilli()
+	l.Armed = o.ID
+	l.Ticks = 5
+	l.Tick = now.UnixMilli()
 	t.Cancel("repeat") // so that an overdue tick of the same schedule is not kept
 	choreTick.Send(t, t.Key(), o, grains.Named("repeat"), grains.Every(o.Takes), grains.At(now.Add(o.Takes)))
 }
 
 func (l *choreList) tick(t *grains.Turn, o choreOrder) {
 	due := t.Due().UnixMilli()
-	switch l.Ticks--; {
+	l.Ticks--
+	switch {
 	case l.Armed != o.ID:
 		l.Wrong = fmt.Sprintf("periodic reminder %d ran after it was canceled or replaced", o.ID)
 	case due <= l.Tick || (due-l.Tick)%o.Takes.Milliseconds() != 0 || t.Due().After(t.Now()):

@@ -96,7 +96,8 @@ func (d *depots) step(k *worker) {
 	if again := d.list(k, prefix); !slices.Equal(numbersOf(again), numbersOf(stuck)) {
 		d.world.violate("the stuck messages of %s are %v, want %v", prefix, again, stuck)
 	}
-	if d.open.Store(o.To, true); len(stuck) > 0 {
+	d.open.Store(o.To, true)
+	if len(stuck) > 0 {
 		d.change(k, (*client.Client).RetryMessages, stuck)
 	}
 	d.mu.Lock()
@@ -117,7 +118,8 @@ func (d *depots) list(k *worker, prefix string) (all []*quernv1.StuckMessage) {
 		})
 	}
 	numbers := numbersOf(all)
-	if slices.Sort(numbers); slices.Contains(numbers, -1) || len(slices.Compact(numbers)) < len(all) {
+	slices.Sort(numbers)
+	if slices.Contains(numbers, -1) || len(slices.Compact(numbers)) < len(all) {
 		d.world.violate("a listing has a message twice, or one that is not stuck: %v", all)
 	}
 	return all

@@ -112,7 +112,8 @@ func (l *ledger) check(c *client.Client) bool {
 			applied[id]++
 		}
 		for _, id := range a.Deposits {
-			if deposited[id]++; deposited[id] == 2 {
+			deposited[id]++
+			if deposited[id] == 2 {
 				l.world.violate("the inner call of operation %d counted twice", id)
 			}
 		}

@@ -157,7 +157,9 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		cfg.Interceptors = []grains.Interceptor{hesitate}
 	}
 	if w.scheduled {
-		cfg.BackupDir, cfg.BackupEvery, cfg.BackupKeep = backupDir, backupEvery, 1
+		cfg.BackupDir = backupDir
+		cfg.BackupEvery = backupEvery
+		cfg.BackupKeep = 1
 	}
 	var store storage.Store
 	if w.servers != nil {
@@ -168,7 +170,9 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		EntryCacheBytes: w.entryCache, Seed: p.seed,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
-			o.Limits, o.LostAfter, o.Before = w.replica, w.lostAfter, p.before
+			o.Limits = w.replica
+			o.LostAfter = w.lostAfter
+			o.Before = p.before
 		},
 	})
 	switch {

@@ -100,7 +100,8 @@ func (m *modems) open(owner lineOwner) (*line, error) {
 		}
 	}
 	m.mu.Unlock()
-	if pass(30 * time.Millisecond); fails {
+	pass(30 * time.Millisecond)
+	if fails {
 		return nil, errors.New("no dial tone")
 	}
 	m.mu.Lock()

@@ -181,7 +181,8 @@ func (l *load) migrate() bool {
 	w.release.Store(retiredRelease)
 	w.refuses.Store(true)
 	m.start()
-	if <-m.last().opened; m.running() != nil {
+	<-m.last().opened
+	if m.running() != nil {
 		w.violate("%s starts with a retired version that is still stored", m.name)
 	}
 	w.refuses.Store(false)

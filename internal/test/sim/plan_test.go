@@ -133,7 +133,9 @@ func drawPlan(seed uint64) plan {
 	// new. Any one of these three limits can prevent that, so few plans would allow it by chance.
 	p.ampleMemory = seed%3 == 0
 	if p.ampleMemory {
-		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
+		p.resident = 100_000
+		p.budget = 1 << 30
+		p.dedup.FilterBytes = 0
 	}
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
@@ -145,7 +147,9 @@ func drawPlan(seed uint64) plan {
 		p.lastingOutage = &plannedOutage{at: stormTime - own.upTo(stormTime/2), lane: own.IntN(p.lanes), hangs: own.oneIn(2), emptiesConsul: own.oneIn(2)}
 	}
 	if large {
-		p.nodes, p.maxNodes, p.shards = largeNodes+own.IntN(2), largeNodes+2, max(p.shards, 16)
+		p.nodes = largeNodes + own.IntN(2)
+		p.maxNodes = largeNodes + 2
+		p.shards = max(p.shards, 16)
 		p.schedule = append(p.schedule, event{at: own.upTo(stormTime), lasts: 6 * time.Second, kind: &countPolls})
 	}
 	// With a brief retention, no workload sends messages, and results would expire during the export.

@@ -231,7 +231,8 @@ func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
 }
 
 func (a *account) deposit(t *grains.Turn, o order) (none, error) {
-	if a.expect(t, strconv.Itoa(o.ID), o.Via); t.Caller().User != "clerk" {
+	a.expect(t, strconv.Itoa(o.ID), o.Via)
+	if t.Caller().User != "clerk" {
 		a.wrong("deposit %d has the user %q", o.ID, t.Caller().User)
 	}
 	a.book(o)

@@ -112,7 +112,9 @@ func (s *shelf) stock(t *grains.Turn, in stocking) (none, error) {
 	}
 	b := s.Bins[in.ID%shelfBins]
 	in.At = t.Now()
-	s.Log, b.IDs, s.Changed = append(s.Log, in), append(b.IDs, in.ID), in.At
+	s.Log = append(s.Log, in)
+	b.IDs = append(b.IDs, in.ID)
+	s.Changed = in.At
 	switch in.Ends {
 	case endsRefused:
 		return none{}, declined

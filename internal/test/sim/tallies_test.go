@@ -156,7 +156,9 @@ func (one *tally) decode(reply []byte) (int64, error) {
 
 func (r *tallies) begin() int {
 	r.round, r.declared = r.round+1, false
-	r.targets, r.recent, r.sessions = nil, nil, make(map[uint32]*tallySession)
+	r.targets = nil
+	r.recent = nil
+	r.sessions = make(map[uint32]*tallySession)
 	for i := range 6 {
 		key := fmt.Sprintf("%s-%d-%d", r.name, r.round, i)
 		target := &tallyTarget{key: key, shard: keyspace.Shard(key, r.world.shards), user: i%2 == 0}
@@ -227,7 +229,8 @@ func (r *tallies) settle(all []*tally) {
 	r.recent = append(r.recent, writes...)
 	slices.SortFunc(writes, func(a, b *tally) int { return cmp.Compare(a.value, b.value) })
 	for _, one := range writes {
-		if one.target.value++; one.value != one.target.value {
+		one.target.value++
+		if one.value != one.target.value {
 			r.world.violate("an increment of %s returned %d, want %d", one.target.key, one.value, one.target.value)
 		}
 	}
@@ -310,7 +313,9 @@ func (r *tallies) note(one *tally, batched bool, reply []byte) {
 		}
 		return
 	}
-	one.answered, one.value, one.uncounted = true, value, batched
+	one.answered = true
+	one.value = value
+	one.uncounted = batched
 	// A reply that comes too early loses a write only if a fault follows immediately, which is rare.
 	// So compare the time with the minimum for a round trip to the node, a round trip to another
 	// voter, and a write to that voter's disk.
@@ -360,7 +365,8 @@ func (r *tallies) openSessions() error {
 			return err
 		}
 		for _, opened := range m.GetSessions() {
-			if n--; opened.GetError() != nil {
+			n--
+			if opened.GetError() != nil {
 				return errors.New(opened.GetError().GetReason())
 			}
 			r.sessions[opened.GetShard()].id = opened.GetId()

@@ -74,7 +74,8 @@ func (m *telemetry) OnStart(_ context.Context, s sdktrace.ReadWriteSpan) {
 func (m *telemetry) OnEnd(s sdktrace.ReadOnlySpan) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if delete(m.unended, s.SpanContext().SpanID()); s.Name() == "handle Depot/Unload" {
+	delete(m.unended, s.SpanContext().SpanID())
+	if s.Name() == "handle Depot/Unload" {
 		refused := slices.Contains(s.Attributes(), attribute.String("quern.refusal", string(declined)))
 		m.spans[outcomeName(refused, s.Status().Code == codes.Error)]++
 	}

@@ -62,7 +62,9 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
-	w.modems.world, w.chores.world, w.depots.world = w, w, w
+	w.modems.world = w
+	w.chores.world = w
+	w.depots.world = w
 	w.servers = newServers(w)
 	for i := range w.maxNodes {
 		w.machines = append(w.machines, newMachine(w, i))

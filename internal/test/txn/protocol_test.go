@@ -269,7 +269,8 @@ func TestPowerFailure(t *testing.T) {
 			}
 			left := cut
 			r.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
-				if left--; left >= 0 {
+				left--
+				if left >= 0 {
 					return storage.Done, true
 				}
 				return storage.Unclear, false

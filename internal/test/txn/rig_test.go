@@ -66,7 +66,8 @@ const shards = 4
 func keyIn(shard uint32, n int) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprint("k", i); keyspace.Shard(key, shards) == shard {
-			if n--; n < 0 {
+			n--
+			if n < 0 {
 				return key
 			}
 		}
@@ -130,7 +131,8 @@ func (r *rig) refuseShard(shard uint32, accepted int) {
 		if b.Shard != shard {
 			return storage.Done, true
 		}
-		if accepted--; accepted >= 0 {
+		accepted--
+		if accepted >= 0 {
 			return storage.Done, true
 		}
 		return storage.Refused, false

@@ -80,7 +80,8 @@ func TestATransactionInOneShardTakesOneCommit(t *testing.T) {
 			return storage.Done, true
 		})
 		r.commit(r.transfer(ann, amy, 3))
-		if pass(5 * time.Second); batches.Load() != 1 {
+		pass(5 * time.Second)
+		if batches.Load() != 1 {
 			t.Errorf("got %d batches", batches.Load())
 		}
 	})
@@ -315,7 +316,8 @@ func TestEachCallHasItsOwnID(t *testing.T) {
 				ids = append(ids, one)
 			}
 		}
-		if slices.Sort(ids); len(slices.Compact(ids)) != 4 {
+		slices.Sort(ids)
+		if len(slices.Compact(ids)) != 4 {
 			t.Errorf("the IDs are %q", ids)
 		}
 	}, kind)
@@ -331,7 +333,8 @@ func TestWhatCannotBePartOfATransaction(t *testing.T) {
 	kind := accounts(
 		grains.OnWrite(secret, func(*account, *grains.Turn, none) (none, error) { return none{}, nil }).Internal(),
 		grains.OnWrite(crash, func(a *account, _ *grains.Turn, exits bool) (none, error) {
-			if a.Balance++; exits {
+			a.Balance++
+			if exits {
 				runtime.Goexit()
 			}
 			panic("on purpose")
@@ -415,9 +418,12 @@ func TestTransactionsOfSlowHandlers(t *testing.T) {
 		txn := handles.NewTxn(t, ann)
 		add.In(txn, keys[0], -1)
 		add.In(txn, keys[1], 1)
-		if err := txn.Commit(t); errors.Is(err, failure.Deadlock) {
+		err := txn.Commit(t)
+		if errors.Is(err, failure.Deadlock) {
 			return none{}, failure.Refusal("OWN_GRAIN")
-		} else if runs++; err != nil || runs%2 == 1 {
+		}
+		runs++
+		if err != nil || runs%2 == 1 {
 			return none{}, errors.Join(errors.New("the first run fails"), err)
 		}
 		return none{}, nil

@@ -48,7 +48,9 @@ func TargetOf(o *handles.Operation) Target {
 		to.setMethod(o.Request)
 	case handles.KindKey: // no user-defined method has such a name
 		find, _ := o.Request.(*quernv1.KeyServiceFindRequest)
-		to.Query, to.Method, to.Index = true, "$"+strings.ToLower(to.Method), find.GetIndex()
+		to.Query = true
+		to.Method = "$" + strings.ToLower(to.Method)
+		to.Index = find.GetIndex()
 	}
 	if q, ok := o.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		for _, one := range q.GetOperations() {
@@ -71,7 +73,9 @@ func WatchTarget(m *handles.Method, in Keyed) Target {
 	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != handles.LockHolding.Method, Watch: true}
 	switch in := in.(type) {
 	case *quernv1.GrainServiceFollowRequest:
-		to.Kind, to.Method, to.Feed = in.GetKind(), "", in.GetFeed()
+		to.Kind = in.GetKind()
+		to.Method = ""
+		to.Feed = in.GetFeed()
 	case *quernv1.GrainServiceWatchRequest:
 		to.Kind = in.GetKind()
 		to.setMethod(in)
@@ -91,7 +95,9 @@ func (to *Target) setMethod(request proto.Message) {
 	if !ok {
 		return
 	}
-	to.Request, to.Encoding, to.Strict = q.GetRequest(), q.GetEncoding(), q.GetStrict()
+	to.Request = q.GetRequest()
+	to.Encoding = q.GetEncoding()
+	to.Strict = q.GetStrict()
 	if to.Method = q.GetMethod(); to.Method == handles.GrainFollow {
 		page, _ := feedpage.ParseRequest(q.GetRequest()) // the grain refuses a malformed request
 		to.Feed = page.Feed

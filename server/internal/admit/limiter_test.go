@@ -15,7 +15,8 @@ func TestUnaryPollsHaveTheirOwnLimit(t *testing.T) {
 	if admitted != unaryPolls || g.enterCall(handles.LockAcquire) != nil || g.enterCall(handles.GrainRead) != nil {
 		t.Errorf("%d polls were admitted, want %d and room for other calls", admitted, unaryPolls)
 	}
-	if g.leaveCall(handles.GrainPoll); g.enterCall(handles.GrainPoll) != nil {
+	g.leaveCall(handles.GrainPoll)
+	if g.enterCall(handles.GrainPoll) != nil {
 		t.Error("a poll that has ended still counts")
 	}
 }

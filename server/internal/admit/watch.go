@@ -76,7 +76,8 @@ func (t *Watches) leave(w *openWatch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.open, w)
-	if t.conns[w.conn]--; t.conns[w.conn] == 0 {
+	t.conns[w.conn]--
+	if t.conns[w.conn] == 0 {
 		delete(t.conns, w.conn)
 	}
 }

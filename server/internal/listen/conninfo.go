@@ -56,7 +56,8 @@ func newInfo(transport string, state *tls.ConnectionState) *Info {
 		i.Names = []string{leaf.Subject.CommonName}
 	}
 	if user := new(callinfo.Info); len(i.Names) > 0 {
-		if user.SetUser(i.Names[0]); user.User != "" {
+		user.SetUser(i.Names[0])
+		if user.User != "" {
 			i.User = user
 		}
 	}

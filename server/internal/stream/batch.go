@@ -160,9 +160,13 @@ func (s *stream) startBatch(b *batch, in *wire.Batch) {
 // may run. The other commands have finished.
 func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 	n, shards := len(in.Requests), s.service.backend.Shards()
-	b.stream, b.id, b.bytes = s, in.ID, len(b.encoded)
+	b.stream = s
+	b.id = in.ID
+	b.bytes = len(b.encoded)
 	b.answered, b.finished = 0, b.finished[:0]
-	b.Hops, b.Deadline, b.Host = in.Hops, s.deadline(in.TimeoutMS), s
+	b.Hops = in.Hops
+	b.Deadline = s.deadline(in.TimeoutMS)
+	b.Host = s
 	b.resize(n)
 	numbered, traces := true, s.service.control.Tracer != nil
 	info, invalid := s.infoOf(in.Info)

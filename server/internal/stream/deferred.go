@@ -28,7 +28,9 @@ func (d *deferredOps) hasReplyRoom(buffered int) bool {
 func (o *operation) reserve() {
 	s := o.stream
 	s.deferred.large++
-	o.reserved, o.bytes, s.bytes = true, o.bytes+streamReply, s.bytes+streamReply
+	o.reserved = true
+	o.bytes = o.bytes + streamReply
+	s.bytes = s.bytes + streamReply
 }
 
 // awaitReplyRoom waits until another large reply may be expected. It fails if the stream or ctx ends

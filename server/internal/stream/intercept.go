@@ -80,7 +80,8 @@ func (all *interceptors) take() *interceptor {
 	all.running.Go(func() {
 		next := i.next
 		for i.interceptedCall = range i.calls {
-			if i.run(next); i.busy || !all.keep(i) {
+			i.run(next)
+			if i.busy || !all.keep(i) {
 				return
 			}
 		}

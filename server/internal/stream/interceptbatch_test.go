@@ -25,7 +25,8 @@ func TestAllowedCallsShareABatch(t *testing.T) {
 	}
 	for _, after := range []string{"full", "closed"} {
 		b, place := calls.add(new(op.Command), time.Time{}, nil)
-		if calls.close(b); place != 0 {
+		calls.close(b)
+		if place != 0 {
 			t.Errorf("a batch that is %s has taken a command", after)
 		}
 	}

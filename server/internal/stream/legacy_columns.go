@@ -87,7 +87,8 @@ func (s *stream) Column(encoded []byte) error {
 	}()
 	for begun < n {
 		p := &c.slices[begun]
-		if begun++; p.err != nil {
+		begun++
+		if p.err != nil {
 			c.arrive()
 		} else {
 			s.submit(&p.submission)
@@ -150,7 +151,9 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, 
 		if len(in.GetDeltas()) > 0 {
 			q.Deltas = in.GetDeltas()[from:to]
 		}
-		op.Method, op.Request, op.Reply = handles.CounterAddMany, q, &quernv1.CounterServiceAddManyResponse{}
+		op.Method = handles.CounterAddMany
+		op.Request = q
+		op.Reply = &quernv1.CounterServiceAddManyResponse{}
 	}
 	if refused := s.check(need, op.Request); refused != nil {
 		return refused

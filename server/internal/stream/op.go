@@ -85,7 +85,9 @@ func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *m
 			reply   R
 		})
 		o := &c.operation
-		o.spec, o.reset, o.done = spec, PR(&c.reply), o
+		o.spec = spec
+		o.reset = PR(&c.reply)
+		o.done = o
 		o.op = handles.Operation{Method: m, Request: PQ(&c.request), Reply: PR(&c.reply), Passage: &o.passage}
 		o.in, _ = o.op.Request.(admit.Keyed)
 		o.once, _ = o.op.Request.(interface{ GetIdempotencyKey() string })
@@ -129,7 +131,9 @@ func (s *stream) Operation(in *wire.Operation) error {
 // start submits an operation that has been admitted.
 func (s *stream) start(in *wire.Operation, spec *Method) error {
 	o, _ := spec.calls.Get().(*operation)
-	o.stream, o.id, o.bytes = s, in.ID, len(in.Request)
+	o.stream = s
+	o.id = in.ID
+	o.bytes = len(in.Request)
 	o.deadline = s.deadline(in.TimeoutMS)
 	refused := ErrCutOff
 	defer func() { // also if prepare panics
@@ -332,8 +336,12 @@ func (s *stream) buffered() int {
 func (o *operation) recycle() {
 	o.reset.Reset()
 	op := &o.op
-	op.Key, op.IdempotencyKey, op.KeptFor = "", "", ""
-	o.session, op.Session, op.Memo = nil, handles.Session{}, nil
+	op.Key = ""
+	op.IdempotencyKey = ""
+	op.KeptFor = ""
+	o.session = nil
+	op.Session = handles.Session{}
+	op.Memo = nil
 	op.Origin, op.Info = handles.Origin{}, nil
 	o.use = use{}
 	o.spec.calls.Put(o)

@@ -93,7 +93,9 @@ func (s *stream) resumePolls() {
 		if d.raw != nil {
 			s.out.replies = wire.AppendRawReply(s.out.replies, d.id, 0, d.raw)
 		} else {
-			out.Reply, out.Digest, out.Version = d.reply, d.digest, d.version
+			out.Reply = d.reply
+			out.Digest = d.digest
+			out.Version = d.version
 			s.out.replies, _ = wire.AppendReply(s.out.replies, d.id, 0, &out) // bytes and numbers can always be encoded
 		}
 		p.bytes -= d.cost

@@ -93,7 +93,8 @@ func (s *stream) openSession(shard uint32) {
 	if s.betweenNodes() {
 		open, limit = s.service.cfg.Peer.OpenSessionHere, peerOpens
 	}
-	if s.opens++; s.opens > limit*s.service.backend.Shards() {
+	s.opens++
+	if s.opens > limit*s.service.backend.Shards() {
 		s.refused++
 		s.sessionDone(shard, "", false, errManySessions)
 		return
@@ -125,7 +126,9 @@ func (s *stream) yieldAfter(after time.Duration) {
 		return
 	}
 	runtime.Gosched()
-	s.worked, s.steps, s.turn = 0, 0, time.Now()
+	s.worked = 0
+	s.steps = 0
+	s.turn = time.Now()
 }
 
 // errManySessions is returned if a stream exceeds its rate limit for opening sessions.

@@ -53,7 +53,8 @@ func (n *sessionRefs) release(session *sessionRef) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if session.streams--; session.streams == 0 {
+	session.streams--
+	if session.streams == 0 {
 		delete(n.all, sessionKey{session.shard, session.ID})
 	}
 }

@@ -248,7 +248,9 @@ func (s *stream) readFrames(r *reader) error {
 		}
 		s.now = time.Now()
 		s.flushed = s.now
-		s.asked, s.waited, s.refused = 0, 0, 0
+		s.asked = 0
+		s.waited = 0
+		s.refused = 0
 		s.noteForwarder()
 		s.cork(true)
 		err = wire.ReadRequest(b, s)
@@ -256,7 +258,8 @@ func (s *stream) readFrames(r *reader) error {
 		if err != nil {
 			s.passJob()
 		}
-		if s.runJob(r); r.replaced {
+		s.runJob(r)
+		if r.replaced {
 			return nil
 		}
 		s.cork(false)

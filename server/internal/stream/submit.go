@@ -18,7 +18,9 @@ type submission struct {
 // setSession gives the operation its numbers in a session.
 func (sub *submission) setSession(session *op.Session, numbers handles.Session) {
 	numbers.ID = session.ID
-	sub.session, sub.op.Session, sub.op.Memo = session, numbers, &session.Memo
+	sub.session = session
+	sub.op.Session = numbers
+	sub.op.Memo = &session.Memo
 }
 
 // intercepts reports whether operations with the given number of hops pass through the interceptor.

@@ -40,7 +40,8 @@ func (s *stream) throttleEmpty() {
 	if s.now.Sub(e.from) > time.Second {
 		*e = frameCount{from: s.now}
 	}
-	if e.n++; e.n > emptyPerSecond {
+	e.n++
+	if e.n > emptyPerSecond {
 		s.wait(emptyPause)
 	}
 }
@@ -49,7 +50,8 @@ func (s *stream) throttleEmpty() {
 // short time.
 func (s *stream) throttleBurst() {
 	b := &s.burst
-	if b.n++; b.n < burstFrames {
+	b.n++
+	if b.n < burstFrames {
 		return
 	}
 	if s.now.Sub(b.from) < burstWindow && s.service.streams.Load() > 1 {

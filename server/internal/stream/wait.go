@@ -88,7 +88,8 @@ func (s *stream) refuseWait(poll bool) *failure.Error {
 
 // endWait unregisters a waiting operation that has been answered. s.mu must be held.
 func (s *stream) endWait(o *operation) {
-	if delete(s.waits, o.id); o.spec.method == handles.GrainPoll {
+	delete(s.waits, o.id)
+	if o.spec.method == handles.GrainPoll {
 		s.polls.waiting--
 		s.polls.weight -= op.PollWeight(o.bytes)
 	}

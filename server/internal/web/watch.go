@@ -119,6 +119,8 @@ func (s *lineSink) end(err error) {
 			Message string `json:"message"`
 		} `json:"error"`
 	}{}
-	last.Error.Code, last.Error.Reason, last.Error.Message = c.Code().String(), c.Meta().Get(httpReason), c.Message()
+	last.Error.Code = c.Code().String()
+	last.Error.Reason = c.Meta().Get(httpReason)
+	last.Error.Message = c.Message()
 	_ = json.NewEncoder(s.w).Encode(last)
 }

@@ -173,7 +173,8 @@ func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 	for shard := range uint32(shards) {
 		err := s.Scan(t.Context(), shard, nil, nil, func(key, v []byte) bool {
 			got := binary.BigEndian.Uint64(v)
-			if n++; n > 1 && got != value {
+			n++
+			if n > 1 && got != value {
 				t.Errorf("%s of shard %d has %d, others %d", key, shard, got, value)
 			}
 			value = got
@@ -420,7 +421,8 @@ func TestSalvage(t *testing.T) {
 	}
 	bad := 0
 	if err := b.Salvage(t.Context(), "/salvaged", func(err error) {
-		if bad++; !strings.Contains(err.Error(), largest) {
+		bad++
+		if !strings.Contains(err.Error(), largest) {
 			t.Error(err)
 		}
 	}, func(context.Context, storage.Store) error { return nil }); err != nil || bad != 1 {

@@ -193,7 +193,8 @@ func TestKilledUpload(t *testing.T) {
 		s.rewrite(t, 1)
 		left, tables := n, 0
 		b := &bucket{objects: all, before: func(op, key string) error {
-			if left--; left < 0 {
+			left--
+			if left < 0 {
 				return errKilled
 			}
 			if op == "put" && strings.HasSuffix(key, ".sst") {
@@ -212,7 +213,8 @@ func TestKilledUpload(t *testing.T) {
 			}
 		}
 		left = 1000
-		if s.mustTurn(t, s.options(b), 1); tables != 2 || len(all.garbage(t)) > 0 {
+		s.mustTurn(t, s.options(b), 1)
+		if tables != 2 || len(all.garbage(t)) > 0 {
 			t.Errorf("killed at request %d: %d tables were uploaded for 2 new ones, and %v is left over", n, tables, all.garbage(t))
 		}
 	}
@@ -305,7 +307,8 @@ func TestFirstUploadsOfTwoStores(t *testing.T) {
 		two.id, left = 2, n
 		second := backup.ErrOther
 		_, first := one.turn(t.Context(), one.options(&bucket{objects: all, before: func(string, string) error {
-			if left--; left == -1 {
+			left--
+			if left == -1 {
 				_, second = two.turn(t.Context(), two.options(&bucket{objects: all}), 1)
 			}
 			return nil
@@ -357,7 +360,8 @@ func TestKilledBackupInDirectory(t *testing.T) {
 		s.rewrite(t, 0)
 		left = n
 		fsys.fail.Store(new(func(string, string) error {
-			if left--; left < 0 {
+			left--
+			if left < 0 {
 				return errKilled
 			}
 			return nil

@@ -71,7 +71,9 @@ func (s *Space) Check(n int64, divisor uint64) error {
 	s.since += n
 	if now := time.Now(); now.Sub(s.read) >= spaceAge || s.since >= spaceBytes {
 		usage, err := s.fs.GetDiskUsage(s.dir)
-		s.read, s.since, s.free = now, n, usage.AvailBytes
+		s.read = now
+		s.since = n
+		s.free = usage.AvailBytes
 		// Keep going if the file system does not report its free space. The store also handles
 		// writes that fail on a full disk.
 		if err != nil && !s.unknown {

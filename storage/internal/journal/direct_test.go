@@ -21,7 +21,8 @@ type alignedFile struct {
 
 func (f *alignedFile) WriteAt(b []byte, off int64) (int, error) {
 	if off%blockBytes == 0 && len(b)%blockBytes == 0 {
-		if f.aligned++; f.refuses && f.aligned == 1 {
+		f.aligned++
+		if f.refuses && f.aligned == 1 {
 			return 0, syscall.EINVAL
 		}
 	}

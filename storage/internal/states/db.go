@@ -235,7 +235,8 @@ func (d *DB) Acquire() bool {
 func (d *DB) Release() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.users--; d.mu.users == 0 && d.mu.idle != nil {
+	d.mu.users--
+	if d.mu.users == 0 && d.mu.idle != nil {
 		go d.mu.idle()
 	}
 }

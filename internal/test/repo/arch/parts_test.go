@@ -49,7 +49,8 @@ func checkApply(t *testing.T, p *actorsPackage) {
 			}
 		}
 	}
-	if slices.Sort(sites); !slices.Equal(sites, []string{"Apply", "Run", "apply", "apply"}) {
+	slices.Sort(sites)
+	if !slices.Equal(sites, []string{"Apply", "Run", "apply", "apply"}) {
 		t.Errorf("Apply is called in %v; want one call in messageMethod.Apply, one in offShard.Run, and two in shard.apply", sites)
 	}
 }

@@ -166,7 +166,8 @@ func openReplicas(t *testing.T, consul string) *quern.Node {
 			nodes[i] = open(t, quern.Config{Consul: consul, Cluster: "replicas", Node: strconv.Itoa(i), DataDir: t.TempDir(), Shards: 8})
 		})
 	}
-	if opening.Wait(); t.Failed() {
+	opening.Wait()
+	if t.Failed() {
 		t.FailNow()
 	}
 	if err := nodes[2].Close(t.Context()); err != nil {

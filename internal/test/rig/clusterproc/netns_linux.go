@@ -40,7 +40,9 @@ func Enter(env ...string) (code int, err error) {
 	}
 	cmd := entering(program, os.Args[1:]...)
 	cmd.Env = append(cmd.Env, env...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	// The child is killed when the thread that started the child exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

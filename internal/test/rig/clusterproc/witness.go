@@ -64,7 +64,8 @@ func (v *Verdict) add(kind, format string, args ...any) {
 	if v.wrong == nil {
 		v.wrong = make(map[string]int)
 	}
-	if v.wrong[kind]++; v.wrong[kind] <= most {
+	v.wrong[kind]++
+	if v.wrong[kind] <= most {
 		v.Wrong = append(v.Wrong, kind+": "+fmt.Sprintf(format, args...))
 	}
 }
@@ -77,8 +78,12 @@ func (v *Verdict) Broken(kind string) int { return v.wrong[kind] }
 // counters' values at the end of the window.
 func (w *Witness) Judge(ops []Op, after map[uint32]int64) Verdict {
 	if w.owners == nil {
-		w.owners, w.epochs, w.tokens = make(map[ownership]uint8), make(map[uint32]uint64), make(map[uint32]int64)
-		w.floors, w.given, w.open = make(map[valueOf]int64), make(map[givenValue]struct{}), make(map[uint32]int64)
+		w.owners = make(map[ownership]uint8)
+		w.epochs = make(map[uint32]uint64)
+		w.tokens = make(map[uint32]int64)
+		w.floors = make(map[valueOf]int64)
+		w.given = make(map[givenValue]struct{})
+		w.open = make(map[uint32]int64)
 	}
 	v := Verdict{Ops: len(ops)}
 	for i := range ops {

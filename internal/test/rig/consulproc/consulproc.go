@@ -187,7 +187,9 @@ func (p *Process) Again(ctx context.Context) (*Process, error) {
 
 func (p *Process) run() (err error) {
 	cmd := exec.Command(p.binary, p.args...)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &p.log, &p.log, nodeproc.EndWithParent()
+	cmd.Stdout = &p.log
+	cmd.Stderr = &p.log
+	cmd.SysProcAttr = nodeproc.EndWithParent()
 	p.Life, err = nodeproc.StartTied(cmd, p.Log)
 	return err
 }

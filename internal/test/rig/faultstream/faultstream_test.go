@@ -129,7 +129,9 @@ func drive(t *testing.T, n *Network, p *plan) (got, end string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.plan, c.up, c.down = p, newPipe(p.room), newPipe(p.room)
+	c.plan = p
+	c.up = newPipe(p.room)
+	c.down = newPipe(p.room)
 	if !n.begin(c) {
 		t.Fatal("refused")
 	}

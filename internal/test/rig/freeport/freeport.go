@@ -31,7 +31,8 @@ func Ports(n int) ([]string, error) {
 		port := strconv.Itoa(lowest + rand.N(limit-lowest))
 		release, err := hold(port)
 		if err != nil {
-			if failures++; failures == maxFailures {
+			failures++
+			if failures == maxFailures {
 				return nil, fmt.Errorf("freeport: no free port after %d attempts: %w", failures, err)
 			}
 			continue

@@ -156,7 +156,9 @@ func (c *conn) close() {
 	if c.closed {
 		return
 	}
-	c.closed, c.incoming, c.closeSeenAt = true, nil, c.send(nil)
+	c.closeSeenAt = c.send(nil)
+	c.closed = true
+	c.incoming = nil
 	delete(c.host.network.conns, c)
 	c.signal()
 }

@@ -90,7 +90,10 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	n.lastPort++
 	near := newConn(h, &net.TCPAddr{IP: net.ParseIP(h.ip), Port: 32768 + n.lastPort%28000})
 	far := newConn(l.host, l.addr)
-	near.peer, far.peer, near.opened, far.opened = far, near, opened, opened
+	near.peer = far
+	far.peer = near
+	near.opened = opened
+	far.opened = opened
 	n.conns[near], n.conns[far] = true, true
 	l.backlog <- far
 	return near, nil

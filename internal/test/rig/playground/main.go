@@ -32,7 +32,8 @@ const (
 
 func main() {
 	servers := flag.Int("servers", 1, "the number of PostgreSQL servers")
-	if flag.Parse(); flag.NArg() != 1 || *servers < 1 {
+	flag.Parse()
+	if flag.NArg() != 1 || *servers < 1 {
 		fmt.Fprintln(os.Stderr, "usage: playground [-servers N] QUERN")
 		os.Exit(2)
 	}
