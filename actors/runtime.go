@@ -19,6 +19,7 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/scan"
@@ -41,7 +42,7 @@ const (
 	defaultParkLimit     = 262_144
 	defaultTaskLimit     = 4096
 	loaderWorkers        = 64
-	readTimeout          = 10 * time.Second
+	readTimeout          = host.ReadTimeout
 )
 
 // Config configures a Runtime.

@@ -71,7 +71,8 @@ var confined = []struct {
 }{
 	{"cluster/consul", []string{"internal/node"}, "policy must not depend on one authority"},
 	{"cluster/clustertest", nil, "it is only for tests"},
-	{"internal/test", []string{"internal/test", "bench/peers"}, "it is only for tests"},
+	{"actors/internal/host/hosttest", nil, "it is only for tests"},
+	{"internal/test", []string{"internal/test", "bench/peers", "actors/internal/host/hosttest"}, "it is only for tests"},
 	{"internal/test/repo", nil, "only tests check the repository"},
 	{"bench/peers", nil, "it links the test rigs"},
 	{"storage/storagetest", nil, "it is only for tests"},
@@ -96,7 +97,7 @@ var confined = []struct {
 	{"database/sql", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "bench/peers"}, "handles and kinds must not depend on a transport"},
 	{"connectrpc.com/connect", []string{"messages", "server", "internal/wire", "cmd", "internal/command"}, "handles and kinds must not depend on a transport"},
-	{"testing", []string{"cluster/clustertest", "storage/storagetest", "grains/grainstest", "internal/test"}, "it is only for tests and test support"},
+	{"testing", []string{"cluster/clustertest", "storage/storagetest", "grains/grainstest", "internal/test", "actors/internal/host/hosttest"}, "it is only for tests and test support"},
 }
 
 // This variable lists imports that are forbidden in one directory, although the same imports are

@@ -1,0 +1,55 @@
+// Package host declares what a part outside package actors may know of its shard.
+//
+// Such a part holds no calls and no grains. It belongs to one activation, which it sees as a [Shard], and
+// its methods run in the turns of that activation. A part that needs more declares an interface that
+// embeds Shard. Package hosttest has a fake shard for the tests of a part.
+package host
+
+import (
+	"context"
+	"time"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// ReadTimeout limits one read of the store.
+const ReadTimeout = 10 * time.Second
+
+// Shard is one activation of a shard. Its methods must be called in a turn, unless they say otherwise.
+type Shard interface {
+	// ID returns the shard's number. Any goroutine may call it.
+	ID() uint32
+	// Now returns the shard's clock in Unix milliseconds. The clock never goes backward.
+	Now() int64
+	// Next returns a number that is higher than all earlier numbers of the shard.
+	Next() uint64
+	// Epoch returns the epoch under which the shard runs.
+	Epoch() uint64
+	// Serving reports whether the shard runs turns.
+	Serving() bool
+	// Stopping reports whether the node is stopping, so that no background work may start.
+	Stopping() bool
+	// ForceCommit makes the next commit happen even if it has no records.
+	ForceCommit()
+
+	// Post runs an event in the shard's turn, or drops it if the activation has ended by then. Any
+	// goroutine may call it.
+	Post(event func())
+	// Ended reports whether the activation has ended. Any goroutine may call it.
+	Ended() bool
+	// Go runs work on its own goroutine, with a context that ends when the runtime stops.
+	Go(work func(context.Context))
+
+	// Records returns the store, for reads outside the turn. The caller limits each read to
+	// [ReadTimeout]. Any goroutine may call it.
+	Records() storage.Reader
+	// ReadFailed logs a failed read, unless the store has logged its cause. The message is a constant.
+	ReadFailed(message string, err error)
+}
+
+// Scan scans a range of a shard's records, for at most [ReadTimeout]. It must not run in a turn.
+func Scan(ctx context.Context, s Shard, from, to []byte, yield func(key, value []byte) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+	defer cancel()
+	return s.Records().Scan(ctx, s.ID(), from, to, yield)
+}
