@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
@@ -187,9 +188,9 @@ func (cs *collections) finish(g *grain) {
 func (cs *collections) changed() bool { return cs.entries.Changed() }
 
 // encode adds the changed entries and heads to the commit.
-func (cs *collections) encode(f *pendingCommit) {
+func (cs *collections) encode(f *commit.Buffer) {
 	var garbage bool
-	f.batch.Records, garbage = cs.entries.Encode(f.batch.Records)
+	f.Records, garbage = cs.entries.Encode(f.Records)
 	cs.sweep.encoded(garbage)
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
@@ -298,14 +299,14 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 }
 
 // encode appends a grain's changed results and timers to the commit.
-func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
+func (d *dedup) encode(f *commit.Buffer, g *grain, t *dedupTable) {
 	name := g.kind.kind.Name()
 	add := func(id string, value []byte) {
-		start := len(f.arena)
-		f.arena = append(record.AppendDedupPrefix(f.arena, name, g.key), id...)
-		middle := len(f.arena)
-		f.arena = append(f.arena, value...)
-		f.add(start, middle, value == nil)
+		start := len(f.Arena)
+		f.Arena = append(record.AppendDedupPrefix(f.Arena, name, g.key), id...)
+		middle := len(f.Arena)
+		f.Arena = append(f.Arena, value...)
+		f.Add(start, middle, value == nil)
 	}
 	for _, e := range t.changed { // they have left the cache if the commit was postponed
 		prefetch.Lines(unsafe.Pointer(unsafe.StringData(e.id)), unsafe.Pointer(unsafe.SliceData(e.record)))

@@ -3,6 +3,7 @@ package actors
 import (
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -123,12 +124,12 @@ func (d *dedup) endPurge(t *dedupTable) {
 }
 
 // encodeMark adds a changed mark to the commit.
-func (d *dedup) encodeMark(f *pendingCommit, t *dedupTable) {
+func (d *dedup) encodeMark(f *commit.Buffer, t *dedupTable) {
 	if !t.markChanged {
 		return
 	}
 	t.markChanged = false
-	f.addTimer(t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purgeMarked)
+	addTimer(f, t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purgeMarked)
 	if t.purge == purgeMarked {
 		d.marking = append(d.marking, t)
 		d.shard.timers.add(record.PurgeDue)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -67,7 +68,7 @@ func (d *dedup) replaceFired(t *dedupTable) {
 }
 
 // encodeTimers adds a grain's changed timers to the commit.
-func (d *dedup) encodeTimers(f *pendingCommit, t *dedupTable) {
+func (d *dedup) encodeTimers(f *commit.Buffer, t *dedupTable) {
 	s, ts := d.shard, &t.timers
 	for _, due := range ts.replaced {
 		s.timers.encode(f, t.grain, record.TableDedup, &due, 0)

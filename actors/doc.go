@@ -1,4 +1,4 @@
-// Package actors is the runtime of one node: shards, turns, the output gate and the committer.
+// Package actors is the runtime of one node: shards, turns and the output gate.
 // It is part of Quern's engine; programs do not import it. It knows nothing of other nodes or
 // of the network.
 //
@@ -129,8 +129,7 @@
 // Turns do not wait for the disk. A changed grain is "dirty" until the next commit starts, and then
 // "committing" until the store returns its verdict. A reply or refusal that depends on such a state
 // waits at the gate. A shard has at most one commit in flight. One committer per lane combines the
-// commits of the lane's shards: at the start of a commit, the committer collects the changes from each shard that
-// has announced changes. There are four verdicts:
+// commits of the lane's shards; package internal/commit describes the design. There are four verdicts:
 //
 //	done     The replies are sent.
 //	refused  Nothing was written. The shard discards what is not durable, and reports that the
@@ -146,7 +145,7 @@
 //     the shard's turn, by the activation that started the commit, or else dropped.
 //   - A shard with changes has announced them, or does so when its commit in flight ends.
 //   - endBatch follows every verdict, but need not follow a plain turn or the start of a commit.
-//   - A buffer is reused only after the store has returned from all commits that are in it.
+//   - The shard's own buffer is reused only after the verdict on the commit that is in it.
 //
 // If the store is not durable (the memory store), replies do not wait, and the shard commits every
 // 50 ms, or up to a second apart if many grains are changing; see gate.postpone. With such a store, a

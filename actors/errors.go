@@ -1,10 +1,13 @@
 package actors
 
 import (
+	"errors"
+	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/problem"
 )
 
 // Delays that a rejected caller is asked to wait before it retries.
@@ -47,5 +50,23 @@ func isNoAnswer(err error) bool {
 		return true
 	default:
 		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare
+	}
+}
+
+// damaged marks the log of a record that the runtime goes on without. No caller gets an error for the
+// message, task or timer that is lost with the record.
+var damaged = problem.Until("damaged record", "The store has a record that this release cannot read. If a later release wrote it, upgrade the node. Otherwise restore a backup, and report a bug.")
+
+// reported reports whether the store has already logged the cause of an error. Reads fail immediately
+// while a lane's server is down, so logging each of them would flood the log.
+func reported(err error) bool {
+	var logged interface{ Logged() bool }
+	return errors.As(err, &logged) && logged.Logged()
+}
+
+// logFailedRead logs a failed read of the shard's records, unless the store has reported the cause.
+func (s *shard) logFailedRead(message string, err error) {
+	if !reported(err) {
+		s.rt.log.Warn(message, slog.Any("shard", s.id), slog.Any("err", err)) //nolint:sloglint // all callers pass constants
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
@@ -12,7 +13,8 @@ import (
 
 // gate is the output gate of a shard. It collects the changes for the next commit, and holds each
 // reply until the state that the reply reveals is durable. A changed grain is "dirty" until the
-// next commit starts, and then "committing" until the store returns its verdict.
+// next commit starts, and then "committing" until the store returns its verdict. The gate is the
+// shard's [commit.Source].
 type gate struct {
 	part
 	activation *activation // the activation that the gate belongs to
@@ -48,7 +50,7 @@ type gate struct {
 	carried int
 	// buffer holds the commits that do not go into the committer's buffer.
 	// Invariant: empty unless inFlight is set.
-	buffer pendingCommit
+	buffer commit.Buffer
 	// Invariant: like dirtyGrains, for the flag committing. Both lists are empty unless inFlight is set.
 	committingGrains []*grain
 	committingCalls  callList
@@ -66,7 +68,7 @@ func (gt *gate) audit(a *audit) {
 	willCommit := gt.inFlight || gt.request != notRequested || s.needsFlush
 	a.require("gate.request", willCommit || len(gt.dirtyGrains) == 0 || !s.ownership.is(serving))
 	a.require("gate.dirtyCalls", gt.dirtyCalls.n == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
-	a.require("gate.buffer", gt.inFlight || len(gt.buffer.batch.Records) == 0)
+	a.require("gate.buffer", gt.inFlight || len(gt.buffer.Records) == 0)
 	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.n == 0)
 }
 
@@ -95,8 +97,6 @@ func (gt *gate) init(s *shard, a *activation) {
 const (
 	commitBytes = 4 << 20
 	smallCommit = 256 << 10 // the largest commit that may be postponed, or share a buffer
-	keptArena   = 1 << 20   // the largest buffer that is reused for the next commit
-	keptRecords = 16 << 10  // the longest list of records that is reused
 	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
 	// The number includes the records that reschedule a timer.
 	recordOverhead = record.Overhead
@@ -144,7 +144,7 @@ func (gt *gate) stall(c *call) { gt.shard.wait(&gt.stalled, c) }
 
 // submit hands an encoded commit to the committer. The replies that waited for the next commit now
 // wait for the submitted commit.
-func (gt *gate) submit(k *committer, records []storage.Record) {
+func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	s := gt.shard
 	gt.allOrNothing = false
 	gt.urgent = false
@@ -161,7 +161,7 @@ func (gt *gate) submit(k *committer, records []storage.Record) {
 	}
 	gt.forced = false
 	batch := storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: slices.Clip(records)}
-	k.enqueue(shardCommit{gate: gt, batch: batch, calls: gt.carried})
+	k.Submit(commit.Commit{Source: gt, Batch: batch, Calls: gt.carried})
 }
 
 // committed marks the grains of the commit as durable.
@@ -415,7 +415,7 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 // store.
 func (gt *gate) commitEnded() {
 	gt.inFlight = false
-	gt.buffer.reset()
+	gt.buffer.Reset()
 	gt.commits++
 	gt.notifyCommitWaiters()
 }

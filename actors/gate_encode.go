@@ -3,50 +3,15 @@ package actors
 import (
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
 
-// pendingCommit is a buffer into which shards encode their commits. It may already hold the records of
-// other shards, so the parts only append to it.
-type pendingCommit struct {
-	committer *committer    // writes the records
-	batch     storage.Batch // only the records are used
-	arena     []byte        // backing storage for the records' keys and values
-}
-
-// add appends a record whose key and value are the last bytes of the arena.
-func (f *pendingCommit) add(keyStart, valueStart int, remove bool) {
-	end := len(f.arena)
-	f.batch.Records = append(f.batch.Records, storage.Record{
-		Key: f.arena[keyStart:valueStart:valueStart], Value: f.arena[valueStart:end:end], Delete: remove,
-	})
-}
-
-// reset empties the buffer. The store must have finished with the records.
-func (f *pendingCommit) reset() {
-	if cap(f.arena) > keptArena || cap(f.batch.Records) > keptRecords {
-		f.batch.Records, f.arena = nil, nil
-	}
-	clear(f.batch.Records) // the records may refer to buffers other than the arena
-	f.batch.Records, f.arena = f.batch.Records[:0], f.arena[:0]
-}
-
-// hasRoom reports whether the buffer can take another small commit, and still be reused.
-func (f *pendingCommit) hasRoom() bool {
-	return len(f.arena) < keptArena/2 && len(f.batch.Records) < keptRecords/2
-}
-
-// ownBuffer returns the shard's own buffer, which is empty. No commit may be in flight.
-func (gt *gate) ownBuffer() *pendingCommit {
-	gt.buffer.committer = gt.shard.rt.lanes.of(gt.shard.id)
-	return &gt.buffer
-}
-
 // encode adds the deletions, and all dirty grains except sessions, to the commit.
-func (gt *gate) encode(f *pendingCommit) error {
+func (gt *gate) encode(f *commit.Buffer) error {
 	for _, key := range gt.deletions {
-		f.batch.Records = append(f.batch.Records, storage.Record{Key: key, Delete: true})
+		f.Records = append(f.Records, storage.Record{Key: key, Delete: true})
 	}
 	gt.deletions = nil
 	return gt.encodeDirty(f, false)
@@ -55,7 +20,7 @@ func (gt *gate) encode(f *pendingCommit) error {
 // encodeDirty adds either the dirty sessions or all other dirty grains to the commit. If a grain
 // cannot be encoded, only that grain is rolled back. If allOrNothing is set, encodeDirty fails
 // instead.
-func (gt *gate) encodeDirty(f *pendingCommit, sessions bool) error {
+func (gt *gate) encodeDirty(f *commit.Buffer, sessions bool) error {
 	s := gt.shard
 	for _, g := range gt.dirtyGrains {
 		if g.is(dropped) || (g.kind == s.residents.sessions()) != sessions {

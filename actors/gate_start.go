@@ -1,8 +1,13 @@
 package actors
 
-import "time"
+import (
+	"time"
 
-// This file decides when a shard's next commit starts.
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/storage"
+)
+
+// This file decides when a shard's next commit starts, and responds to the committer.
 
 type commitRequest uint8
 
@@ -17,7 +22,7 @@ const (
 func (gt *gate) announce() {
 	if s := gt.shard; gt.request == notRequested && !gt.inFlight {
 		gt.request = requested
-		s.rt.lanes.of(s.id).request(gt)
+		s.rt.lanes.Of(s.id).Announce(gt)
 	}
 }
 
@@ -42,43 +47,61 @@ func (gt *gate) commitDue() bool {
 	return false
 }
 
-// visit is the committer's shortcut for activation.post. If the shard is idle, visit runs the event
-// without a call, a message to the actor or endBatch. Otherwise it returns false. The argument now is a
-// recent time since clockOrigin.
-func (gt *gate) visit(now time.Duration, event func()) bool {
+// Collect implements commit.Source. The committer runs an idle shard itself, which is a shortcut for
+// activation.post that needs no call, no message to the actor and no endBatch.
+func (gt *gate) Collect(now time.Duration, k *commit.Committer, shared *commit.Buffer, shards int) commit.Response {
 	s := gt.shard
-	return s.box.visit(func() {
-		if s.activation == gt.activation {
-			s.clock.beginAt(now)
-			event()
-			s.checkInvariants()
+	response := commit.Collected
+	visited := s.box.visit(func() {
+		if s.activation != gt.activation {
+			return
 		}
+		s.clock.beginAt(now)
+		if gt.postpone(shards) {
+			response = commit.Postponed
+		} else {
+			gt.contribute(k, shared)
+		}
+		s.checkInvariants()
 	})
+	if !visited {
+		gt.activation.post(gt.onAsked)
+		return commit.Busy
+	}
+	return response
+}
+
+// Deliver implements commit.Source. It takes the same shortcut as Collect.
+func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
+	s := gt.shard
+	visited := s.box.visit(func() {
+		if s.activation != gt.activation {
+			return
+		}
+		s.clock.beginAt(now)
+		s.onVerdict(verdict)
+		s.endBatch()
+		s.checkInvariants()
+	})
+	if !visited {
+		gt.activation.post(func() { s.onVerdict(verdict) })
+	}
 }
 
 // contribute responds to a committer that has come for the changes. A small commit goes into the
-// committer's buffer. Such a commit has held nothing up, so endBatch can wait for its verdict.
-func (gt *gate) contribute(shared *pendingCommit) {
+// committer's buffer. Such a commit has delayed nothing, so endBatch can wait for its verdict.
+func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
 	s := gt.shard
 	gt.request = asked
-	shares := gt.weight <= smallCommit && shared.hasRoom() && s.rt.lanes.of(s.id) == shared.committer
+	shares := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k
 	if shares && s.ownership.is(serving) && gt.commitDue() {
-		s.commitTo(shared)
+		s.commitTo(k, shared)
 		if gt.inFlight && !s.needsFlush {
 			return
 		}
 	}
 	s.endBatch()
 }
-
-// Replies do not wait for a store that is not durable, so a shard that restarts after a bug loses the
-// writes that it has acknowledged since its last commit. These constants weigh that loss against the
-// cost of encoding the same states again and again.
-const (
-	relaxedPace  = 50 * time.Millisecond // the interval at which the committer asks for changes
-	pacedBytes   = 256 << 10             // the size that all shards together aim to commit per interval
-	maxIntervals = 20                    // the most intervals that one commit spans
-)
 
 // postpone reports whether the shard skips this commit to a store that is not durable. The argument is
 // the number of shards that have changes.
@@ -88,5 +111,8 @@ func (gt *gate) postpone(shards int) bool {
 		return false
 	}
 	gt.intervals++
-	return gt.intervals < maxIntervals && gt.weight > int(gt.intervals)*pacedBytes/shards
+	return commit.Postpones(gt.weight, int(gt.intervals), shards)
 }
+
+// ownBuffer returns the shard's own buffer, which is empty. No commit may be in flight.
+func (gt *gate) ownBuffer() *commit.Buffer { return &gt.buffer }

@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -170,15 +171,15 @@ func (gs *guards) set(g *grain, marks []record.Mark) {
 }
 
 // encode appends the record of a grain's guards to the commit.
-func (*guards) encode(f *pendingCommit, g *grain, t *guardTable) {
+func (*guards) encode(f *commit.Buffer, g *grain, t *guardTable) {
 	if !t.changed {
 		return
 	}
-	start := len(f.arena)
-	f.arena = record.AppendGuardKey(f.arena, g.kind.kind.Name(), g.key)
-	middle := len(f.arena)
-	f.arena = record.AppendMarks(f.arena, t.marks)
-	f.add(start, middle, middle == len(f.arena))
+	start := len(f.Arena)
+	f.Arena = record.AppendGuardKey(f.Arena, g.kind.kind.Name(), g.key)
+	middle := len(f.Arena)
+	f.Arena = record.AppendMarks(f.Arena, t.marks)
+	f.Add(start, middle, middle == len(f.Arena))
 	t.changed = false
 }
 

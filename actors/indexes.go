@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/internal/kind"
@@ -242,23 +243,23 @@ func (ix *indexes) seal(g *grain) *record.Envelope {
 
 // encodeEntries follows the record of a grain's state. It adds the new entries before it deletes the old
 // ones, so that a reader who sees only a part of the commit does not miss the grain.
-func (ix *indexes) encodeEntries(f *pendingCommit, g *grain) {
+func (ix *indexes) encodeEntries(f *commit.Buffer, g *grain) {
 	l, name := g.listing(), g.kind.kind.Name()
 	relisted := !bytes.Equal(l.wanted.Entries, l.stored.Entries) || !bytes.Equal(l.wanted.Promised, l.stored.Promised)
 	difference := func(one, other *record.Envelope, remove bool) {
 		if one.Change != 0 && one.Change != other.Change {
-			start := len(f.arena)
-			f.arena = record.AppendChangeKey(f.arena, name, one.Change, g.key)
-			f.add(start, len(f.arena), remove)
+			start := len(f.Arena)
+			f.Arena = record.AppendChangeKey(f.Arena, name, one.Change, g.key)
+			f.Add(start, len(f.Arena), remove)
 		}
 		if !relisted {
 			return
 		}
 		add := func(entry []byte) {
 			if !other.Entries.Has(entry) && !other.Promised.Has(entry) {
-				start := len(f.arena)
-				f.arena = record.AppendIndexKey(f.arena, name, entry, g.key)
-				f.add(start, len(f.arena), remove)
+				start := len(f.Arena)
+				f.Arena = record.AppendIndexKey(f.Arena, name, entry, g.key)
+				f.Add(start, len(f.Arena), remove)
 			}
 		}
 		for entry := range one.Entries.All() {

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -215,17 +216,17 @@ func (m *marker) restart(reindexes bool, migratesTo string) {
 func (ix *indexes) changed() bool { return ix.commitDue }
 
 // encode adds the changed markers to the commit.
-func (ix *indexes) encode(f *pendingCommit) {
+func (ix *indexes) encode(f *commit.Buffer) {
 	ix.commitDue = false
 	for _, m := range ix.markers {
 		if m.unstored && ix.lineage == lineageMissing && m.tracks() {
 			ix.lineage = lineageCommitting
-			f.batch.Records = append(f.batch.Records, storage.Record{Key: []byte{record.TableLineage}, Value: []byte(rand.Text())})
+			f.Records = append(f.Records, storage.Record{Key: []byte{record.TableLineage}, Value: []byte(rand.Text())})
 		}
 		if m.unstored {
 			m.unstored, m.committing = false, true
 			value, _ := proto.Marshal(m.Marker) // its strings are valid UTF-8
-			f.batch.Records = append(f.batch.Records, storage.Record{Key: record.MarkerKey(m.kind.Name()), Value: value, Delete: len(value) == 0})
+			f.Records = append(f.Records, storage.Record{Key: record.MarkerKey(m.kind.Name()), Value: value, Delete: len(value) == 0})
 			m.encodeSpans(f)
 			if m.rebuild == rebuildDue {
 				m.rebuild = rebuildCommitting

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/internal/kind"
@@ -100,12 +101,12 @@ func (ix *indexes) noteExpired(k Kind, number uint64) {
 }
 
 // encodeSpans adds the spans to a commit that has the marker.
-func (m *marker) encodeSpans(f *pendingCommit) {
+func (m *marker) encodeSpans(f *commit.Buffer) {
 	sp := &m.spans
 	sp.used = sp.used || m.tracks()
 	if sp.used {
-		f.batch.Records = append(f.batch.Records, sp.edits...)
-		f.batch.Records = append(f.batch.Records, sp.open.Record(m.kind.Name()))
+		f.Records = append(f.Records, sp.edits...)
+		f.Records = append(f.Records, sp.open.Record(m.kind.Name()))
 	}
 }
 

@@ -63,7 +63,7 @@ func (s *shard) endTurnlessBatch() {
 	s.watches.publishNoted()
 	s.startCommit()
 	if s.gate.busy() {
-		s.rt.lanes.of(s.id).commitNow()
+		s.rt.lanes.Of(s.id).Hurry()
 	}
 	s.replies.release()
 	s.ownership.continueLiveRaise()

@@ -42,7 +42,7 @@ func TestAuditNotices(t *testing.T) {
 		"ownership.held":        func() { s.ownership.hold(new(call)) },
 		"replies.outgoing":      func() { s.replies.outgoing.push(new(call)) },
 		"gate.request":          func() { s.gate.markDirty(g); s.gate.request = notRequested },
-		"gate.buffer":           func() { s.gate.buffer.add(0, 0, true) },
+		"gate.buffer":           func() { s.gate.buffer.Add(0, 0, true) },
 		"gate.dirtyCalls":       func() { s.wait(&s.gate.dirtyCalls, new(call)) },
 		"gate.dirtyGrains":      func() { g.set(dirty) },
 		"gate.committingGrains": func() { g.set(committing) },
@@ -110,7 +110,7 @@ func TestAwaitedCommitIsNotPostponed(t *testing.T) {
 		turn(s, g)
 		s.gate.markChanged(g, 0)
 		s.startCommit()
-		if got := s.gate.postpone(pacedBytes); got != (name == "plain") {
+		if got := s.gate.postpone(1 << 20); got != (name == "plain") {
 			t.Errorf("%s: postponed is %t", name, got)
 		}
 	}

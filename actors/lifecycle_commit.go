@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
@@ -21,29 +22,29 @@ func (s *shard) hasChanges() bool {
 func (s *shard) startCommit() {
 	switch {
 	case s.gate.commitDue():
-		s.commitTo(s.gate.ownBuffer())
+		s.commitTo(s.rt.lanes.Of(s.id), s.gate.ownBuffer())
 	case !s.rt.gated: // without a durable store, messages do not wait for commits
 		s.subscriptions.sendReceipts()
 	}
 }
 
-// commitTo starts a commit that is due, and appends its records to f.
-func (s *shard) commitTo(f *pendingCommit) {
+// commitTo starts a commit that is due, appends its records to f, and submits them to k.
+func (s *shard) commitTo(k *commit.Committer, f *commit.Buffer) {
 	s.gate.reserve() // so that the receipts announce no further commit
 	s.subscriptions.sendReceipts()
-	first := len(f.batch.Records)
+	first := len(f.Records)
 	if err := s.encode(f); err != nil {
 		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
 		s.gate.commitEnded()
 		return
 	}
-	s.gate.submit(f.committer, f.batch.Records[first:])
+	s.gate.submit(k, f.Records[first:])
 }
 
 // encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
 // its change cannot be rolled back separately from the other changes. Such a failure indicates a
 // bug in a kind.
-func (s *shard) encode(f *pendingCommit) error {
+func (s *shard) encode(f *commit.Buffer) error {
 	s.indexes.encode(f) // first, so that no reader sees a state that contradicts the markers
 	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
 	// depend on that state must first be removed from the sessions.
@@ -61,7 +62,7 @@ func (s *shard) encode(f *pendingCommit) error {
 }
 
 // encodeGrain adds to f the records that the parts keep for one dirty grain.
-func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
+func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
 	if !g.is(mailOnly) {
 		var envelope *record.Envelope
 		if g.is(listed) {

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage"
@@ -203,9 +204,9 @@ func (o *outbox) commits() bool {
 }
 
 // encode adds the changes since the last commit to f.
-func (o *outbox) encode(f *pendingCommit) error {
+func (o *outbox) encode(f *commit.Buffer) error {
 	for _, key := range o.settled {
-		f.batch.Records = append(f.batch.Records, storage.Record{Key: key, Delete: true})
+		f.Records = append(f.Records, storage.Record{Key: key, Delete: true})
 	}
 	o.settled = nil
 	for i, msg := range o.posted {
@@ -213,28 +214,28 @@ func (o *outbox) encode(f *pendingCommit) error {
 		if msg.gone {
 			continue
 		}
-		start := len(f.arena)
-		f.arena = record.AppendOutboxKey(f.arena, msg.queue.to, msg.number)
-		middle := len(f.arena)
+		start := len(f.Arena)
+		f.Arena = record.AppendOutboxKey(f.Arena, msg.queue.to, msg.number)
+		middle := len(f.Arena)
 		var err error
-		if f.arena, err = msg.encode(f.arena); err != nil {
+		if f.Arena, err = msg.encode(f.Arena); err != nil {
 			return err
 		}
-		f.add(start, middle, false)
+		f.Add(start, middle, false)
 		msg.stored = true
 		o.committing = append(o.committing, msg)
 	}
 	o.posted = o.posted[:0]
 	for _, msg := range o.dropped {
-		f.batch.Records = append(f.batch.Records, storage.Record{Key: record.AppendOutboxKey(nil, msg.queue.to, msg.number), Delete: true})
+		f.Records = append(f.Records, storage.Record{Key: record.AppendOutboxKey(nil, msg.queue.to, msg.number), Delete: true})
 	}
 	o.droppedCommitting, o.dropped = o.dropped, nil
 	for _, t := range o.takenDirty {
-		start := len(f.arena)
-		f.arena = record.AppendTakenKey(f.arena, t.from)
-		middle := len(f.arena)
-		f.arena = binary.BigEndian.AppendUint64(f.arena, t.highest)
-		f.add(start, middle, false)
+		start := len(f.Arena)
+		f.Arena = record.AppendTakenKey(f.Arena, t.from)
+		middle := len(f.Arena)
+		f.Arena = binary.BigEndian.AppendUint64(f.Arena, t.highest)
+		f.Add(start, middle, false)
 		t.committed, t.flags = t.highest, committing
 	}
 	o.takenCommitting, o.takenDirty = append(o.takenCommitting, o.takenDirty...), o.takenDirty[:0]

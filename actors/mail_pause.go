@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 )
@@ -116,17 +117,17 @@ func (ml *mail) suspended() bool {
 // grains until their resumption is durable.
 func (o *outbox) paused() bool { return o.pause.since != 0 || o.pause.stored != 0 }
 
-func (p *grainPause) encode(f *pendingCommit) {
+func (p *grainPause) encode(f *commit.Buffer) {
 	if p.flags&dirty == 0 && p.imposed == 0 {
 		return
 	}
-	start := len(f.arena)
-	f.arena = append(f.arena, record.TablePause)
-	middle := len(f.arena)
+	start := len(f.Arena)
+	f.Arena = append(f.Arena, record.TablePause)
+	middle := len(f.Arena)
 	if p.since != 0 {
-		f.arena = binary.BigEndian.AppendUint64(f.arena, uint64(p.since))
+		f.Arena = binary.BigEndian.AppendUint64(f.Arena, uint64(p.since))
 	}
-	f.add(start, middle, p.since == 0)
+	f.Add(start, middle, p.since == 0)
 	p.committing, p.flags = p.since, committing
 }
 

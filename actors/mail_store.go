@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/storage"
 )
@@ -89,9 +90,9 @@ func (ml *mail) addLoose(msg *message, kind, key string) {
 }
 
 // encode adds to the commit the messages whose inboxes are not in memory, and the timers of overdue inboxes.
-func (ml *mail) encode(f *pendingCommit) error {
+func (ml *mail) encode(f *commit.Buffer) error {
 	for _, msg := range ml.loose {
-		if err := f.addMessage(msg.kind, msg.key, msg.message); err != nil {
+		if err := addMessage(f, msg.kind, msg.key, msg.message); err != nil {
 			return err
 		}
 		ml.addTimer(f, keyID{msg.kind, msg.key}, msg.GetNextAtMs())
@@ -108,19 +109,22 @@ func (ml *mail) encode(f *pendingCommit) error {
 }
 
 // addTimer adds to the commit a timer for an inbox, which may have other timers.
-func (ml *mail) addTimer(f *pendingCommit, id keyID, due int64) {
-	f.addTimer(id, record.TableMail, due, false)
+func (ml *mail) addTimer(f *commit.Buffer, id keyID, due int64) {
+	addTimer(f, id, record.TableMail, due, false)
 	ml.shard.timers.add(due)
 }
 
+// keptChanges is the longest list of changed messages that an inbox reuses for the next commit.
+const keptChanges = 16 << 10
+
 // encodeInbox adds the changed messages of a grain to the commit.
-func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
+func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 	s := ml.shard
 	at, failed := g.address(), false
 	for _, msg := range ib.changed {
 		msg.change = 0
 		failed = failed || msg.failedOrRefused()
-		if err := f.addMessage(at.kind, at.key, msg); err != nil {
+		if err := addMessage(f, at.kind, at.key, msg); err != nil {
 			return err
 		}
 		if msg.GetTask() != nil {
@@ -134,7 +138,8 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 		ml.noteFailures(g, ib)
 	}
 	clear(ib.changed)
-	if ib.changed = ib.changed[:0]; cap(ib.changed) > keptRecords {
+	ib.changed = ib.changed[:0]
+	if cap(ib.changed) > keptChanges {
 		ib.changed = nil
 	}
 	// As with idempotency results, a timer that fires too early is harmless, so such a timer need
@@ -152,17 +157,17 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 
 // addMessage adds a record that writes a message, or deletes the message if it was removed from
 // its inbox.
-func (f *pendingCommit) addMessage(kind, key string, msg *message) (err error) {
-	start := len(f.arena)
-	f.arena = record.AppendMailKey(f.arena, kind, key, msg.number)
-	middle := len(f.arena)
+func addMessage(f *commit.Buffer, kind, key string, msg *message) (err error) {
+	start := len(f.Arena)
+	f.Arena = record.AppendMailKey(f.Arena, kind, key, msg.number)
+	middle := len(f.Arena)
 	if !msg.gone {
-		if f.arena, err = msg.encode(f.arena); err != nil {
+		if f.Arena, err = msg.encode(f.Arena); err != nil {
 			return err
 		}
 		msg.stored = true
 	}
-	f.add(start, middle, msg.gone)
+	f.Add(start, middle, msg.gone)
 	return nil
 }
 

@@ -12,17 +12,18 @@ import (
 	"github.com/quern-io/quern/internal/histogram"
 )
 
-// commitCounts holds the committer's metrics.
-type commitCounts struct {
-	records, failed atomic.Uint64
-	seconds, shards *metrics.PrometheusHistogram // nil without metrics
+// commitHistograms describes the calls that commit to the store. The fields are nil without metrics.
+type commitHistograms struct {
+	seconds, shards *metrics.PrometheusHistogram
 }
 
-func (c *commitCounts) observe(took time.Duration, shards int) {
-	if c.seconds != nil {
-		c.seconds.Update(took.Seconds())
-		c.shards.Update(float64(shards))
+// observeCommit records one call of the store, which has committed the given number of shards.
+func (r *Runtime) observeCommit(took time.Duration, shards int) {
+	if r.commits.seconds != nil {
+		r.commits.seconds.Update(took.Seconds())
+		r.commits.shards.Update(float64(shards))
 	}
+	r.activity.commit(took)
 }
 
 // metricPrefix is the prefix of the metrics that this package registers by name.
@@ -85,8 +86,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
 		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
 	}
-	r.lanes.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
-	r.lanes.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
+	r.commits.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
+	r.commits.shards = histogram.Shards(set, metricPrefix+"commit_shards")
 	r.registerGauges(set)
 	r.registerMethods(set)
 	return nil
@@ -111,8 +112,8 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"local_values", func() float64 { return float64(r.openLocals()) })
 	set.NewGauge(metricPrefix+"local_opens_total", func() float64 { return float64(r.localCounts.Opened.Load()) })
 	set.NewGauge(metricPrefix+"local_failures_total", func() float64 { return float64(r.localCounts.Failures.Load()) })
-	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.lanes.counts.records.Load()) })
-	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.lanes.counts.failed.Load()) })
+	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.lanes.Records()) })
+	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.lanes.Failed()) })
 }
 
 // registerMethods adds the metrics of handlers. A set cannot remove a writer, so the writer refers to

@@ -153,7 +153,7 @@ func (o *ownership) startDraining(refusal *failure.Error) {
 	o.enter(draining)
 	o.refusal, s.transitions.frozen = refusal, nil
 	s.waits.failSlow(refusal)
-	s.rt.lanes.of(s.id).commitNow()
+	s.rt.lanes.Of(s.id).Hurry()
 }
 
 // continueDrain completes the freeze, or ends the term of a draining shard, once no work remains.

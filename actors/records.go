@@ -227,7 +227,7 @@ func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 		s.box.post(func() { s.gate.awaitCommit(committed) })
 	}
 	for range shards {
-		r.lanes.commitNow()
+		r.lanes.Hurry()
 		select {
 		case <-committed:
 		case <-ctx.Done():

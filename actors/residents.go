@@ -3,6 +3,7 @@ package actors
 import (
 	"strings"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
@@ -259,23 +260,23 @@ func (r *residents) drop(g *grain) {
 
 // encode adds a grain's state to the commit. The envelope, which may be nil, comes first. A marked state
 // then begins with kind.Mark.
-func (r *residents) encode(f *pendingCommit, g *grain, envelope *record.Envelope, marked bool) error {
-	start := len(f.arena)
-	f.arena = record.AppendStateKey(f.arena, g.kind.kind.Name(), g.key)
-	middle := len(f.arena)
+func (r *residents) encode(f *commit.Buffer, g *grain, envelope *record.Envelope, marked bool) error {
+	start := len(f.Arena)
+	f.Arena = record.AppendStateKey(f.Arena, g.kind.kind.Name(), g.key)
+	middle := len(f.Arena)
 	if envelope != nil {
-		f.arena = envelope.Append(f.arena)
+		f.Arena = envelope.Append(f.Arena)
 	}
 	if marked {
-		f.arena = append(f.arena, kind.Mark...)
+		f.Arena = append(f.Arena, kind.Mark...)
 	}
-	encoded, err := g.state.Append(f.arena)
+	encoded, err := g.state.Append(f.Arena)
 	if err != nil {
-		f.arena = f.arena[:start]
+		f.Arena = f.Arena[:start]
 		return err
 	}
-	r.shard.meter.counts.AddState(g.kind.firstSize, len(encoded)-len(f.arena))
-	f.arena = encoded
-	f.add(start, middle, middle == len(f.arena))
+	r.shard.meter.counts.AddState(g.kind.firstSize, len(encoded)-len(f.Arena))
+	f.Arena = encoded
+	f.Add(start, middle, middle == len(f.Arena))
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/polls"
@@ -232,7 +233,7 @@ type Runtime struct {
 	buildMark atomic.Pointer[storage.Record]   // see shapes
 
 	// These services work for the shards, on other goroutines.
-	lanes           lanes
+	lanes           commit.Lanes
 	epochRaiser     epochRaiser
 	confirmer       confirmer
 	ownershipEvents ownershipEvents
@@ -244,6 +245,7 @@ type Runtime struct {
 	mail            sharedMail
 
 	activity    activity
+	commits     commitHistograms
 	methods     meter.Methods
 	localCounts locals.Counts
 }
@@ -306,7 +308,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.passSlots = make(chan struct{}, passSteps)
 	r.limitEntryCache()
-	r.lanes.init(r)
+	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
 	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.scanner = r.newScanner(shards)
@@ -337,9 +339,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	// The workers outlive the caller's context; Stop ends the workers.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.life.ctx, r.life.cancel = ctx, cancel //nolint:fatcontext // Start runs only once
-	for i := range r.lanes.committers {
-		r.life.background.Go(func() { r.lanes.committers[i].commitAll(ctx) })
-	}
+	r.life.background.Go(func() { r.lanes.Run(ctx) })
 	r.life.background.Go(func() { r.epochRaiser.raiseAll(ctx) })
 	if r.confirmer.witness != nil {
 		r.confirmer.start(func() { r.confirmer.check(ctx) })

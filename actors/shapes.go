@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -34,12 +35,12 @@ func (sh *shapes) take() bool {
 	return sh.records != nil
 }
 
-func (sh *shapes) encode(f *pendingCommit) {
+func (sh *shapes) encode(f *commit.Buffer) {
 	if sh.take() {
-		f.batch.Records = append(f.batch.Records, *sh.records...)
+		f.Records = append(f.Records, *sh.records...)
 	}
 	if mark := sh.shard.rt.buildMark.Load(); mark != nil && !sh.marked {
-		f.batch.Records = append(f.batch.Records, *mark)
+		f.Records = append(f.Records, *mark)
 		sh.marked = true
 	}
 }

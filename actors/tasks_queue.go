@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -54,7 +55,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 }
 
 // encodeEntry adds to the commit the records that keep the queue consistent with a task.
-func (ts *tasks) encodeEntry(f *pendingCommit, g *grain, msg *message) {
+func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 	ticket := msg.GetTask().GetTicket()
 	if msg.gone {
 		ticket = 0
@@ -62,15 +63,15 @@ func (ts *tasks) encodeEntry(f *pendingCommit, g *grain, msg *message) {
 	if ticket == msg.storedTicket {
 		return
 	}
-	if start := len(f.arena); msg.storedTicket != 0 {
-		f.arena = record.AppendTaskQueueKey(f.arena, msg.storedTicket)
-		f.add(start, len(f.arena), true)
+	if start := len(f.Arena); msg.storedTicket != 0 {
+		f.Arena = record.AppendTaskQueueKey(f.Arena, msg.storedTicket)
+		f.Add(start, len(f.Arena), true)
 	}
-	if start := len(f.arena); ticket != 0 {
-		f.arena = record.AppendTaskQueueKey(f.arena, ticket)
-		middle := len(f.arena)
-		f.arena = record.AppendTaskQueueValue(f.arena, g.kind.kind.Name(), g.key)
-		f.add(start, middle, false)
+	if start := len(f.Arena); ticket != 0 {
+		f.Arena = record.AppendTaskQueueKey(f.Arena, ticket)
+		middle := len(f.Arena)
+		f.Arena = record.AppendTaskQueueValue(f.Arena, g.kind.kind.Name(), g.key)
+		f.Add(start, middle, false)
 		ts.queue.added = ts.queue.added || ts.attempts[ticket] == nil
 	}
 	msg.storedTicket = ticket

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 )
@@ -116,25 +117,25 @@ func earlier(a, b int64) int64 {
 }
 
 // encode adds to the commit the records that move a timer to its new due time.
-func (ts *timers) encode(f *pendingCommit, g *grain, class byte, timer *int64, due int64) {
+func (ts *timers) encode(f *commit.Buffer, g *grain, class byte, timer *int64, due int64) {
 	if due == *timer {
 		return
 	}
 	id := g.address()
 	if *timer != 0 {
-		f.addTimer(id, class, *timer, true)
+		addTimer(f, id, class, *timer, true)
 	}
 	*timer = due
 	if due != 0 {
-		f.addTimer(id, class, due, false)
+		addTimer(f, id, class, due, false)
 		ts.add(due)
 	}
 }
 
-func (f *pendingCommit) addTimer(id keyID, class byte, due int64, remove bool) {
-	start := len(f.arena)
-	f.arena = record.AppendTimerKey(f.arena, due, class, id.kind, id.key)
-	f.add(start, len(f.arena), remove)
+func addTimer(f *commit.Buffer, id keyID, class byte, due int64, remove bool) {
+	start := len(f.Arena)
+	f.Arena = record.AppendTimerKey(f.Arena, due, class, id.kind, id.key)
+	f.Add(start, len(f.Arena), remove)
 }
 
 // sweep starts to read the timers that are due.

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -147,19 +148,19 @@ func (tx *transactions) decide(t *transaction) {
 func (tx *transactions) changed() bool { return tx.decisions.commitDue }
 
 // encode adds the record of the decisions to the commit, if it has changed.
-func (tx *transactions) encode(f *pendingCommit) {
+func (tx *transactions) encode(f *commit.Buffer) {
 	ds := &tx.decisions
 	if !ds.changed {
 		return
 	}
 	ds.changed, ds.commitDue = false, false
-	start := len(f.arena)
-	f.arena = append(f.arena, record.TableDecisions)
+	start := len(f.Arena)
+	f.Arena = append(f.Arena, record.TableDecisions)
 	for _, d := range ds.open {
-		f.arena = append(f.arena, d.encoded...)
+		f.Arena = append(f.Arena, d.encoded...)
 		d.stage = max(d.stage, decisionCommitting)
 	}
-	f.add(start, start+1, len(ds.open) == 0)
+	f.Add(start, start+1, len(ds.open) == 0)
 }
 
 // committed finishes the decisions that have become durable.
