@@ -77,11 +77,7 @@ func (a *activation) post(event func()) { a.postAndHost(event, false) }
 // goroutine must not be needed for anything else, because a handler may never return.
 func (a *activation) postAndHost(event func(), hosts bool) {
 	box := a.owner.box
-	c := box.calls.get()
-	c.event = event
-	c.activation = a
-	c.hosts = hosts
-	box.submit(c)
+	box.submit(box.calls.event(event, a, hosts))
 }
 
 // postAfter posts an event after a delay. The timer keeps the activation in memory, so a part that

@@ -83,14 +83,14 @@ func (a *activity) measured(c *call) {
 	took := now - c.began
 	c.began = 0
 	c.replied(took)
-	if c.purpose != callOperation || represents == 0 {
+	if c.work != nil || represents == 0 {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.note(represents, max(1, len(c.steps)), took, c.parkingSlot.call == nil)
+	a.note(represents, max(1, len(c.steps)), took, c.parking.call == nil)
 	kind := a.kinds[c.kindIndex].kind.Name()
-	if c.parkingSlot.call != nil {
+	if c.parking.call != nil {
 		a.waits.Add(kind, c.key, represents*took.Seconds(), now)
 	}
 	if len(c.steps) == 0 {

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -30,8 +29,8 @@ const (
 	slotAbandoned
 )
 
-// call is one operation on its way through a shard. If the field event is set, the struct instead
-// holds an event that was posted to the shard. A call also serves as the slot that receives its
+// call is one operation or one [work] on its way through a shard. If the field event is set, the struct
+// instead holds an event that was posted to the shard. A call also serves as the slot that receives its
 // reply. Once call.complete has run, only the caller may touch the call, because the caller may
 // already have returned the call to the pool.
 type call struct {
@@ -49,9 +48,9 @@ type call struct {
 
 	common
 	rare
-	timed       []timedReply // the timed runs of handlers that wait for this reply
-	parkingSlot parking      // backing storage for parking
-	pins        []*grain     // grains that are kept resident while the call waits
+	timed   []timedReply // the timed runs of handlers that wait for this reply
+	parking parking      // the call's latest wait for a wake-up; see call.parked
+	pins    []*grain     // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
 	// slices holds the slices of batches that the call stands for. Until its turn, such a call has one
@@ -68,7 +67,7 @@ type common struct {
 	// userCode is set if the handler belongs to the user's program and so may never return. Other
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
-	purpose   purpose
+	needs     needs // of the work; 0 for an operation
 	admitted  bool  // the call was admitted before it had to wait
 	wrote     bool  // the call's turn changed something, or must not be repeated for another reason
 	hosts     bool  // the submitting goroutine may run any handler
@@ -78,7 +77,7 @@ type common struct {
 	reruns    uint8 // how often the call ran on a state that was then rolled back
 	kindIndex int
 	done      op.Completer // receives the result if no caller blocks on the call
-	grain     *grain       // the grain that the call holds, or whose commit the call's reply waits for
+	grain     *grain       // the grain that the call keeps resident, or whose commit the call's reply waits for
 	event     func()
 	deadline  int64 // see moment; 0 means no deadline
 
@@ -89,59 +88,34 @@ type common struct {
 	epoch          uint64 // the epoch of the call's turn; 0 if the call had no turn
 }
 
-// rare holds the fields that few calls use. The struct is cleared as a whole.
+// rare holds the fields that few calls use. The struct is cleared as a whole. A field that only one
+// kind of work needs belongs to that work.
 type rare struct {
+	work       work        // nil for an operation
+	activation *activation // the activation in which the event may run; nil means any
+
+	// These fields describe the operation.
 	session        handles.Session
 	memo           *handles.Memo // caches the lookup of the session; may be nil
-	client         *grain        // the session's grain; set when the call is admitted
 	idempotencyKey string
 	keptFor        string    // Operation.KeptFor
 	hash           kind.Hash // hash of the request, if there is an idempotency key
 	guard          *handles.Guard
-	ticket         *Ticket          // cancels the wait; nil if the kind never waits
-	parking        *parking         // set from the turn that parked the call until its next turn
-	broken         map[string]error // load errors of the steps, by key
-	steps          []Step           // set if the kind is a Composer
-	txn            *transaction     // set if the steps take effect together
-	hold           *holdCall        // set for a callHold
-	waitUntil      int64            // when the call stops waiting for a held grain, or 0; see moment
-	opening        *opening         // set if the call opens a session
-	due            int64            // due time of the timer that caused the call
-	dueClass       byte             // class of the timer that caused the call
-	slow           *slowCall        // set if the handler is slow
-	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
-	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first
-	trials         trials           // see collections_trial.go
-	commitSpan     tracing.Span     // set once the reply of a traced call waits at the gate
-	short          bool             // Operation.Short
-	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key
-	deliveries     []*delivery      // the delivery batches of a callDeliver
-	localQueue     *localQueue      // the local messages of a callDeliver
-	opened         kind.Opened      // holds the request and reply of the message being handled
-	message        *message         // the message being handled
-	attempt        *attempt         // the attempt of a callAttempt
-	activation     *activation      // the activation in which the event may run; nil means any
-	loads          uint8            // the number of loads for which a callDeliver has waited
-	erases         *session.Numbers // for callClose: the session stays open, and only loses the contents of these results
-	pauses         bool             // for callPause: true to pause, false to resume
+	ticket         *Ticket      // cancels the wait; nil if the kind never waits
+	steps          []Step       // set if the kind is a Composer
+	txn            *transaction // set if the steps take effect together
+	short          bool         // Operation.Short
+
+	// The call's turns set these fields.
+	wroteOthers bool          // an earlier run of the slow handler may have written to other grains
+	client      *grain        // the session's grain; set when the call is admitted
+	slow        *slowCall     // set if the handler is slow
+	identity    kind.Identity // identifies a message, or a slow call without a session or idempotency key
+	arrival     arrival       // when the call first found its grain busy or held
+	waitUntil   int64         // when the call stops waiting for a held grain, or 0; see moment
+	trials      trials        // see collections_trial.go
+	commitSpan  tracing.Span  // set once the reply of a traced call waits at the gate
 }
-
-// purpose is the type of work that a call does: an operation, or internal work of the shard.
-type purpose uint8
-
-const (
-	callOperation purpose = iota
-	callDue               // runs a timer
-	callOpen              // opens a session
-	callClose             // closes a session
-	callWatch             // starts a watch
-	callPolled            // runs a read on behalf of polls
-	callMail              // handles a message from a grain's inbox
-	callDeliver           // receives messages from another shard
-	callPause             // pauses or resumes the grains
-	callAttempt           // claims an attempt of a grain's task, or stores the attempt's result
-	callHold              // carries a step of a transaction from another shard
-)
 
 // callPool recycles the calls of one runtime. Runtimes do not share a pool, because a channel that
 // was created in a synctest bubble must stay in that bubble.
@@ -158,11 +132,21 @@ func (p *callPool) get() *call {
 	return &call{pool: p, wake: make(chan struct{}, 1), sample: sample{random: rand.Uint64()}}
 }
 
+// event returns a call that runs an event in the activation a, or in any activation if a is nil. For the
+// argument hosts, see activation.postAndHost.
+func (p *callPool) event(event func(), a *activation, hosts bool) *call {
+	c := p.get()
+	c.event = event
+	c.activation = a
+	c.hosts = hosts
+	return c
+}
+
 func (c *call) recycle() {
 	if !c.plain {
 		c.rare = rare{}
-		if c.parkingSlot.call != nil {
-			c.parkingSlot = parking{}
+		if c.parking.call != nil {
+			c.parking = parking{}
 		}
 		if cap(c.pins) > keptPins {
 			c.pins = nil
@@ -287,10 +271,3 @@ func (l *callList) take() callList {
 	*l = callList{}
 	return taken
 }
-
-// internal reports whether the call was caused by a timer, a message or an attempt. No client waits for
-// such a call. If the call is dropped, the shard creates another one later.
-func (c *call) internal() bool { return c.purpose == callDue || c.needsInbox() }
-
-// needsInbox reports whether the inbox of the call's grain must be loaded before the call's turn.
-func (c *call) needsInbox() bool { return c.purpose == callMail || c.purpose == callAttempt }

@@ -73,12 +73,7 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 		n := min(len(sessions), atOnce)
 		w, i := NewWaiter(n), 0
 		for id, upTo := range sessions {
-			c := s.rt.pools.calls.get()
-			c.purpose = callClose
-			c.kindIndex = s.rt.sessionIndex()
-			c.key = id
-			c.erases = &upTo
-			s.submit(c, w.For(i))
+			s.submitWork(s.rt.sessionIndex(), id, erasing{upTo: upTo}, w.For(i))
 			delete(sessions, id)
 			i++
 			if i == n {

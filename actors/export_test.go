@@ -265,13 +265,13 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	for range messages {
 		behind = k.sendLocal(0, new(message))
 	}
-	atOnce = behind == nil || !k.hold(behind, c)
+	atOnce = behind == nil || !k.delayReply(behind, c)
 	queue, _ := k.take().(*localQueue)
 	if answer == nil {
 		queue.arrived = len(queue.sent)
 	}
 	queue.Completed(0, answer)
-	if answer != nil && (behind == nil || k.hold(behind, c)) { // no sender may be held while the shard rejects deliveries
+	if answer != nil && (behind == nil || k.delayReply(behind, c)) { // no sender may wait while the shard rejects deliveries
 		return atOnce, false
 	}
 	return atOnce, c.state.Load() == slotAnswered

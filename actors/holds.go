@@ -130,15 +130,28 @@ func (*holds) cancels(g *grain) bool {
 	})
 }
 
-// needsGrain reports whether a call would run a handler on its grain, or reveal the state.
-func (c *call) needsGrain() bool {
-	return !c.finished && !c.asksRuntime() && (c.purpose == callOperation || c.purpose == callWatch || c.purpose == callPolled)
+// admit reports whether a call may have its turn although its grain is held. If not, admit has queued or
+// failed the call.
+func (hs *holds) admit(g *grain, c *call) bool {
+	if !c.usesState() || hs.admitRead(g, c) {
+		return true
+	}
+	hs.await(g, c)
+	return false
+}
+
+// usesState reports whether a call would run a handler on its grain, or reveal the state.
+func (c *call) usesState() bool {
+	if c.work != nil {
+		return c.needs&needsUnheld != 0
+	}
+	return !c.finished && !c.asksRuntime()
 }
 
 // asksRuntime reports whether a call only asks what its grain is waiting for.
 func (c *call) asksRuntime() bool {
 	q, ok := c.command.(*quernv1.GrainCommand)
-	return ok && c.purpose == callOperation && c.readOnly && (q.GetMethod() == kind.MethodHold || q.GetMethod() == kind.MethodWaits)
+	return ok && c.work == nil && c.readOnly && (q.GetMethod() == kind.MethodHold || q.GetMethod() == kind.MethodWaits)
 }
 
 // apply replaces shard.apply for a held grain. Every path that runs a handler must have waited for the hold.

@@ -35,7 +35,7 @@ func (hs *holds) recallOutcome(h *hold) {
 
 // servesRead reports whether a call reads a held grain whose outcome is known.
 func (*holds) servesRead(g *grain, c *call) bool {
-	return g.extra.hold.decided && c.readOnly && c.purpose != callWatch
+	return g.extra.hold.decided && c.readOnly
 }
 
 // admitRead reports whether a call is a read that need not wait for the hold of its grain. If so, the

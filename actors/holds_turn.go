@@ -16,10 +16,12 @@ import (
 
 // This file runs the requests that the shards of a transaction send each other.
 
-// holdCall is a call that carries a HoldRequest. The command of a Prepare is the grain's part of the
+// holdCall is the work of a HoldRequest. The call's command for a Prepare is the grain's part of the
 // transaction.
 type holdCall struct {
-	request *quernv1.HoldRequest
+	request  *quernv1.HoldRequest
+	response *quernv1.HoldResponse
+	userCode bool // the request runs handlers of a user-defined kind
 	// steps and results belong to the latest capture.
 	steps   []Step
 	results *quernv1.TransactionServiceCommitResponse
@@ -27,7 +29,8 @@ type holdCall struct {
 
 // fillHold continues newCall for a HoldRequest.
 func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*call, error) {
-	if _, ok := op.Reply.(*quernv1.HoldResponse); !ok || in.GetStep() == nil || op.Session.ID != "" {
+	out, ok := op.Reply.(*quernv1.HoldResponse)
+	if !ok || in.GetStep() == nil || op.Session.ID != "" {
 		return nil, failure.New(failure.InvalidField, "the step of the transaction is malformed")
 	}
 	if in.GetOutcome() == nil && in.GetErase() == nil {
@@ -45,23 +48,24 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 			return nil, failure.Wrap(err, failure.InvalidField, "cannot decode the transaction")
 		}
 	}
-	c := r.pools.calls.get()
-	c.purpose, c.hold = callHold, &holdCall{request: in}
-	c.kindIndex, c.key = index, op.Key
-	c.userCode = in.GetPrepare() != nil && r.kinds[index].userCode
-	c.method, c.info = handles.TransactionCommit.Procedure, op.Info
-	c.command, c.reply = command, op.Reply
-	return c, nil
+	hc := &holdCall{request: in, response: out, userCode: in.GetPrepare() != nil && r.kinds[index].userCode}
+	return r.newRequest(op, index, hc, handles.TransactionCommit.Procedure, command), nil
 }
 
-// admit runs the turn of a HoldRequest, or queues the call.
-func (hs *holds) admit(c *call) {
-	s, in := hs.shard, c.hold.request
-	out, _ := c.reply.(*quernv1.HoldResponse)
+// needs asks for no grain, because each request has its own rules for loads, holds and expiry.
+func (hc *holdCall) needs() needs {
+	if hc.userCode {
+		return needsWorker
+	}
+	return 0
+}
+
+func (hc *holdCall) turn(s *shard, _ *grain, c *call) {
+	hs, in := &s.holds, hc.request
 	c.epoch = s.ownership.epoch()
 	switch {
 	case in.GetOutcome() != nil:
-		s.transactions.outcomeTurn(c, in.GetOutcome(), out)
+		s.transactions.outcomeTurn(c, in.GetOutcome(), hc.response)
 	case in.GetFinish() != nil:
 		hs.finish(c, in.GetFinish())
 	case in.GetErase() != nil:
@@ -71,7 +75,7 @@ func (hs *holds) admit(c *call) {
 	case s.residents.memoryFull(c.kindIndex, c.key):
 		s.refuse(c, errMemoryFull)
 	default:
-		hs.prepare(s.residents.find(c.kindIndex, c.key), c, out)
+		hs.prepare(s.residents.find(c.kindIndex, c.key), c, hc)
 	}
 }
 
@@ -110,15 +114,15 @@ func (hs *holds) awaitResults(g *grain, c *call, guards bool) bool {
 
 // prepare captures a grain's part of a transaction, and holds the grain. The reply waits until the hold is
 // durable. Even a grain that is only read is held, or it could change before the decision.
-func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
-	s, in := hs.shard, c.hold.request.GetPrepare()
+func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
+	s, in := hs.shard, hc.request.GetPrepare()
 	if c.finished {
 		if !hs.awaitLoad(g, c, false, true) {
-			hs.captured(g, c, s.transactions.finishOffShard(g, c), out)
+			hs.captured(g, c, s.transactions.finishOffShard(g, c), hc)
 		}
 		return
 	}
-	k, guarded, err := hs.compose(c)
+	k, guarded, err := hs.compose(c, hc)
 	if err != nil {
 		c.complete(err)
 		return
@@ -136,7 +140,7 @@ func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
 		}
 		switch {
 		case g.is(held) && !hs.mayAwait(g, in):
-			out.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT
+			hc.response.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT
 			c.complete(nil)
 		case !hs.wait(g, c, patience):
 			c.complete(errWaitTimeout)
@@ -148,11 +152,11 @@ func (hs *holds) prepare(g *grain, c *call, out *quernv1.HoldResponse) {
 	}
 	s.transactions.capture(g, c, k)
 	if k.missed() {
-		k, _, _ = hs.compose(c)
-		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k))
+		k, _, _ = hs.compose(c, hc)
+		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k), openedMessage{})
 		return
 	}
-	hs.captured(g, c, k, out)
+	hs.captured(g, c, k, hc)
 }
 
 // mayAwait reports whether a Prepare may wait for a held grain. One that has arrived twice would wait for
@@ -166,8 +170,8 @@ func (hs *holds) mayAwait(g *grain, in *quernv1.HoldPrepare) bool {
 }
 
 // compose returns a new capture for the steps of a Prepare, and reports whether any step has a guard.
-func (hs *holds) compose(c *call) (k *capture, guarded bool, err error) {
-	rt, h, in := hs.shard.rt, c.hold, c.hold.request.GetPrepare()
+func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err error) {
+	rt, in := hs.shard.rt, h.request.GetPrepare()
 	h.results = new(quernv1.TransactionServiceCommitResponse)
 	if h.steps, err = rt.compose(rt.kinds[rt.kindOf(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
 		return nil, false, err
@@ -184,13 +188,13 @@ func (hs *holds) compose(c *call) (k *capture, guarded bool, err error) {
 }
 
 // captured turns a capture into a hold, or into a refusal.
-func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldResponse) {
-	s := hs.shard
+func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
+	s, out := hs.shard, hc.response
 	if k.err == errInboxUnread { //nolint:errorlint // refuseSend returns it bare
 		s.mail.awaitInbox(g, c)
 		return
 	}
-	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: c.hold.request.GetPrepare().GetAttempt(), Effects: &k.effects}
+	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: hc.request.GetPrepare().GetAttempt(), Effects: &k.effects}
 	if c.finished {
 		h.Number = c.slow.number // a purge spares the messages that have arrived during the run
 		s.waits.leaveSlow(c.slow)
@@ -206,7 +210,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		}
 	}
 	if err == nil {
-		err = checkSizes(k.effects.SizeVT(), c.hold.results)
+		err = checkSizes(k.effects.SizeVT(), hc.results)
 	}
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
@@ -215,7 +219,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		c.wrote = true
 		out.Status = quernv1.HoldStatus_HOLD_STATUS_HELD
 		out.Number = h.GetNumber()
-		out.Results = c.hold.results
+		out.Results = hc.results
 		s.grainHeld(g)
 	case isNoAnswer(err) || k.unkept:
 		s.gate.answer(g, 0, c, err)
@@ -225,7 +229,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, out *quernv1.HoldRespon
 		out.Refusal = storedRefusal(refusal)
 		out.Step = k.places[k.failed]
 	}
-	if in := c.hold.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(c.hold.steps, hasData)) {
+	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
 		s.dedup.keepReceipt(g, in.GetAttempt().GetHome(), in.GetReceipt())
 		c.wrote = true
 	}

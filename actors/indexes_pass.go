@@ -172,15 +172,12 @@ func (step *passStep) queue(visits []*passVisit) {
 	}
 	step.running.Store(int32(len(visits)))
 	for _, v := range visits {
-		c := s.rt.pools.calls.get()
-		c.plain = true
-		c.admitted = true
-		c.userCode = true
-		c.kindIndex, c.key = step.marker.kindIndex, v.key
-		c.method = "a visit to a grain of " + step.marker.kind.Name()
-		c.command, c.reply = &v.command, &v.reply
-		c.done = v
-		s.box.ready.push(c)
+		s.queueOperation(step.marker.kindIndex, &Operation{
+			Key:     v.key,
+			Method:  "a visit to a grain of " + step.marker.kind.Name(),
+			Command: &v.command,
+			Reply:   &v.reply,
+		}, v)
 	}
 }
 

@@ -27,7 +27,7 @@ func (c *call) complete(err error) {
 		if c.txn != nil {
 			c.txn.abort()
 		}
-		if c.parking != nil {
+		if c.parked() {
 			c.leaveGroup()
 		}
 		if c.slow != nil {
@@ -48,7 +48,7 @@ func (c *call) complete(err error) {
 	}
 	if err != nil {
 		c.pool.activity.fail(err)
-		if c.purpose == callOperation && c.reply != nil {
+		if c.work == nil && c.reply != nil {
 			// The operation may be submitted again, and handlers expect an empty reply.
 			proto.Reset(c.reply)
 		}

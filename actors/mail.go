@@ -41,6 +41,8 @@ const (
 type mail struct {
 	part
 	pace mailPace
+	// handling is the message whose handler is running in the shard's turn, or nil.
+	handling *message
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
@@ -329,23 +331,7 @@ func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
 // already queued or messages are suspended.
 func (ml *mail) scheduleTurn(index int, g *grain) {
 	if ib := g.extra.inbox; !ib.called && !ml.suspended() {
-		ib.called, ib.caller = true, ml.queueTurn(index, g.key, 0)
+		ib.called = true
+		ib.caller = ml.shard.queue(index, g.key, inboxTurn{}, nil)
 	}
-}
-
-func (ml *mail) queueTurn(index int, key string, due int64) *call {
-	c := ml.newCall(index, key)
-	c.due = due
-	ml.shard.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
-	return c
-}
-
-// newCall returns a call that processes one message of a grain.
-func (ml *mail) newCall(index int, key string) *call {
-	c := ml.shard.rt.pools.calls.get()
-	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
-	c.purpose, c.admitted = callMail, true
-	c.userCode, c.readOnly = true, false
-	c.kindIndex, c.key = index, key
-	return c
 }

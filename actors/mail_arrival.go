@@ -47,17 +47,13 @@ func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 	if msg == nil || msg.number == c.arrival.passed { // no earlier message, or one that cannot run now, for example during a pause
 		return false
 	}
-	first := ml.newCall(c.kindIndex, g.key)
-	first.arrival = c.arrival
+	first := ml.shard.queueBefore(c, g.key, inboxTurn{})
+	first.arrival = c.arrival // so that it runs the message that precedes c
 	ib.called = true
 	ib.caller = first
 	c.arrival.passed = msg.number
 	c.client = nil
 	c.grain = g
 	g.extra.pins++
-	var both callList
-	both.push(first)
-	both.push(c)
-	ml.shard.box.ready.prepend(&both)
 	return true
 }

@@ -19,8 +19,8 @@ type localQueues struct {
 	bytes   atomic.Int64
 }
 
-// localQueue holds the messages that are on their way to one shard. It implements dispatchable and
-// op.Completer.
+// localQueue holds the messages that are on their way to one shard. It implements dispatchable,
+// work and op.Completer.
 type localQueue struct {
 	of      *dispatcher
 	to      uint32
@@ -32,7 +32,7 @@ type localQueue struct {
 	sent     []*message
 	arrived  int
 	n, bytes int      // number and size of the messages delivered since the last Completed
-	senders  callList // calls whose replies are held until the queue has caught up
+	senders  callList // calls whose replies are delayed until the queue has caught up
 }
 
 // localBatch is the number of messages that a shard accepts at a time, before other calls get their
@@ -65,10 +65,10 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 	return nil
 }
 
-// hold delays the reply to a plain call until the queue has caught up. It returns false, and does
-// not hold the call, if the queue has already caught up or the destination shard has rejected the
+// delayReply delays the reply to a plain call until the queue has caught up. It returns false, and does
+// not keep the call, if the queue has already caught up or the destination shard has rejected the
 // queue's last dispatch.
-func (dp *dispatcher) hold(queue *localQueue, c *call) bool {
+func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
 	if len(queue.pending) <= localBatch || slices.Contains(dp.local.refused, queue) {
@@ -91,11 +91,16 @@ func (queue *localQueue) seal(*dispatcher) {
 	}
 }
 
-func (queue *localQueue) dispatch(dp *dispatcher) {
-	c := dp.rt.pools.calls.get()
-	c.purpose, c.localQueue = callDeliver, queue
-	c.hosts, c.userCode = true, true
-	dp.rt.shards[queue.to].submit(c, queue)
+func (queue *localQueue) dispatch(dp *dispatcher) { dp.rt.shards[queue.to].hostWork(queue, queue) }
+
+func (*localQueue) needs() needs { return needsWorker }
+
+func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
+	if s.outbox.admitDelivery(c) {
+		s.outbox.beginDelivery(c)
+		queue.arrive(s, c)
+		s.outbox.endDelivery(c, 0)
+	}
 }
 
 // arrive delivers up to localBatch messages, or deliveryBytes. It runs in a turn of the receiving shard.

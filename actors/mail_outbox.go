@@ -442,35 +442,55 @@ func (o *outbox) retry() {
 	o.retryAt.Store(next)
 }
 
-// receiveTurn runs the turn that accepts messages from other shards.
-func (o *outbox) receiveTurn(c *call) {
+// deliveryTurn is the work that accepts delivery batches from other shards.
+type deliveryTurn struct {
+	deliveries []*delivery
+	loads      uint8 // the number of loads of subscribers for which the turn has waited
+}
+
+func (*deliveryTurn) needs() needs { return needsWorker }
+
+func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
+	o := &s.outbox
+	if !o.admitDelivery(c) || s.subscriptions.awaitSubscribers(c, t) {
+		return
+	}
+	o.beginDelivery(c)
+	flags := grainFlags(0)
+	for _, d := range t.deliveries {
+		flags |= o.receive(d, c)
+	}
+	o.endDelivery(c, flags)
+}
+
+// admitDelivery reports whether the shard can accept messages from other shards now. If not, it has
+// queued or refused the call that brings them.
+func (o *outbox) admitDelivery(c *call) bool {
 	s := o.shard
 	if o.awaitLoad(c) {
-		return
+		return false
 	}
 	if s.box.round < s.mail.pace.deliveriesFrom {
 		s.box.yield(c)
-		return
+		return false
 	}
 	if s.residents.overfull() {
 		s.refuse(c, errMemoryFull)
-		return
+		return false
 	}
-	if s.subscriptions.awaitSubscribers(c) {
-		return
-	}
-	c.epoch = s.ownership.epoch()
+	return true
+}
+
+// beginDelivery prepares a call to run the handlers of the messages that it brings.
+func (o *outbox) beginDelivery(c *call) {
+	c.epoch = o.shard.ownership.epoch()
 	c.wrote = true
-	c.readOnly = false
-	if c.localQueue != nil {
-		c.localQueue.arrive(s, c)
-	}
-	flags := grainFlags(0)
-	for _, d := range c.deliveries {
-		flags |= o.receive(d, c)
-	}
+}
+
+// endDelivery answers that call, once the changes with the given flags are durable.
+func (o *outbox) endDelivery(c *call, flags grainFlags) {
 	c.identity = kind.Identity{} // clear the identity of the last message
-	s.gate.answer(nil, flags, c, nil)
+	o.shard.gate.answer(nil, flags, c, nil)
 }
 
 func (o *outbox) receive(d *delivery, c *call) grainFlags {

@@ -94,7 +94,7 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	default:
 		return false
 	}
-	c.due = 0
+	c.assign(inboxTurn{}) // the timer, if any, has been dealt with
 	ib.called = true
 	ib.caller = c
 	return true

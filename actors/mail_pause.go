@@ -46,9 +46,7 @@ func (r *Runtime) ResumeGrains(ctx context.Context) (shards []uint32, err error)
 func (r *Runtime) setPause(ctx context.Context, paused bool) (shards []uint32, err error) {
 	w := NewWaiter(len(r.shards))
 	for i, s := range r.shards {
-		c := r.pools.calls.get()
-		c.purpose, c.pauses = callPause, paused
-		s.submit(c, w.For(i))
+		s.submitWork(0, "", pauseTurn{paused: paused}, w.For(i))
 	}
 	w.Wait(ctx)
 	for i, s := range r.shards {
@@ -70,16 +68,20 @@ func (r *Runtime) PausedShards() (n int) {
 	return n
 }
 
-// pauseTurn pauses or resumes the shard's grains.
-func (o *outbox) pauseTurn(c *call) {
-	s := o.shard
+// pauseTurn is the work that pauses or resumes the shard's grains.
+type pauseTurn struct{ paused bool }
+
+func (pauseTurn) needs() needs { return 0 }
+
+func (t pauseTurn) turn(s *shard, _ *grain, c *call) {
+	o := &s.outbox
 	if o.awaitLoad(c) {
 		return
 	}
 	p := &o.pause
 	c.epoch, c.wrote = s.ownership.epoch(), true
-	if c.pauses != (p.since != 0) || p.imposed != 0 {
-		if c.pauses {
+	if t.paused != (p.since != 0) || p.imposed != 0 {
+		if t.paused {
 			p.since = s.now()
 		} else {
 			p.since, p.imposed = 0, 0

@@ -54,10 +54,9 @@ func (msg *message) scheduled() bool {
 // runs again after the load; see [mail.awaitInbox].
 var errInboxUnread = failure.New(failure.Overloaded, "the grain's inbox is not loaded yet")
 
-// refuseSend returns an error if the grain may not send the messages of the running turn. The
-// second argument is the message that the turn processes, or nil if a call caused the turn.
-func (ml *mail) refuseSend(g *grain, of *message) error {
-	s := ml.shard
+// refuseSend returns an error if the grain may not send the messages of the running turn.
+func (ml *mail) refuseSend(g *grain) error {
+	s, of := ml.shard, ml.handling
 	ib, sent := g.inbox(), s.turnArg.Sent
 	if ib == nil || !ib.read {
 		g.kind.sends = true

@@ -14,38 +14,71 @@ import (
 
 // This file processes the messages in a grain's inbox, one per turn.
 
-// timerFired queues the turn for the due timer of an inbox.
-func (ml *mail) timerFired(t record.TimerKey) {
-	rt := ml.shard.rt
+// inboxTurn is the work that processes the next message of an inbox. It has no fields, so that a message
+// costs no allocation.
+type inboxTurn struct{}
+
+func (inboxTurn) needs() needs { return needsGrain | needsInbox | needsWorker | needsNoReply }
+
+func (inboxTurn) turn(s *shard, g *grain, c *call) { s.mail.turn(g, c, 0) }
+
+// inboxTimer is an inboxTurn that the inbox's timer has caused.
+type inboxTimer record.TimerKey
+
+func (*inboxTimer) needs() needs { return inboxTurn{}.needs() }
+
+func (t *inboxTimer) turn(s *shard, g *grain, c *call) { s.mail.turn(g, c, t.Due) }
+
+// takesMessage reports whether the call processes a message that waits in an inbox.
+func (c *call) takesMessage() bool {
+	switch c.work.(type) {
+	case inboxTurn, *inboxTimer:
+		return true
+	default:
+		return false
+	}
+}
+
+// openedMessage is a message whose handler has started.
+type openedMessage struct {
+	message *message
+	value   kind.Opened // holds the request and the reply; nil if the request is encoded
+}
+
+// timerFired queues the turn for the due timer of an inbox. The turn keeps t, which must not change.
+func (ml *mail) timerFired(t *record.TimerKey) {
+	s, rt := ml.shard, ml.shard.rt
 	index, key := rt.inboxHolder(t.Kind, t.Key)
 	switch {
 	case ml.suspended():
 	case index == rt.standInIndex():
 		if !ml.failures.unserved(keyID{t.Kind, t.Key}) { // every sweep finds this timer
-			ml.queueTurn(index, key, t.Due)
+			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
 	case t.Kind != rt.kinds[index].kind.Name():
-		ml.moveInbox(t)
+		ml.moveInbox(*t)
 	default:
-		ml.queueTurn(index, key, t.Due)
+		s.queue(index, key, (*inboxTimer)(t), nil)
 	}
 }
 
-// turn processes one message of a grain.
-func (ml *mail) turn(g *grain, c *call) {
+// turn processes one message of a grain. The argument due is the time of the timer that has caused the
+// turn, or 0.
+func (ml *mail) turn(g *grain, c *call, due int64) {
 	s := ml.shard
 	ib := g.extra.inbox
-	if ib.called && ib.caller != c && c.due == 0 && !c.finished { // A newer call has replaced this one, so drop this call. If both calls ran, each timer would start its own series of calls.
+	if ib.called && ib.caller != c && due == 0 && !c.finished {
+		// A newer call has replaced this one. If both ran, each timer would start its own series of calls.
 		c.complete(nil)
 		return
 	}
 	ib.called = false
-	if c.due != 0 && c.due != ib.timer { // the timer that caused this call is not the one that the inbox has recorded
+	if due != 0 && due != ib.timer { // the timer that caused this call is not the one that the inbox has recorded
 		if ib.timer != 0 {
 			at := g.address()
-			s.gate.deleteRecord(record.AppendTimerKey(nil, c.due, record.TableMail, at.kind, at.key))
+			s.gate.deleteRecord(record.AppendTimerKey(nil, due, record.TableMail, at.kind, at.key))
 		} else {
-			ib.timer, ib.timerUnsure = c.due, true
+			ib.timer, ib.timerUnsure = due, true
 		}
 	}
 	if s.ownership.stopping() && !c.finished { // the messages stay stored for the next start
@@ -58,7 +91,7 @@ func (ml *mail) turn(g *grain, c *call) {
 	}
 	switch {
 	case c.finished:
-		if ml.take(g, ib, c.message, c) {
+		if ml.take(g, ib, c.slow.of.message, c) {
 			c.complete(nil)
 		}
 		return
@@ -125,13 +158,16 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		return true
 	}
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
-	if !c.finished {
+	var opened openedMessage
+	if c.finished {
+		opened = c.slow.of
+	} else {
 		if msg.GetFailures() > 0 {
 			msg.Failure = cmp.Or(msg.GetFailure(), "its handler did not return")
-			ml.markChanged(g, msg) // store the last failure, since this attempt may not return either
+			ml.markChanged(g, msg) // store the last failure, since this run may not return either
 		}
 		ml.logSuspect(g, msg)
-		ml.beginAttempt(msg, c)
+		opened = ml.beginRun(msg, c)
 		ib.update(msg)
 		if ml.isRunaway(msg) {
 			ml.reportRunaway(g, msg)
@@ -147,27 +183,22 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	t.Message = true
 	t.From = msg.from()
 	t.Result = msg.taskResult()
+	ml.handling = msg
 	changed, err := s.apply(g, c, c.command, c.reply)
 	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok {
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
-		if c.purpose == callDeliver { // c has more messages to deliver, so the handler needs its own call
-			own := ml.newCall(c.kindIndex, c.key)
-			own.epoch = c.epoch
-			own.command = c.command
-			own.reply = c.reply
-			own.message, own.identity = msg, c.identity
-			own.info, own.opened = c.info, c.opened
-			c = own
+		if !c.takesMessage() { // c has more messages to deliver, so the handler needs its own call
+			c = s.splitOff(c, inboxTurn{})
 		}
-		s.waits.beginSlow(g, c, waits)
+		s.waits.beginSlow(g, c, waits, opened)
 		return false
 	}
 	if c.finished {
-		ml.endSlowAttempt(g, c, err)
+		ml.endSlowRun(g, c, err)
 	} else {
-		ml.endAttempt(g, ib, msg, err)
+		ml.endRun(g, ib, msg, err)
 	}
 	if ml.pace.chain = msg.chain; !msg.publishes() { // a publisher may need any number of turns for one entry
 		ml.pace.chain++
@@ -175,8 +206,8 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	s.finishTurn(g, changed, before)
 	ml.pace.chain = 0
 	ml.scheduleNext(g, ib, c)
-	if c.opened != nil {
-		c.opened.Close()
+	if opened.value != nil {
+		opened.value.Close()
 	}
 	if err == nil && s.rt.mail.local { // without local delivery, msg may be an element of a delivery batch's slice, and must not be pooled
 		s.rt.pools.messages.put(msg)
@@ -184,8 +215,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	return true
 }
 
-// endTurn clears the fields of the shard's Turn that describe a message.
+// endTurn clears the fields that describe the message of the running turn.
 func (ml *mail) endTurn() {
+	ml.handling = nil
 	t := &ml.shard.turnArg
 	t.Due = 0
 	t.Returned = nil
@@ -193,13 +225,12 @@ func (ml *mail) endTurn() {
 	t.Message, t.Seq = false, 0
 }
 
-// beginAttempt sets up the call c to run a message's handler. It counts the attempt as a failure
+// beginRun sets up the call c to run a message's handler. It counts the run as a failure
 // in advance, because the handler may never return.
-func (ml *mail) beginAttempt(msg *message, c *call) {
+func (ml *mail) beginRun(msg *message, c *call) openedMessage {
 	s := ml.shard
 	msg.Failures++
 	msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry)
-	c.message = msg
 	c.identity = msg.identity()
 	c.info = msg.callInfo()
 	method := msg.GetMethod()
@@ -211,11 +242,12 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	default:
 		method = msg.handler()
 	}
-	c.method, c.opened = "", nil
+	c.method = ""
 	if msg.value != nil && msg.GetRefusal() == nil {
-		c.opened = msg.value.Open(msg.GetKey())
-		c.command, c.reply = c.opened.Request(), c.opened.Reply()
-		return
+		value := msg.value.Open(msg.GetKey())
+		c.command = value.Request()
+		c.reply = value.Reply()
+		return openedMessage{message: msg, value: value}
 	}
 	if msg.value != nil && msg.Request == nil {
 		msg.Request, _ = msg.value.Encode() // the value was checked when the message was sent
@@ -224,11 +256,12 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	c.command = &quernv1.GrainCommand{
 		Kind: msg.GetKind(), Key: msg.GetKey(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
 	}
+	return openedMessage{message: msg}
 }
 
-// endAttempt removes a message that was applied or refused. Any other message stays in the inbox,
+// endRun removes a message that was applied or refused. Any other message stays in the inbox,
 // for a retry or for an operator.
-func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
+func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 	s := ml.shard
 	var refused *failure.Error
 	if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused && msg.GetRefusal() == nil {
@@ -342,13 +375,14 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	log.Warn("message failed; retrying", slog.Any("failures", n), slog.Any("err", err))
 }
 
-// endSlowAttempt ends an attempt whose handler is slow. Other attempts are counted as failures in
-// advance, but a slow attempt is counted only here. The attempt is not counted at all if it failed
+// endSlowRun ends a run whose handler is slow. Other runs are counted as failures in
+// advance, but a slow run is counted only here. The run is not counted at all if it failed
 // because the node is stopping.
-func (ml *mail) endSlowAttempt(g *grain, c *call, err error) {
+func (ml *mail) endSlowRun(g *grain, c *call, err error) {
 	if err != nil && c.slow.stopping {
 		return
 	}
-	c.message.Failures++
-	ml.endAttempt(g, g.extra.inbox, c.message, err)
+	msg := c.slow.of.message
+	msg.Failures++
+	ml.endRun(g, g.extra.inbox, msg, err)
 }

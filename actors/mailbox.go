@@ -137,11 +137,7 @@ func (m *mailbox) visit(event func()) (entered bool) {
 
 // post runs or queues an event. Events are exempt from the limit, because each event comes from one
 // of a fixed number of sources, or from a watcher that is ending.
-func (m *mailbox) post(event func()) {
-	c := m.calls.get()
-	c.event = event
-	m.submit(c)
-}
+func (m *mailbox) post(event func()) { m.submit(m.calls.event(event, nil, false)) }
 
 // pop returns the next call of the batch, or nil if the batch has ended.
 func (m *mailbox) pop() *call {

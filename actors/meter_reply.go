@@ -38,7 +38,7 @@ func (c *call) timeFrom(now time.Duration) {
 // noteWait starts the reply time of a call that has to wait for its grain. Reading the clock costs
 // little compared with such a wait.
 func (c *call) noteWait() {
-	if c.userCode && c.began == 0 && c.purpose == callOperation {
+	if c.userCode && c.began == 0 && c.work == nil {
 		c.timeFrom(time.Since(clockOrigin))
 	}
 }

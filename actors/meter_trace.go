@@ -73,7 +73,7 @@ func (m *turnMeter) traceCommit(c *call, result error) {
 	if tracing.Unsampled(c.info) {
 		return
 	}
-	if _, slow := result.(*slowCall); !slow && c.purpose == callOperation && !c.commitSpan.Started() {
+	if _, slow := result.(*slowCall); !slow && c.work == nil && !c.commitSpan.Started() {
 		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
 	}
 }

@@ -124,6 +124,22 @@ func (s *shard) submit(c *call, done op.Completer) {
 	}
 }
 
+// queueOperation is like shard.queue for a plain operation that the shard itself sends to a grain of a
+// user-defined kind. It uses only the key, the method, the command and the reply of op.
+func (s *shard) queueOperation(kindIndex int, op *Operation, done op.Completer) {
+	c := s.rt.pools.calls.get()
+	c.plain = true
+	c.admitted = true
+	c.userCode = true
+	c.kindIndex = kindIndex
+	c.key = op.Key
+	c.method = op.Method
+	c.command = op.Command
+	c.reply = op.Reply
+	c.done = done
+	s.box.ready.push(c)
+}
+
 // newCall validates an operation and converts it to a call.
 func (r *Runtime) newCall(op *Operation) (*call, error) {
 	if err := keyspace.Check(op.Key); err != nil {
@@ -188,6 +204,20 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.guard, c.short = op.Guard, op.Short
 	c.draw(&r.activity)
 	return c, nil
+}
+
+// newRequest returns the call for an operation that is the request of another shard. The work w serves it.
+// The arguments method and command replace those of the operation.
+func (r *Runtime) newRequest(op *Operation, index int, w work, method string, command proto.Message) *call {
+	c := r.pools.calls.get()
+	c.assign(w)
+	c.kindIndex = index
+	c.key = op.Key
+	c.method = method
+	c.command = command
+	c.reply = op.Reply
+	c.info = op.Info
+	return c
 }
 
 // inspect hashes the request of an operation that has an idempotency key, and splits a Composer's

@@ -72,22 +72,25 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 	c, err := r.newCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
 		Info:  read.Info,
-		Short: true, // keeps the call from being plain; the purpose of a plain call is ignored
+		Short: true,
 	})
 	if err != nil {
 		read.Completed(0, err)
 		return
 	}
-	c.purpose = callPolled
+	c.assign((*polledRead)(read))
 	r.shards[shard].submit(c, read)
 }
 
-// polledTurn runs the first turn of a read on behalf of polls, and reports how long the turn took.
-// From then on, the call is an ordinary operation.
-func (s *shard) polledTurn(g *grain, c *call) {
-	read, _ := c.done.(*polls.Read)
+// polledRead is the work that runs the first turn of a read on behalf of polls, and reports how long
+// the turn took. From then on, the call is an ordinary operation.
+type polledRead polls.Read
+
+func (*polledRead) needs() needs { return needsGrain | needsUnheld | needsWorker }
+
+func (read *polledRead) turn(s *shard, g *grain, c *call) {
 	began := time.Now()
-	c.purpose = callOperation
+	c.becomeOperation()
 	s.turn(g, c)
-	read.Ran(time.Since(began))
+	(*polls.Read)(read).Ran(time.Since(began))
 }

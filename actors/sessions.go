@@ -77,9 +77,7 @@ func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, e
 		o.Completed(0, err)
 		return
 	}
-	c := r.pools.calls.get()
-	c.purpose, c.opening = callOpen, o
-	r.shards[shard].submit(c, o)
+	r.shards[shard].submitWork(0, "", o, o)
 }
 
 // CloseSession deletes a session and all its results. Once the deletion is durable, the callback is
@@ -93,11 +91,7 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		done(0, failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(id), session.IDBytes))
 		return
 	}
-	c := r.pools.calls.get()
-	c.purpose = callClose
-	c.kindIndex = r.sessionIndex()
-	c.key = id
-	r.shards[shard].submit(c, closing(done))
+	r.shards[shard].submitWork(r.sessionIndex(), id, closing(done), closing(done))
 }
 
 func (r *Runtime) checkShard(shard uint32) error {
@@ -111,7 +105,7 @@ func (r *Runtime) checkShard(shard uint32) error {
 	}
 }
 
-// opening is the Completer of a call that opens a session.
+// opening is the work that opens a session, and its Completer.
 type opening struct {
 	done func(id string, epoch uint64, err error)
 	id   string // set by the turn
@@ -125,15 +119,17 @@ func (o *opening) Completed(epoch uint64, err error) {
 	o.done(o.id, epoch, err)
 }
 
+// closing is the work that closes a session, and its Completer.
 type closing func(epoch uint64, err error)
 
 // Completed implements Completer.
 func (f closing) Completed(epoch uint64, err error) { f(epoch, err) }
 
-// openSession runs the turn that opens a session. The session's ID is new, so there is no record
-// to load.
-func (ss *sessions) openSession(c *call) {
-	s := ss.shard
+// needs asks for no grain. The session's ID is new, so there is no record to load.
+func (*opening) needs() needs { return 0 }
+
+func (o *opening) turn(s *shard, _ *grain, c *call) {
+	ss := &s.sessions
 	if !ss.counted {
 		s.wait(&ss.openers, c)
 		ss.startCount()
@@ -152,21 +148,34 @@ func (ss *sessions) openSession(c *call) {
 	s.gate.markDirty(g)
 	c.epoch = s.ownership.epoch()
 	c.wrote = true
-	c.opening.id = g.key
+	o.id = g.key
 	s.gate.answer(g, 0, c, nil)
 }
 
-// closeSession runs the turn that closes a session, or erases its results.
-func (ss *sessions) closeSession(g *grain, c *call) {
+func (closing) needs() needs { return needsGrain }
+
+func (closing) turn(s *shard, g *grain, c *call) {
 	c.wrote = true
-	switch ses, before := g.session(), g.weight(); {
-	case c.erases == nil && ses.IsOpen():
-		ss.endSession(g)
-	case c.erases != nil && ses.Erase(*c.erases):
-		ss.shard.residents.charge(g.weight() - before)
-		ss.shard.gate.markDirty(g)
+	if g.session().IsOpen() {
+		s.sessions.endSession(g)
 	}
-	ss.shard.gate.answer(g, 0, c, nil)
+	s.gate.answer(g, 0, c, nil)
+}
+
+// erasing is the work that erases the contents of a session's results, up to the given numbers. The
+// session stays open.
+type erasing struct{ upTo session.Numbers }
+
+func (erasing) needs() needs { return needsGrain }
+
+func (e erasing) turn(s *shard, g *grain, c *call) {
+	c.wrote = true
+	before := g.weight()
+	if g.session().Erase(e.upTo) {
+		s.residents.charge(g.weight() - before)
+		s.gate.markDirty(g)
+	}
+	s.gate.answer(g, 0, c, nil)
 }
 
 // endSession closes a session and drops its results.

@@ -176,7 +176,7 @@ func (s *shard) handle(c *call) {
 		c.recycle()
 	case c.grain != nil:
 		s.gate.stall(c) // c.grain is still set, which keeps the grain resident
-	case c.parking != nil && !s.gate.stalls():
+	case c.parked() && !s.gate.stalls():
 		s.admit(c) // admit the call even if its caller has given up; see resumeWaiter
 	case !c.internal() && c.givenUp() && c.session.ID == "":
 		c.complete(errGivenUp)
@@ -207,7 +207,7 @@ func (s *shard) fastPath(c *call) *grain {
 	return g
 }
 
-// release drops the call's holds on the grains that were kept resident until its turn.
+// release unpins the grains that were kept resident until the call's turn.
 func (c *call) release() {
 	if g := c.grain; g != nil {
 		c.grain = nil
@@ -224,24 +224,15 @@ func (s *shard) admit(c *call) {
 	if !s.ownership.admit(c) {
 		return
 	}
-	switch {
-	case c.purpose == callOpen:
-		s.sessions.openSession(c)
+	if c.work != nil && c.needs&needsGrain == 0 {
+		c.work.turn(s, nil, c)
 		return
-	case c.purpose == callDeliver:
-		s.outbox.receiveTurn(c)
-		return
-	case c.purpose == callPause:
-		s.outbox.pauseTurn(c)
-		return
-	case c.purpose == callHold:
-		s.holds.admit(c)
-		return
-	case c.session.ID != "":
+	}
+	if c.session.ID != "" {
 		if handled := s.sessions.admit(c); handled {
 			return
 		}
-		if c.givenUp() && c.parking == nil && !c.finished {
+		if c.givenUp() && !c.parked() && !c.finished {
 			s.sessions.giveUpNumber(c, errGivenUp)
 			return
 		}
@@ -260,31 +251,24 @@ func (s *shard) admit(c *call) {
 // dispatch runs the call's turn. If the grain must be loaded first, or is held or busy, dispatch
 // queues the call.
 func (s *shard) dispatch(g *grain, c *call) {
-	if g.is(quarantined) {
-		mail := c.purpose == callMail
-		if s.watchdog.refuseQuarantined(g, c) {
-			if ib := g.inbox(); mail && ib != nil {
-				ib.called = false // the inbox's timer will schedule another turn
-			}
-			return
-		}
+	if g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
+		return
 	}
 	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
-	if s.residents.needsLoad(g, c.guard != nil, c.needsInbox()) || looksUp {
+	if s.residents.needsLoad(g, c.guard != nil, c.needs&needsInbox != 0) || looksUp {
 		c.noteWait()
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}
-	if g.is(held) && c.needsGrain() && !s.holds.admitRead(g, c) {
-		s.holds.await(g, c)
+	if g.is(held) && !s.holds.admit(g, c) {
 		return
 	}
-	if g.is(busy) && c.purpose == callOperation && !c.readOnly && !c.finished {
+	if g.is(busy) && c.work == nil && !c.readOnly && !c.finished {
 		c.noteWait()
 		s.waits.awaitSlow(g, c)
 		return
 	}
-	if c.arrival.number != 0 && c.purpose == callOperation && !c.finished && s.mail.runEarlierFirst(g, c) {
+	if c.arrival.number != 0 && c.work == nil && !c.finished && s.mail.runEarlierFirst(g, c) {
 		return
 	}
 	s.turn(g, c)

@@ -81,13 +81,13 @@ func (st *stalledFeeds) admit(msg *message) bool {
 // awaitSubscribers reports whether a delivery has to wait for subscribers that are not in memory.
 // If so, it queues the call. Waiting only saves storing the entries in the subscribers' inboxes, so
 // the call continues even if a load fails.
-func (sb *subscriptions) awaitSubscribers(c *call) bool {
+func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 	s := sb.shard
-	if c.loads == subscriberLoads {
+	if t.loads == subscriberLoads {
 		return false
 	}
 	waits := false
-	for _, d := range c.deliveries {
+	for _, d := range t.deliveries {
 		for i := range d.messages {
 			if msg := &d.messages[i]; msg.isEnvelope() && sb.loadSubscribers(msg) {
 				waits = true
@@ -95,7 +95,7 @@ func (sb *subscriptions) awaitSubscribers(c *call) bool {
 		}
 	}
 	if waits {
-		c.loads++
+		t.loads++
 		s.wait(&sb.loading, c)
 	}
 	return waits

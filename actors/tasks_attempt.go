@@ -102,15 +102,8 @@ func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
 	return a
 }
 
-// queueTurn queues a call that gives the attempt a turn at its grain.
-func (ts *tasks) queueTurn(a *attempt) {
-	s := ts.shard
-	c := s.rt.pools.calls.get()
-	c.purpose, c.admitted = callAttempt, true
-	c.attempt, c.done = a, a
-	c.kindIndex, c.key = a.kindIndex, a.run.Key
-	s.box.ready.push(c)
-}
+// queueTurn gives the attempt a turn at its grain.
+func (ts *tasks) queueTurn(a *attempt) { ts.shard.queue(a.kindIndex, a.run.Key, a, a) }
 
 // Completed implements op.Completer. If the attempt's call has ended without a turn, for example
 // because the grain could not be loaded, Completed arranges for another call.
@@ -126,9 +119,11 @@ func (a *attempt) Completed(uint64, error) {
 	}
 }
 
-// turn runs the call of an attempt, which either claims the attempt or stores its result.
-func (ts *tasks) turn(g *grain, c *call) {
-	s, a := ts.shard, c.attempt
+func (*attempt) needs() needs { return needsGrain | needsInbox | needsNoReply }
+
+// turn either claims the attempt or stores its result.
+func (a *attempt) turn(s *shard, g *grain, c *call) {
+	ts := &s.tasks
 	ib := g.inbox()
 	switch msg := ib.queuedTask(a.run.Ticket); {
 	case !ts.current(a), a.canceled:

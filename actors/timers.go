@@ -224,7 +224,8 @@ func (ts *timers) swept(page timerPage, err error) {
 		next = s.now()
 	}
 	ts.next.Store(next)
-	for _, t := range page.due {
+	for i := range page.due {
+		t := &page.due[i]
 		if t.Class == record.TableMail {
 			s.mail.timerFired(t)
 			continue
@@ -241,18 +242,29 @@ func (ts *timers) swept(page timerPage, err error) {
 }
 
 // runDue queues the turn for a due timer. It deletes the timer instead if the grain's state no
-// longer has that due time.
-func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
+// longer has that due time. The turn keeps t, which must not change.
+func (ts *timers) runDue(kindIndex int, t *record.TimerKey) {
 	s := ts.shard
 	g := s.residents.lookup(kindIndex, t.Key)
 	if t.Class == record.TableState && g != nil && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
 		s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
 		return
 	}
-	c := s.rt.pools.calls.get()
-	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
-	c.purpose, c.admitted = callDue, true
-	c.kindIndex, c.key = kindIndex, t.Key
-	c.due, c.dueClass = t.Due, t.Class
-	s.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
+	s.queue(kindIndex, t.Key, (*dueTimer)(t), nil)
+}
+
+// dueTimer is the work of a timer of a state or of kept results.
+type dueTimer record.TimerKey
+
+func (*dueTimer) needs() needs { return needsGrain | needsNoReply }
+
+// turn has little left to do, because shard.expire has already expired a state that was due.
+func (t *dueTimer) turn(s *shard, g *grain, c *call) {
+	if t.Class == record.TableDedup {
+		s.dedup.timerFired(g, t.Due)
+	}
+	if g.is(listed) && !g.is(held) {
+		s.indexes.expire(g)
+	}
+	c.complete(nil)
 }

@@ -83,7 +83,7 @@ func (ts *timers) expireAwaited() {
 	}
 	for _, g := range s.waits.awaitedGrains() {
 		if due, name := g.state.Due(), g.kind.kind.Name(); due != 0 && due <= s.now() {
-			ts.runDue(s.rt.kindOf(name), record.TimerKey{Due: due, Class: record.TableState, Kind: name, Key: g.key})
+			ts.runDue(s.rt.kindOf(name), &record.TimerKey{Due: due, Class: record.TableState, Kind: name, Key: g.key})
 		}
 	}
 }

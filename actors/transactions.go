@@ -124,9 +124,6 @@ func (tx *transactions) admit(c *call) {
 	}
 	for i := range c.steps {
 		st := &c.steps[i]
-		if broken := c.broken[st.Key]; broken != nil {
-			st.Err = broken
-		}
 		if st.Grain = nil; st.Err != nil || c.txn.prepares(i) {
 			continue
 		}
@@ -261,10 +258,11 @@ func (tx *transactions) skipUnreadable(g *grain, l *callList, err error) {
 	s := tx.shard
 	independent := l.extract(func(c *call) bool { return c.steps != nil && s.rt.gathers(c.kindIndex) })
 	for c := independent.first; c != nil; c = c.next {
-		if c.broken == nil {
-			c.broken = make(map[string]error)
+		for i := range c.steps {
+			if st := &c.steps[i]; st.Key == g.key {
+				st.Err = err
+			}
 		}
-		c.broken[g.key] = err
 	}
 	s.resume(&independent)
 }

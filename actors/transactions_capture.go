@@ -376,7 +376,7 @@ func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
 	s.turnArg.Info = c.info
 	s.turnArg.Sent = append(s.turnArg.Sent, o.turn.Sent...)
 	if len(s.turnArg.Sent) > 0 {
-		if err := s.mail.refuseSend(g, nil); err != nil {
+		if err := s.mail.refuseSend(g); err != nil {
 			s.dropSent()
 			return &capture{places: o.places, err: err}
 		}

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -25,7 +24,7 @@ func (s *shard) turn(g *grain, c *call) {
 	var resumed, last, changed bool
 	if !c.plain {
 		var ended bool
-		if c.parking != nil {
+		if c.parked() {
 			resumed, last, ended = s.waits.resumeWaiter(g, c)
 		}
 		if ended || !s.admitOperation(g, c) {
@@ -64,7 +63,7 @@ func (s *shard) turn(g *grain, c *call) {
 	}
 	c.wrote = changed || identified || len(s.turnArg.Sent) > 0 || s.collections.written(g)
 	behind := s.finishTurn(g, changed, before)
-	if behind != nil && c.plain && !c.admitted && s.rt.mail.dispatcher.hold(behind, c) {
+	if behind != nil && c.plain && !c.admitted && s.rt.mail.dispatcher.delayReply(behind, c) {
 		return // a sender that has waited for nothing else waits for its receivers
 	}
 	s.gate.answer(g, flags, c, err)
@@ -74,8 +73,8 @@ func (s *shard) turn(g *grain, c *call) {
 // with all other calls itself.
 func (s *shard) admitOperation(g *grain, c *call) bool {
 	switch {
-	case c.purpose != callOperation:
-		s.otherTurn(g, c)
+	case c.work != nil:
+		c.work.turn(s, g, c)
 		return false
 	case c.idempotencyKey == "":
 		return true
@@ -136,25 +135,6 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 	return behind
 }
 
-// otherTurn runs the turn of a call that is not an operation.
-func (s *shard) otherTurn(g *grain, c *call) {
-	switch c.purpose {
-	case callDue:
-		s.dueTurn(g, c)
-	case callMail:
-		s.mail.turn(g, c)
-	case callAttempt:
-		s.tasks.turn(g, c)
-	case callClose:
-		s.sessions.closeSession(g, c)
-	case callWatch:
-		s.watches.turn(g, c)
-	case callPolled:
-		s.polledTurn(g, c)
-	case callOperation, callOpen, callDeliver, callPause, callHold: // these are handled elsewhere
-	}
-}
-
 // hasToWait reports whether err means that the call has no result yet. If so, hasToWait arranges
 // for the call to get another turn.
 func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, resumed bool) bool {
@@ -162,7 +142,7 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 	case *Parked:
 		s.waits.parkedTurn(g, c, waits.Waiter, before, changed, resumed)
 	case kind.Slow:
-		s.waits.beginSlow(g, c, waits)
+		s.waits.beginSlow(g, c, waits, openedMessage{})
 	default:
 		if err != errInboxUnread { //nolint:errorlint // as above
 			return false
@@ -170,18 +150,6 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 		s.mail.awaitInbox(g, c)
 	}
 	return true
-}
-
-// dueTurn completes the turn of a timer. If the state itself was due, shard.expire has already
-// expired the state.
-func (s *shard) dueTurn(g *grain, c *call) {
-	if c.dueClass == record.TableDedup {
-		s.dedup.timerFired(g, c.due)
-	}
-	if g.is(listed) && !g.is(held) {
-		s.indexes.expire(g)
-	}
-	c.complete(nil)
 }
 
 // apply runs the handler, and undoes the handler's changes if the handler fails. A nil command
@@ -234,7 +202,7 @@ func (s *shard) apply(g *grain, c *call, command, reply proto.Message) (changed 
 		return s.aboutGrain(g, c)
 	}
 	if err == nil && len(s.turnArg.Sent) > 0 {
-		err = s.mail.refuseSend(g, c.message)
+		err = s.mail.refuseSend(g)
 		if c.finished {
 			s.mail.backdate(kind.Moment{Number: c.slow.number})
 		}
@@ -298,7 +266,7 @@ func (s *shard) expire(g *grain, c *call) error {
 		return nil
 	}
 	if ses := g.session(); ses != nil {
-		waits := c.parking != nil && c.session.ID == g.key
+		waits := c.parked() && c.session.ID == g.key
 		if waits || (g.extra != nil && g.extra.pins > 0) { // the session has calls that are waiting or were just resumed
 			ses.Expires = s.now() + sessionKept
 			s.gate.markDirty(g)
@@ -375,7 +343,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
-	if c.message != nil && reason != nil { // the error is stored with the message, and goes to no caller
+	if s.turnArg.Message && reason != nil { // the error is stored with the message, and goes to no caller
 		err = failure.New(failure.HandlerFailed, "%s; panic: %s", err.Message, shortReason(fmt.Sprint(reason)))
 	}
 	s.meter.end(err)

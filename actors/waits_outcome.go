@@ -32,13 +32,13 @@ func (c *call) outcome(err error) error {
 	switch {
 	case e.Reason == failure.Refused && traces.Unsettled:
 		return c.unknown(e, "the handler returned the refusal "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
-	case c.purpose == callMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
+	case c.takesMessage() && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
 		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this message
-	case c.purpose == callMail && e.Reason == failure.StoreUnavailable && traces.Hindrance == nil && c.finished && c.slow.overran():
+	case c.takesMessage() && e.Reason == failure.StoreUnavailable && traces.Hindrance == nil && c.finished && c.slow.overran():
 		// A single read times out much earlier, so the handler reads too much. With a retryable
 		// reason, the message would block the later messages of its sender forever.
 		return failure.New(failure.HandlerFailed, "the handler was still reading entries after %v; divide the work among several messages (%s)", kind.SlowLimit, e.Message)
-	case e.Reason == failure.Refused, c.purpose == callMail: // a message is retried in any case
+	case e.Reason == failure.Refused, c.takesMessage(): // a message is retried in any case
 		return e
 	case traces.Wrote || c.wroteOthers:
 		return c.unknown(e, "the handler may have written to other grains")
@@ -55,7 +55,7 @@ func (c *call) outcome(err error) error {
 // visible to errors.Is, because callers take any other reason as proof that nothing happened.
 func (c *call) unknown(e *failure.Error, why string) error {
 	switch {
-	case c.purpose == callMail:
+	case c.takesMessage():
 	case c.identity.Of != "":
 		why += "; give the call an idempotency key so that it can be retried"
 	default:

@@ -44,13 +44,16 @@ type waiters struct {
 type parking struct {
 	call       *call
 	grain      *grain
-	group      *waiters
+	group      *waiters // nil unless the call is parked
 	prev, next *parking // neighbors in the group's list
 	activation *activation
 	seq        uint64
 	since      int64 // when the call was first parked, by the shard's clock
 	heapIndex  int   // index in byDeadline, or -1
 }
+
+// parked reports whether the call is between the turn that parked it and its next turn.
+func (c *call) parked() bool { return c.parking.group != nil }
 
 func (w *waiters) add(p *parking) {
 	p.prev = w.last
@@ -154,10 +157,9 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	c.plain = false
 	w := g.extras().group(name)
 	wt.parked.seq++
-	p := &c.parkingSlot
+	p := &c.parking
 	*p = parking{call: c, grain: g, group: w, activation: s.activation, seq: wt.parked.seq, since: cmp.Or(p.since, s.now()), heapIndex: -1}
 	wt.parked.note(g)
-	c.parking = p
 	if c.client != nil {
 		c.client.extras().pins++ // keep the session resident
 	}
@@ -169,7 +171,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 		c.ticket.parked = c
 	}
 	if c.done != nil && c.deadline != 0 {
-		heap.Push(&wt.parked.byDeadline, c.parking)
+		heap.Push(&wt.parked.byDeadline, p)
 		wt.publishDeadline()
 	}
 }
@@ -193,7 +195,7 @@ func (x *extra) group(name string) *waiters {
 
 // unpark removes a parked call from its group's list, because the call was woken or is ending.
 func (wt *waits) unpark(c *call) {
-	p := c.parking
+	p := &c.parking
 	p.group.remove(p)
 	wt.parked.n--
 	wt.shard.rt.parked.Add(-1)
@@ -213,9 +215,9 @@ func (wt *waits) unpark(c *call) {
 // leaveGroup removes an unparked call from its group's count, and reports whether the call was the
 // last one in the group.
 func (c *call) leaveGroup() (last bool) {
-	p := c.parking
-	c.parking = nil
+	p := &c.parking
 	w := p.group
+	p.group = nil
 	w.n--
 	if w.n > 0 {
 		return false
@@ -257,7 +259,7 @@ func (wt *waits) wakeUp(g *grain) {
 //     therefore completed the call.
 func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	s := wt.shard
-	p := c.parking
+	p := &c.parking
 	resumed = p.activation == s.activation && p.grain == g
 	var err *failure.Error
 	switch {
@@ -294,10 +296,10 @@ func (wt *waits) endParked(c *call, err *failure.Error) {
 // queue, because the call's handler will not run again. It does nothing if the call was not parked,
 // or if other calls remain in its group.
 func (wt *waits) abandonWait(c *call) {
-	p := c.parking
-	if p == nil {
+	if !c.parked() {
 		return
 	}
+	p := &c.parking
 	if last := c.leaveGroup(); last && p.activation == wt.shard.activation && p.grain.flags&(dropped|loading) == 0 {
 		wt.cancel(p.grain, c)
 	}

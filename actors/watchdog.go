@@ -169,6 +169,9 @@ func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
 	if c.internal() {
 		s.timers.sweepAt(g.extra.lost.until)
 	}
+	if ib := g.inbox(); ib != nil && c.takesMessage() {
+		ib.called = false // the inbox's timer will schedule another turn
+	}
 	wait := time.Duration(remaining) * time.Millisecond
 	c.complete(failure.New(failure.Overloaded, "%s of %s did not return; the grain rejects calls for %v", g.extra.lost.method, g.key, wait).After(wait))
 	return true

@@ -160,10 +160,7 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	}
 	s := r.shards[shard]
 	w := &watcher{shard: s, started: make(chan error, 1)}
-	c := r.pools.calls.get()
-	c.purpose = callWatch
-	c.kindIndex = index
-	c.key = key
+	c := s.newWork(index, key, w, w)
 	c.method = "Watch"
 	s.submit(c, w)
 	return w, nil
@@ -228,11 +225,13 @@ func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 // close removes the watcher.
 func (w *watcher) close() { w.shard.box.post(func() { w.shard.watches.removeWatcher(w) }) }
 
+func (*watcher) needs() needs { return needsGrain | needsUnheld }
+
 // turn begins a watch. Like a read, the call waits at the gate, and runs again if the state that
 // the call saw was rolled back.
-func (ws *watches) turn(g *grain, c *call) {
-	w, ok := c.done.(*watcher)
-	if !ok || w.gone {
+func (w *watcher) turn(s *shard, g *grain, c *call) {
+	ws := &s.watches
+	if w.gone {
 		c.complete(nil)
 		return
 	}
@@ -243,7 +242,7 @@ func (ws *watches) turn(g *grain, c *call) {
 		}
 	}
 	w.first = ws.newEvent(g)
-	ws.shard.gate.answer(g, 0, c, nil)
+	s.gate.answer(g, 0, c, nil)
 }
 
 // addWatcher adds a watcher to its topic.

@@ -26,6 +26,8 @@ func TestParts(t *testing.T) {
 	checkPosts(t, p)
 	checkApply(t, p)
 	checkDirection(t, p)
+	checkDrivers(t, p)
+	checkCalls(t, p)
 }
 
 // checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
