@@ -4,6 +4,7 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/index"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -102,7 +103,7 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 	if m.messages.command != nil {
 		request = c.body
 	}
-	if checkIdempotencyKey(c.id) != nil || !m.messages.read(request) {
+	if record.CheckIdempotencyKey(c.id) != nil || !m.messages.read(request) {
 		return false
 	}
 	var err error

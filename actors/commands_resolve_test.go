@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
@@ -50,11 +51,18 @@ func TestBatchFields(t *testing.T) {
 
 // procedureOf looks up a method in a runtime that has the built-in kinds and a user's kind named K.
 func procedureOf(m *handles.Method) *procedure {
+	kinds, _ := catalog.New("", []Kind{counter.Kind{}, mapentry.Kind{}, namedKind("lock"), namedKind("K")})
 	return new(commandRunner).procedure(&Runtime{
-		kinds:     []kindInfo{{kind: counter.Kind{}}, {kind: mapentry.Kind{}}, {}, {userCode: true}},
-		kindNames: []kindName{{"counter", 0}, {"map", 1}, {"lock", 2}, {"K", 3}},
+		kinds:   []kindInfo{{kind: counter.Kind{}}, {kind: mapentry.Kind{}}, {}, {userCode: true}},
+		catalog: kinds,
 	}, m)
 }
+
+// namedKind is a kind that has only a name.
+type namedKind string
+
+func (k namedKind) Name() string { return string(k) }
+func (namedKind) New() State     { return Stateless{} }
 
 func TestBoundMethodsAreLimited(t *testing.T) {
 	t.Parallel()

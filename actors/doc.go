@@ -287,7 +287,7 @@
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
 // before (indexes.go). A marker says which indexes are complete in the shard (indexes_markers.go), and a
 // pass visits the stored grains to complete the others, or to migrate them (indexes_pass.go). Queries and
-// followers read the records without running turns; see internal/scan.
+// followers read the records without running turns; see internal/inspect.
 //
 // # Local values
 //

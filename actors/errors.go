@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/problem"
@@ -17,7 +18,7 @@ const (
 )
 
 var (
-	errStopping  = failure.New(failure.Stopping, "the node is stopping; use another node or try again later").After(time.Second)
+	errStopping  = host.ErrStopping
 	errNotOwner  = failure.New(failure.NotOwner, "this node does not own the key's shard").After(fullRetryAfter)
 	errGivenUp   = failure.New(failure.Canceled, "canceled by the caller; the operation's request was withdrawn")
 	errShardFull = failure.New(failure.Overloaded, "too many operations are waiting on this key's shard; try again later").After(fullRetryAfter)

@@ -330,5 +330,5 @@ func (r *Runtime) StartAsync(shard uint32, d time.Duration) <-chan string {
 
 // SurveyOwners runs probes at the owners of their shards.
 func (r *Runtime) SurveyOwners(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
-	return atOwners{r}.Survey(ctx, probes, found)
+	return r.atOwners().Survey(ctx, probes, found)
 }

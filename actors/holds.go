@@ -270,14 +270,14 @@ func (hs *holds) ask(g *grain) {
 	h.asking = true
 	name, key := g.kind.kind.Name(), g.key
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
-		_, _ = s.rt.resolveHold(ctx, name, key, h.Hold) // the next question repeats whatever has failed
+		_, _ = inspectedNode{s.rt}.ResolveHold(ctx, name, key, h.Hold) // the next question repeats whatever has failed
 		return func() { h.asking, h.askAt = false, int64(time.Since(clockOrigin)+askAfter) }
 	})
 }
 
-// loadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
-func (r *Runtime) loadGrain(ctx context.Context, kind, key string) {
-	r.sendHolds(ctx, []*handles.Operation{finishOperation(&storev1.DecidedHold{Kind: kind, Key: key}, false)})
+// LoadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
+func (n inspectedNode) LoadGrain(ctx context.Context, kind, key string) {
+	n.sendHolds(ctx, []*handles.Operation{finishOperation(&storev1.DecidedHold{Kind: kind, Key: key}, false)})
 }
 
 // takeCalls passes each call that waits for a hold to a function.

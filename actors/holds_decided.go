@@ -61,20 +61,20 @@ func (*holds) decidedChanges(g *grain) *storev1.CollectionChanges {
 	return g.extra.hold.GetEffects().GetCollections()
 }
 
-// resolveHold asks the home of a hold for its outcome, and finishes the hold if there is one. If the store
-// refuses to end the hold, resolveHold returns the outcome and that error.
-func (r *Runtime) resolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
+// ResolveHold asks the home of a hold for its outcome, and finishes the hold if there is one. If the store
+// refuses to end the hold, ResolveHold returns the outcome and that error.
+func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
 	name := &storev1.DecidedHold{Kind: kind, Key: key, Number: h.GetNumber()}
 	question, in := holdOperation("", h.GetAttempt().GetHome())
 	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
-	r.sendHolds(ctx, []*handles.Operation{question})
+	n.sendHolds(ctx, []*handles.Operation{question})
 	status := holdReply(question).GetStatus()
 	if status == quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
 		return false, nil
 	}
 	commits = status == quernv1.HoldStatus_HOLD_STATUS_COMMIT
 	finish := finishOperation(name, commits)
-	r.sendHolds(ctx, []*handles.Operation{finish})
+	n.sendHolds(ctx, []*handles.Operation{finish})
 	// Any other error leaves open whether the hold has already ended, in which case the answer means nothing.
 	if finish.Err == nil || !strings.HasPrefix(asFailure(finish.Err).Message, storeRefused) {
 		return false, nil

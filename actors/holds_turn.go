@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/codec"
@@ -240,7 +241,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 // the home then forgets its decision.
 func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 	s := hs.shard
-	if s.ownership.epoch() < in.GetNumber()>>epochShift { // a former owner, which would not find the hold
+	if s.ownership.epoch() < in.GetNumber()>>epochs.Shift { // a former owner, which would not find the hold
 		c.complete(errNotOwner)
 		return
 	}

@@ -3,7 +3,6 @@ package actors
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -18,7 +17,7 @@ import (
 // ReadEpochs tells the runtime that it belongs to a standalone node. It must be called before any shard
 // is served.
 func (r *Runtime) ReadEpochs(ctx context.Context) error {
-	if !slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(k.indexer.Indexes()) > 0 }) {
+	if !r.HasIndexes() {
 		return nil
 	}
 	requests := make([]storage.Raise, len(r.shards))

@@ -11,7 +11,6 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
@@ -301,7 +300,7 @@ func (ix *indexes) retry() {
 // durable with their next commit. A migration that is in progress continues. [Runtime.Passes] reports
 // the progress.
 func (r *Runtime) Migrate(ctx context.Context, name string) (shards []uint32, err error) {
-	k, err := r.indexerOf(name)
+	k, err := r.catalog.Indexer(name)
 	if err != nil {
 		return nil, err
 	}
@@ -350,18 +349,5 @@ func (ix *indexes) withMarkers(work func()) {
 		ix.waiting = append(ix.waiting, work)
 	} else {
 		work()
-	}
-}
-
-// indexerOf returns the user-defined kind that has the given name or alias.
-func (r *Runtime) indexerOf(name string) (kind.Indexer, error) {
-	index := r.kindOf(name)
-	switch {
-	case index < 0:
-		return nil, r.unknownKind(name)
-	case r.kinds[index].indexer == nil:
-		return nil, failure.New(failure.InvalidField, "%s is a built-in kind; only user-defined kinds have indexes, changes and versions", name)
-	default:
-		return r.kinds[index].indexer, nil
 	}
 }

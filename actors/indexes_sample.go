@@ -71,11 +71,7 @@ func (r *Runtime) compareSample(ctx context.Context, k kind.Indexer) ([]string, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	reads, err := r.prepareScan(ctx)
-	if err != nil {
-		return nil, err
-	}
-	changed, err := r.scanner.ChangedIndexes(reads, k)
+	changed, err := r.ChangedIndexes(ctx, k)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +99,7 @@ func (r *Runtime) awaitSample(ctx context.Context, k kind.Indexer) error {
 		err = r.commitRebuilds(ctx, k)
 	}
 	if err != nil {
-		return scanError(ctx, err)
+		return err
 	}
 	sm.settled.Store(true)
 	return nil

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/internal/kind"
@@ -67,7 +68,7 @@ func (ix *indexes) beginSpan(m *marker) {
 		if s.rt.foundEpochs != nil {
 			epoch = min(epoch, s.rt.foundEpochs[s.id]+1)
 		}
-		ended.Last = max(ended.Last, epoch<<epochShift-1)
+		ended.Last = max(ended.Last, epoch<<epochs.Shift-1)
 	}
 	if ended.Last != 0 && ended.Last >= ended.First {
 		sp.edits = append(sp.edits, ended.Record(name))

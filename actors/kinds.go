@@ -1,21 +1,13 @@
 package actors
 
 import (
-	"cmp"
-	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
-	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
-
-// maxKindName is the maximum length of a kind's name, which is part of every record's key.
-const maxKindName = 200
 
 // kindInfo is a kind together with the properties that the runtime needs.
 type kindInfo struct {
@@ -35,9 +27,8 @@ type kindInfo struct {
 	restricter kind.Restricter
 	indexer    kind.Indexer
 
-	// These fields are nil unless the kind is an Indexer. unstated holds the result of firstVersion, or 0.
-	sample   *indexSample
-	unstated *atomic.Uint32
+	// sample is nil unless the kind is an Indexer.
+	sample *indexSample
 }
 
 func newKindInfo(k Kind) kindInfo {
@@ -49,7 +40,6 @@ func newKindInfo(k Kind) kindInfo {
 	info.indexer, _ = k.(kind.Indexer)
 	if info.indexer != nil {
 		info.sample = newIndexSample()
-		info.unstated = new(atomic.Uint32)
 	}
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)
@@ -61,69 +51,6 @@ func newKindInfo(k Kind) kindInfo {
 	}
 	info.plain = !info.parks && info.composer == nil
 	return info
-}
-
-// kindName is the name or an alias of a kind.
-type kindName struct {
-	name  string
-	index int // index in Runtime.kinds
-}
-
-// nameKinds collects and validates the names of the configured kinds, and logs their warnings.
-func (r *Runtime) nameKinds() error {
-	for i, k := range r.cfg.Kinds {
-		names := []string{k.Name()}
-		if a, ok := k.(kind.Aliased); ok {
-			names = append(names, a.Aliases()...)
-		}
-		if w, ok := k.(kind.Warner); ok {
-			for _, warning := range w.Warnings() {
-				r.log.Warn("kind has a field that JSON cannot preserve; calls that set it will fail", slog.String("kind", k.Name()), slog.String("reason", warning))
-			}
-		}
-		for _, name := range names {
-			if r.kindOf(name) >= 0 || name == "" || len(name) > maxKindName || name[0] == '$' {
-				return fmt.Errorf("actors: invalid kind name %q: it must be unique, have 1 to 200 bytes and not begin with $", name)
-			}
-			r.kindNames = append(r.kindNames, kindName{name, i})
-		}
-	}
-	return nil
-}
-
-// kindOf returns the index of a kind, or -1 if the runtime does not serve it. There are few kinds,
-// so a linear search is faster than a map.
-func (r *Runtime) kindOf(name string) int {
-	for i := range r.kindNames {
-		if r.kindNames[i].name == name {
-			return r.kindNames[i].index
-		}
-	}
-	return -1
-}
-
-// namesOf returns all names of the kind that has the given name, or nil if the runtime does not
-// serve that kind.
-func (r *Runtime) namesOf(name string) (names []string) {
-	index := r.kindOf(name)
-	for _, k := range r.kindNames {
-		if k.index == index {
-			names = append(names, k.name)
-		}
-	}
-	return names
-}
-
-// currentName returns the name that the program declares for the kind with the given stored name.
-// It returns its argument if the runtime does not serve that kind.
-func (r *Runtime) currentName(stored string) string {
-	index := r.kindOf(stored)
-	for _, k := range slices.Backward(r.kindNames) { // an alias follows the stored name
-		if k.index == index {
-			return k.name
-		}
-	}
-	return stored
 }
 
 // keepsCollections reports whether any kind declares collections.
@@ -142,22 +69,6 @@ func (r *Runtime) gathers(index int) bool {
 	return ok
 }
 
-// unknownKind returns an UNKNOWN_KIND error that lists the user-defined kinds that this node
-// serves.
-func (r *Runtime) unknownKind(name string) error {
-	var names []string
-	for _, k := range r.kindNames {
-		if r.kinds[k.index].userCode {
-			names = append(names, k.name)
-		}
-	}
-	if names == nil {
-		names = []string{"only the built-in kinds"}
-	}
-	node := cmp.Or(r.cfg.Node, "this node")
-	return failure.New(failure.UnknownKind, "%s does not serve kind %s (it serves %s); add the kind to Config.Kinds", node, name, strings.Join(names, ", "))
-}
-
 // methodName returns the name of a command's method for error and log messages. For a user-defined
 // kind, the name comes from the request.
 func methodName(procedure string, command proto.Message) string {
@@ -168,4 +79,31 @@ func methodName(procedure string, command proto.Message) string {
 		return q.GetKind() + "/" + q.GetMethod()
 	}
 	return procedure
+}
+
+// logWarnings logs the warnings of the kinds.
+func logWarnings(log *slog.Logger, kinds []Kind) {
+	for _, k := range kinds {
+		w, ok := k.(kind.Warner)
+		if !ok {
+			continue
+		}
+		for _, warning := range w.Warnings() {
+			log.Warn("kind has a field that JSON cannot preserve; calls that set it will fail",
+				slog.String("kind", k.Name()), slog.String("reason", warning))
+		}
+	}
+}
+
+func (r *Runtime) kindOf(name string) int { return r.catalog.Index(name) }
+
+func (r *Runtime) namesOf(name string) []string { return r.catalog.Names(name) }
+
+func (r *Runtime) currentName(stored string) string { return r.catalog.CurrentName(stored) }
+
+func (r *Runtime) unknownKind(name string) error { return r.catalog.Unknown(name) }
+
+// HasIndexes reports whether any kind declares an index or tracks its changes.
+func (r *Runtime) HasIndexes() bool {
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(k.indexer.Indexes()) > 0 })
 }

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -20,8 +21,6 @@ const (
 	// ListedTroubles is the maximum number of grains with failed or refused messages that an
 	// activity report lists.
 	ListedTroubles = 1000
-	// keepsFailing is the number of failures at which a message needs an operator's attention.
-	keepsFailing = 3
 	// reasonBytes limits the length of the failure text that is kept for a grain.
 	reasonBytes = 300
 	// surveyTimeout is how long Activity waits for shards whose survey is not finished.
@@ -53,7 +52,7 @@ func (t *inboxFailure) add(msg *message, at int64) {
 		t.why = shortReason(msg.GetFailure())
 	}
 	t.unserved = t.unserved || msg.awaitsKind()
-	t.failing = t.failing || t.unserved || msg.GetFailures() >= keepsFailing
+	t.failing = t.failing || t.unserved || msg.GetFailures() >= record.KeepsFailing
 	t.at = max(t.at, at)
 }
 
@@ -248,4 +247,38 @@ func (l *latestFailures) cut() {
 		return cmp.Or(cmp.Compare(y.at, x.at), cmp.Compare(x.id.key, y.id.key), cmp.Compare(x.id.kind, y.id.kind))
 	})
 	*l = (*l)[:min(len(*l), ListedTroubles)]
+}
+
+// stuck reports whether the message needs an operator's attention.
+func (msg *message) stuck() bool { return record.Stuck(&msg.MessageRecord) }
+
+// A node names at most namedInboxes inboxes of a shard, and namedBytes of their keys in total.
+const (
+	namedInboxes = 256
+	namedBytes   = 1 << 20
+)
+
+// StuckInboxes locates the stuck messages of the shards that this node serves. It omits a shard if it
+// cannot name all of that shard's inboxes that have such a message.
+func (r *Runtime) StuckInboxes() (shards []*quernv1.StuckInboxes) {
+	room := namedBytes
+	for _, s := range r.shards {
+		grains, known := s.published.Load().mail.failures.stuckGrains(namedInboxes)
+		if !known || !s.ownership.isReady() {
+			continue
+		}
+		one := &quernv1.StuckInboxes{Shard: s.id}
+		size := 0
+		for _, id := range grains {
+			prefix := record.AppendMailPrefix(nil, id.kind, id.key)
+			one.Prefixes = append(one.Prefixes, prefix)
+			size += len(prefix)
+		}
+		if size <= room {
+			slices.SortFunc(one.GetPrefixes(), bytes.Compare)
+			shards = append(shards, one)
+			room -= size
+		}
+	}
+	return shards
 }

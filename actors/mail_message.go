@@ -105,7 +105,7 @@ func (msg *message) from() kind.Address {
 }
 
 // kept reports whether the message is waiting for an operator, with no further attempt scheduled.
-func (msg *message) kept() bool { return msg.GetNextAtMs() == 0 }
+func (msg *message) kept() bool { return record.Kept(&msg.MessageRecord) }
 
 // firstDue returns the earliest time at which the message could have been processed.
 func (msg *message) firstDue() int64 { return max(msg.GetSentAtMs(), msg.GetDueAtMs()) }

@@ -7,12 +7,11 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
+	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -128,9 +127,7 @@ func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 }
 
 // id returns the ID under which operators see the message.
-func (msg *message) id() string {
-	return strconv.FormatUint(uint64(msg.GetOriginShard()), 10) + "-" + strconv.FormatUint(msg.GetOriginNumber(), 36)
-}
+func (msg *message) id() string { return record.MessageID(&msg.MessageRecord) }
 
 // messageInfo describes a message to callers.
 type messageInfo struct {
@@ -248,30 +245,8 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 		due := time.UnixMilli(at).UTC()
 		one.DueAt = &due
 	}
-	one.Request = s.rt.describeRequest(msg)
+	one.Request = inspect.DescribeRequest(&s.rt.catalog, &msg.MessageRecord)
 	return one
-}
-
-// describeRequest returns the request of a message as JSON, or nil if this node cannot decode it. It
-// may run outside a turn.
-func (r *Runtime) describeRequest(msg *message) []byte {
-	index := r.kindOf(msg.GetKind())
-	if index < 0 {
-		if json.Valid(msg.GetRequest()) && utf8.Valid(msg.GetRequest()) {
-			return msg.GetRequest()
-		}
-		return nil
-	}
-	d, ok := r.kinds[index].kind.(kind.Describer)
-	if !ok {
-		return nil
-	}
-	method := msg.handler()
-	if msg.GetTask() != nil {
-		method = msg.GetMethod()
-	}
-	defer func() { _ = recover() }() // an unmarshaler that panics may be the reason why the message is stuck
-	return d.Describe(&quernv1.GrainCommand{Kind: msg.GetKind(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding())})
 }
 
 // selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has

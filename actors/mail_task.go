@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -45,16 +44,7 @@ func (msg *message) awaitsAttempt() bool { return msg.GetTask() != nil && !msg.G
 func (msg *message) queued() bool { return msg.GetTask().GetTicket() != 0 }
 
 // handler returns the name under which the kind has declared the message's method or task.
-func (msg *message) handler() string {
-	switch {
-	case msg.GetTask() != nil:
-		return strings.TrimPrefix(msg.GetMethod(), kind.TaskPrefix)
-	case msg.GetRepeat() != nil:
-		return strings.TrimPrefix(msg.GetMethod(), kind.TickPrefix)
-	default:
-		return msg.GetMethod()
-	}
-}
+func (msg *message) handler() string { return record.Handler(&msg.MessageRecord) }
 
 // homeStore returns the ID of the store in which a task was started.
 func (msg *message) homeStore() (id [16]byte) {

@@ -279,7 +279,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		} else if refused != nil {
 			ml.sendBack(msg.forward(), refused)
 		}
-	case msg.isEntry() && msg.GetFailures() >= keepsFailing && !isTemporary(err) && !isUnhandled(err) && s.subscriptions.overflows(ib):
+	case msg.isEntry() && msg.GetFailures() >= record.KeepsFailing && !isTemporary(err) && !isUnhandled(err) && s.subscriptions.overflows(ib):
 		s.subscriptions.refuseOverflow(g, ib, msg, err)
 	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(msg.GetKind()) >= 0:
 		// The sender has no handler for the refusal, so the message waits for an operator. This

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
@@ -64,7 +66,7 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 		method = command.GetMethod()
 	}
 	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop)
-	if (method != handles.GrainMessages && !changes) || len(op.Kind) > maxKindName || op.Guard != nil {
+	if (method != handles.GrainMessages && !changes) || len(op.Kind) > catalog.MaxName || op.Guard != nil {
 		return nil, r.unknownKind(op.Kind)
 	}
 	index, key := r.inboxHolder(op.Kind, op.Key)
@@ -79,9 +81,7 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 }
 
 // awaitsKind reports whether a stand-in has marked the message.
-func (msg *message) awaitsKind() bool {
-	return msg.GetFailure() != "" && strings.HasPrefix(msg.GetFailure(), failure.UnknownKind.String()+":")
-}
+func (msg *message) awaitsKind() bool { return record.AwaitsKind(&msg.MessageRecord) }
 
 // markUnserved marks a message in the inbox of a stand-in.
 func (ml *mail) markUnserved(g *grain, msg *message) {

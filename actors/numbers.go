@@ -5,11 +5,9 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/internal/kind"
 )
-
-// epochShift reserves 2^32 numbers for each epoch.
-const epochShift = 32
 
 // Each shard starts an epoch at a different number, and shardNumbers is the range over which those
 // starting points are spread. As a result, a fencing token from one shard is very unlikely to be
@@ -33,8 +31,8 @@ type numbers struct {
 // enter advances the counter to this shard's first number in an epoch.
 func (ns *numbers) enter(epoch uint64) {
 	s := ns.shard
-	ns.last = max(ns.last, epoch<<epochShift+uint64(s.id)*shardNumbers/uint64(len(s.rt.shards)))
-	ns.skipChanges(epoch<<epochShift + xxhash.Sum64String(s.rt.process)%changeSpread)
+	ns.last = max(ns.last, epoch<<epochs.Shift+uint64(s.id)*shardNumbers/uint64(len(s.rt.shards)))
+	ns.skipChanges(epoch<<epochs.Shift + xxhash.Sum64String(s.rt.process)%changeSpread)
 }
 
 // skipChanges makes the numbers of later changes higher than n.

@@ -7,10 +7,10 @@ import (
 	"runtime/debug"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -22,7 +22,7 @@ import (
 )
 
 // MaxIdempotencyKeyBytes is the maximum length of an idempotency key.
-const MaxIdempotencyKeyBytes = 128
+const MaxIdempotencyKeyBytes = record.MaxIdempotencyKeyBytes
 
 // Operation is one call on one grain.
 type Operation struct {
@@ -280,20 +280,9 @@ func (r *Runtime) check(op *Operation) error {
 	case op.Session.ID != "":
 		return checkSession(&op.Session, op.IdempotencyKey)
 	case op.IdempotencyKey != "":
-		return checkIdempotencyKey(op.IdempotencyKey)
+		return record.CheckIdempotencyKey(op.IdempotencyKey)
 	}
 	return nil
-}
-
-func checkIdempotencyKey(id string) error {
-	switch {
-	case len(id) > MaxIdempotencyKeyBytes:
-		return failure.New(failure.InvalidField, "idempotency key too long: %d bytes, limit %d", len(id), MaxIdempotencyKeyBytes)
-	case !utf8.ValidString(id):
-		return failure.New(failure.InvalidField, "the idempotency key is not valid UTF-8")
-	default:
-		return nil
-	}
 }
 
 func checkSession(s *handles.Session, once string) error {

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
-	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -88,10 +88,6 @@ func (r *residents) startLoad() {
 			s.rt.pools.loads.Put(l)
 		}
 	})
-}
-
-func unreadable(err error) error {
-	return failure.Wrap(err, failure.StoreUnavailable, "the store could not be read: %v", err).After(time.Second)
 }
 
 // undecodable returns the error for a grain whose record cannot be decoded. Retrying does not help
@@ -204,3 +200,5 @@ func (l *loader) run(read func(context.Context)) {
 	l.mu.Unlock()
 	signal(l.wake)
 }
+
+func unreadable(err error) error { return host.Unreadable(err) }

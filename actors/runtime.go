@@ -19,11 +19,12 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/polls"
-	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/handles"
@@ -208,29 +209,29 @@ func (c Config) withDefaults() (Config, error) {
 
 // Runtime runs the shards of one node. Its methods may be called concurrently.
 type Runtime struct {
+	*inspector // answers the questions that need only the stored records
+
 	cfg            Config
 	store          storage.Store
-	scanner        *scan.Scanner
 	log            *slog.Logger
 	shards         []*shard
-	kinds          []kindInfo // the last entry is the internal kind for sessions
-	kindNames      []kindName // includes aliases
-	process        string     // random prefix for generated identities; see numbers.newIdentity
-	gated          bool       // replies wait for their commit
-	openWatches    bool       // watch events do not wait for their commit
-	ignoreLeaseEnd bool       // for tests: replies are sent even after the lease has ended
-	foundEpochs    []uint64   // the shards' epochs before this process served them, or nil; see ReadEpochs
+	kinds          []kindInfo      // the last entry is the internal kind for sessions
+	catalog        catalog.Catalog // finds the indexes in kinds, except for the two internal kinds
+	process        string          // random prefix for generated identities; see numbers.newIdentity
+	gated          bool            // replies wait for their commit
+	openWatches    bool            // watch events do not wait for their commit
+	ignoreLeaseEnd bool            // for tests: replies are sent even after the lease has ended
+	foundEpochs    []uint64        // the shards' epochs before this process served them, or nil; see ReadEpochs
 	life           life
 
 	// The shards share these resources.
-	pools     pools
-	budget    budget
-	entries   sharedEntries
-	parked    atomic.Int64 // see Config.ParkLimit
-	taskSlots slots.Pool
-	passSlots chan struct{}                    // holds one element for each step of a pass that is running
-	newShapes atomic.Pointer[[]storage.Record] // see shapes
-	buildMark atomic.Pointer[storage.Record]   // see shapes
+	pools      pools
+	budget     budget
+	entries    sharedEntries
+	parked     atomic.Int64 // see Config.ParkLimit
+	taskSlots  slots.Pool
+	passSlots  chan struct{}      // holds one element for each step of a pass that is running
+	unrecorded inspect.Unrecorded // see shapes
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
@@ -293,14 +294,16 @@ func New(cfg Config) (*Runtime, error) {
 	r := &Runtime{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger, gated: info.Durable, openWatches: !info.Durable,
 	}
-	if err := r.nameKinds(); err != nil {
+	logWarnings(r.log, cfg.Kinds)
+	r.catalog, err = catalog.New(cfg.Node, cfg.Kinds)
+	if err != nil {
 		return nil, err
 	}
 	for _, k := range cfg.Kinds {
 		r.kinds = append(r.kinds, newKindInfo(k))
 	}
 	r.kinds = append(r.kinds, kindInfo{kind: standIn{}})      // see standInIndex
-	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
+	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and is not in the catalog, so no operation can reach it
 	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
@@ -311,7 +314,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
 	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
-	r.scanner = r.newScanner(shards)
+	r.inspector = r.newInspector()
 	r.epochRaiser = epochRaiser{rt: r, wake: make(chan struct{}, 1)}
 	r.loader.wake = make(chan struct{}, loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}

@@ -7,15 +7,14 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// shapes stores the shapes of the node's kinds, if the store lacks them; see typecheck.go. A node can
-// write only to its own shards, so the records join its first commit, in whichever shard that is.
+// shapes stores the shapes of the node's kinds, if the store lacks them; see [Runtime.CheckTypes]. A
+// node can write only to its own shards, so the records join its first commit, in whichever shard that is.
 type shapes struct {
 	part
 
-	// records holds Runtime.newShapes from when this shard takes them until their commit has ended.
+	// records holds the unrecorded shapes from when this shard takes them until their commit has ended.
 	records *[]storage.Record
-	// marked is set once a commit has included Runtime.buildMark. If a store has several servers, each shard
-	// names the build of its latest owner, so that a node can find its build while any one server is down.
+	// marked is set once a commit has included the mark of the build.
 	marked bool
 }
 
@@ -29,8 +28,8 @@ func (sh *shapes) start() {
 
 // take reports whether the shard has the records, after taking them if no other shard has.
 func (sh *shapes) take() bool {
-	if pending := &sh.shard.rt.newShapes; pending.Load() != nil {
-		sh.records = pending.Swap(nil)
+	if records := sh.shard.rt.unrecorded.Take(); records != nil {
+		sh.records = records
 	}
 	return sh.records != nil
 }
@@ -39,7 +38,7 @@ func (sh *shapes) encode(f *commit.Buffer) {
 	if sh.take() {
 		f.Records = append(f.Records, *sh.records...)
 	}
-	if mark := sh.shard.rt.buildMark.Load(); mark != nil && !sh.marked {
+	if mark := sh.shard.rt.unrecorded.Mark(); mark != nil && !sh.marked {
 		f.Records = append(f.Records, *mark)
 		sh.marked = true
 	}
@@ -50,7 +49,7 @@ func (sh *shapes) committed() { sh.records = nil }
 // rollback leaves the records to the next commit of any shard.
 func (sh *shapes) rollback() {
 	if sh.records != nil {
-		sh.shard.rt.newShapes.Store(sh.records)
+		sh.shard.rt.unrecorded.Put(sh.records)
 		sh.records = nil
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/keyspace"
@@ -31,9 +32,7 @@ const (
 type receipt = storev1.FeedReceipt
 
 // isEnvelope reports whether the message has to be unpacked when it arrives.
-func (msg *message) isEnvelope() bool {
-	return msg.GetMethod() == fanout.MethodEnvelope && msg.GetRefusal() == nil
-}
+func (msg *message) isEnvelope() bool { return record.IsEnvelope(&msg.MessageRecord) }
 
 // isEntry reports whether the message carries an entry to its subscriber.
 func (msg *message) isEntry() bool {
@@ -253,13 +252,7 @@ func (sb *subscriptions) intercept(g *grain, ib *inbox, msg *message) bool {
 
 // header returns the request of a message to a subscriber. The result is empty if the request is
 // malformed.
-func (msg *message) header() *storev1.FeedMessage {
-	m := new(storev1.FeedMessage)
-	if m.UnmarshalVT(msg.GetRequest()) != nil {
-		m.Reset()
-	}
-	return m
-}
+func (msg *message) header() *storev1.FeedMessage { return record.FeedHeader(&msg.MessageRecord) }
 
 // confirm makes the next commit send a receipt for a message that has left its inbox, if the
 // message is a checkpoint.

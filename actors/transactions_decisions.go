@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -247,7 +248,7 @@ func (tx *transactions) retry() {
 // so a hold that is neither running nor listed never commits.
 func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quernv1.HoldResponse) {
 	s := tx.shard
-	if s.ownership.epoch() < asked.GetAttempt()>>epochShift { // a former owner, which has not noticed that yet
+	if s.ownership.epoch() < asked.GetAttempt()>>epochs.Shift { // a former owner, which has not noticed that yet
 		c.complete(errNotOwner)
 		return
 	}

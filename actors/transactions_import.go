@@ -1,16 +1,14 @@
 package actors
 
 import (
-	"context"
-	"math"
 	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -178,11 +176,11 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		return false
 	}
 	now, current := time.UnixMilli(s.now()), s.ownership.epoch()
-	if err := checkExportEpoch(q.GetEpoch(), s.rt.HighestEpoch(), now); err != nil {
+	if err := epochs.CheckExport(q.GetEpoch(), s.rt.HighestEpoch(), now); err != nil {
 		c.complete(err)
 		return true
 	}
-	switch needed := importEpoch(q, current, s.rt.gated, now); {
+	switch needed := epochs.ForImport(q, current, s.rt.gated, now); {
 	case needed == current:
 		if len(q.GetKeys()) == 0 {
 			s.gate.force() // store the time of the new epoch, from which a restore computes how far the epoch is ahead of the clock
@@ -197,26 +195,4 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		s.ownership.holdForImport(c, needed)
 	}
 	return true
-}
-
-// CompareKeys reports what an import of the same keys would find. It fails with UNKNOWN_KIND, with
-// STORE_UNAVAILABLE, or with INVALID_FIELD if an import would reject the epoch.
-func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
-	k, err := r.scanKind(q.GetKind())
-	if err != nil {
-		return nil, err
-	}
-	now, highest := clock.TimeOfDay(time.Now()), r.HighestEpoch()
-	if err := checkExportEpoch(q.GetEpoch(), highest, now); err != nil {
-		return nil, err
-	}
-	// Add a margin in case the epoch rose during the export. Only the last line of the exported
-	// file would show such a rise.
-	next := min(max(highest, q.GetEpoch(), clockEpoch(now))+importLead, math.MaxUint32) << epochShift
-	ctx, err = r.prepareScan(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out, err := r.scanner.Compare(ctx, k, q.GetKeys(), next)
-	return out, scanError(ctx, err)
 }

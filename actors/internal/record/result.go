@@ -1,6 +1,8 @@
 package record
 
 import (
+	"unicode/utf8"
+
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -128,4 +130,19 @@ func DecodeResult(b []byte) (Result, error) {
 		r.Refusal = RefusalOf(refusal)
 	}
 	return r, nil
+}
+
+// MaxIdempotencyKeyBytes is the maximum length of an idempotency key.
+const MaxIdempotencyKeyBytes = 128
+
+// CheckIdempotencyKey returns INVALID_FIELD if no result can be stored under an idempotency key.
+func CheckIdempotencyKey(id string) error {
+	switch {
+	case len(id) > MaxIdempotencyKeyBytes:
+		return failure.New(failure.InvalidField, "idempotency key too long: %d bytes, limit %d", len(id), MaxIdempotencyKeyBytes)
+	case !utf8.ValidString(id):
+		return failure.New(failure.InvalidField, "the idempotency key is not valid UTF-8")
+	default:
+		return nil
+	}
 }

@@ -12,26 +12,10 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
-
-// keeper returns the kind as a Keeper, or nil if k is nil or cannot have collections.
-func (k *Kind) keeper() kind.Keeper {
-	if k == nil {
-		return nil
-	}
-	keeper, _ := k.Kind.(kind.Keeper)
-	return keeper
-}
-
-// KeepsCollections reports whether the kind declares any collection.
-func (k *Kind) KeepsCollections() bool {
-	keeper := k.keeper()
-	return keeper != nil && len(keeper.Collections()) > 0
-}
 
 // readHeads returns the heads of a grain's collections.
 func (s *Scanner) readHeads(ctx context.Context, shard uint32, name, key string) ([]record.Head, error) {
@@ -167,7 +151,7 @@ func (s *Scanner) findHead(ctx context.Context, k Kind, shard uint32, key, name 
 		return nil, err
 	}
 	var names []string
-	if keeper := k.keeper(); keeper != nil {
+	if keeper := k.Keeper(); keeper != nil {
 		for _, c := range keeper.Collections() {
 			if heads = append(heads, record.Head{Collection: c}); !fanout.IsCollection(c.Name) {
 				names = append(names, c.Name)

@@ -63,7 +63,7 @@ func (s *Scanner) try(ctx context.Context, shard uint32, ev *evaluator, in *kind
 		if rejected, err = s.compareEntries(ctx, shard, ev.kind, in, heads); rejected != nil || err != nil {
 			return rejected, err
 		}
-		if keeper := ev.kind.keeper(); keeper != nil && in.EntriesDiffer {
+		if keeper := ev.kind.Keeper(); keeper != nil && in.EntriesDiffer {
 			in.Unknown = keeper.UnknownEntryField(in.GetCollections())
 		}
 	}

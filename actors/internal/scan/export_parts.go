@@ -176,7 +176,7 @@ func exportEntry(k *Kind, h *record.Head, key, stored []byte) (*quernv1.KeyEntry
 	if err != nil {
 		return nil, failure.Wrap(err, failure.Internal, "entry %s of %s: %v", text, h.Name, err)
 	}
-	if keeper := k.keeper(); keeper != nil && e.Type != 0 {
+	if keeper := k.Keeper(); keeper != nil && e.Type != 0 {
 		if converted, ok := keeper.EntryToJSON(h.Name, e); ok {
 			e = converted
 		}

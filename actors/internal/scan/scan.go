@@ -9,20 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/actors/internal/catalog"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
 
 // Kind is a kind that this node serves.
-type Kind struct {
-	kind.Kind
-
-	// UserCode is true for a kind that a program has declared. The grains of such a kind can have
-	// messages, and decoding one of their states runs code that may hang. Only the states of
-	// built-in kinds expire.
-	UserCode bool
-}
+type Kind = catalog.Kind
 
 // Scanner reads the records of all shards. Its methods may be called concurrently, and its fields
 // must not change after the first call.

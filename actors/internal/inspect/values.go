@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/fanout"
@@ -80,11 +81,11 @@ const (
 )
 
 // readPage returns up to limit records of a range, and the key of the next record, or nil.
-func (r *Runtime) readPage(ctx context.Context, shard uint32, keys record.Range, limit int) (page []storage.Record, next []byte, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+func (ins *Inspector) readPage(ctx context.Context, shard uint32, keys record.Range, limit int) (page []storage.Record, next []byte, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
 	size := 0
-	err := r.scanner.Records.Scan(ctx, shard, keys.From, keys.To, func(key, value []byte) bool {
+	err := ins.scanner.Records.Scan(ctx, shard, keys.From, keys.To, func(key, value []byte) bool {
 		if len(page) == limit || size > valuePageBytes {
 			next = bytes.Clone(key)
 			return false
@@ -97,17 +98,17 @@ func (r *Runtime) readPage(ctx context.Context, shard uint32, keys record.Range,
 }
 
 // readRecord returns one record, or nil if it does not exist.
-func (r *Runtime) readRecord(ctx context.Context, shard uint32, key []byte) (value []byte, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+func (ins *Inspector) readRecord(ctx context.Context, shard uint32, key []byte) (value []byte, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
-	err := r.scanner.Records.Read(ctx, shard, [][]byte{key}, func(_ int, stored []byte) { value = bytes.Clone(stored) })
+	err := ins.scanner.Records.Read(ctx, shard, [][]byte{key}, func(_ int, stored []byte) { value = bytes.Clone(stored) })
 	return value, err
 }
 
 // valueReader passes the values of one kind to a function. One goroutine uses it at a time. A malformed
 // message or result has no values, because no program can read it.
 type valueReader struct {
-	rt    *Runtime
+	from  *Inspector
 	kind  string // the stored name; the node need not serve the kind
 	yield func(storedValue)
 	// wantsEntries selects the collections whose entries sourceHeads has. It may be nil.
@@ -143,8 +144,7 @@ func (rd *valueReader) keysOf(src source) record.Range {
 
 // is reports whether a name or an alias belongs to the kind.
 func (rd *valueReader) is(name string) bool {
-	index := rd.rt.kindOf(name)
-	return name == rd.kind || (index >= 0 && rd.rt.kinds[index].kind.Name() == rd.kind)
+	return name == rd.kind || rd.from.kinds.StoredName(name) == rd.kind
 }
 
 // read yields the values of one record of a source.
@@ -164,7 +164,8 @@ func (rd *valueReader) read(ctx context.Context, shard uint32, src source, store
 	case sourceTransactions:
 		rd.readTransaction(stored.Value)
 	case sourceMail, sourceOutbox:
-		if msg, err := decodeMessage(0, stored.Value); err == nil {
+		msg := new(storev1.MessageRecord)
+		if record.DecodeMessage(stored.Value, msg) == nil {
 			rd.readMessage(msg)
 		}
 	case sourceDecisions:
@@ -229,7 +230,7 @@ func (rd *valueReader) readEntry(ctx context.Context, shard uint32, key, value [
 		return nil
 	}
 	if headsKey := record.AppendHeadsKey(nil, rd.kind, string(grain)); !bytes.Equal(headsKey, rd.headsKey) {
-		stored, err := rd.rt.readRecord(ctx, shard, headsKey)
+		stored, err := rd.from.readRecord(ctx, shard, headsKey)
 		if err != nil {
 			return err
 		}
@@ -264,7 +265,7 @@ func (rd *valueReader) readHeads(ctx context.Context, shard uint32, grain string
 			continue
 		}
 		keys, prefix := h.Entries(rd.kind, grain)
-		page, _, err := rd.rt.readPage(ctx, shard, keys, firstEntries)
+		page, _, err := rd.from.readPage(ctx, shard, keys, firstEntries)
 		if err != nil {
 			return err
 		}
@@ -297,8 +298,8 @@ func (rd *valueReader) readDecisions(ctx context.Context, value []byte) error {
 	}
 	for _, decision := range all.GetDecisions() {
 		for _, of := range decision.GetHolds() {
-			shard := keyspace.Shard(of.GetKey(), uint32(len(rd.rt.shards)))
-			stored, err := rd.rt.readRecord(ctx, shard, record.AppendStateKey(nil, of.GetKind(), of.GetKey()))
+			shard := keyspace.Shard(of.GetKey(), rd.from.shards)
+			stored, err := rd.from.readRecord(ctx, shard, record.AppendStateKey(nil, of.GetKind(), of.GetKey()))
 			if err != nil {
 				return err
 			}
@@ -335,34 +336,34 @@ func (rd *valueReader) readEffects(of *storev1.DecidedHold, e *storev1.Effects) 
 	}
 }
 
-func (rd *valueReader) readMessage(msg *message) {
+func (rd *valueReader) readMessage(msg *storev1.MessageRecord) {
 	switch task := msg.GetTask(); {
-	case msg.isEnvelope():
-		e, err := fanout.Open(&msg.MessageRecord)
+	case record.IsEnvelope(msg):
+		e, err := fanout.Open(msg)
 		if err != nil || len(e.Keys()) == 0 {
 			return
 		}
 		for i := range e.Len(0) { // all subscribers get the same entries
-			one := new(message)
-			e.Unpack(&one.MessageRecord, 0, i)
+			one := new(storev1.MessageRecord)
+			e.Unpack(one, 0, i)
 			rd.readMessage(one)
 		}
 	case msg.GetMethod() == fanout.MethodEntry:
-		entry := msg.header()
+		entry := record.FeedHeader(msg)
 		if rd.is(msg.GetFromKind()) {
 			rd.yield(storedValue{Stored: kind.Stored{Place: shape.Collection, Name: entry.GetFeed()}, version: entry.GetVersion(), fed: true})
 		}
 		if rd.is(msg.GetKind()) {
 			rd.yield(storedValue{Stored: kind.Stored{Place: shape.Request, Name: entry.GetMethod()}, version: entry.GetVersion(), fed: true})
 		}
-	case msg.ofFeed() || !rd.is(msg.GetKind()):
+	case fanout.IsMethod(msg.GetMethod()) || !rd.is(msg.GetKind()):
 		return
 	case task == nil:
-		rd.yieldTagged(shape.Request, msg.handler(), msg.GetKey(), msg.GetRequest())
+		rd.yieldTagged(shape.Request, record.Handler(msg), msg.GetKey(), msg.GetRequest())
 	default:
-		rd.yieldTagged(shape.Task, msg.handler(), msg.GetKey(), msg.GetRequest())
+		rd.yieldTagged(shape.Task, record.Handler(msg), msg.GetKey(), msg.GetRequest())
 		if task.GetEnded() && task.GetError() == nil {
-			rd.yieldTagged(shape.Result, msg.handler(), msg.GetKey(), task.GetReply())
+			rd.yieldTagged(shape.Result, record.Handler(msg), msg.GetKey(), task.GetReply())
 		}
 	}
 }

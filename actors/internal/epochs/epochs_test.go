@@ -1,4 +1,4 @@
-package actors
+package epochs
 
 import (
 	"math/rand/v2"
@@ -38,17 +38,17 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 			case 1:
 				*store = max(*store, clockEpoch(now)) + 1
 			case 2:
-				if *store = EpochBeyond(from.epoch, from.at, now) + 1; *store <= highest {
+				if *store = Beyond(from.epoch, from.at, now) + 1; *store <= highest {
 					t.Fatalf("seed %d, step %d: a restore serves under epoch %d after %d was used", seed, step, *store, highest)
 				}
 				now = now.Add(ReviveDelay)
 			case 3:
-				if err := checkExportEpoch(from.epoch, *store, now); err != nil {
+				if err := CheckExport(from.epoch, *store, now); err != nil {
 					t.Fatalf("seed %d, step %d: %v", seed, step, err)
 				}
 				q, before := &quernv1.TransferServiceImportRequest{Epoch: from.epoch, AtMs: from.at.UnixMilli()}, *store
-				*store = importEpoch(q, before, true, now)
-				if again := importEpoch(q, *store, true, now); *store <= from.epoch || *store < before || again != *store {
+				*store = ForImport(q, before, true, now)
+				if again := ForImport(q, *store, true, now); *store <= from.epoch || *store < before || again != *store {
 					t.Fatalf("seed %d, step %d: importing epoch %d moves %d to %d, and then to %d", seed, step, from.epoch, before, *store, again)
 				}
 			}
@@ -65,7 +65,7 @@ func TestEpochAboveTheCeiling(t *testing.T) {
 	for _, backup := range []uint64{ceiling(made) + 5*day, 1<<31 - 1} {
 		last := backup
 		for _, age := range []time.Duration{0, ReviveDelay, time.Hour, 6 * 24 * time.Hour, 90 * 24 * time.Hour} {
-			epoch := EpochBeyond(backup, made, made.Add(age))
+			epoch := Beyond(backup, made, made.Add(age))
 			if epoch <= last {
 				t.Errorf("backup with epoch %d, restored after %v: epoch %d follows %d", backup, age, epoch, last)
 			}
@@ -81,7 +81,7 @@ func TestImportIntoMemory(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	q := &quernv1.TransferServiceImportRequest{Epoch: clockEpoch(now) - 50, AtMs: now.UnixMilli()}
 	for current, want := range map[uint64]uint64{q.GetEpoch() - 10: q.GetEpoch() + 1, q.GetEpoch() + 10: q.GetEpoch() + 10} {
-		if got := importEpoch(q, current, false, now); got != want {
+		if got := ForImport(q, current, false, now); got != want {
 			t.Errorf("epoch %d becomes %d, want %d", current, got, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"bytes"
@@ -14,25 +14,25 @@ import (
 
 // Outcome reports what has become of the call with an idempotency key. Like a list, it reads the store, and
 // sees every result that has been acknowledged.
-func (r *Runtime) Outcome(ctx context.Context, kind, key, id string) (*quernv1.CallOutcome, error) {
-	if err := cmp.Or(keyspace.Check(key), checkIdempotencyKey(id)); err != nil {
+func (ins *Inspector) Outcome(ctx context.Context, kind, key, id string) (*quernv1.CallOutcome, error) {
+	if err := cmp.Or(keyspace.Check(key), record.CheckIdempotencyKey(id)); err != nil {
 		return nil, err
 	}
-	k, err := r.scanKind(kind)
+	k, err := ins.kinds.Find(kind)
 	if err != nil {
 		return nil, err
 	}
-	reads, err := r.prepareScan(ctx)
+	reads, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var stored []byte
 	at := append(record.AppendDedupPrefix(nil, k.Name(), key), id...)
-	err = r.scanner.Records.Read(reads, keyspace.Shard(key, uint32(len(r.shards))), [][]byte{at}, func(_ int, value []byte) { stored = bytes.Clone(value) })
+	err = ins.scanner.Records.Read(reads, keyspace.Shard(key, ins.shards), [][]byte{at}, func(_ int, value []byte) { stored = bytes.Clone(value) })
 	if err != nil {
 		return nil, scanError(ctx, err)
 	}
-	return describeOutcome(stored, r.scanner.Time().Add(-r.cfg.Dedup.Retention).UnixMilli(), r.cfg.Dedup.Retention.Milliseconds())
+	return describeOutcome(stored, ins.scanner.Time().Add(-ins.retention).UnixMilli(), ins.retention.Milliseconds())
 }
 
 // describeOutcome describes the record of an idempotency key, which is empty if there is none.

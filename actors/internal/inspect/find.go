@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"cmp"
@@ -12,8 +12,6 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
-
-// Queries read the records of all shards, like lists; see package scan.
 
 // The default and the highest limits of a page.
 const (
@@ -30,14 +28,14 @@ const (
 )
 
 // FindGrains implements KeyService.Find.
-func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequest) (*quernv1.KeyServiceFindResponse, error) {
-	k, err := r.queriedKind(ctx, in)
+func (ins *Inspector) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequest) (*quernv1.KeyServiceFindResponse, error) {
+	k, err := ins.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err
 	}
 	if in.GetIndex() != "" {
-		if err := r.awaitSample(ctx, k); err != nil {
-			return nil, err
+		if err := ins.node.AwaitRebuilds(ctx, k); err != nil {
+			return nil, scanError(ctx, err)
 		}
 	}
 	in = proto.CloneOf(in)
@@ -47,63 +45,57 @@ func (r *Runtime) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequ
 		end = time.Now().Add(time.Until(deadline) / 2)
 	}
 	for pause := buildPoll; ; pause *= 2 {
-		reads, err := r.prepareScan(ctx)
+		reads, err := ins.prepareScan(ctx)
 		if err != nil {
 			return nil, err
 		}
-		out, building, err := r.scanner.Find(reads, k, in)
+		out, building, err := ins.scanner.Find(reads, k, in)
 		if !building || time.Now().After(end) {
 			return out, scanError(ctx, err)
 		}
-		timer := time.NewTimer(min(pause, max(time.Until(end), buildPoll)))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return nil, ctx.Err()
+		if err := sleep(ctx, min(pause, max(time.Until(end), buildPoll))); err != nil {
+			return nil, err
 		}
 	}
 }
 
 // ListChanges implements KeyService.Changes.
-func (r *Runtime) ListChanges(ctx context.Context, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
-	k, err := r.queriedKind(ctx, in)
+func (ins *Inspector) ListChanges(ctx context.Context, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
+	k, err := ins.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err
 	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultChanges)
-	if ctx, err = r.prepareScan(ctx); err != nil {
-		return nil, err
-	}
-	out, err := r.scanner.Changes(ctx, k, in)
-	return out, scanError(ctx, err)
-}
-
-// Progress sums up how far the indexes and the migration of a kind are complete.
-type Progress = scan.Progress
-
-// Passes returns the durable progress of the passes over a kind's grains, in all shards of the store.
-func (r *Runtime) Passes(ctx context.Context, name string) (*Progress, error) {
-	k, err := r.indexerOf(name)
+	ctx, err = ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if ctx, err = r.prepareScan(ctx); err != nil {
+	out, err := ins.scanner.Changes(ctx, k, in)
+	return out, scanError(ctx, err)
+}
+
+// Passes returns the durable progress of the passes over a kind's grains, in all shards of the store.
+func (ins *Inspector) Passes(ctx context.Context, name string) (*scan.Progress, error) {
+	k, err := ins.kinds.Indexer(name)
+	if err != nil {
 		return nil, err
 	}
-	p, err := r.scanner.Progress(ctx, k)
+	ctx, err = ins.prepareScan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, err := ins.scanner.Progress(ctx, k)
 	return p, scanError(ctx, err)
 }
 
-// HasIndexes reports whether any kind declares an index or tracks its changes.
-func (r *Runtime) HasIndexes() bool {
-	for i := range r.kinds {
-		if k := r.kinds[i].indexer; k != nil && len(k.Indexes()) > 0 {
-			return true
-		}
+// ChangedIndexes returns the indexes of a kind whose functions disagree with the entries of a sample of grains.
+func (ins *Inspector) ChangedIndexes(ctx context.Context, k kind.Indexer) ([]string, error) {
+	ctx, err := ins.prepareScan(ctx)
+	if err != nil {
+		return nil, err
 	}
-	return false
+	return ins.scanner.ChangedIndexes(ctx, k)
 }
 
 // queryRequest is a request of KeyService.Find or KeyService.Changes.
@@ -115,13 +107,13 @@ type queryRequest interface {
 }
 
 // queriedKind checks the kind and the limit of a query, and that its caller can read the states.
-func (r *Runtime) queriedKind(ctx context.Context, in queryRequest) (kind.Indexer, error) {
+func (ins *Inspector) queriedKind(ctx context.Context, in queryRequest) (kind.Indexer, error) {
 	if in.GetLimit() > maxFound {
 		return nil, failure.New(failure.InvalidField, "the page is too large: %d grains, limit %d", in.GetLimit(), maxFound)
 	}
-	k, err := r.indexerOf(in.GetKind())
+	k, err := ins.kinds.Indexer(in.GetKind())
 	if err != nil {
 		return nil, err
 	}
-	return k, r.checkReadable(ctx, k, in)
+	return k, ins.checkReadable(ctx, k, in)
 }

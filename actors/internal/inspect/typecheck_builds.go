@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/shape"
@@ -55,12 +56,12 @@ type recordedTypes struct {
 }
 
 // readTypes reads the recorded types. With an error, it returns those of the shards that could be read.
-func (r *Runtime) readTypes(ctx context.Context) (recordedTypes, error) {
+func (ins *Inspector) readTypes(ctx context.Context) (recordedTypes, error) {
 	var mu sync.Mutex
 	found := make(map[string]storage.Record) // two nodes may use the same key in different shards
 	keys := record.Range{From: []byte{record.TableShape}, To: []byte{record.TableShape + 1}}
-	err := r.searchShards(ctx, func(ctx context.Context, shard uint32) error {
-		return r.eachRecord(ctx, shard, keys, firstRecords, func(stored storage.Record) error {
+	err := ins.searchShards(ctx, func(ctx context.Context, shard uint32) error {
+		return ins.eachRecord(ctx, shard, keys, firstRecords, func(stored storage.Record) error {
 			mu.Lock()
 			defer mu.Unlock()
 			found[string(stored.Key)+string(stored.Value)] = stored
@@ -93,3 +94,25 @@ func (t *recordedTypes) add(stored storage.Record) {
 		t.history = append(t.history, either.Kind)
 	}
 }
+
+// Unrecorded holds the records that a type check has left for the shards to store. Its methods may be called
+// concurrently.
+type Unrecorded struct {
+	records atomic.Pointer[[]storage.Record]
+	mark    atomic.Pointer[storage.Record]
+}
+
+// Take removes and returns the records that any one shard must store, or returns nil.
+func (u *Unrecorded) Take() *[]storage.Record {
+	if u.records.Load() == nil { // every commit asks, so avoid the write
+		return nil
+	}
+	return u.records.Swap(nil)
+}
+
+// Put leaves records to the next shard that calls Take.
+func (u *Unrecorded) Put(records *[]storage.Record) { u.records.Store(records) }
+
+// Mark returns the record that every shard must store, or nil. If a store has several servers, each shard
+// names the build of its latest owner, so that a node can find its build while any one server is down.
+func (u *Unrecorded) Mark() *storage.Record { return u.mark.Load() }

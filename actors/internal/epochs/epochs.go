@@ -1,11 +1,5 @@
-package actors
-
-import (
-	"time"
-
-	"github.com/quern-io/quern/failure"
-)
-
+// Package epochs chooses the epochs of stores that are restored or imported into.
+//
 // Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so tokens and
 // versions increase as long as epochs do. A restored store cannot know which epochs the lost store
 // reached after the backup, or which epochs other restores have used. The lost store and its
@@ -18,6 +12,17 @@ import (
 // ceiling. A restore sets the epoch just above the ceiling, and the store stays closed until the
 // ceiling has caught up ([Revive]). The ceiling does not depend on any store's history, so no
 // sequence of imports and restores can push epochs further and further ahead of the clock.
+package epochs
+
+import (
+	"math"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// Shift is the position of the epoch in the numbers that a shard issues, which leaves 2^32 for each epoch.
+const Shift = 32
 
 const (
 	day = 24 * 60 * 60 // in epochs, which count seconds
@@ -45,9 +50,9 @@ func advanced(epoch uint64, at, now time.Time) uint64 {
 	return epoch + uint64(max(0, now.Sub(at)/time.Second))
 }
 
-// EpochBeyond returns an epoch that no other copy of a store can have reached by now, given that
+// Beyond returns an epoch that no other copy of a store can have reached by now, given that
 // the store had the specified epoch at the time in the second argument.
-func EpochBeyond(epoch uint64, at, now time.Time) uint64 {
+func Beyond(epoch uint64, at, now time.Time) uint64 {
 	if epoch > clockEpoch(now) && epoch > ceiling(at)+leadSlack {
 		// An earlier release pushed this store above the ceiling. Keep the epoch's existing lead
 		// over the clock, so that each restore of the same backup still gets a higher epoch than
@@ -57,30 +62,31 @@ func EpochBeyond(epoch uint64, at, now time.Time) uint64 {
 	return max(epoch, ceiling(now)) + 1
 }
 
-// exportOrigin is an import request that carries the highest epoch of the exporting store and the
+// Origin is an import request that carries the highest epoch of the exporting store and the
 // time of the export.
-type exportOrigin interface {
+type Origin interface {
 	GetEpoch() uint64
 	GetAtMs() int64
 }
 
-// checkExportEpoch rejects an epoch that would take this store above the ceiling. highest is the
+// CheckExport rejects an epoch that would take this store above the ceiling. highest is the
 // highest epoch that the store already has.
-func checkExportEpoch(epoch, highest uint64, now time.Time) *failure.Error {
+func CheckExport(epoch, highest uint64, now time.Time) *failure.Error {
 	if limit := max(ceiling(now), highest); epoch > limit {
 		return failure.New(failure.InvalidField,
-			"the export's epoch %d is more than %d days ahead of this node's clock (the highest epoch allowed is %d); check the file and the clocks of both clusters",
+			"the export's epoch %d is more than %d days ahead of this node's clock (the highest epoch allowed is %d); "+
+				"check the file and the clocks of both clusters",
 			epoch, maxLead/day, limit)
 	}
 	return nil
 }
 
-// importEpoch returns the epoch that a shard must have for an import, or the shard's current epoch
+// ForImport returns the epoch that a shard must have for an import, or the shard's current epoch
 // if that epoch is high enough. The result is above the export's epoch. For a durable store, the
 // result is also ahead of the clock, because the exporting store may have been restarted since the
 // export. An in-memory store takes its epoch from the clock again after a restart, so its epoch is
 // raised as little as possible.
-func importEpoch(q exportOrigin, current uint64, durable bool, now time.Time) uint64 {
+func ForImport(q Origin, current uint64, durable bool, now time.Time) uint64 {
 	exported := q.GetEpoch()
 	if !durable || current > max(exported, clockEpoch(now)) {
 		return max(current, exported+1)
@@ -90,4 +96,11 @@ func importEpoch(q exportOrigin, current uint64, durable bool, now time.Time) ui
 		reached = min(advanced(exported, time.UnixMilli(q.GetAtMs()), now), ceiling(now))
 	}
 	return max(exported+1, reached, clockEpoch(now)+importLead)
+}
+
+// AfterImport estimates the first number that a store would issue after an import of the exported epoch.
+// highest is the store's highest epoch. The result has a margin in case the epoch rose during the
+// export, which only the last line of the exported file would show.
+func AfterImport(exported, highest uint64, now time.Time) uint64 {
+	return min(max(highest, exported, clockEpoch(now))+importLead, math.MaxUint32) << Shift
 }

@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"cmp"
@@ -45,17 +45,18 @@ func (c versionCount) add(v storedValue) {
 
 // CountVersions counts a kind's stored values by place and version, in one page of the records. The caller
 // adds up the pages. It fails with UNKNOWN_KIND, INVALID_FIELD or STORE_UNAVAILABLE.
-func (r *Runtime) CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
-	index := r.kindOf(in.GetKind())
-	if index < 0 {
-		return nil, r.unknownKind(in.GetKind())
+func (ins *Inspector) CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
+	found, err := ins.kinds.Find(in.GetKind())
+	if err != nil {
+		return nil, err
 	}
-	declared, ok := r.kinds[index].kind.(kind.Declarer)
+	declared, ok := found.Kind.(kind.Declarer)
 	if !ok {
 		return nil, failure.New(failure.InvalidField, "%s is a built-in kind, and has no versions", in.GetKind())
 	}
-	k, counts := declared.Shape(), make(versionCount)
-	rd := &valueReader{rt: r, kind: k.Name, yield: counts.add}
+	k := declared.Shape()
+	counts := make(versionCount)
+	rd := &valueReader{from: ins, kind: k.Name, yield: counts.add}
 	next, err := rd.countPage(ctx, in.GetAfter())
 	if err != nil {
 		return nil, scanError(ctx, err)
@@ -79,29 +80,29 @@ func (r *Runtime) CountVersions(ctx context.Context, in *quernv1.MaintenanceServ
 // countPage reads the records at a cursor, which may be empty. It returns the next cursor, or nil at the end.
 func (rd *valueReader) countPage(ctx context.Context, cursor []byte) (next []byte, _ error) {
 	const head = 1 + 4
-	r := rd.rt
+	ins := rd.from
 	if len(cursor) == 0 {
 		cursor = []byte{byte(countedSources[0]), 0, 0, 0, 0}
 	}
 	first := slices.Index(countedSources, source(cursor[0]))
-	if first < 0 || len(cursor) < head || binary.BigEndian.Uint32(cursor[1:]) >= uint32(len(r.shards)) {
+	if first < 0 || len(cursor) < head || binary.BigEndian.Uint32(cursor[1:]) >= ins.shards {
 		return nil, failure.New(failure.InvalidField, "invalid cursor; pass the field next of the previous page")
 	}
 	shard, from := binary.BigEndian.Uint32(cursor[1:]), cursor[head:]
-	ctx, err := r.prepareScan(ctx)
+	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
 	}
 	room := countedRecords
 	for _, src := range countedSources[first:] {
-		for shard < uint32(len(r.shards)) {
+		for shard < ins.shards {
 			if room <= 0 {
 				return append(binary.BigEndian.AppendUint32([]byte{byte(src)}, shard), from...), nil
 			}
 			keys := rd.keysOf(src)
 			prefix := keys.From
 			keys.From = slices.Concat(prefix, from)
-			page, more, err := r.readPage(ctx, shard, keys, min(room, scannedRecords))
+			page, more, err := ins.readPage(ctx, shard, keys, min(room, scannedRecords))
 			for i := 0; i < len(page) && err == nil; i++ {
 				err = rd.read(ctx, shard, src, page[i])
 			}

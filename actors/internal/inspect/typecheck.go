@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"context"
@@ -24,11 +24,11 @@ const (
 	maxShapeBytes = 1 << 20
 )
 
-// typeCheck is one attempt to check a program against the store; see docs/adr/0049-shapes.md.
+// typeCheck is one try to check a program against the store; see docs/adr/0049-shapes.md.
 type typeCheck struct {
 	recordedTypes
 
-	rt     *Runtime
+	from   *Inspector
 	accept bool
 	// program holds the shapes of the node's kinds, as they would be recorded.
 	program []shape.Kind
@@ -48,15 +48,15 @@ type typeCheck struct {
 //
 // CheckTypes returns an error if it cannot read enough of the store to tell, unless this build has passed the
 // check before. Nothing is recorded then, so that the next start checks again.
-func (r *Runtime) CheckTypes(ctx context.Context, executable string, accept bool) (conflicts, err error) {
-	if !r.gated || len(kind.Shapes(r.cfg.Kinds)) == 0 {
+func (ins *Inspector) CheckTypes(ctx context.Context, executable string, accept bool) (conflicts, err error) {
+	if !ins.store.Info().Durable || len(ins.shapes()) == 0 {
 		return nil, nil
 	}
 	retry := time.NewTicker(typesRetry)
 	defer retry.Stop()
 	began := time.Now()
-	for attempt := 0; ; attempt++ {
-		c := &typeCheck{rt: r, accept: accept, program: kind.Shapes(r.cfg.Kinds)}
+	for try := 0; ; try++ {
+		c := &typeCheck{from: ins, accept: accept, program: ins.shapes()}
 		c.build.Build = buildID(executable, c.program)
 		c.run(ctx)
 		switch {
@@ -65,13 +65,13 @@ func (r *Runtime) CheckTypes(ctx context.Context, executable string, accept bool
 			c.record(ctx)
 			return errors.Join(c.conflicts...), nil
 		case c.known && len(c.conflicts) == 0:
-			r.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),
+			ins.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),
 				problem.Lasting("This build has passed the check before. To repeat the check, restart the node once the store is reachable."))
 			return nil, nil
 		case time.Since(began) >= typesPatience || ctx.Err() != nil:
 			return nil, c.failed
-		case attempt == 0:
-			r.log.WarnContext(ctx, "waiting for the store, to check the types", slog.Any("err", c.failed))
+		case try == 0:
+			ins.log.WarnContext(ctx, "waiting for the store, to check the types", slog.Any("err", c.failed))
 		}
 		select {
 		case <-retry.C:
@@ -81,8 +81,17 @@ func (r *Runtime) CheckTypes(ctx context.Context, executable string, accept bool
 	}
 }
 
+// shapes returns the shapes of the node's kinds.
+func (ins *Inspector) shapes() []shape.Kind {
+	var kinds []kind.Kind
+	for _, k := range ins.kinds.All() {
+		kinds = append(kinds, k.Kind)
+	}
+	return kind.Shapes(kinds)
+}
+
 func (c *typeCheck) run(ctx context.Context) {
-	c.recordedTypes, c.failed = c.rt.readTypes(ctx)
+	c.recordedTypes, c.failed = c.from.readTypes(ctx)
 	c.known = c.builds[c.build.Build]
 	if c.failed != nil {
 		c.failed = fmt.Errorf("cannot read the recorded types: %w", c.failed)
@@ -168,7 +177,7 @@ func (c *typeCheck) mayHave(ctx context.Context, name string, sources []source, 
 		if c.failed != nil {
 			return true
 		}
-		err := c.rt.searchValues(ctx, valueSearch{kind: name, source: src, found: matches})
+		err := c.from.searchValues(ctx, valueSearch{kind: name, source: src, found: matches})
 		if errors.Is(err, errFound) {
 			return true
 		}
@@ -186,7 +195,7 @@ func (c *typeCheck) fail(name string, err error) {
 
 func (c *typeCheck) report(ctx context.Context) {
 	for _, warning := range c.warnings {
-		c.rt.log.WarnContext(ctx, "the program does not match the stored data", slog.Any("err", warning),
+		c.from.log.WarnContext(ctx, "the program does not match the stored data", slog.Any("err", warning),
 			problem.Lasting(`Correct the program, or repair the data. "Change your types" in the manual has the rules.`))
 	}
 }
@@ -201,7 +210,7 @@ func (c *typeCheck) record(ctx context.Context) {
 		}
 		value, err := json.Marshal(k)
 		if err != nil || len(value) > maxShapeBytes {
-			c.rt.log.WarnContext(ctx, "a kind's types are too large to be recorded, so later changes are not checked against them",
+			c.from.log.WarnContext(ctx, "a kind's types are too large to be recorded, so later changes are not checked against them",
 				slog.String("kind", k.Name), slog.Int("bytes", len(value)), slog.Int("limit", maxShapeBytes),
 				problem.Lasting("Store smaller types, or check each change with grainstest.CheckTypes."))
 			continue
@@ -212,9 +221,9 @@ func (c *typeCheck) record(ctx context.Context) {
 		records = append(records, c.build.record(at))
 	}
 	if len(records) > 0 {
-		c.rt.newShapes.Store(&records)
+		c.from.unrecorded.Put(&records)
 	}
-	if _, several := c.rt.store.(interface{ Servers() []int }); several {
-		c.rt.buildMark.Store(new(buildRecord{Build: c.build.Build}.record(0)))
+	if _, several := c.from.store.(interface{ Servers() []int }); several {
+		c.from.unrecorded.mark.Store(new(buildRecord{Build: c.build.Build}.record(0)))
 	}
 }

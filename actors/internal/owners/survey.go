@@ -1,9 +1,10 @@
-package actors
+package owners
 
 import (
 	"bytes"
 	"context"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -15,7 +16,7 @@ import (
 const offeredBytes = 256 << 10
 
 // Survey implements storage.Surveyor.
-func (a atOwners) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+func (r Reader) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
 	var pending []int
 	for i := range probes {
 		if p := &probes[i]; p.Limit == 0 || bytes.Compare(p.From, p.To) < 0 {
@@ -28,14 +29,14 @@ func (a atOwners) Survey(ctx context.Context, probes []storage.Probe, found func
 		for n, size := 0, 0; n < len(rest) && size < offeredBytes; n++ {
 			p := &probes[rest[n]]
 			in.Others = append(in.Others, requestOf(p))
-			size += len(p.From) + len(p.To) + recordOverhead
+			size += len(p.From) + len(p.To) + record.Overhead
 		}
-		out, err := a.ask(ctx, in)
+		out, err := r.ask(ctx, in)
 		if err != nil {
 			return err
 		}
 		if truncated(in, out) { // the records are large, so they take several requests
-			single := struct{ storage.Reader }{a}
+			single := struct{ storage.Reader }{r}
 			err := storage.Survey(ctx, single, probes[first:first+1], func(_ int, key, value []byte) { found(first, key, value) })
 			if err != nil {
 				return err
@@ -69,15 +70,15 @@ func truncated(in *quernv1.PeerServiceReadRequest, out *quernv1.PeerServiceReadR
 
 // report passes on the records that a probe has found.
 func report(i int, p *storage.Probe, out *quernv1.PeerServiceReadResponse, found func(probe int, key, value []byte)) {
-	for _, record := range out.GetRecords() {
+	for _, copied := range out.GetRecords() {
 		switch {
-		case record.GetDeleted():
+		case copied.GetDeleted():
 		case p.Limit == 0:
-			found(i, p.From, record.GetValue())
+			found(i, p.From, copied.GetValue())
 		case p.Values:
-			found(i, record.GetKey(), record.GetValue())
+			found(i, copied.GetKey(), copied.GetValue())
 		default:
-			found(i, record.GetKey(), nil)
+			found(i, copied.GetKey(), nil)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 )
 
 // checkReadable returns an error unless the caller of a query can read the node's version of the states.
-func (r *Runtime) checkReadable(ctx context.Context, k kind.Indexer, in queryRequest) error {
+func (ins *Inspector) checkReadable(ctx context.Context, k kind.Indexer, in queryRequest) error {
 	version, readable := k.StateVersion(), in.GetStateVersions()
 	switch {
 	case slices.Contains(readable, version):
@@ -21,7 +21,7 @@ func (r *Runtime) checkReadable(ctx context.Context, k kind.Indexer, in queryReq
 	case len(readable) == 0 && (version == 1 || !in.GetBinary()): // people and scripts find the version in the reply
 		return nil
 	case len(readable) == 0:
-		return r.checkUnstated(ctx, k, in.GetKind())
+		return ins.checkUnstated(ctx, k, in.GetKind())
 	case version < slices.Max(readable):
 		return failure.New(failure.StateTooNew, "the caller has version %d of the state of %s, but this node has version %d; retry after the node is upgraded",
 			slices.Max(readable), in.GetKind(), version).After(time.Second)
@@ -33,16 +33,17 @@ func (r *Runtime) checkReadable(ctx context.Context, k kind.Indexer, in queryReq
 
 // checkUnstated decides about a program that decodes states without stating their version, as all programs of
 // release 0.4.0 do. Such a program keeps working until the kind gets its next version.
-func (r *Runtime) checkUnstated(ctx context.Context, k kind.Indexer, name string) error {
-	known, version := r.kinds[r.kindOf(name)].unstated, k.StateVersion()
+func (ins *Inspector) checkUnstated(ctx context.Context, k kind.Indexer, name string) error {
+	known := ins.firstVersions[k.Name()]
+	version := k.StateVersion()
 	if known.Load() == 0 {
-		types, err := r.readTypes(ctx)
+		types, err := ins.readTypes(ctx)
 		if err != nil {
 			return scanError(ctx, err)
 		}
 		first := firstVersion(types.history, k)
 		if known.Swap(first) == 0 && version <= first {
-			r.log.WarnContext(ctx, "a program queries a kind that has upgrades, and does not state which version it reads", slog.String("kind", name),
+			ins.log.WarnContext(ctx, "a program queries a kind that has upgrades, and does not state which version it reads", slog.String("kind", name),
 				problem.Recent("Build the program with this release of Quern. Declare the kind in it, or give its state type the method QuernVersion."))
 		}
 	}

@@ -1,4 +1,4 @@
-package actors
+package inspect
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
@@ -39,8 +40,8 @@ var (
 // searchShards calls a function for all shards, some of them at a time. It stops if the function returns
 // errFound, and then returns that. After any other error, the other shards get some more time, because they may
 // be on servers that work.
-func (r *Runtime) searchShards(ctx context.Context, search func(context.Context, uint32) error) error {
-	ctx, err := r.prepareScan(ctx)
+func (ins *Inspector) searchShards(ctx context.Context, search func(context.Context, uint32) error) error {
+	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return err
 	}
@@ -52,14 +53,14 @@ func (r *Runtime) searchShards(ctx context.Context, search func(context.Context,
 	var all sync.WaitGroup
 	for first := range searchers {
 		all.Go(func() {
-			for shard := first; shard < len(r.shards) && ctx.Err() == nil; shard += searchers {
+			for shard := first; shard < int(ins.shards) && ctx.Err() == nil; shard += searchers {
 				err := search(ctx, uint32(shard))
 				if errors.Is(err, errFound) {
 					stop(err)
 				} else if err != nil {
 					once.Do(func() {
 						failed = fmt.Errorf("shard %d: %w", shard, err)
-						grace = time.AfterFunc(readTimeout, func() { stop(failed) })
+						grace = time.AfterFunc(host.ReadTimeout, func() { stop(failed) })
 					})
 				}
 			}
@@ -77,9 +78,9 @@ func (r *Runtime) searchShards(ctx context.Context, search func(context.Context,
 
 // eachRecord passes the records of a range to a function, until it returns an error. The function may read
 // from the store. first is the number of records in the first scan.
-func (r *Runtime) eachRecord(ctx context.Context, shard uint32, keys record.Range, first int, visit func(storage.Record) error) error {
+func (ins *Inspector) eachRecord(ctx context.Context, shard uint32, keys record.Range, first int, visit func(storage.Record) error) error {
 	for limit := first; keys.From != nil; limit = min(4*limit, scannedRecords) {
-		page, next, err := r.readPage(ctx, shard, keys, limit)
+		page, next, err := ins.readPage(ctx, shard, keys, limit)
 		for i := 0; i < len(page) && err == nil; i++ {
 			err = visit(page[i])
 		}
@@ -103,11 +104,11 @@ type valueSearch struct {
 }
 
 // searchValues returns errFound if the search has found a value.
-func (r *Runtime) searchValues(ctx context.Context, s valueSearch) error {
+func (ins *Inspector) searchValues(ctx context.Context, s valueSearch) error {
 	var mu sync.Mutex
-	return r.searchShards(ctx, func(ctx context.Context, shard uint32) error {
+	return ins.searchShards(ctx, func(ctx context.Context, shard uint32) error {
 		found, read := false, 0
-		rd := &valueReader{rt: r, kind: s.kind}
+		rd := &valueReader{from: ins, kind: s.kind}
 		rd.yield = func(v storedValue) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -118,7 +119,7 @@ func (r *Runtime) searchValues(ctx context.Context, s valueSearch) error {
 			defer mu.Unlock()
 			return s.wantsEntries != nil && s.wantsEntries(collection)
 		}
-		err := r.eachRecord(ctx, shard, rd.keysOf(s.source), cmp.Or(s.perShard, firstRecords), func(stored storage.Record) error {
+		err := ins.eachRecord(ctx, shard, rd.keysOf(s.source), cmp.Or(s.perShard, firstRecords), func(stored storage.Record) error {
 			err := rd.read(ctx, shard, s.source, stored)
 			read++
 			switch {
@@ -158,7 +159,8 @@ func (c *typeCheck) checkSample(ctx context.Context, k *shape.Kind, onlyWarn boo
 		}
 	}
 	c.fillSamples(ctx, k.Name, samples)
-	declared, ok := c.rt.kinds[c.rt.kindOf(k.Name)].kind.(kind.Declarer)
+	found, _ := c.from.kinds.Find(k.Name) // the shape is that of a served kind
+	declared, ok := found.Kind.(kind.Declarer)
 	if !ok || c.failed != nil {
 		return
 	}
@@ -182,7 +184,7 @@ func (c *typeCheck) fillSamples(ctx context.Context, name string, samples []*val
 		}
 		return samples[i]
 	}
-	search := valueSearch{kind: name, perShard: max(1, sampledRecords/len(c.rt.shards))}
+	search := valueSearch{kind: name, perShard: max(1, sampledRecords/int(c.from.shards))}
 	search.wantsEntries = func(collection string) bool {
 		return wanting(&storedValue{Stored: kind.Stored{Place: shape.Collection, Name: collection}}) != nil
 	}
@@ -204,7 +206,7 @@ func (c *typeCheck) fillSamples(ctx context.Context, name string, samples []*val
 			return
 		}
 		search.source = src
-		err := c.rt.searchValues(ctx, search)
+		err := c.from.searchValues(ctx, search)
 		if errors.Is(err, errFound) {
 			return
 		}

@@ -1,0 +1,139 @@
+// Package inspect answers the questions that need only the stored records, and no turn.
+//
+// It lists keys and stuck messages, runs queries, exports and compares keys, reports the outcomes of calls,
+// counts the versions of stored values, and checks a program's types against them. Package scan reads and
+// merges the pages of the shards. An [Inspector] validates each request, and first makes sure that the records
+// include every write that has been acknowledged.
+//
+// The runtime embeds the Inspector, so the Inspector's methods are also those of the runtime.
+package inspect
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// Node is what an Inspector needs of the running shards. Its methods may be called concurrently.
+type Node interface {
+	// Stopping reports whether the node is stopping.
+	Stopping() bool
+	// AwaitCommits waits until every write that the node's shards have acknowledged is in the store.
+	AwaitCommits(ctx context.Context) error
+	// AwaitRebuilds waits until the stored markers of the node's shards agree with the index functions of a kind.
+	AwaitRebuilds(ctx context.Context, k kind.Indexer) error
+	// HighestEpoch returns the highest epoch of the node's shards.
+	HighestEpoch() uint64
+	// LoadGrain and ResolveHold are the functions Load and Resolve of a [scan.Scanner].
+	LoadGrain(ctx context.Context, kind, key string)
+	ResolveHold(ctx context.Context, kind, key string, hold *storev1.Hold) (commits bool, refused error)
+}
+
+// Config configures an Inspector.
+type Config struct {
+	Node  Node
+	Kinds *catalog.Catalog
+	Store storage.Store
+	// Owners reads the records if only the owner of a shard has them, and is nil otherwise.
+	Owners storage.Reader
+	// Unrecorded receives the records of a type check.
+	Unrecorded *Unrecorded
+	// Now returns the time of the grains. Nil means time.Now.
+	Now func() time.Time
+	// Retention is how long the result of an idempotency key is kept.
+	Retention time.Duration
+	// DecodeTimeout is how long a list waits for a program's code to decode one state.
+	DecodeTimeout time.Duration
+	Log           *slog.Logger
+}
+
+// Inspector reads the records of all shards. Its methods may be called concurrently.
+type Inspector struct {
+	node       Node
+	kinds      *catalog.Catalog
+	store      storage.Store
+	shards     uint32
+	scanner    *scan.Scanner
+	scattered  bool // the scanner reads from the shards' owners
+	unrecorded *Unrecorded
+	retention  time.Duration
+	log        *slog.Logger
+	// firstVersions holds the result of firstVersion for each stored name, or 0. The map never changes.
+	firstVersions map[string]*atomic.Uint32
+}
+
+// New returns an Inspector. It does no I/O.
+func New(cfg Config) *Inspector {
+	info := cfg.Store.Info()
+	_, shared := cfg.Store.(storage.Witness)
+	ins := &Inspector{
+		node: cfg.Node, kinds: cfg.Kinds, store: cfg.Store, shards: info.Shards, scattered: cfg.Owners != nil,
+		unrecorded: cfg.Unrecorded, retention: cfg.Retention, log: cfg.Log,
+		firstVersions: make(map[string]*atomic.Uint32),
+	}
+	ins.scanner = &scan.Scanner{
+		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
+		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
+		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold,
+		Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
+	}
+	if ins.scattered {
+		ins.scanner.Records = cfg.Owners
+	}
+	for _, k := range cfg.Kinds.All() {
+		ins.firstVersions[k.Name()] = new(atomic.Uint32)
+	}
+	return ins
+}
+
+// prepareScan waits until a scan will see every write that has been acknowledged, and returns the
+// context for the scan's reads. No wait is needed with a durable store, unless it reads from a replica.
+// Nor is a wait needed if the records are read from the shards' owners, because an owner commits
+// before it responds. The reads report nothing that a failover could undo.
+func (ins *Inspector) prepareScan(ctx context.Context) (context.Context, error) {
+	replica, lags := ins.store.(storage.Lagging)
+	switch {
+	case ins.node.Stopping():
+		return nil, host.ErrStopping
+	case lags:
+		caughtUp, err := replica.CatchUp(ctx)
+		return caughtUp, scanError(ctx, err)
+	case ins.store.Info().Durable || ins.scattered:
+		return storage.Settled(ctx), nil
+	default:
+		return ctx, ins.node.AwaitCommits(ctx)
+	}
+}
+
+// scanError returns the error to report for a scan that returned err. A scan whose context has
+// ended fails even if err is nil, because the scan may have skipped values.
+func scanError(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if _, ok := err.(*failure.Error); ok || err == nil {
+		return err
+	}
+	return host.Unreadable(err)
+}
+
+// sleep waits for d, or returns the error of ctx.
+func sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
