@@ -2,6 +2,7 @@ package actors
 
 import (
 	"context"
+	"log/slog"
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/storage"
@@ -22,11 +23,14 @@ func (h shardHost) Stopping() bool          { return h.owner.ownership.stopping(
 func (h shardHost) ForceCommit()            { h.gate.force() }
 func (h shardHost) Post(event func())       { h.post(event) }
 func (h shardHost) Ended() bool             { return h.owner.published.Load() != h.activation }
+func (h shardHost) Log() *slog.Logger       { return h.owner.rt.log }
 func (h shardHost) Records() storage.Reader { return h.owner.rt.store }
 
 func (h shardHost) Go(work func(context.Context)) {
 	life := &h.owner.rt.life
 	life.background.Go(func() { work(life.ctx) })
 }
+
+func (h shardHost) Read(read func(context.Context) func()) { h.readStore(read) }
 
 func (h shardHost) ReadFailed(message string, err error) { h.owner.logFailedRead(message, err) }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/problem"
 )
 
 // ErrStopping is the error of work that the node refuses or abandons because it is stopping.
@@ -13,3 +14,8 @@ var ErrStopping = failure.New(failure.Stopping, "the node is stopping; use anoth
 func Unreadable(err error) error {
 	return failure.Wrap(err, failure.StoreUnavailable, "the store could not be read: %v", err).After(time.Second)
 }
+
+// Damaged marks the log of a record that the runtime goes on without. No caller gets an error for the
+// message, task or timer that is lost with the record.
+var Damaged = problem.Until("damaged record",
+	"The store has a record that this release cannot read. If a later release wrote it, upgrade the node. Otherwise restore a backup, and report a bug.")

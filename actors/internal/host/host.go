@@ -7,6 +7,7 @@ package host
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/storage"
@@ -43,8 +44,13 @@ type Shard interface {
 	// Records returns the store, for reads outside the turn. The caller limits each read to
 	// [ReadTimeout]. Any goroutine may call it.
 	Records() storage.Reader
+	// Read runs read on one of the node's goroutines for reads of the store, and posts the event that read
+	// returns. Only that event may touch the part's state.
+	Read(read func(context.Context) (event func()))
 	// ReadFailed logs a failed read, unless the store has logged its cause. The message is a constant.
 	ReadFailed(message string, err error)
+	// Log returns the node's logger. Any goroutine may call it.
+	Log() *slog.Logger
 }
 
 // Scan scans a range of a shard's records, for at most [ReadTimeout]. It must not run in a turn.
@@ -52,4 +58,12 @@ func Scan(ctx context.Context, s Shard, from, to []byte, yield func(key, value [
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
 	return s.Records().Scan(ctx, s.ID(), from, to, yield)
+}
+
+// Earlier returns the earlier of two times; 0 means never.
+func Earlier(a, b int64) int64 {
+	if a == 0 || (b != 0 && b < a) {
+		return b
+	}
+	return a
 }

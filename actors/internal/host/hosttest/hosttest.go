@@ -6,6 +6,8 @@ package hosttest
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -29,10 +31,12 @@ type Shard struct {
 	// FailedReads holds the errors that ReadFailed has received.
 	FailedReads []error
 
-	t     *testing.T
-	epoch uint64
-	last  uint64 // the last result of Next
-	ended atomic.Bool
+	t      *testing.T
+	epoch  uint64
+	last   uint64 // the last result of Next
+	ended  atomic.Bool
+	log    strings.Builder // written through logger, which has a mutex
+	logger *slog.Logger
 
 	mu     sync.Mutex
 	events []func()
@@ -52,7 +56,9 @@ func activate(t *testing.T, store *faultstore.Store, epoch uint64) *Shard {
 	if err != nil || !raised[0].OK {
 		t.Fatalf("cannot raise the epoch to %d: %+v, %v", epoch, raised, err)
 	}
-	return &Shard{Store: store, t: t, epoch: epoch, last: epoch << 32}
+	s := &Shard{Store: store, t: t, epoch: epoch, last: epoch << 32}
+	s.logger = slog.New(slog.NewTextHandler(&s.log, nil))
+	return s
 }
 
 // Restart ends the activation, and returns the next one, which has the same store and a higher epoch.
@@ -98,6 +104,9 @@ func (s *Shard) Commit(records ...storage.Record) {
 	}
 }
 
+// Logged returns the log of this activation. No other goroutine may be running, as after [Shard.Run].
+func (s *Shard) Logged() string { return s.log.String() }
+
 // ID implements [host.Shard].
 func (s *Shard) ID() uint32 { return 0 }
 
@@ -137,6 +146,14 @@ func (s *Shard) Go(work func(context.Context)) { go work(s.t.Context()) }
 
 // Records implements [host.Shard].
 func (s *Shard) Records() storage.Reader { return s.Store }
+
+// Read implements [host.Shard].
+func (s *Shard) Read(read func(context.Context) (event func())) {
+	s.Go(func(ctx context.Context) { s.Post(read(ctx)) })
+}
+
+// Log implements [host.Shard].
+func (s *Shard) Log() *slog.Logger { return s.logger }
 
 // ReadFailed implements [host.Shard].
 func (s *Shard) ReadFailed(_ string, err error) { s.FailedReads = append(s.FailedReads, err) }
