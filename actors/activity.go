@@ -174,7 +174,7 @@ func (a *activity) tick(now time.Duration) {
 // result unset. If a shard does not respond before ctx ends, the calls that wait in that shard are
 // omitted from the result. The returned points are shared and must not be modified.
 func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
-	out := &quernv1.NodeActivity{Waiting: uint64(max(0, r.parked.Load()))}
+	out := &quernv1.NodeActivity{Waiting: uint64(max(0, r.parked.len()))}
 	for _, s := range r.shards {
 		out.Grains += uint64(max(0, s.counts.resident.Load()))
 		out.Messages += uint64(max(0, s.counts.outgoing.Load()))

@@ -34,9 +34,9 @@ const (
 // reply. Once call.complete has run, only the caller may touch the call, because the caller may
 // already have returned the call to the pool.
 type call struct {
-	// next links the call into the mailbox, a grain's queue or the gate. A call is in only one of
-	// these lists at a time.
-	next *call
+	// next links the call into the mailbox's stack or a callList. A call is in only one of these at a
+	// time. prev is valid only in a callList, and not for its first call.
+	next, prev *call
 	// depth is the height of the mailbox's stack at this call. The field is atomic because a
 	// submitter may read it after the call has left the stack.
 	depth atomic.Int32
@@ -210,6 +210,7 @@ type callList struct {
 
 func (l *callList) push(c *call) {
 	c.next = nil
+	c.prev = l.last
 	if l.last == nil {
 		l.first = c
 	} else {
@@ -230,26 +231,47 @@ func (l *callList) pop() *call {
 	}
 	l.n--
 	c.next = nil
+	c.prev = nil
 	return c
+}
+
+// remove takes out a call, which must be in the list.
+func (l *callList) remove(c *call) {
+	if c == l.first {
+		l.pop()
+		return
+	}
+	c.prev.next = c.next
+	if c == l.last {
+		l.last = c.prev
+	} else {
+		c.next.prev = c.prev
+	}
+	l.n--
+	c.next = nil
+	c.prev = nil
 }
 
 // append moves all calls of another list to the end of this one.
 func (l *callList) append(other *callList) {
-	for c := other.pop(); c != nil; c = other.pop() {
-		l.push(c)
+	if other.n == 0 {
+		return
 	}
+	if l.n == 0 {
+		l.first = other.first
+	} else {
+		l.last.next = other.first
+		other.first.prev = l.last
+	}
+	l.last = other.last
+	l.n += other.n
+	*other = callList{}
 }
 
 // prepend moves all calls of another list to the front of this one.
 func (l *callList) prepend(other *callList) {
-	if other.n == 0 {
-		return
-	}
-	if other.last.next = l.first; l.last == nil {
-		l.last = other.last
-	}
-	l.first, l.n = other.first, l.n+other.n
-	*other = callList{}
+	other.append(l)
+	*l = other.take()
 }
 
 // extract removes and returns the calls that match. Both lists keep their order.

@@ -86,7 +86,7 @@ func (s *shard) handleCommands(c *call) {
 
 // free reports whether the shard can run a turn now.
 func (s *shard) free() bool {
-	return s.ownership.is(serving) && !s.gate.full() && s.waiting < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
+	return s.ownership.is(serving) && !s.gate.full() && s.waiting.len() < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
 }
 
 // turn runs the commands of a slice that do not have to wait. It returns the combined flags of all

@@ -80,7 +80,7 @@ func (d *dedup) lookedUp(lookups []lookup, err error) {
 	for _, l := range lookups {
 		t := l.entry.table
 		switch g := t.grain; {
-		case g.is(dropped) || (g.extra.loadWaiters.n == 0 && err != nil):
+		case g.is(dropped) || (g.extra.loadWaiters.len() == 0 && err != nil):
 		case err != nil:
 			s.residents.failLoad(g, err)
 		default:

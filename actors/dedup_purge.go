@@ -140,7 +140,7 @@ func (d *dedup) encodeMark(f *commit.Buffer, t *dedupTable) {
 func (d *dedup) failPurging() {
 	for _, t := range d.pages.waiting {
 		if t.purge == purging {
-			d.shard.failAll(&t.grain.extra.loadWaiters, errStopping)
+			t.grain.extra.loadWaiters.fail(errStopping)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func (d *dedup) eraseTurn(c *call, of *quernv1.HoldReceipt) {
 	s := d.shard
 	g := s.residents.find(c.kindIndex, c.key)
 	if d.needsLookup(g, c, of.GetIdempotencyKey()) || g.is(loading) {
-		s.wait(&g.extras().loadWaiters, c)
+		g.extras().loadWaiters.add(&s.waiting, c)
 		return
 	}
 	e := g.dedup().entries.Get(of.GetIdempotencyKey())

@@ -35,7 +35,7 @@ func (r *Runtime) WhileBusy(shard uint32, f func()) {
 func (r *Runtime) WaitingAt(shard uint32) int {
 	n := make(chan int, 1)
 	s := r.shards[shard]
-	s.box.post(func() { n <- s.waiting })
+	s.box.post(func() { n <- s.waiting.len() })
 	return <-n
 }
 

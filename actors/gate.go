@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// gate is the output gate of a shard. It collects the changes for the next commit, and holds each
+// gate is the output gate of a shard. It collects the changes for the next commit, and delays each
 // reply until the state that the reply reveals is durable. A changed grain is "dirty" until the
 // next commit starts, and then "committing" until the store returns its verdict. The gate is the
 // shard's [commit.Source].
@@ -42,9 +42,9 @@ type gate struct {
 	// deletions are the keys of stale records, which the next commit removes.
 	deletions [][]byte
 	// stalled holds the calls that have had no turn yet because the next commit is full.
-	stalled callList
+	stalled waitQueue
 	// Invariant: empty unless the next commit has changes.
-	dirtyCalls callList
+	dirtyCalls waitQueue
 
 	// carried is the number of committingCalls that had their turns before the commit started.
 	carried int
@@ -53,7 +53,7 @@ type gate struct {
 	buffer commit.Buffer
 	// Invariant: like dirtyGrains, for the flag committing. Both lists are empty unless inFlight is set.
 	committingGrains []*grain
-	committingCalls  callList
+	committingCalls  waitQueue
 
 	// commits counts the commits that have ended, for commitWaiters.
 	commits       uint64
@@ -64,12 +64,12 @@ type gate struct {
 
 func (gt *gate) audit(a *audit) {
 	s := gt.shard
-	a.waiting += gt.stalled.n + gt.dirtyCalls.n + gt.committingCalls.n
+	a.waiting += gt.stalled.len() + gt.dirtyCalls.len() + gt.committingCalls.len()
 	willCommit := gt.inFlight || gt.request != notRequested || s.needsFlush
 	a.require("gate.request", willCommit || len(gt.dirtyGrains) == 0 || !s.ownership.is(serving))
-	a.require("gate.dirtyCalls", gt.dirtyCalls.n == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
+	a.require("gate.dirtyCalls", gt.dirtyCalls.len() == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
 	a.require("gate.buffer", gt.inFlight || len(gt.buffer.Records) == 0)
-	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.n == 0)
+	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.len() == 0)
 }
 
 // auditGrains compares the lists with the flags that the audit has found on the resident grains.
@@ -139,8 +139,8 @@ func (gt *gate) deleteRecord(key []byte) { gt.deletions = append(gt.deletions, k
 // reserve prevents commits from starting until commitEnded is called.
 func (gt *gate) reserve() { gt.inFlight = true }
 
-// stall holds a call until the next commit has room again.
-func (gt *gate) stall(c *call) { gt.shard.wait(&gt.stalled, c) }
+// stall delays a call until the next commit has room again.
+func (gt *gate) stall(c *call) { gt.stalled.add(&gt.shard.waiting, c) }
 
 // submit hands an encoded commit to the committer. The replies that waited for the next commit now
 // wait for the submitted commit.
@@ -151,8 +151,8 @@ func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	gt.intervals = 0
 	clear(gt.dirtyGrains)
 	gt.dirtyGrains, gt.weight = gt.dirtyGrains[:0], 0
-	gt.committingCalls = gt.dirtyCalls.take()
-	gt.carried = gt.committingCalls.n
+	gt.dirtyCalls.handOver(&s.waiting, &gt.committingCalls)
+	gt.carried = gt.committingCalls.len()
 	if len(records) == 0 && !gt.forced { // the replies have nothing left to wait for
 		gt.commitEnded()
 		gt.committed()
@@ -211,12 +211,11 @@ func (gt *gate) reset(err error) {
 		gt.withhold()
 	}
 	if gt.inFlight && s.ownership.is(fenced) { // the commit may have been written before the other node raised the epoch
-		s.waiting -= gt.committingCalls.n
-		s.replies.withhold(&gt.committingCalls)
+		s.replies.withhold(gt.committingCalls.take())
 	}
-	s.failAll(&gt.committingCalls, err)
-	s.failAll(&gt.dirtyCalls, err)
-	s.ownership.holdAll(&gt.stalled)
+	gt.committingCalls.fail(err)
+	gt.dirtyCalls.fail(err)
+	s.ownership.deferAll(&gt.stalled)
 	for _, w := range gt.commitWaiters {
 		w.done <- struct{}{}
 	}
@@ -228,16 +227,15 @@ func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.own
 
 // unstall resumes the stalled calls if the next commit has room again.
 func (gt *gate) unstall() {
-	if gt.stalled.n > 0 && !gt.full() {
-		gt.shard.resume(&gt.stalled)
+	if gt.stalled.len() > 0 && !gt.full() {
+		gt.stalled.resume()
 	}
 }
 
-// answerAll sends the replies of all calls in l.
-func (gt *gate) answerAll(l *callList) {
+// answerAll sends the replies of all calls in q.
+func (gt *gate) answerAll(q *waitQueue) {
 	s := gt.shard
-	calls := l.take()
-	s.waiting -= calls.n
+	calls := q.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
 		s.ownership.reply(c, c.err)
 	}
@@ -248,14 +246,13 @@ func (gt *gate) answerAll(l *callList) {
 // commit fails again.
 const maxReruns = 8
 
-// undoAll fails the writes in l with err, and runs the reads in l again on the durable states.
-func (gt *gate) undoAll(l *callList, err error) {
+// undoAll fails the writes in q with err, and runs the reads in q again on the durable states.
+func (gt *gate) undoAll(q *waitQueue, err error) {
 	s := gt.shard
 	var again callList
-	calls := l.take()
+	calls := q.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
 		if c.wrote || c.reruns == maxReruns || c.abandoned() {
-			s.waiting--
 			c.complete(err)
 			continue
 		}
@@ -264,7 +261,7 @@ func (gt *gate) undoAll(l *callList, err error) {
 		c.err, c.grain = nil, nil
 		again.push(c)
 	}
-	s.resume(&again)
+	s.box.ready.append(&again)
 }
 
 // storeRefused begins the message of each error that refusal returns, which may cross the network.
@@ -319,7 +316,7 @@ func (gt *gate) noteChange(g *grain, before int) {
 	gt.markDirty(g)
 }
 
-// answer sends the reply of a call, or holds the reply at the gate until the state that the call
+// answer sends the reply of a call, or keeps the reply at the gate until the state that the call
 // read or changed is durable. The argument g is nil for a call on several grains. The second
 // argument combines the flags of all other grains that the call touched. Errors that reveal nothing
 // about a state are sent immediately.
@@ -333,11 +330,11 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 		s.ownership.reply(c, err)
 		return
 	case flags&dirty != 0:
-		s.wait(&gt.dirtyCalls, c)
+		gt.dirtyCalls.addReply(&s.waiting, c, err)
 	default:
-		s.wait(&gt.committingCalls, c)
+		gt.committingCalls.addReply(&s.waiting, c, err)
 	}
-	c.err, c.grain = err, g
+	c.grain = g
 	if s.rt.traces(c.info) {
 		s.meter.traceCommit(c, err)
 	}
@@ -346,22 +343,22 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 // sharedSlices is the maximum number of slices of batches that wait at the gate as one call.
 const sharedSlices = 64
 
-// holdSlice is like answer for a slice of a batch that has no call. It returns false if the slice need
+// delaySlice is like answer for a slice of a batch that has no call. It returns false if the slice need
 // not wait for a commit. Consecutive slices that wait for the same commit share a call, because they
 // have the same fate.
-func (gt *gate) holdSlice(p *commandSlice, flags grainFlags) bool {
+func (gt *gate) delaySlice(p *commandSlice, flags grainFlags) bool {
 	s := gt.shard
 	if !s.rt.gated || flags&(dirty|committing) == 0 {
 		return false
 	}
-	l, closed := &gt.dirtyCalls, 0
+	q, closed := &gt.dirtyCalls, 0
 	if flags&dirty == 0 {
-		l, closed = &gt.committingCalls, gt.carried // the commit proves nothing about a later turn; see answerCarried
+		q, closed = &gt.committingCalls, gt.carried // the commit proves nothing about a later turn; see answerCarried
 	}
-	if c := l.last; l.n > closed && len(c.slices) > 0 && len(c.slices) < sharedSlices {
+	if c := q.last(); q.len() > closed && len(c.slices) > 0 && len(c.slices) < sharedSlices {
 		c.slices = append(c.slices, p)
 	} else {
-		s.wait(l, p.newCall())
+		q.addReply(&s.waiting, p.newCall(), nil)
 	}
 	return true
 }
@@ -375,8 +372,8 @@ func (gt *gate) answerCarried() {
 		return
 	}
 	for range gt.carried {
-		c := gt.committingCalls.pop()
-		s.waiting--
+		c := gt.committingCalls.first()
+		gt.committingCalls.remove(c)
 		c.proceed(c.err)
 	}
 }
@@ -385,10 +382,8 @@ func (gt *gate) answerCarried() {
 // replies.withhold.
 func (gt *gate) withhold() {
 	s := gt.shard
-	for _, l := range []*callList{&gt.committingCalls, &gt.dirtyCalls} {
-		s.waiting -= l.n
-		s.replies.withhold(l)
-	}
+	s.replies.withhold(gt.committingCalls.take())
+	s.replies.withhold(gt.dirtyCalls.take())
 }
 
 // commitWaiter is a goroutine that waits until gate.commits reaches the value of the field "after".

@@ -70,7 +70,7 @@ type extra struct {
 	// loadWaiters are the calls that wait for the grain to be loaded. The field "pins" counts the
 	// other calls that keep the grain resident: calls that were resumed but have not run yet, and
 	// calls that wait elsewhere.
-	loadWaiters callList
+	loadWaiters waitQueue
 	pins        int
 	// dedup is nil until a call with an idempotency key, or a timer of kept results, needs the
 	// table.
@@ -96,7 +96,7 @@ type extra struct {
 	// to end.
 	// Invariant: slow is set if and only if the grain is busy. Otherwise no call waits.
 	slow      *slowCall
-	busyCalls callList
+	busyCalls waitQueue
 	// Invariant: hold is set if and only if the grain is held. A held grain is not busy.
 	hold *hold
 }

@@ -50,7 +50,7 @@ type hold struct {
 	// askAt is when to ask the home about the outcome; see moment.
 	askAt  int64
 	asking bool
-	calls  callList // they count toward Config.ParkLimit
+	calls  waitQueue // the calls that wait for the hold to end
 	// decided is set if the store has refused to end the hold, and commits is then its outcome.
 	decided, commits bool
 }
@@ -98,7 +98,7 @@ func (hs *holds) add(g *grain, h *hold) {
 
 // release ends a hold in memory. The calls that have waited for it run before any others.
 func (hs *holds) release(g *grain) {
-	s, h := hs.shard, g.extra.hold
+	h := g.extra.hold
 	last := len(hs.grains) - 1
 	moved := hs.grains[last]
 	hs.grains[h.index], moved.extra.hold.index = moved, h.index
@@ -109,8 +109,7 @@ func (hs *holds) release(g *grain) {
 	}
 	g.extra.hold = nil
 	g.clear(held)
-	s.rt.parked.Add(-int64(h.calls.n))
-	s.box.ready.prepend(&h.calls)
+	h.calls.resumeFirst()
 }
 
 // dropped is called when a grain leaves memory. Only a rollback drops a held grain.
@@ -189,7 +188,6 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 	}
 	c.plain = false
 	c.client = nil
-	c.admitted = true
 	c.waitUntil = earlier(c.waitUntil, now+int64(patience))
 	c.noteWait()
 	switch {
@@ -197,12 +195,11 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 		s.waits.awaitSlow(g, c)
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		c.complete(errStopping)
-	case g.extra.hold.calls.n >= slowQueue || s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
-		s.refuse(c, failure.New(failure.Overloaded, "%s is held by a transaction, and %d calls are waiting for it", g.key, g.extra.hold.calls.n).After(fullRetryAfter))
+	case s.crowded(&g.extra.hold.calls):
+		s.refuse(c, failure.New(failure.Overloaded, "%s is held by a transaction, and %d calls are waiting for it", g.key, g.extra.hold.calls.len()).After(fullRetryAfter))
 	default:
 		s.mail.noteArrival(c)
-		s.rt.parked.Add(1)
-		g.extra.hold.calls.push(c)
+		g.extra.hold.calls.add(&s.parked, c)
 	}
 	return true
 }
@@ -252,8 +249,7 @@ func (hs *holds) sweep() {
 			oldest = g
 		}
 		ended := h.calls.extract(func(c *call) bool { return c.waitUntil <= now || c.abandoned() || s.deadlinePassed(c) })
-		s.rt.parked.Add(-int64(ended.n))
-		s.box.ready.append(&ended)
+		ended.resume()
 		if !h.asking && h.askAt <= now && s.ownership.is(serving) && !s.ownership.stopping() {
 			asking = append(asking, g)
 		}
@@ -280,19 +276,16 @@ func (n inspectedNode) LoadGrain(ctx context.Context, kind, key string) {
 	n.sendHolds(ctx, []*handles.Operation{finishOperation(&storev1.DecidedHold{Kind: kind, Key: key}, false)})
 }
 
-// takeCalls passes each call that waits for a hold to a function.
-func (hs *holds) takeCalls(each func(*call)) {
+// stop fails the waiting calls, because the node is stopping.
+func (hs *holds) stop() {
 	for _, g := range hs.grains {
-		calls := g.extra.hold.calls.take()
-		hs.shard.rt.parked.Add(-int64(calls.n))
-		for c := calls.pop(); c != nil; c = calls.pop() {
-			each(c)
-		}
+		g.extra.hold.calls.fail(errStopping)
 	}
 }
 
-// stop fails the waiting calls, because the node is stopping.
-func (hs *holds) stop() { hs.takeCalls(func(c *call) { c.complete(errStopping) }) }
-
 // reset passes the waiting calls to the next activation.
-func (hs *holds) reset() { hs.takeCalls(hs.shard.ownership.hold) }
+func (hs *holds) reset() {
+	for _, g := range hs.grains {
+		hs.shard.ownership.deferAll(&g.extra.hold.calls)
+	}
+}

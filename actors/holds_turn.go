@@ -86,7 +86,7 @@ func (hs *holds) awaitLoad(g *grain, c *call, guards, inbox bool) bool {
 	if !s.residents.needsLoad(g, guards, inbox) {
 		return false
 	}
-	s.wait(&g.extras().loadWaiters, c)
+	g.extras().loadWaiters.add(&s.waiting, c)
 	return true
 }
 
@@ -109,7 +109,7 @@ func (hs *holds) awaitResults(g *grain, c *call, guards bool) bool {
 	if !s.dedup.mayBePurging(g) && !loads {
 		return false
 	}
-	s.wait(&g.extras().loadWaiters, c)
+	g.extras().loadWaiters.add(&s.waiting, c)
 	return true
 }
 

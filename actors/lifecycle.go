@@ -140,7 +140,7 @@ func (s *shard) tick(now time.Time) {
 
 // quiet reports whether no call and no commit is in progress.
 func (s *shard) quiet() bool {
-	return s.waiting == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle()
+	return s.waiting.len() == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle()
 }
 
 // inProgress reports whether the shard has work that will continue without further calls. The
@@ -151,7 +151,7 @@ func (s *shard) inProgress() bool {
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
-// Calls that wait at the gate fail with err. Calls that have had no turn are held for the
+// Calls that wait at the gate fail with err. Calls that have had no turn are deferred to the
 // next activation, in the order of the parts below.
 func (s *shard) endActivation(err error) {
 	defer s.replaceActivation() // deferred, so that late results are dropped even if a part panics

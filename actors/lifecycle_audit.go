@@ -11,7 +11,7 @@ import (
 type audit struct {
 	violated string // the first field whose invariant does not hold
 	// The parts add up these totals, which must equal the shard's own.
-	waiting, dirty, committing int
+	waiting, parked, dirty, committing int
 }
 
 // auditLimit bounds the cost of an audit, which skips the lists that are longer.
@@ -52,7 +52,8 @@ func (s *shard) audit() string {
 	s.indexes.audit(a)
 	if complete := s.residents.audit(a); complete {
 		s.gate.auditGrains(a)
-		a.require("shard.waiting", a.waiting == s.waiting)
+		a.require("shard.waiting", a.waiting == s.waiting.len())
+		a.require("shard.parked", a.parked == s.parked.len())
 	}
 	return a.violated
 }
@@ -73,8 +74,12 @@ func (g *grain) audit(a *audit) {
 	a.require("extra.slow", g.is(busy) == (x != nil && x.slow != nil))
 	a.require("extra.hold", g.is(held) == (x != nil && x.hold != nil) && g.flags&(held|busy) != held|busy)
 	if x != nil {
-		a.waiting += x.loadWaiters.n
+		a.waiting += x.loadWaiters.len()
+		a.parked += x.busyCalls.len()
+		if x.hold != nil {
+			a.parked += x.hold.calls.len()
+		}
 		a.require("extra.pins", x.pins >= 0)
-		a.require("extra.busyCalls", x.busyCalls.n == 0 || g.is(busy))
+		a.require("extra.busyCalls", x.busyCalls.len() == 0 || g.is(busy))
 	}
 }

@@ -54,7 +54,7 @@ func (s *shard) rollbackGrain(g *grain, err error) {
 		s.tasks.rescan()
 	}
 	if g.extra != nil {
-		s.resume(&g.extra.loadWaiters)
+		g.extra.loadWaiters.resume()
 		s.waits.failWaiters(g, err)
 	}
 }
@@ -83,13 +83,13 @@ func (g *grain) evictable(now int64, forMemory bool) bool {
 
 // awaited reports whether a call or a load refers to the grain.
 func (x *extra) awaited() bool {
-	return x.loadWaiters.n > 0 || x.pins > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
+	return x.loadWaiters.len() > 0 || x.pins > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
 }
 
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
-		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 && x.hold == nil {
+		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
 		g.extra = nil
 	}
 }

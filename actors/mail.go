@@ -119,7 +119,7 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 	s := ml.shard
 	c.rewind(s.rt)
 	s.residents.needsLoad(g, false, true)
-	s.wait(&g.extras().loadWaiters, c)
+	g.extras().loadWaiters.add(&s.waiting, c)
 	s.needsFlush = true
 }
 

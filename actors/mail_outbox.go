@@ -69,9 +69,9 @@ type outbox struct {
 	orphans                    int // loaded messages not yet linked to their senders' inboxes
 
 	taken           map[uint32]*taken
-	takenDirty      []*taken // changed since the last commit started
-	takenCommitting []*taken // in the commit in flight
-	loadWaiters     callList // calls that arrived before the outbox was loaded
+	takenDirty      []*taken  // changed since the last commit started
+	takenCommitting []*taken  // in the commit in flight
+	loadWaiters     waitQueue // calls that arrived before the outbox was loaded
 	pause           grainPause
 	skippedTimer    bool // an inbox's turn was skipped because the outbox was not loaded
 
@@ -82,7 +82,7 @@ type outbox struct {
 }
 
 func (o *outbox) audit(a *audit) {
-	a.waiting += o.loadWaiters.n
+	a.waiting += o.loadWaiters.len()
 	a.require("outbox.committing", len(o.committing) == 0 || o.shard.gate.busy())
 	if o.n+len(o.queues) > auditLimit {
 		return
@@ -297,7 +297,7 @@ func (o *outbox) rollback() {
 // outbox as not loaded, which keeps messages from being processed while the remaining parts are
 // reset.
 func (o *outbox) reset() {
-	o.shard.ownership.holdAll(&o.loadWaiters)
+	o.shard.ownership.deferAll(&o.loadWaiters)
 	o.read, o.queues = false, nil
 }
 

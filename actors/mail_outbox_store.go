@@ -29,7 +29,7 @@ func (o *outbox) startLoad() {
 // the load has finished.
 func (o *outbox) awaitLoad(c *call) bool {
 	if !o.read {
-		o.shard.wait(&o.loadWaiters, c)
+		o.loadWaiters.add(&o.shard.waiting, c)
 	}
 	return !o.read
 }
@@ -79,7 +79,7 @@ func (o *outbox) install(found storedOutbox, err error) {
 		if !reported(err) {
 			s.rt.log.Error("cannot read the outbox; retrying", slog.Any("shard", s.id), slog.Any("err", err))
 		}
-		s.failAll(&o.loadWaiters, unreadable(err))
+		o.loadWaiters.fail(unreadable(err))
 		o.retryAt.Store(int64(time.Since(clockOrigin) + time.Second))
 		return
 	}
@@ -116,7 +116,7 @@ func (o *outbox) install(found storedOutbox, err error) {
 	for _, queue := range o.queues {
 		o.enqueue(queue)
 	}
-	s.resume(&o.loadWaiters)
+	o.loadWaiters.resume()
 }
 
 // adopt links g's messages in the outbox to g's inbox, so that those messages count against g's

@@ -84,7 +84,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("resident_grains", func(c *shardCounts) uint64 { return uint64(max(0, c.resident.Load())) })
 	sum("resident_bytes", func(c *shardCounts) uint64 { return uint64(max(0, c.bytes.Load())) })
 	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
-		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
+		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.len()) })
 	}
 	r.commits.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
 	r.commits.shards = histogram.Shards(set, metricPrefix+"commit_shards")

@@ -23,7 +23,7 @@ type phase uint8
 
 const (
 	idle    phase = iota // not owned by this node
-	raising              // the new epoch is not durable yet; calls wait for up to heldTimeout
+	raising              // the new epoch is not durable yet; calls wait for up to epochTimeout
 	serving
 	fenced // another node has taken the shard
 	closed
@@ -55,16 +55,16 @@ type ownership struct {
 	granted atomic.Pointer[leaseTerm] // the latest term that the lease owner granted
 	refusal *failure.Error            // the error for calls while idle or draining; nil means NOT_OWNER
 	// Invariant: empty while the shard is serving, unless an import waits for an epoch.
-	held      callList      // calls that wait until the shard serves again
+	deferred  waitQueue     // calls that wait until the shard serves again
 	claimDone chan struct{} // closed when a claim has succeeded or failed
 }
 
 func (o *ownership) audit(a *audit) {
 	s := o.shard
-	a.waiting += o.held.n
+	a.waiting += o.deferred.len()
 	a.require("ownership.phase", o.is(frozen) == (s.transitions.frozen != nil))
 	a.require("ownership.term", !o.active() || o.leased() == s.rt.cfg.Leased)
-	a.require("ownership.held", o.held.n == 0 || !o.is(serving) || s.transitions.importWaits())
+	a.require("ownership.deferred", o.deferred.len() == 0 || !o.is(serving) || s.transitions.importWaits())
 }
 
 // transitions holds the changes of ownership that are in progress during one activation.
@@ -111,7 +111,7 @@ func (o *ownership) isReady() bool           { return o.ready.Load() }
 func (o *ownership) grantedTerm() *leaseTerm { return o.granted.Load() }
 
 // admit reports whether the phase allows a call to have its turn now. If not, admit has either
-// completed or held the call.
+// completed or deferred the call.
 func (o *ownership) admit(c *call) bool {
 	switch o.phase {
 	case serving:
@@ -126,13 +126,13 @@ func (o *ownership) admit(c *call) bool {
 		if c.internal() {
 			c.complete(nil)
 		} else {
-			o.hold(c)
+			o.deferCall(c)
 		}
 	case frozen:
 		if c.finished {
 			return true
 		}
-		o.hold(c)
+		o.deferCall(c)
 	case closed:
 		c.complete(errStopping)
 	case idle, fenced, draining:
@@ -141,8 +141,8 @@ func (o *ownership) admit(c *call) bool {
 	return false
 }
 
-// hold keeps a call until the shard serves again.
-func (o *ownership) hold(c *call) { o.shard.wait(&o.held, c) }
+// deferCall keeps a call until the shard serves again.
+func (o *ownership) deferCall(c *call) { o.deferred.add(&o.shard.waiting, c) }
 
 // claim takes the shard for this node and raises the shard's epoch. The channel done is closed when
 // the shard is serving or has been lost.
@@ -197,7 +197,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s.beginActivation()
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	o.finishClaim()
-	s.resume(&o.held)
+	o.deferred.resume()
 }
 
 // reload ends the current activation and raises the epoch. Calls that wait at the gate fail with
@@ -240,7 +240,7 @@ func (o *ownership) fence(known uint64) {
 		s.transitions.frozen.end(errNotOwner)
 	}
 	s.endActivation(errNotOwner)
-	s.failAll(&o.held, errNotOwner)
+	o.deferred.fail(errNotOwner)
 	o.finishClaim()
 	if o.term != nil {
 		s.rt.ownershipEvents.fenced(s, o.epoch(), known)
@@ -252,17 +252,17 @@ func (o *ownership) fence(known uint64) {
 	}
 }
 
-// holdAll gives the next activation the calls that have not run yet. It drops the calls for timers
+// deferAll gives the next activation the calls that have not run yet. It drops the calls for timers
 // and messages, because the next activation finds those timers and messages again in the store.
-func (o *ownership) holdAll(l *callList) {
-	internal := l.extract((*call).internal)
-	o.held.append(l)
-	o.shard.failAll(&internal, nil)
+func (o *ownership) deferAll(q *waitQueue) {
+	internal := q.extract((*call).internal)
+	q.handOver(&o.shard.waiting, &o.deferred)
+	internal.fail(nil)
 }
 
 // shutDown closes the shard as soon as all turns that have run are durable and their replies are
 // sent, and then closes the channel done. A shard that is raising its epoch closes immediately,
-// because its held calls have had no turn.
+// because its deferred calls have had no turn.
 func (o *ownership) shutDown(done chan struct{}) {
 	s := o.shard
 	o.shutDownDone = done
@@ -283,7 +283,7 @@ func (o *ownership) close() {
 	}
 	o.enter(closed)
 	s.endActivation(failure.New(failure.OutcomeUnknown, "the node stopped before the operation was durable; it may have been applied"))
-	s.failAll(&o.held, errStopping)
+	o.deferred.fail(errStopping)
 	o.finishClaim()
 	o.closeTerm()
 	if o.shutDownDone != nil {
@@ -324,12 +324,12 @@ func (o *ownership) watchError() *failure.Error {
 	}
 }
 
-// holdForImport holds an import until the shard has reached the given epoch.
-func (o *ownership) holdForImport(c *call, epoch uint64) {
+// deferForImport delays an import until the shard has reached the given epoch.
+func (o *ownership) deferForImport(c *call, epoch uint64) {
 	s := o.shard
 	s.transitions.nextEpoch = epoch
 	s.needsFlush = true
-	o.hold(c)
+	o.deferCall(c)
 }
 
 // raiseForImport raises the shard's epoch once all turns that have run are durable and their
@@ -343,9 +343,9 @@ func (o *ownership) raiseForImport() {
 	o.reload(failure.New(failure.OutcomeUnknown, "the shard is raising its epoch for an import; the operation may have been applied"))
 }
 
-// failHeldWaits returns STOPPING to the held calls that might later wait for a wake-up.
-func (o *ownership) failHeldWaits() {
+// failDeferredWaits returns STOPPING to the deferred calls that might later wait for a wake-up.
+func (o *ownership) failDeferredWaits() {
 	s := o.shard
-	waits := o.held.extract(func(c *call) bool { return s.rt.kinds[c.kindIndex].parks && c.ticket != nil })
-	s.failAll(&waits, errStopping)
+	waits := o.deferred.extract(func(c *call) bool { return s.rt.kinds[c.kindIndex].parks && c.ticket != nil })
+	waits.fail(errStopping)
 }

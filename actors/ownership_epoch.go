@@ -36,8 +36,8 @@ const (
 	raisePauseMax = time.Second
 )
 
-// heldTimeout is the longest time that calls wait for their shard's epoch.
-const heldTimeout = 5 * time.Second
+// epochTimeout is the longest time that calls wait for their shard's epoch.
+const epochTimeout = 5 * time.Second
 
 func (r *epochRaiser) enqueue(requests ...raiseRequest) {
 	r.mu.Lock()
@@ -86,11 +86,11 @@ func (r *epochRaiser) attempted(err error) {
 	}
 }
 
-// refuseHeld returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store has not
-// responded within heldTimeout.
-func (r *epochRaiser) refuseHeld(now time.Time) {
+// refuseDeferred returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store has not
+// responded within epochTimeout.
+func (r *epochRaiser) refuseDeferred(now time.Time) {
 	r.mu.Lock()
-	late, why := !r.since.IsZero() && now.Sub(r.since) >= heldTimeout, r.err
+	late, why := !r.since.IsZero() && now.Sub(r.since) >= epochTimeout, r.err
 	if late {
 		r.since = now
 	}
@@ -106,7 +106,7 @@ func (r *epochRaiser) refuseHeld(now time.Time) {
 	for _, s := range r.rt.shards {
 		s.box.post(func() {
 			if s.ownership.phase == raising {
-				s.failAll(&s.ownership.held, err)
+				s.ownership.deferred.fail(err)
 			}
 		})
 	}

@@ -123,17 +123,17 @@ func (o *ownership) thaw(f *freeze) {
 	f.term.validToEnd.Store(false)
 	o.enter(serving)
 	s.transitions.frozen, s.needsFlush = nil, true
-	s.resume(&o.held)
+	o.deferred.resume()
 }
 
-// endFreeze ends a drain together with its activation. It drops the held calls for timers and
+// endFreeze ends a drain together with its activation. It drops the deferred calls for timers and
 // messages, because the next activation finds those timers and messages again in the store.
 func (o *ownership) endFreeze() {
 	s := o.shard
 	if s.transitions.frozen != nil {
 		s.transitions.frozen = nil
-		held := o.held.take()
-		o.holdAll(&held)
+		internal := o.deferred.extract((*call).internal)
+		internal.fail(nil)
 	}
 }
 

@@ -191,7 +191,7 @@ func (o *ownership) endTerm(refusal *failure.Error) {
 	o.enter(idle)
 	o.refusal = refusal
 	s.endActivation(errLeaseExpired)
-	s.failAll(&o.held, refusal)
+	o.deferred.fail(refusal)
 	o.refusal = nil
 	o.closeTerm()
 	if o.shutDownDone != nil {

@@ -5,7 +5,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// replies holds back the replies of a leased shard after their turn or their commit has ended. The
+// replies delays the replies of a leased shard after their turn or their commit has ended. The
 // replies are sent once this node is known to have still owned the shard when the turn or commit
 // ended.
 type replies struct {
@@ -18,7 +18,7 @@ type replies struct {
 func (rs *replies) audit(a *audit) {
 	a.require("replies.outgoing", rs.empty())
 	for _, u := range rs.unconfirmed {
-		a.waiting += u.calls.n
+		a.waiting += u.calls.len()
 	}
 }
 
@@ -63,8 +63,7 @@ func (rs *replies) release() {
 
 // withhold fails calls that have had their turn, without revealing the states that those turns
 // read. Writes get OUTCOME_UNKNOWN, and reads get NOT_OWNER.
-func (rs *replies) withhold(l *callList) {
-	calls := l.take()
+func (rs *replies) withhold(calls callList) {
 	rs.shard.counts.withheld.Add(uint64(calls.n))
 	for c := calls.pop(); c != nil; c = calls.pop() {
 		if c.wrote {
@@ -79,7 +78,7 @@ func (rs *replies) withhold(l *callList) {
 // heartbeats are sent once a check that began after their turns has confirmed the shard's epoch.
 type unconfirmed struct {
 	check uint64 // the number of the first check that can confirm these replies
-	calls callList
+	calls waitQueue
 	beats []chan<- bool // each receives whether the epoch was confirmed; capacity 1
 }
 
@@ -93,14 +92,17 @@ func (rs *replies) awaitCheck() *unconfirmed {
 	return &rs.unconfirmed[len(rs.unconfirmed)-1]
 }
 
-// confirm holds the replies of a batch until the next check. The batch's events are published
+// confirm delays the replies of a batch until the next check. The batch's events are published
 // immediately, because the store has committed the states in those events under this epoch.
 func (rs *replies) confirm() {
 	s := rs.shard
 	s.ownershipProven()
-	if rs.outgoing.n > 0 {
-		s.waiting += rs.outgoing.n
-		rs.awaitCheck().calls.append(&rs.outgoing)
+	if rs.outgoing.n == 0 {
+		return
+	}
+	u := rs.awaitCheck()
+	for c := rs.outgoing.pop(); c != nil; c = rs.outgoing.pop() {
+		u.calls.addReply(&s.waiting, c, c.err)
 	}
 }
 
@@ -134,8 +136,8 @@ func (rs *replies) releaseConfirmed(check uint64, found bool, answer func(*call)
 	for len(rs.unconfirmed) > 0 && rs.unconfirmed[0].check <= check {
 		u := rs.unconfirmed[0]
 		rs.unconfirmed = rs.unconfirmed[1:]
-		rs.shard.waiting -= u.calls.n
-		for c := u.calls.pop(); c != nil; c = u.calls.pop() {
+		calls := u.calls.take()
+		for c := calls.pop(); c != nil; c = calls.pop() {
 			answer(c)
 		}
 		for _, beat := range u.beats {
@@ -149,9 +151,8 @@ func (rs *replies) releaseConfirmed(check uint64, found bool, answer func(*call)
 
 // reset withholds all replies. Heartbeats need no result, because their watches have ended.
 func (rs *replies) reset() {
-	rs.withhold(&rs.outgoing)
+	rs.withhold(rs.outgoing.take())
 	for i := range rs.unconfirmed {
-		rs.shard.waiting -= rs.unconfirmed[i].calls.n
-		rs.withhold(&rs.unconfirmed[i].calls)
+		rs.withhold(rs.unconfirmed[i].calls.take())
 	}
 }

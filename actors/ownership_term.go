@@ -87,7 +87,7 @@ func (r *Runtime) leaseCovers(t *leaseTerm, now time.Duration) bool {
 func (o *ownership) onLeaseExpired() {
 	s := o.shard
 	s.rt.noteLeaseExpired(o.term)
-	s.replies.withhold(&s.replies.outgoing)
+	s.replies.withhold(s.replies.outgoing.take())
 	s.ownershipInDoubt()
 }
 

@@ -97,7 +97,7 @@ func (r *residents) reset() {
 	s := r.shard
 	for g := range r.all {
 		if g.extra != nil {
-			s.ownership.holdAll(&g.extra.loadWaiters)
+			s.ownership.deferAll(&g.extra.loadWaiters)
 		}
 	}
 	for i := range r.kinds {

@@ -130,11 +130,8 @@ func (r *residents) resumeLoaded(g *grain) {
 	if x == nil {
 		return
 	}
-	x.pins += x.loadWaiters.n
-	for c := x.loadWaiters.first; c != nil; c = c.next {
-		c.grain = g
-	}
-	r.shard.resume(&x.loadWaiters)
+	x.loadWaiters.pin(g)
+	x.loadWaiters.resume()
 	g.tidy()
 }
 
@@ -151,16 +148,16 @@ func (r *residents) failLoad(g *grain, err error) {
 		g.kind.behind = true
 		s.rt.log.Warn("grains were stored by a newer version of their kind; this node cannot serve them until it is upgraded", attrs...)
 	}
-	var waiting callList
+	var waiting waitQueue
 	if g.extra != nil {
 		g.extra.loadGuards, g.extra.loadInbox = false, false
-		waiting = g.extra.loadWaiters.take()
+		g.extra.loadWaiters.handOver(&s.waiting, &waiting)
 	}
 	if g.is(loading) {
 		r.drop(g)
 	}
 	s.loadFailed(g, &waiting, err)
-	s.failAll(&waiting, err)
+	waiting.fail(err)
 }
 
 // loader runs reads on a fixed number of goroutines. Each shard has at most three reads in progress

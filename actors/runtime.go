@@ -228,7 +228,7 @@ type Runtime struct {
 	pools      pools
 	budget     budget
 	entries    sharedEntries
-	parked     atomic.Int64 // see Config.ParkLimit
+	parked     nodeWaitCount // see Config.ParkLimit
 	taskSlots  slots.Pool
 	passSlots  chan struct{}      // holds one element for each step of a pass that is running
 	unrecorded inspect.Unrecorded // see shapes
@@ -441,7 +441,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 			checked = now
 			r.confirmIdle()
 		}
-		r.epochRaiser.refuseHeld(now)
+		r.epochRaiser.refuseDeferred(now)
 		r.mail.dispatcher.watch()
 		r.workers.trim()
 		r.limitEntryCache()
@@ -463,7 +463,7 @@ func (r *Runtime) EndWaits() {
 	for _, s := range r.shards {
 		s.box.post(func() {
 			s.nodeStopping()
-			s.ownership.failHeldWaits()
+			s.ownership.failDeferredWaits()
 		})
 	}
 }

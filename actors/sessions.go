@@ -48,12 +48,12 @@ type sessions struct {
 	ended map[string]struct{}
 	// openers are the calls that want to open a session and are waiting for the count to finish.
 	// Invariant: empty unless counting is set.
-	openers callList
+	openers waitQueue
 }
 
 func (ss *sessions) audit(a *audit) {
-	a.waiting += ss.openers.n
-	a.require("sessions.openers", ss.openers.n == 0 || ss.counting)
+	a.waiting += ss.openers.len()
+	a.require("sessions.openers", ss.openers.len() == 0 || ss.counting)
 }
 
 // rollback invalidates the count of sessions, so they are counted again when the next one opens.
@@ -63,7 +63,7 @@ func (ss *sessions) rollback() {
 }
 
 // reset passes the calls that are waiting for the count to the next activation.
-func (ss *sessions) reset() { ss.shard.ownership.holdAll(&ss.openers) }
+func (ss *sessions) reset() { ss.shard.ownership.deferAll(&ss.openers) }
 
 func (r *Runtime) sessionIndex() int { return len(r.kinds) - 1 }
 
@@ -131,7 +131,7 @@ func (*opening) needs() needs { return 0 }
 func (o *opening) turn(s *shard, _ *grain, c *call) {
 	ss := &s.sessions
 	if !ss.counted {
-		s.wait(&ss.openers, c)
+		ss.openers.add(&s.waiting, c)
 		ss.startCount()
 		return
 	}
@@ -228,7 +228,7 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 	switch {
 	case err != nil:
 		s.logFailedRead("cannot count sessions", err)
-		s.failAll(&ss.openers, unreadable(err))
+		ss.openers.fail(unreadable(err))
 	case round == ss.round:
 		ss.counted, ss.open = true, len(ids)
 		for _, id := range ids {
@@ -238,7 +238,7 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 		}
 		fallthrough
 	default: // after a rollback, the first resumed call starts a new count
-		s.resume(&ss.openers)
+		ss.openers.resume()
 	}
 	ss.ended = nil
 }
@@ -253,7 +253,7 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		if c.steps == nil {
 			s.residents.find(c.kindIndex, c.key) // load the grain in the same read
 		}
-		s.wait(&g.extras().loadWaiters, c)
+		g.extras().loadWaiters.add(&s.waiting, c)
 		return true
 	}
 	c.epoch = s.ownership.epoch()
@@ -387,12 +387,12 @@ func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply 
 	s.gate.markDirty(g)
 }
 
-// takeBack fails the calls in l that depend on g, whose changes are discarded, and removes their
+// takeBack fails the calls in q that depend on g, whose changes are discarded, and removes their
 // results from their sessions.
-func (ss *sessions) takeBack(g *grain, l *callList, err error) {
+func (ss *sessions) takeBack(g *grain, q *waitQueue, err error) {
 	s := ss.shard
 	changed := make(map[resultKey]bool)
-	for c := l.first; c != nil; c = c.next {
+	for c := range q.all {
 		switch {
 		case len(c.slices) > 0:
 			s.takeBackCommands(g, c, err, changed)
@@ -401,7 +401,7 @@ func (ss *sessions) takeBack(g *grain, l *callList, err error) {
 			changed[c.resultKey()] = true
 		}
 	}
-	failed := l.extract(func(c *call) bool {
+	failed := q.extract(func(c *call) bool {
 		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
 			kept := c.kept()
 			if kept == nil {
@@ -411,7 +411,7 @@ func (ss *sessions) takeBack(g *grain, l *callList, err error) {
 		}
 		return c.grain == g
 	})
-	s.failAll(&failed, err)
+	failed.fail(err)
 }
 
 // forget removes the result of an undone turn from a window of the session g.

@@ -25,8 +25,8 @@ type shard struct {
 	*activation
 	current *call // the call whose turn is running
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
-	// Invariant: it is the total length of the lists in which those calls wait.
-	waiting int
+	// Config.WaitLimit bounds it.
+	waiting waitCount
 	// needsFlush is set if turns have left work for endBatch, such as a load. A dirty grain is no such work.
 	needsFlush bool
 	id         uint32
@@ -36,6 +36,9 @@ type shard struct {
 	meter      turnMeter
 	clock      shardClock
 	counts     shardCounts
+	// parked counts the calls that wait for a wake-up, or for a busy or held grain. Config.ParkLimit
+	// bounds its sum over all shards.
+	parked waitCount
 
 	published atomic.Pointer[activation]
 	polls     *polls.Table // has its own mutex
@@ -76,6 +79,8 @@ const batchCalls = 64
 
 func newShard(rt *Runtime, id uint32) *shard {
 	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.pools.calls), polls: rt.polls.Table(id)}
+	s.waiting = newWaitCount(&s.box.ready, nil)
+	s.parked = newWaitCount(&s.box.ready, &rt.parked)
 	s.clock.simulated = rt.cfg.Now
 	s.box.interrupted = s.interrupted
 	s.box.dead = func(c *call) {
@@ -182,7 +187,7 @@ func (s *shard) handle(c *call) {
 		c.complete(errGivenUp)
 	case s.deadlinePassed(c):
 		c.complete(failure.New(failure.DeadlineExceeded, "deadline exceeded before the operation's turn"))
-	case s.waiting >= s.rt.cfg.WaitLimit && !c.admitted:
+	case s.waiting.len() >= s.rt.cfg.WaitLimit && !c.admitted:
 		c.complete(s.ownership.overloaded())
 	case s.gate.stalls():
 		s.gate.stall(c)
@@ -196,7 +201,7 @@ func (s *shard) handle(c *call) {
 // path lets the call skip the checks in shard.handle, which would reach the same result.
 func (s *shard) fastPath(c *call) *grain {
 	if s.ownership.leased() || c.grain != nil || s.deadlinePassed(c) || c.abandoned() ||
-		!s.ownership.is(serving) || s.gate.full() || s.waiting >= s.rt.cfg.WaitLimit {
+		!s.ownership.is(serving) || s.gate.full() || s.waiting.len() >= s.rt.cfg.WaitLimit {
 		return nil
 	}
 	g := s.residents.lookup(c.kindIndex, c.key)
@@ -257,7 +262,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
 	if s.residents.needsLoad(g, c.guard != nil, c.needs&needsInbox != 0) || looksUp {
 		c.noteWait()
-		s.wait(&g.extras().loadWaiters, c)
+		g.extras().loadWaiters.add(&s.waiting, c)
 		return
 	}
 	if g.is(held) && !s.holds.admit(g, c) {
@@ -272,20 +277,6 @@ func (s *shard) dispatch(g *grain, c *call) {
 		return
 	}
 	s.turn(g, c)
-}
-
-// wait marks a call as admitted and adds it to a list of waiting calls.
-func (s *shard) wait(l *callList, c *call) {
-	c.admitted = true
-	s.waiting++
-	l.push(c)
-}
-
-// resume queues the calls in l for their turns, in order of arrival. It does not run the calls
-// directly, because the remaining calls would be lost if a turn ended the goroutine.
-func (s *shard) resume(l *callList) {
-	s.waiting -= l.n
-	s.box.ready.append(l)
 }
 
 // interrupted fails the call whose turn ended the runner's goroutine.
@@ -303,13 +294,4 @@ func (s *shard) interrupted() {
 func (s *shard) refuse(c *call, err error) {
 	s.counts.overloaded.Add(1)
 	c.complete(err)
-}
-
-// failAll fails all calls in l with err.
-func (s *shard) failAll(l *callList, err error) {
-	calls := l.take()
-	s.waiting -= calls.n
-	for c := calls.pop(); c != nil; c = calls.pop() {
-		c.complete(err)
-	}
 }

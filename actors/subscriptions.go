@@ -35,18 +35,18 @@ type subscriptions struct {
 	crowded map[*grain]struct{}
 	polling bool // a check of the local queues is scheduled
 	// loading holds the deliveries that wait for their subscribers to be loaded.
-	loading callList
+	loading waitQueue
 	// receipts holds the confirmations that the next commit sends, by publisher.
 	receipts map[keyID][]*receipt
 }
 
-func (sb *subscriptions) audit(a *audit) { a.waiting += sb.loading.n }
+func (sb *subscriptions) audit(a *audit) { a.waiting += sb.loading.len() }
 
 // rollback discards the receipts, because their checkpoints have returned to their inboxes.
 func (sb *subscriptions) rollback() { sb.receipts = nil }
 
 // reset passes the waiting deliveries to the next activation.
-func (sb *subscriptions) reset() { sb.shard.ownership.holdAll(&sb.loading) }
+func (sb *subscriptions) reset() { sb.shard.ownership.deferAll(&sb.loading) }
 
 // newFanout returns the settings that turns need for subscriptions.
 func (r *Runtime) newFanout(shards uint32) *kind.Fanout {

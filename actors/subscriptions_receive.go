@@ -95,7 +95,7 @@ func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 	}
 	if waits {
 		t.loads++
-		s.wait(&sb.loading, c)
+		sb.loading.add(&s.waiting, c)
 	}
 	return waits
 }
@@ -122,7 +122,7 @@ func (sb *subscriptions) owns(key string) bool {
 }
 
 // loaded resumes the deliveries that have waited for a load.
-func (sb *subscriptions) loaded() { sb.shard.resume(&sb.loading) }
+func (sb *subscriptions) loaded() { sb.loading.resume() }
 
 // unpack adds the messages in an envelope to the inboxes of their subscribers. If a call is given,
 // that call also runs the handlers that can run now.

@@ -40,8 +40,8 @@ type transactions struct {
 
 func (tx *transactions) audit(a *audit) {
 	a.require("transactions.running", tx.running == nil)
-	a.require("decisions.waiting", !tx.decisions.loaded || tx.decisions.waiting.n == 0)
-	a.waiting += tx.decisions.waiting.n
+	a.require("decisions.waiting", !tx.decisions.loaded || tx.decisions.waiting.len() == 0)
+	a.waiting += tx.decisions.waiting.len()
 }
 
 // compose splits the command of a Composer into steps, and validates the steps.
@@ -170,7 +170,7 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 			c.pins = append(c.pins, g)
 		}
 	}
-	tx.shard.wait(&on.extras().loadWaiters, c)
+	on.extras().loadWaiters.add(&tx.shard.waiting, c)
 }
 
 // unpin releases the grains that waitPinned kept resident.
@@ -252,17 +252,17 @@ func (tx *transactions) stepFlags(c *call) (flags grainFlags) {
 	return flags
 }
 
-// skipUnreadable removes from the list l the calls that consist of independent steps. It resumes
+// skipUnreadable removes from q the calls that consist of independent steps. It resumes
 // those calls, which then skip their steps on the grain g, whose record cannot be decoded.
-func (tx *transactions) skipUnreadable(g *grain, l *callList, err error) {
+func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 	s := tx.shard
-	independent := l.extract(func(c *call) bool { return c.steps != nil && s.rt.gathers(c.kindIndex) })
-	for c := independent.first; c != nil; c = c.next {
+	independent := q.extract(func(c *call) bool { return c.steps != nil && s.rt.gathers(c.kindIndex) })
+	for c := range independent.all {
 		for i := range c.steps {
 			if st := &c.steps[i]; st.Key == g.key {
 				st.Err = err
 			}
 		}
 	}
-	s.resume(&independent)
+	independent.resume()
 }

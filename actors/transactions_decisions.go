@@ -34,7 +34,7 @@ type decisions struct {
 	// loaded is set once the record has been read.
 	// Invariant: no call waits once the record is loaded.
 	loaded, loading bool
-	waiting         callList
+	waiting         waitQueue
 	// changed is set if the record differs from the open decisions, and commitDue asks for a commit.
 	changed, commitDue bool
 	finishers          int
@@ -90,7 +90,7 @@ func (tx *transactions) installDecisions(stored *storev1.Decisions, err error) {
 	s, ds := tx.shard, &tx.decisions
 	if ds.loading = false; err != nil {
 		s.logFailedRead("cannot read the decisions of transactions; retrying", err)
-		s.failAll(&ds.waiting, unreadable(err))
+		ds.waiting.fail(unreadable(err))
 		tx.retryLater()
 		return
 	}
@@ -98,7 +98,7 @@ func (tx *transactions) installDecisions(stored *storev1.Decisions, err error) {
 	for _, d := range stored.GetDecisions() {
 		ds.add(d, decisionDurable)
 	}
-	s.resume(&ds.waiting)
+	ds.waiting.resume()
 	tx.finishDurable()
 }
 
@@ -107,7 +107,7 @@ func (tx *transactions) awaitDecisions(c *call) bool {
 	if tx.decisions.loaded {
 		return false
 	}
-	tx.shard.wait(&tx.decisions.waiting, c)
+	tx.decisions.waiting.add(&tx.shard.waiting, c)
 	tx.start()
 	return true
 }
@@ -278,6 +278,6 @@ func (tx *transactions) busy() bool {
 func (tx *transactions) reset() {
 	o := &tx.shard.ownership
 	tx.running = nil
-	tx.endAttempts(o.hold)
-	o.holdAll(&tx.decisions.waiting)
+	tx.endAttempts(o.deferCall)
+	o.deferAll(&tx.decisions.waiting)
 }

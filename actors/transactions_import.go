@@ -192,7 +192,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 			"this cluster uses the memory store, so it cannot raise its epoch %d above the export's epoch %d; to keep versions and fencing tokens from decreasing, import into a new cluster started after %s",
 			current, q.GetEpoch(), time.Unix(int64(needed), 0).UTC().Format(time.RFC3339)))
 	default:
-		s.ownership.holdForImport(c, needed)
+		s.ownership.deferForImport(c, needed)
 	}
 	return true
 }

@@ -11,6 +11,7 @@ type waits struct {
 }
 
 func (wt *waits) audit(a *audit) {
+	a.parked += wt.parked.n
 	for i, r := range wt.slow.running[:min(len(wt.slow.running), auditLimit)] {
 		a.require("waits.slow", r.index == i && r.activation == wt.shard.activation)
 	}
@@ -19,8 +20,8 @@ func (wt *waits) audit(a *audit) {
 // reset passes the parked calls and the calls of slow handlers to the next activation, in which
 // they start again.
 func (wt *waits) reset() {
-	wt.holdParked()
-	wt.holdSlow()
+	wt.deferParked()
+	wt.deferSlow()
 }
 
 // awaitedGrains returns the grains at which calls are parked. The caller must not keep the slice.

@@ -104,7 +104,7 @@ func (wt *waits) waitsOf(g *grain) *grainWaits {
 	}
 	r := g.extra.slow
 	w := &grainWaits{Handler: r.inner.Identity.ID(s.turnArg.Cluster(), g.kind.kind.Name(), g.key), Caller: r.call.caller()}
-	for c := g.extra.busyCalls.first; c != nil; c = c.next {
+	for c := range g.extra.busyCalls.all {
 		if id := c.caller(); id != "" {
 			w.Queued = append(w.Queued, id)
 		}
@@ -122,7 +122,7 @@ func (wt *waits) waitsOf(g *grain) *grainWaits {
 func (wt *waits) searchDeadlock(r *slowCall) {
 	s := wt.shard
 	g := r.grain
-	if r.search.inProgress || !g.is(busy) || g.extra.busyCalls.n == 0 {
+	if r.search.inProgress || !g.is(busy) || g.extra.busyCalls.len() == 0 {
 		return
 	}
 	r.search.sweeps++

@@ -72,8 +72,8 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 	for _, g := range wt.awaitedGrains() {
 		first, remaining := s.now(), comparedWaits
 		for _, w := range g.extra.waiters {
-			if w.first != nil {
-				first = min(first, w.first.since)
+			if c := w.calls.first(); c != nil {
+				first = min(first, c.parking.since)
 			}
 			remaining--
 			if remaining == 0 {

@@ -35,9 +35,8 @@ type parkedCalls struct {
 // all calls in the group.
 type waiters struct {
 	name  string
-	first *parking // the list of parked calls
-	last  *parking
-	n     int // counts the parked calls, and the woken calls that have not run again
+	calls waitQueue // the parked calls
+	n     int       // counts the parked calls, and the woken calls that have not run again
 }
 
 // parking is a parked call's entry in its group. The entry is stored inside the call.
@@ -45,7 +44,6 @@ type parking struct {
 	call       *call
 	grain      *grain
 	group      *waiters // nil unless the call is parked
-	prev, next *parking // neighbors in the group's list
 	activation *activation
 	seq        uint64
 	since      int64 // when the call was first parked, by the shard's clock
@@ -54,30 +52,6 @@ type parking struct {
 
 // parked reports whether the call is between the turn that parked it and its next turn.
 func (c *call) parked() bool { return c.parking.group != nil }
-
-func (w *waiters) add(p *parking) {
-	p.prev = w.last
-	if w.last == nil {
-		w.first = p
-	} else {
-		w.last.next = p
-	}
-	w.last = p
-}
-
-func (w *waiters) remove(p *parking) {
-	if p.prev == nil {
-		w.first = p.next
-	} else {
-		p.prev.next = p.next
-	}
-	if p.next == nil {
-		w.last = p.prev
-	} else {
-		p.next.prev = p.prev
-	}
-	p.prev, p.next = nil, nil
-}
 
 // Ticket cancels a waiting operation. The shard removes whatever the operation has added to the
 // state, and replies CANCELED unless the operation has already completed.
@@ -144,7 +118,7 @@ func (wt *waits) parkRefusal(resumed bool) error {
 	switch {
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		return errStopping
-	case !resumed && s.rt.parked.Load() >= int64(s.rt.cfg.ParkLimit):
+	case !resumed && s.rt.parked.len() >= s.rt.cfg.ParkLimit:
 		s.counts.overloaded.Add(1)
 		return errParkFull
 	default:
@@ -163,10 +137,9 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	if c.client != nil {
 		c.client.extras().pins++ // keep the session resident
 	}
-	w.add(p)
+	w.calls.add(&s.parked, c)
 	w.n++
 	wt.parked.n++
-	s.rt.parked.Add(1)
 	if c.ticket != nil {
 		c.ticket.parked = c
 	}
@@ -193,12 +166,11 @@ func (x *extra) group(name string) *waiters {
 	return w
 }
 
-// unpark removes a parked call from its group's list, because the call was woken or is ending.
+// unpark removes a parked call from its group's queue, because the call was woken or is ending.
 func (wt *waits) unpark(c *call) {
 	p := &c.parking
-	p.group.remove(p)
+	p.group.calls.remove(c)
 	wt.parked.n--
-	wt.shard.rt.parked.Add(-1)
 	if c.ticket != nil {
 		c.ticket.parked = nil
 	}
@@ -239,8 +211,8 @@ func (wt *waits) wakeUp(g *grain) {
 			continue
 		}
 		w := g.extra.waiters[name]
-		for w != nil && w.first != nil {
-			c := w.first.call
+		for w != nil && w.calls.len() > 0 {
+			c := w.calls.first()
 			wt.unpark(c)
 			c.grain = g
 			g.extra.pins++
@@ -340,8 +312,8 @@ func (wt *waits) failWaiters(g *grain, err error) {
 		return
 	}
 	for _, w := range g.extra.waiters {
-		for w.first != nil {
-			c := w.first.call
+		for w.calls.len() > 0 {
+			c := w.calls.first()
 			wt.unpark(c)
 			c.complete(err)
 		}
@@ -359,9 +331,9 @@ func (wt *waits) failParked(err error) {
 	}
 }
 
-// holdParked holds the parked calls for the next activation, in the order in which they were
+// deferParked passes the parked calls to the next activation, in the order in which they were
 // parked.
-func (wt *waits) holdParked() {
+func (wt *waits) deferParked() {
 	s := wt.shard
 	var calls []*call
 	for g := range s.residents.all {
@@ -372,8 +344,8 @@ func (wt *waits) holdParked() {
 			continue
 		}
 		for _, w := range g.extra.waiters {
-			for w.first != nil {
-				c := w.first.call
+			for w.calls.len() > 0 {
+				c := w.calls.first()
 				wt.unpark(c)
 				calls = append(calls, c)
 			}
@@ -383,7 +355,7 @@ func (wt *waits) holdParked() {
 	for _, c := range calls {
 		c.leaveGroup()
 		c.wrote, c.client = false, nil
-		s.ownership.hold(c)
+		s.ownership.deferCall(c)
 	}
 }
 

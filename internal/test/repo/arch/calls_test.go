@@ -37,6 +37,19 @@ func checkCalls(t *testing.T, p *actorsPackage) {
 	}
 }
 
+// checkWaitQueues checks that only waitQueue changes the counts of waiting calls.
+func checkWaitQueues(t *testing.T, p *actorsPackage) {
+	t.Helper()
+	for _, name := range []string{"waitQueue", "waitCount", "nodeWaitCount"} {
+		for _, field := range fieldsOf(p.lookup(t, name).Type()) {
+			p.confine(t, field, "waitqueue")
+		}
+	}
+	p.confine(t, p.member(t, "waitCount", "add"), "waitqueue")
+	p.confine(t, p.member(t, "waitQueue", "push"), "waitqueue")
+	p.confine(t, p.lookup(t, "newWaitCount"), "shard")
+}
+
 // creates returns the named type of a composite literal or of a call of new, and nil for other nodes.
 func (p *actorsPackage) creates(n ast.Node) types.Object {
 	var created ast.Expr

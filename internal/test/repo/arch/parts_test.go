@@ -28,6 +28,7 @@ func TestParts(t *testing.T) {
 	checkDirection(t, p)
 	checkDrivers(t, p)
 	checkCalls(t, p)
+	checkWaitQueues(t, p)
 }
 
 // checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
