@@ -3,6 +3,8 @@ package actors
 import (
 	"context"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/passes"
 )
 
 // activation holds all state that lives for one activation of a shard. An activation is one period
@@ -33,6 +35,7 @@ type activation struct {
 	subscriptions subscriptions
 	shapes        shapes
 	indexes       indexes
+	passes        passes.Passes
 
 	owner *shard
 }
@@ -63,6 +66,7 @@ func (s *shard) replaceActivation() {
 	a.subscriptions.init(s)
 	a.shapes.init(s)
 	a.indexes.init(s)
+	a.passes.Init(passHost{shardHost{a}}, s.rt.passes)
 	s.activation = a
 	s.published.Store(a)
 }

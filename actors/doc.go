@@ -55,7 +55,7 @@
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
-//	indexes*.go       the entries of indexes, their markers, and the pass over stored grains
+//	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
@@ -285,8 +285,8 @@
 //
 // shard.apply computes a grain's index entries after each handler that changes the state, so a failure
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
-// before (indexes.go). A marker says which indexes are complete in the shard (indexes_markers.go), and a
-// pass visits the stored grains to complete the others, or to migrate them (indexes_pass.go). Queries and
+// before (indexes.go). A marker says which indexes are complete in the shard, and a pass
+// visits the stored grains to complete the others, or to migrate them; see internal/passes. Queries and
 // followers read the records without running turns; see internal/inspect.
 //
 // # Local values

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
-	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -17,36 +16,17 @@ import (
 )
 
 // indexes is the part that maintains the indexes and the changes of kinds. This file keeps the entries
-// of each grain equal to its state. The markers (indexes_markers.go) say which indexes are complete, and
-// the pass (indexes_pass.go) completes the others. The spans (indexes_spans.go) say which changes the
-// shard has had.
+// of each grain equal to its state. Package passes knows which indexes are complete, and completes the others.
 type indexes struct {
 	part
 	// pending is the result of compute for the running turn.
 	// Invariant: its grain is nil between turns.
 	pending pendingListing
-	// enabled is set once the shard may store index entries. Until then, no marker lists an index.
-	enabled bool
-
-	// markers has an element for each user-defined kind. It is nil until the markers have been read.
-	markers []*marker
-	// lineage is the state of the record storage.LineageKey, which is stored with the marker of a tracked kind.
-	lineage lineageState
-	// stuck describes a grain at which a pass keeps failing, or is nil. Any goroutine may read this field.
-	stuck atomic.Pointer[string]
-	// commitDue asks for a commit of the markers that have changed.
-	commitDue bool
-	// retryAt is the time on the shard's clock at which to call retry, or 0. The sweeper reads this field.
-	retryAt atomic.Int64
-	// waiting holds the work that needs the markers, until they have been read.
-	waiting []func()
 }
 
 func (ix *indexes) audit(a *audit) {
 	a.require("indexes.pending", ix.pending.grain == nil)
-	for _, m := range ix.markers {
-		a.require("marker.committing", !m.committing || ix.shard.gate.busy())
-	}
+	a.require("marker.committing", !ix.shard.passes.Committing() || ix.shard.gate.busy())
 }
 
 // pendingListing describes the state that a turn has produced, until that turn ends.
@@ -112,7 +92,7 @@ func declaresIndexes(g *grain) bool {
 
 // maintains reports whether the turns of a grain compute its entries.
 func (ix *indexes) maintains(g *grain) bool {
-	return g.is(listed) && (ix.enabled || g.listing() != nil)
+	return g.is(listed) && (ix.shard.passes.Enabled() || g.listing() != nil)
 }
 
 // compute runs the index functions after a handler has succeeded, if the handler has changed the state or
@@ -224,7 +204,7 @@ func (ix *indexes) want(g *grain, e record.Envelope) {
 // expire stops tracking a grain whose deletion every follower has had time to see.
 func (ix *indexes) expire(g *grain) {
 	if at := g.listing().expires(); at != 0 && at <= ix.shard.now() {
-		ix.noteExpired(g.kind.kind, g.listing().stored.Change)
+		ix.shard.passes.NoteExpired(g.kind.kind.Name(), g.listing().stored.Change)
 		ix.want(g, record.Envelope{})
 	}
 }

@@ -26,9 +26,6 @@ type kindInfo struct {
 	replayer   kind.Replayer
 	restricter kind.Restricter
 	indexer    kind.Indexer
-
-	// sample is nil unless the kind is an Indexer.
-	sample *indexSample
 }
 
 func newKindInfo(k Kind) kindInfo {
@@ -38,9 +35,6 @@ func newKindInfo(k Kind) kindInfo {
 	info.replayer, _ = k.(kind.Replayer)
 	info.restricter, _ = k.(kind.Restricter)
 	info.indexer, _ = k.(kind.Indexer)
-	if info.indexer != nil {
-		info.sample = newIndexSample()
-	}
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)
 	if keeper, ok := k.(kind.Keeper); ok {

@@ -124,7 +124,7 @@ func (s *shard) tick(now time.Time) {
 	if a.waits.anySlow() {
 		a.post(a.waits.sweepSlow)
 	}
-	if a.indexes.retryDue() {
+	if at := a.passes.RetryAt(); at != 0 && at <= s.clock.seen() {
 		a.post(a.indexes.retry)
 	}
 	if a.holds.any() {
@@ -147,7 +147,7 @@ func (s *shard) quiet() bool {
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy() || s.indexes.busy() || s.transactions.busy() || s.holds.any()
+		s.tasks.busy() || s.collections.busy() || s.passes.Busy() || s.transactions.busy() || s.holds.any()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
@@ -168,7 +168,7 @@ func (s *shard) endActivation(err error) {
 	s.mail.reset()
 	s.subscriptions.reset()
 	s.shapes.reset()
-	s.indexes.reset()
+	s.passes.Reset()
 	s.transactions.reset()
 	s.holds.reset()
 	s.waits.reset()

@@ -3,6 +3,9 @@ package actors
 import (
 	"testing"
 
+	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage/memory"
 )
 
@@ -74,7 +77,7 @@ func TestAuditNotices(t *testing.T) {
 		"tasks.committing":  func() { s.tasks.committing = []taskStep{{}} },
 		"tasks.count":       func() { s.tasks.count.Add(1) },
 		"indexes.pending":   func() { s.indexes.pending.grain = g },
-		"marker.committing": func() { s.indexes.markers = []*marker{{committing: true}} },
+		"marker.committing": func() { encodeMarker(s) },
 		"collections.sweep": func() { s.collections.sweep.phase = sweepCommitting },
 	} {
 		s, g = auditedShard(t)
@@ -83,6 +86,21 @@ func TestAuditNotices(t *testing.T) {
 			t.Errorf("got a violation of %q, want %q", got, field)
 		}
 	}
+}
+
+// indexedKind is a kind that has only a name and an index.
+type indexedKind struct{ kind.Indexer }
+
+func (indexedKind) Name() string          { return "Indexed" }
+func (indexedKind) New() State            { return Stateless{} }
+func (indexedKind) Indexes() []kind.Index { return []kind.Index{{Name: "any"}} }
+
+// encodeMarker makes the shard's passes encode a marker, although no commit starts.
+func encodeMarker(s *shard) {
+	s.rt.catalog, _ = catalog.New("", []Kind{indexedKind{}})
+	s.passes.Init(passHost{shardHost{s.activation}}, s.rt.newPasses(len(s.rt.shards)))
+	s.passes.Loaded(s.passes.Wanted())
+	s.passes.Encode(new(commit.Buffer))
 }
 
 // TestEmptyCommitReleasesItsGrains checks that a grain can be evicted after a message has come and gone

@@ -14,7 +14,7 @@ import (
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
-	return s.mail.changed() || s.collections.changed() || s.indexes.changed() || s.transactions.changed()
+	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.transactions.changed()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -45,7 +45,7 @@ func (s *shard) commitTo(k *commit.Committer, f *commit.Buffer) {
 // its change cannot be rolled back separately from the other changes. Such a failure indicates a
 // bug in a kind.
 func (s *shard) encode(f *commit.Buffer) error {
-	s.indexes.encode(f) // first, so that no reader sees a state that contradicts the markers
+	s.passes.Encode(f) // first, so that no reader sees a state that contradicts the markers
 	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
 	// depend on that state must first be removed from the sessions.
 	if err := s.gate.encode(f); err != nil {
@@ -120,7 +120,7 @@ func (s *shard) committed() {
 	s.mail.committed()
 	s.tasks.committed()
 	s.shapes.committed()
-	s.indexes.committed()
+	s.passes.Committed()
 	s.holds.committed()
 	s.transactions.committed()
 	s.outbox.committed()
@@ -139,7 +139,7 @@ func (s *shard) rollback(err error) {
 	s.mail.rollback()
 	s.tasks.rollback()
 	s.shapes.rollback()
-	s.indexes.rollback()
+	s.passes.Rollback()
 	s.transactions.rollback()
 	s.subscriptions.rollback()
 	s.timers.rollback()

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,8 +20,6 @@ const (
 	// ListedTroubles is the maximum number of grains with failed or refused messages that an
 	// activity report lists.
 	ListedTroubles = 1000
-	// reasonBytes limits the length of the failure text that is kept for a grain.
-	reasonBytes = 300
 	// surveyTimeout is how long Activity waits for shards whose survey is not finished.
 	surveyTimeout = 500 * time.Millisecond
 )
@@ -47,20 +44,13 @@ func (t *inboxFailure) add(msg *message, at int64) {
 	case !msg.failedOrRefused():
 		return
 	case msg.kept() && !t.refused:
-		t.refused, t.why = true, shortReason(record.RefusalOf(msg.GetRefusal()).Error())
+		t.refused, t.why = true, record.ShortReason(record.RefusalOf(msg.GetRefusal()).Error())
 	case t.why == "":
-		t.why = shortReason(msg.GetFailure())
+		t.why = record.ShortReason(msg.GetFailure())
 	}
 	t.unserved = t.unserved || msg.awaitsKind()
 	t.failing = t.failing || t.unserved || msg.GetFailures() >= record.KeepsFailing
 	t.at = max(t.at, at)
-}
-
-func shortReason(text string) string {
-	if len(text) > reasonBytes {
-		text = text[:reasonBytes] + "…"
-	}
-	return strings.ToValidUTF8(text, "")
 }
 
 // failureChange is the summary that a grain's inbox has once a commit is durable.

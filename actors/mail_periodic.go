@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
@@ -96,7 +97,7 @@ func (ml *mail) beginTick(g *grain, msg *message) bool {
 	if err != nil {
 		err := failure.New(failure.Internal, "cannot use the schedule %q: %v", repeat.GetSchedule(), err)
 		msg.Failures++
-		msg.Failure, msg.NextAtMs = failureText(err), s.now()+scheduleRetry
+		msg.Failure, msg.NextAtMs = record.FailureText(err), s.now()+scheduleRetry
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)
 		return false

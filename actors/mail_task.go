@@ -96,7 +96,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		if !msg.awaitsMethod() {
 			ml.taskLog(g, msg).Warn("this node's program does not define the task; waiting for a node that does")
 		}
-		msg.Failure = failureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
+		msg.Failure = record.FailureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
 	if code == nil || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
@@ -123,7 +123,7 @@ func (ml *mail) knowsVersions(code kind.Task, msg *message) bool {
 		err = failure.New(failure.StateTooNew, "the request of the task %s has version %d, but this node has version %d", msg.handler(), stored, request)
 	}
 	if err != nil {
-		msg.Failure = failureText(err)
+		msg.Failure = record.FailureText(err)
 	}
 	return err == nil
 }
@@ -142,7 +142,7 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 		ml.endTask(g, msg, nil, err)
 		return false
 	}
-	msg.Failure = failureText(err)
+	msg.Failure = record.FailureText(err)
 	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry.Milliseconds(), lastRetry))
 	return false
 }
@@ -188,7 +188,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 		}
 		delay := ml.taskRetryDelay(msg, e)
 		log.Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
-		msg.Failure = failureText(e)
+		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
 	}
 }

@@ -290,7 +290,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		ml.markChanged(g, msg)
 		ml.refusalKept(g, msg)
 	default:
-		msg.Failure = failureText(err)
+		msg.Failure = record.FailureText(err)
 		msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry) // measured from now, since a slow handler may have taken long
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)
@@ -327,13 +327,6 @@ func (ml *mail) countDelivered(msg *message) {
 func isUnhandled(err error) bool {
 	e, ok := err.(*failure.Error)
 	return ok && e.Reason == failure.UnknownMethod
-}
-
-func failureText(err error) string {
-	if e, ok := err.(*failure.Error); ok {
-		return e.Reason.String() + ": " + e.Message
-	}
-	return err.Error()
 }
 
 // sendBack returns a refused message to its sender.

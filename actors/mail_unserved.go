@@ -90,7 +90,7 @@ func (ml *mail) markUnserved(g *grain, msg *message) {
 		rt.log.Warn("message is waiting for a kind that this node does not serve; see quern grain list --stuck",
 			slog.String("kind", at.kind), slog.String("key", at.key), slog.String("method", msg.handler()), slog.String("from", msg.GetFromKey()))
 	}
-	msg.Failure = failureText(failure.New(failure.UnknownKind, "the shard's node does not serve kind %s", at.kind))
+	msg.Failure = record.FailureText(failure.New(failure.UnknownKind, "the shard's node does not serve kind %s", at.kind))
 	ml.shard.gate.charge(len(msg.GetFailure()))
 	ml.markChanged(g, msg)
 }

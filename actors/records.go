@@ -10,7 +10,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/owners"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -35,10 +34,6 @@ func (r *Runtime) newInspector() *inspector {
 type inspectedNode struct{ *Runtime }
 
 func (n inspectedNode) Stopping() bool { return n.life.stopping.Load() }
-
-func (n inspectedNode) AwaitRebuilds(ctx context.Context, k kind.Indexer) error {
-	return n.awaitSample(ctx, k)
-}
 
 // KeyQuery asks for one page of the keys of a kind.
 type KeyQuery = scan.Query

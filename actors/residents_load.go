@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -21,8 +22,8 @@ type loadQueue struct {
 type loadList struct {
 	wanted    []wanted
 	lookups   []lookup
-	lookupErr error       // set by the loader
-	markers   *markerLoad // usually nil
+	lookupErr error        // set by the loader
+	markers   *passes.Load // usually nil
 }
 
 // want queues the read of a grain.

@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
@@ -221,7 +222,6 @@ type Runtime struct {
 	gated          bool            // replies wait for their commit
 	openWatches    bool            // watch events do not wait for their commit
 	ignoreLeaseEnd bool            // for tests: replies are sent even after the lease has ended
-	foundEpochs    []uint64        // the shards' epochs before this process served them, or nil; see ReadEpochs
 	life           life
 
 	// The shards share these resources.
@@ -230,7 +230,7 @@ type Runtime struct {
 	entries    sharedEntries
 	parked     nodeWaitCount // see Config.ParkLimit
 	taskSlots  slots.Pool
-	passSlots  chan struct{}      // holds one element for each step of a pass that is running
+	passes     *passes.Node
 	unrecorded inspect.Unrecorded // see shapes
 
 	// These services work for the shards, on other goroutines.
@@ -309,12 +309,12 @@ func New(cfg Config) (*Runtime, error) {
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.init(&cfg, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
-	r.passSlots = make(chan struct{}, passSteps)
 	r.limitEntryCache()
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
 	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.inspector = r.newInspector()
+	r.passes = r.newPasses(shards)
 	r.epochRaiser = epochRaiser{rt: r, wake: make(chan struct{}, 1)}
 	r.loader.wake = make(chan struct{}, loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}

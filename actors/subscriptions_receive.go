@@ -202,7 +202,7 @@ func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
 func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause error) {
 	sb.refused(g, msg, failure.New(failure.Overloaded,
 		"the subscriber keeps failing, and too many entries are waiting for it: %d entries (limit %d) with %d bytes (limit %d); the last failure was %s",
-		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, inboxBytes, shortReason(failureText(cause))))
+		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, inboxBytes, record.ShortReason(record.FailureText(cause))))
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.

@@ -234,7 +234,7 @@ func (a *attempt) panicked(reason any) error {
 	s := a.activation.owner
 	s.counts.panics.Add(1)
 	s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
-	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack", a.run.Attempt, a.name, shortReason(fmt.Sprint(reason)))
+	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack", a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)))
 }
 
 // returned takes the result of an attempt. It drops the result of an attempt that was canceled or

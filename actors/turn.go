@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -344,7 +345,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
 	if s.turnArg.Message && reason != nil { // the error is stored with the message, and goes to no caller
-		err = failure.New(failure.HandlerFailed, "%s; panic: %s", err.Message, shortReason(fmt.Sprint(reason)))
+		err = failure.New(failure.HandlerFailed, "%s; panic: %s", err.Message, record.ShortReason(fmt.Sprint(reason)))
 	}
 	s.meter.end(err)
 	switch {

@@ -76,3 +76,22 @@ func RefusalOf(r *storev1.Refusal) *failure.Error {
 	reason, _ := failure.ParseReason(r.GetReason())
 	return restoreRefusal(reason, r.GetMessage(), failure.Refusal(r.GetName()), r.GetDetails())
 }
+
+// FailureText returns the text under which the error of a handler is stored.
+func FailureText(err error) string {
+	if e, ok := err.(*failure.Error); ok {
+		return e.Reason.String() + ": " + e.Message
+	}
+	return err.Error()
+}
+
+// reasonBytes limits the length of the failure text that is kept for a grain.
+const reasonBytes = 300
+
+// ShortReason cuts the text of a failure, and makes it valid UTF-8.
+func ShortReason(text string) string {
+	if len(text) > reasonBytes {
+		text = text[:reasonBytes] + "…"
+	}
+	return strings.ToValidUTF8(text, "")
+}

@@ -1,4 +1,4 @@
-package actors
+package passes
 
 import (
 	"context"
@@ -32,17 +32,21 @@ type spans struct {
 }
 
 // readSpans reads the spans of a kind whose marker has been read. It does not run in a turn.
-func (r *Runtime) readSpans(ctx context.Context, shard uint32, m *marker) error {
-	sp, name := &m.spans, m.kind.Name()
+func (m *marker) readSpans(ctx context.Context, store storage.Reader, shard uint32) error {
+	sp := &m.spans
+	name := m.kind.Name()
 	if !sp.used && !m.tracks() && !slices.Contains(m.kind.Indexes(), kind.Index{Name: kind.Changes}) {
 		return nil
 	}
 	changes := record.AppendIndexPrefix(nil, name, kind.Changes)
 	probes := []storage.Probe{
 		{Shard: shard, From: changes, To: record.PrefixEnd(changes), Limit: 1, Backward: true},
-		{Shard: shard, From: record.SpanKey(name, 0), To: record.PrefixEnd(record.MarkerKey(name)), Limit: maxSpans, Values: true, Backward: true},
+		{
+			Shard: shard, From: record.SpanKey(name, 0), To: record.PrefixEnd(record.MarkerKey(name)),
+			Limit: maxSpans, Values: true, Backward: true,
+		},
 	}
-	return storage.Survey(ctx, r.store, probes, func(i int, key, value []byte) {
+	return storage.Survey(ctx, store, probes, func(i int, key, value []byte) {
 		span := record.ParseSpan(value)
 		switch {
 		case i == 0 && len(key) >= len(changes)+8:
@@ -60,13 +64,15 @@ func (r *Runtime) readSpans(ctx context.Context, shard uint32, m *marker) error 
 const maxSpans = 100_000
 
 // beginSpan closes the span of the previous activation, and opens a new one.
-func (ix *indexes) beginSpan(m *marker) {
-	s, sp, name := ix.shard, &m.spans, m.kind.Name()
-	ended := record.Span{First: sp.open.First, Last: max(sp.open.Last, sp.head), Closed: s.now()}
+func (p *Passes) beginSpan(m *marker) {
+	s := p.shard
+	sp := &m.spans
+	name := m.kind.Name()
+	ended := record.Span{First: sp.open.First, Last: max(sp.open.Last, sp.head), Closed: s.Now()}
 	if !sp.used && (m.tracks() || sp.head != 0) { // a release without spans may have used any number of its epochs
-		epoch := s.ownership.epoch()
-		if s.rt.foundEpochs != nil {
-			epoch = min(epoch, s.rt.foundEpochs[s.id]+1)
+		epoch := s.Epoch()
+		if found := p.node.foundEpochs; found != nil {
+			epoch = min(epoch, found[s.ID()]+1)
 		}
 		ended.Last = max(ended.Last, epoch<<epochs.Shift-1)
 	}
@@ -76,7 +82,7 @@ func (ix *indexes) beginSpan(m *marker) {
 
 	// A cursor that points between two old spans has expired, so they become one. The newest comes first.
 	old := slices.DeleteFunc(sp.closed, func(span record.Span) bool {
-		return s.now()-span.Closed < scan.DeletionsKept.Milliseconds()
+		return s.Now()-span.Closed < scan.DeletionsKept.Milliseconds()
 	})
 	if len(old) > 1 {
 		old[0].First = 0
@@ -87,14 +93,13 @@ func (ix *indexes) beginSpan(m *marker) {
 	}
 	sp.closed = nil
 
-	s.numbers.skipChanges(ended.Last)
-	sp.open = record.Span{First: s.numbers.nextChange()}
+	sp.open = record.Span{First: s.NextChange(ended.Last)}
 }
 
-// noteExpired keeps a change in the open span, although the next commit deletes its entry.
-func (ix *indexes) noteExpired(k Kind, number uint64) {
-	for _, m := range ix.markers {
-		if m.kind.Name() == k.Name() && number >= m.spans.open.First {
+// NoteExpired keeps a change in the open span, although the next commit deletes its entry.
+func (p *Passes) NoteExpired(kindName string, number uint64) {
+	for _, m := range p.markers {
+		if m.kind.Name() == kindName && number >= m.spans.open.First {
 			m.spans.open.Last = max(m.spans.open.Last, number)
 			m.unstored = true
 		}
