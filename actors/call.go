@@ -168,6 +168,44 @@ func (c *call) abandoned() bool { return c.state.Load() == slotAbandoned }
 // givenUp reports whether the caller has given up or canceled the call's ticket.
 func (c *call) givenUp() bool { return c.abandoned() || (c.ticket != nil && c.ticket.given.Load()) }
 
+// identify returns the identity that a call shares with its retries.
+func (c *call) identify() kind.Identity {
+	switch {
+	case c.session.ID != "":
+		number := c.session.Number << 1
+		if c.session.Waits {
+			number++
+		}
+		return kind.Identity{Of: c.session.ID, Number: number}
+	case c.idempotencyKey != "":
+		return kind.Identity{Of: c.idempotencyKey, Grain: true}
+	default:
+		return c.identity
+	}
+}
+
+// release unpins the grains that were kept resident until the call's turn.
+func (c *call) release() {
+	if g := c.grain; g != nil {
+		c.grain = nil
+		g.extra.pins--
+		g.tidy()
+	}
+	if len(c.pins) > 0 {
+		c.unpin()
+	}
+}
+
+// unpin releases the grains in c.pins.
+func (c *call) unpin() {
+	for i, g := range c.pins {
+		g.extra.pins--
+		g.tidy()
+		c.pins[i] = nil
+	}
+	c.pins = c.pins[:0]
+}
+
 // wait blocks until the call completes or ctx ends. It returns the epoch of the call's turn, or 0
 // if the epoch is not known. The caller must not use the call afterwards.
 func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
@@ -200,96 +238,4 @@ func gaveUp(ctx context.Context) error {
 		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply; the operation may have been applied")
 	}
 	return failure.Wrap(err, failure.Canceled, "canceled before the reply; the operation may have been applied")
-}
-
-// callList is a first-in, first-out list of calls.
-type callList struct {
-	first, last *call
-	n           int
-}
-
-func (l *callList) push(c *call) {
-	c.next = nil
-	c.prev = l.last
-	if l.last == nil {
-		l.first = c
-	} else {
-		l.last.next = c
-	}
-	l.last = c
-	l.n++
-}
-
-func (l *callList) pop() *call {
-	c := l.first
-	if c == nil {
-		return nil
-	}
-	l.first = c.next
-	if l.first == nil {
-		l.last = nil
-	}
-	l.n--
-	c.next = nil
-	c.prev = nil
-	return c
-}
-
-// remove takes out a call, which must be in the list.
-func (l *callList) remove(c *call) {
-	if c == l.first {
-		l.pop()
-		return
-	}
-	c.prev.next = c.next
-	if c == l.last {
-		l.last = c.prev
-	} else {
-		c.next.prev = c.prev
-	}
-	l.n--
-	c.next = nil
-	c.prev = nil
-}
-
-// append moves all calls of another list to the end of this one.
-func (l *callList) append(other *callList) {
-	if other.n == 0 {
-		return
-	}
-	if l.n == 0 {
-		l.first = other.first
-	} else {
-		l.last.next = other.first
-		other.first.prev = l.last
-	}
-	l.last = other.last
-	l.n += other.n
-	*other = callList{}
-}
-
-// prepend moves all calls of another list to the front of this one.
-func (l *callList) prepend(other *callList) {
-	other.append(l)
-	*l = other.take()
-}
-
-// extract removes and returns the calls that match. Both lists keep their order.
-func (l *callList) extract(match func(*call) bool) (matched callList) {
-	all := l.take()
-	for c := all.pop(); c != nil; c = all.pop() {
-		if match(c) {
-			matched.push(c)
-		} else {
-			l.push(c)
-		}
-	}
-	return matched
-}
-
-// take empties the list and returns its previous contents.
-func (l *callList) take() callList {
-	taken := *l
-	*l = callList{}
-	return taken
 }

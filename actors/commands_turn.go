@@ -215,26 +215,6 @@ func asFailure(err error) *failure.Error {
 // field client is the session that keeps the command's result, or nil.
 type commandChange struct{ grain, client *grain }
 
-// takeBackCommands fails the commands that used a grain whose change is rolled back. It removes
-// those commands' results from their sessions, and adds the keys of the results to the given map.
-func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
-	for _, p := range c.slices {
-		b := p.batch
-		for _, place := range p.places() {
-			if b.changes[place].grain != g {
-				continue
-			}
-			cmd, client := &b.list[place], b.changes[place].client
-			kept := cmd.Err == nil || !isNoAnswer(cmd.Err)
-			b.fail(cmd, err)
-			if kept && client != nil && client.session().IsOpen() {
-				s.sessions.forget(client, &client.session().Default, cmd.Number)
-				changed[resultKey{client, false, cmd.Number}] = true
-			}
-		}
-	}
-}
-
 // fail makes err the result of a command.
 func (b *commandBatch) fail(cmd *op.Command, err error) {
 	if _, slow := err.(kind.Slow); slow {

@@ -2,8 +2,6 @@ package actors
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
@@ -236,14 +234,6 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	return nil
 }
 
-// replyVersion returns the version with which the reply to a command is kept.
-func (r *Runtime) replyVersion(kindIndex int, command proto.Message) uint32 {
-	if replayer := r.kinds[kindIndex].replayer; replayer != nil {
-		return replayer.ReplyVersion(command)
-	}
-	return 1
-}
-
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
 // does not keep failures that are independent of the state, so that a retry runs again. If the reply
 // cannot be encoded, it undoes the turn.
@@ -359,16 +349,4 @@ func (d *dedup) keepNew(g *grain, id string, r *record.Result) error {
 	e.holds++
 	defer e.release()
 	return d.keep(e, r)
-}
-
-// hashRequest returns the hash that distinguishes a retry from a different request with the same
-// idempotency key.
-func hashRequest(method string, command proto.Message) (kind.Hash, error) {
-	b := append(make([]byte, 0, 128), method...)
-	b, err := (proto.MarshalOptions{Deterministic: true}).MarshalAppend(append(b, 0), command)
-	if err != nil {
-		return kind.Hash{}, failure.Wrap(err, failure.InvalidField, "cannot encode the request")
-	}
-	sum := sha256.Sum256(b)
-	return kind.Hash{Released: binary.BigEndian.Uint64(sum[:8])}, nil
 }

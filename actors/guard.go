@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -43,17 +41,6 @@ type guardTable struct {
 	// shares it.
 	marks   []record.Mark
 	changed bool // the slice marks has changed since the last commit started
-}
-
-func checkGuard(g *handles.Guard) error {
-	switch {
-	case g.Lock == "" || len(g.Lock) > keyspace.MaxKeyBytes || !utf8.ValidString(g.Lock):
-		return failure.New(failure.InvalidField, "invalid lock key in guard: %d bytes, must be 1 to %d bytes of valid UTF-8", len(g.Lock), keyspace.MaxKeyBytes)
-	case g.Token == 0:
-		return failure.New(failure.InvalidField, "invalid fencing token 0 in guard")
-	default:
-		return nil
-	}
 }
 
 // guards returns the grain's guard table, or nil if the table has not been loaded.

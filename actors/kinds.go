@@ -101,3 +101,11 @@ func (r *Runtime) unknownKind(name string) error { return r.catalog.Unknown(name
 func (r *Runtime) HasIndexes() bool {
 	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(k.indexer.Indexes()) > 0 })
 }
+
+// replyVersion returns the version with which the reply to a command is kept.
+func (r *Runtime) replyVersion(kindIndex int, command proto.Message) uint32 {
+	if replayer := r.kinds[kindIndex].replayer; replayer != nil {
+		return replayer.ReplyVersion(command)
+	}
+	return 1
+}

@@ -1,5 +1,12 @@
 package actors
 
+import (
+	"encoding/json"
+
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
 // This file has the events of a resident grain, and the questions about it; see lifecycle.go.
 
 // grainChanged follows a turn that has changed a grain's state or collections. It may be omitted for
@@ -133,4 +140,23 @@ func (g *grain) due() int64 {
 		return earlier(g.state.Due(), g.listing().expires())
 	}
 	return g.state.Due()
+}
+
+// aboutGrain handles a query about the grain's messages, waiting calls or hold, which the kind has
+// passed on to the runtime.
+func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
+	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
+	reply, _ := c.reply.ProtoReflect().Interface().(*quernv1.GrainReply)
+	var answer any
+	switch {
+	case reply != nil && command.GetMethod() == kind.MethodWaits:
+		answer = s.waits.waitsOf(g)
+	case reply != nil && command.GetMethod() == kind.MethodHold:
+		answer = s.holds.describe(g)
+	default:
+		return s.mail.query(g, c)
+	}
+	reply.Encoding = quernv1.Encoding_ENCODING_JSON
+	reply.Reply, err = json.Marshal(answer)
+	return false, err
 }

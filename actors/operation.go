@@ -5,8 +5,8 @@ import (
 	"errors"
 	"log/slog"
 	"runtime/debug"
-	"slices"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
@@ -233,10 +233,8 @@ func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Ste
 		}
 	}()
 	if composer := r.kinds[index].composer; composer != nil {
-		if steps, err = r.compose(composer, op.Key, op.Command, op.Reply); err != nil {
-			return hash, nil, err
-		}
-		if err = r.refuseSteps(op.Info, steps); err != nil {
+		steps, err = r.stepsOf(composer, op)
+		if err != nil {
 			return hash, nil, err
 		}
 	}
@@ -251,17 +249,6 @@ func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Ste
 	}
 	hash, err = r.hash(op, index, steps)
 	return hash, steps, err
-}
-
-// hash returns the hash of an operation's request.
-func (r *Runtime) hash(op *Operation, index int, steps []Step) (kind.Hash, error) {
-	if hasher := r.kinds[index].hasher; hasher != nil {
-		return hasher.Hash(op.Command)
-	}
-	if slices.ContainsFunc(steps, isCall) {
-		return r.hashSteps(steps)
-	}
-	return hashRequest(op.Method, op.Command)
 }
 
 // check rejects an invalid operation before it reaches a shard.
@@ -283,6 +270,17 @@ func (r *Runtime) check(op *Operation) error {
 		return record.CheckIdempotencyKey(op.IdempotencyKey)
 	}
 	return nil
+}
+
+func checkGuard(g *handles.Guard) error {
+	switch {
+	case g.Lock == "" || len(g.Lock) > keyspace.MaxKeyBytes || !utf8.ValidString(g.Lock):
+		return failure.New(failure.InvalidField, "invalid lock key in guard: %d bytes, must be 1 to %d bytes of valid UTF-8", len(g.Lock), keyspace.MaxKeyBytes)
+	case g.Token == 0:
+		return failure.New(failure.InvalidField, "invalid fencing token 0 in guard")
+	default:
+		return nil
+	}
 }
 
 func checkSession(s *handles.Session, once string) error {

@@ -243,10 +243,10 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 	ss.ended = nil
 }
 
-// admit checks a numbered operation against its session before the operation's turn. It returns
-// true if it has answered the call, or has queued the call until the session is loaded. If admit
-// returns false, the handler must run.
-func (ss *sessions) admit(c *call) (handled bool) {
+// admit checks a numbered operation against its session before the operation's turn. It reports
+// whether the handler must run. If not, admit has answered the call, or has queued the call until the
+// session is loaded.
+func (ss *sessions) admit(c *call) bool {
 	s := ss.shard
 	g := ss.sessionOf(c)
 	if g.is(loading) {
@@ -254,7 +254,7 @@ func (ss *sessions) admit(c *call) (handled bool) {
 			s.residents.find(c.kindIndex, c.key) // load the grain in the same read
 		}
 		g.extras().loadWaiters.add(&s.waiting, c)
-		return true
+		return false
 	}
 	c.epoch = s.ownership.epoch()
 	_ = s.expire(g, c) // never fails for a session
@@ -263,12 +263,12 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		// The slow handler has already done its work, so the turn runs. No client will ask for the
 		// result, and the session's window has no slot for the result.
 		c.client = nil
-		return false
+		return true
 	}
 	if !ses.IsOpen() {
 		s.waits.abandonWait(c)
 		s.gate.answer(g, 0, c, errNoSession)
-		return true
+		return false
 	}
 	if in := &c.session; in.Waits {
 		ss.use(g, s.now(), in.SettledOther, in.Settled)
@@ -293,11 +293,14 @@ func (ss *sessions) admit(c *call) (handled bool) {
 	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
 		s.waits.abandonWait(c)
 		s.refuse(c, errSessionFull)
+	case c.givenUp() && !c.parked() && !c.finished:
+		c.client = g
+		ss.giveUpNumber(c, errGivenUp)
 	default:
 		c.client = g
-		return false
+		return true
 	}
-	return true
+	return false
 }
 
 // sessionOf returns the grain of the call's session. The grain that is cached in the memo may have
@@ -387,53 +390,10 @@ func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply 
 	s.gate.markDirty(g)
 }
 
-// takeBack fails the calls in q that depend on g, whose changes are discarded, and removes their
-// results from their sessions.
-func (ss *sessions) takeBack(g *grain, q *waitQueue, err error) {
-	s := ss.shard
-	changed := make(map[resultKey]bool)
-	for c := range q.all {
-		switch {
-		case len(c.slices) > 0:
-			s.takeBackCommands(g, c, err, changed)
-		case c.grain == g && c.numbered:
-			ss.forget(c.client, c.client.session().Window(&c.session), c.session.Number)
-			changed[c.resultKey()] = true
-		}
-	}
-	failed := q.extract(func(c *call) bool {
-		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
-			kept := c.kept()
-			if kept == nil {
-				return true
-			}
-			c.err = c.replay(kept)
-		}
-		return c.grain == g
-	})
-	failed.fail(err)
-}
-
-// forget removes the result of an undone turn from a window of the session g.
-func (ss *sessions) forget(g *grain, window *session.Window, number uint64) {
-	weight := g.weight()
-	window.Forget(number)
-	ss.shard.residents.charge(g.weight() - weight)
-}
-
 // kept returns the result that is kept for the call's number, or nil if there is none.
 func (c *call) kept() *session.Result {
 	return c.client.session().Window(&c.session).Find(c.session.Number)
 }
-
-// resultKey identifies a kept result by its session, window and number.
-type resultKey struct {
-	client *grain
-	waits  bool
-	number uint64
-}
-
-func (c *call) resultKey() resultKey { return resultKey{c.client, c.session.Waits, c.session.Number} }
 
 // findForCommand renews the session of a batch's command, and returns the session's grain. It
 // returns nil unless the session is open and resident.

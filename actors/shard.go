@@ -212,18 +212,6 @@ func (s *shard) fastPath(c *call) *grain {
 	return g
 }
 
-// release unpins the grains that were kept resident until the call's turn.
-func (c *call) release() {
-	if g := c.grain; g != nil {
-		c.grain = nil
-		g.extra.pins--
-		g.tidy()
-	}
-	if len(c.pins) > 0 {
-		c.unpin()
-	}
-}
-
 // admit runs the call's turn, either now or after its grain has been loaded.
 func (s *shard) admit(c *call) {
 	if !s.ownership.admit(c) {
@@ -233,14 +221,8 @@ func (s *shard) admit(c *call) {
 		c.work.turn(s, nil, c)
 		return
 	}
-	if c.session.ID != "" {
-		if handled := s.sessions.admit(c); handled {
-			return
-		}
-		if c.givenUp() && !c.parked() && !c.finished {
-			s.sessions.giveUpNumber(c, errGivenUp)
-			return
-		}
+	if c.session.ID != "" && !s.sessions.admit(c) {
+		return
 	}
 	if c.steps != nil {
 		s.transactions.admit(c)

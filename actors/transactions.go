@@ -44,6 +44,16 @@ func (tx *transactions) audit(a *audit) {
 	a.waiting += tx.decisions.waiting.len()
 }
 
+// stepsOf is like compose for an operation that has just arrived. It also checks that the caller may run
+// the steps.
+func (r *Runtime) stepsOf(of Composer, op *Operation) ([]Step, error) {
+	steps, err := r.compose(of, op.Key, op.Command, op.Reply)
+	if err != nil {
+		return nil, err
+	}
+	return steps, r.refuseSteps(op.Info, steps)
+}
+
 // compose splits the command of a Composer into steps, and validates the steps.
 func (r *Runtime) compose(of Composer, key string, command, reply proto.Message) ([]Step, error) {
 	steps, err := of.Compose(command, reply)
@@ -171,16 +181,6 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 		}
 	}
 	on.extras().loadWaiters.add(&tx.shard.waiting, c)
-}
-
-// unpin releases the grains that waitPinned kept resident.
-func (c *call) unpin() {
-	for i, g := range c.pins {
-		g.extra.pins--
-		g.tidy()
-		c.pins[i] = nil
-	}
-	c.pins = c.pins[:0]
 }
 
 // eachTurn runs the turn of a call whose steps succeed or fail independently.

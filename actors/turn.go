@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
@@ -11,7 +10,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // turn runs one call on a loaded grain. The package comment describes the stages.
@@ -293,25 +291,6 @@ func (s *shard) introduce(c *call) {
 		s.turnArg.Ended = c.slow.handler
 	}
 	s.transactions.introduce(&s.turnArg)
-}
-
-// aboutGrain handles a query about the grain's messages, waiting calls or hold, which the kind has
-// passed on to the runtime.
-func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
-	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
-	reply, _ := c.reply.ProtoReflect().Interface().(*quernv1.GrainReply)
-	var answer any
-	switch {
-	case reply != nil && command.GetMethod() == kind.MethodWaits:
-		answer = s.waits.waitsOf(g)
-	case reply != nil && command.GetMethod() == kind.MethodHold:
-		answer = s.holds.describe(g)
-	default:
-		return s.mail.query(g, c)
-	}
-	reply.Encoding = quernv1.Encoding_ENCODING_JSON
-	reply.Reply, err = json.Marshal(answer)
-	return false, err
 }
 
 // dropSent discards the messages of a turn that is undone.
