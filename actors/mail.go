@@ -30,10 +30,10 @@ const (
 	inboxMessages = 100_000
 	inboxBytes    = 64 << 20
 	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
-	// After orderedAttempts failures, later messages from the same sender may overtake the failed
+	// After orderedFailures failures, later messages from the same sender may overtake the failed
 	// message.
 	lastRetry       = int64(5 * time.Minute / time.Millisecond)
-	orderedAttempts = 10
+	orderedFailures = 10
 )
 
 // mail is the part that sends messages and delivers them to grains. Waiting messages are kept in

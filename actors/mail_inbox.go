@@ -118,7 +118,7 @@ func (ib *inbox) remove(g *grain, msg *message) {
 func (ib *inbox) dequeue(msg *message) {
 	ib.overtaken++
 	at := slices.Index(ib.messages, msg)
-	if at == 0 && len(ib.messages) > roundMessages { // do not move a long backlog
+	if at == 0 && len(ib.messages) > cycleMessages { // do not move a long backlog
 		ib.messages[0] = nil
 		ib.messages = ib.messages[1:]
 		return
@@ -232,7 +232,7 @@ func (ib *inbox) next(now int64) (found *message) {
 		return first
 	case found.number < first.number && !first.overtakes(found), found.number > first.number && found.overtakes(first):
 		return found
-	case (ib.own.n >= mailLimit/2 || ib.own.bytes >= mailBytes/2) && ib.overtaken < roundMessages && found.GetFailures() == 0:
+	case (ib.own.n >= mailLimit/2 || ib.own.bytes >= mailBytes/2) && ib.overtaken < cycleMessages && found.GetFailures() == 0:
 		// Many reminders that are due at once must not fill the inbox with the messages that they send.
 		return found
 	default:
@@ -275,7 +275,7 @@ func (ib *inbox) each(visit func(*message) bool) {
 			}
 		case slices.ContainsFunc(failed, msg.samePair):
 			continue
-		case msg.GetFailures() > 0 && msg.GetFailures() < orderedAttempts:
+		case msg.GetFailures() > 0 && msg.GetFailures() < orderedFailures:
 			failed = append(failed, msg)
 		}
 		if !visit(msg) {

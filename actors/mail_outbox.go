@@ -470,7 +470,7 @@ func (o *outbox) admitDelivery(c *call) bool {
 	if o.awaitLoad(c) {
 		return false
 	}
-	if s.box.round < s.mail.pace.deliveriesFrom {
+	if s.box.cycle < s.mail.pace.deliveriesFrom {
 		s.box.yield(c)
 		return false
 	}

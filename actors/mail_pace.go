@@ -7,21 +7,21 @@ import (
 	"time"
 )
 
-// Messages are interleaved with calls and commits. A shard works in rounds, and each round handles
-// the calls and events that arrived before the round started. Within a round, messages go first,
+// Messages are interleaved with calls and commits. A shard works in cycles, and each cycle handles
+// the calls and events that arrived before the cycle started. Within a cycle, messages go first,
 // which slows senders down to the pace of their receivers. Two limits keep messages from running
 // forever:
 //
-//   - Once a round has run roundMessages turns for messages, any newly sent message waits for the
-//     next round.
-//   - Once the sweeper has ticked, all messages wait for the next round.
+//   - Once a cycle has run cycleMessages turns for messages, any newly sent message waits for the
+//     next cycle.
+//   - Once the sweeper has ticked, all messages wait for the next cycle.
 //
 // A chain is a series of messages, each sent without a delay by the handler of the previous
 // message. A chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and
 // "rests" (pauses briefly) at intervals, so that the chain does not occupy a whole processor.
 
 const (
-	roundMessages = 64
+	cycleMessages = 64
 	// A runaway chain pauses for the duration runawayRest each time it has grown by runawayBurst
 	// messages.
 	runawayBurst = 256
@@ -35,11 +35,11 @@ const (
 
 // mailPace tracks the messages that a shard has processed in a row.
 type mailPace struct {
-	round  uint64 // the round of the shard's mailbox that the next three fields describe
-	tick   uint64 // Runtime.sweeper.ticks at the round's first message
+	cycle  uint64 // the cycle of the shard's mailbox that the next three fields describe
+	tick   uint64 // Runtime.sweeper.ticks at the cycle's first message
 	turns  int
-	newest uint64 // the last number that the shard had issued when the field turns reached roundMessages
-	// deliveriesFrom is the first round in which delivery batches are accepted again.
+	newest uint64 // the last number that the shard had issued when the field turns reached cycleMessages
+	// deliveriesFrom is the first cycle in which delivery batches are accepted again.
 	deliveriesFrom uint64
 	// chain is the length of the chain that the running turn continues. The field is 0 outside of a
 	// message's turn.
@@ -79,9 +79,9 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
 	p := &ml.pace
 	switch {
-	case ml.roundIsOver(msg):
+	case ml.cycleIsOver(msg):
 		if msg.GetOriginShard() != s.id && msg.GetFailures() == 0 {
-			p.deliveriesFrom = s.box.round + 2 // keep other shards from adding to the backlog
+			p.deliveriesFrom = s.box.cycle + 2 // keep other shards from adding to the backlog
 		}
 		s.box.yield(c)
 	case ml.isRunaway(msg) && !msg.rested:
@@ -100,20 +100,20 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	return true
 }
 
-// roundIsOver counts a turn, and reports whether the message must wait for the next round.
-func (ml *mail) roundIsOver(msg *message) bool {
+// cycleIsOver counts a turn, and reports whether the message must wait for the next cycle.
+func (ml *mail) cycleIsOver(msg *message) bool {
 	s := ml.shard
 	p, tick := &ml.pace, s.rt.sweeper.ticks.Load()
-	if p.round != s.box.round {
-		p.round = s.box.round
+	if p.cycle != s.box.cycle {
+		p.cycle = s.box.cycle
 		p.tick = tick
 		p.turns = 0
 	}
 	p.turns++
-	if p.turns == roundMessages {
+	if p.turns == cycleMessages {
 		p.newest = s.numbers.latest()
 	}
-	return tick != p.tick || (p.turns > roundMessages && msg.number > p.newest)
+	return tick != p.tick || (p.turns > cycleMessages && msg.number > p.newest)
 }
 
 // isRunaway reports whether the message belongs to a runaway and is the last one of a burst of

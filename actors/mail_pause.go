@@ -29,7 +29,7 @@ type grainPause struct {
 	imposed int64
 }
 
-// PauseGrains holds back the messages and reminders of all grains on this node's shards until
+// PauseGrains delays the messages and reminders of all grains on this node's shards until
 // [Runtime.ResumeGrains] is called. It waits until the pause is durable, and returns the numbers of
 // the paused shards. A message whose handler is already running is still applied. No attempt of a
 // task starts, and the results of running attempts wait.

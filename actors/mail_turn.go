@@ -296,7 +296,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		ml.logFailure(g, msg, err)
 		switch { // In these two cases the message is not at fault. Cap the count of failures, so that later messages never overtake this message.
 		case isTemporary(err):
-			msg.Failures = min(msg.GetFailures(), orderedAttempts/2) // retry at least every 32 s
+			msg.Failures = min(msg.GetFailures(), orderedFailures/2) // retry at least every 32 s
 		case msg.awaitsMethod():
 			msg.Failures = min(msg.GetFailures(), 3) // retry at least every 8 s
 		}
@@ -357,7 +357,7 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	s := ml.shard
 	s.counts.failed.Add(1)
 	n := msg.GetFailures()
-	if n != 1 && n != orderedAttempts {
+	if n != 1 && n != orderedFailures {
 		return
 	}
 	log := s.rt.log.With(slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.String("from", msg.GetFromKey()))

@@ -37,8 +37,8 @@ type mailbox struct {
 	// The fields below belong to the runner, and are in a cache line that callers do not touch.
 	ready     callList // calls that had to wait and can run now
 	todo      *call    // calls taken from the stack, oldest first
-	yielded   callList // calls that wait for the next round
-	round     uint64   // number of times that the stack was gathered
+	yielded   callList // calls that wait for the next cycle
+	cycle     uint64   // number of times that the stack was gathered
 	quota     int      // number of calls that the runner may still run
 	own       *call    // see drive
 	invoker   pactor.MessageInvoker
@@ -185,7 +185,7 @@ func (m *mailbox) drive(quota int, own *call) {
 			}
 			continue
 		}
-		if m.todo == nil && m.ready.first == nil && !m.unwound && !m.nextRound() {
+		if m.todo == nil && m.ready.first == nil && !m.unwound && !m.nextCycle() {
 			if m.release() {
 				break
 			}
@@ -219,14 +219,14 @@ func (m *mailbox) unwind(finished *bool) {
 	}
 }
 
-// yield queues a call again for the next round. Unlike a call in m.ready, a call that has yielded
+// yield queues a call again for the next cycle. Unlike a call in m.ready, a call that has yielded
 // runs only after all calls that have already been gathered.
 func (m *mailbox) yield(c *call) { m.yielded.push(c) }
 
-// nextRound queues the calls that have yielded and the calls that have arrived, and reports whether
+// nextCycle queues the calls that have yielded and the calls that have arrived, and reports whether
 // there are any such calls.
-func (m *mailbox) nextRound() bool {
-	m.round++
+func (m *mailbox) nextCycle() bool {
+	m.cycle++
 	if m.yielded.first == nil {
 		return m.gather()
 	}

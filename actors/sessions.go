@@ -18,9 +18,9 @@ const (
 	sessionUnused = int64(5 * time.Minute / time.Millisecond)
 	// sessionKept is the minimum lifetime of a session after each use.
 	sessionKept = int64(time.Hour / time.Millisecond)
-	// sessionStep is the granularity of expiry times. The granularity limits how often a session's
+	// sessionGranularity is the granularity of expiry times. The granularity limits how often a session's
 	// timer is rewritten.
-	sessionStep = int64(5 * time.Minute / time.Millisecond)
+	sessionGranularity = int64(5 * time.Minute / time.Millisecond)
 	// sessionPinned is how long a session is protected from eviction after each use. An operation
 	// needs its session and its grain in memory together, and without this protection, loading the
 	// grain could evict the session.
@@ -40,9 +40,9 @@ type sessions struct {
 	open     int // number of open sessions; valid only if the field counted is set
 	counted  bool
 	counting bool
-	// round is incremented by each rollback. A count that started before a rollback may miss the
+	// rollbacks counts the rollbacks. A count that started before a rollback may miss the
 	// sessions that the rollback restored, so such a count is repeated.
-	round uint64
+	rollbacks uint64
 	// ended holds the sessions that have ended but may still be included in the count that is in
 	// progress.
 	ended map[string]struct{}
@@ -59,7 +59,7 @@ func (ss *sessions) audit(a *audit) {
 // rollback invalidates the count of sessions, so they are counted again when the next one opens.
 func (ss *sessions) rollback() {
 	ss.counted = false
-	ss.round++
+	ss.rollbacks++
 }
 
 // reset passes the calls that are waiting for the count to the next activation.
@@ -204,10 +204,10 @@ func (ss *sessions) startCount() {
 			ss.ended[g.key] = struct{}{}
 		}
 	}
-	round := ss.round
+	rollbacks := ss.rollbacks
 	s.activation.readStore(func(ctx context.Context) func() {
 		ids, err := s.rt.readSessions(ctx, s.id)
-		return func() { ss.finishCount(round, ids, err) }
+		return func() { ss.finishCount(rollbacks, ids, err) }
 	})
 }
 
@@ -222,14 +222,14 @@ func (r *Runtime) readSessions(ctx context.Context, shard uint32) (ids []string,
 }
 
 // finishCount records the result of a count, and resumes the calls that wait to open a session.
-func (ss *sessions) finishCount(round uint64, ids []string, err error) {
+func (ss *sessions) finishCount(rollbacks uint64, ids []string, err error) {
 	s := ss.shard
 	ss.counting = false
 	switch {
 	case err != nil:
 		s.logFailedRead("cannot count sessions", err)
 		ss.openers.fail(unreadable(err))
-	case round == ss.round:
+	case rollbacks == ss.rollbacks:
 		ss.counted, ss.open = true, len(ids)
 		for _, id := range ids {
 			if _, ended := ss.ended[id]; ended {
@@ -337,7 +337,7 @@ func (ss *sessions) use(g *grain, now int64, nonBlocking, waits uint64) {
 		s.gate.markDirty(g)
 	}
 	if least := ses.Used + sessionKept; least > ses.Expires {
-		ses.Expires = (least + sessionStep - 1) / sessionStep * sessionStep
+		ses.Expires = (least + sessionGranularity - 1) / sessionGranularity * sessionGranularity
 		s.gate.markDirty(g)
 	}
 }

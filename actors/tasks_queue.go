@@ -47,7 +47,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 		return
 	}
 	a := ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
-	if ts.held() { // HoldTasks may have just counted the attempts without this one
+	if ts.inGrace() { // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
 		return
 	}

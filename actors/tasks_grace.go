@@ -12,61 +12,61 @@ import (
 
 const (
 	defaultTaskGrace = 20 * time.Second
-	// holdLapse is how long a hold outlasts its deadline, or the latest call of HoldTasks.
-	holdLapse = 3 * time.Second
+	// graceLapse is how long a grace period outlasts its deadline, or the latest call of HoldTasks.
+	graceLapse = 3 * time.Second
 	// finishPoll is how often FinishTasks looks at the shards.
 	finishPoll = 10 * time.Millisecond
 )
 
-// taskHold keeps a shard from starting attempts. It is immutable.
-type taskHold struct {
+// gracePeriod is the time that running attempts get, during which a shard starts no others. It is immutable.
+type gracePeriod struct {
 	deadline time.Time // when the time for the running attempts is over
 	renewed  time.Time // the latest call of HoldTasks
 }
 
 // HoldTasks keeps a shard from starting attempts, and reports whether the shard may be given up: either
 // the results of its attempts are durable, or the time for them is over. HoldTasks does not block. The
-// caller repeats it for as long as it intends to give up the shard. The hold lapses soon after the
+// caller repeats it for as long as it intends to give up the shard. The effect lapses soon after the
 // last call or after the time is over, so a move that fails cannot keep tasks from running.
 func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
 	if !r.hasTasks() || r.cfg.TaskGrace < 0 {
 		return true
 	}
 	ts, now := &r.shards[shard].published.Load().tasks, time.Now()
-	h := &taskHold{deadline: now.Add(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace)), renewed: now}
+	period := &gracePeriod{deadline: now.Add(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace)), renewed: now}
 	if deadline := r.life.tasksEnd.Load(); deadline != nil {
-		h.deadline = *deadline
-	} else if last := ts.hold.Load(); last != nil {
-		h.deadline = last.deadline
+		period.deadline = *deadline
+	} else if last := ts.grace.Load(); last != nil {
+		period.deadline = last.deadline
 	}
-	ts.hold.Store(h) // before the count is read; see tasks.enqueue
-	return ts.count.Load() == 0 || !now.Before(h.deadline)
+	ts.grace.Store(period) // before the count is read; see tasks.enqueue
+	return ts.count.Load() == 0 || !now.Before(period.deadline)
 }
 
-// held reports whether a hold is in effect.
-func (ts *tasks) held() bool {
-	h := ts.hold.Load()
-	return h != nil && time.Since(h.deadline) < holdLapse
+// inGrace reports whether a grace period is in effect.
+func (ts *tasks) inGrace() bool {
+	period := ts.grace.Load()
+	return period != nil && time.Since(period.deadline) < graceLapse
 }
 
-// holdLapsed reports whether a hold has ended, so that waiting tasks may start. Only the sweeper
+// graceLapsed reports whether a grace period has ended, so that waiting tasks may start. Only the sweeper
 // calls it.
-func (ts *tasks) holdLapsed() bool {
-	h := ts.hold.Load()
-	if h == nil {
+func (ts *tasks) graceLapsed() bool {
+	period := ts.grace.Load()
+	if period == nil {
 		return false
 	}
-	if time.Since(h.renewed) >= holdLapse {
-		ts.hold.CompareAndSwap(h, nil)
+	if time.Since(period.renewed) >= graceLapse {
+		ts.grace.CompareAndSwap(period, nil)
 	}
-	return !ts.held()
+	return !ts.inGrace()
 }
 
 // EndTasksBy announces that the node is stopping, and sets the time until which [Runtime.HoldTasks]
 // waits for attempts.
 func (r *Runtime) EndTasksBy(deadline time.Time) { r.life.tasksEnd.Store(&deadline) }
 
-// FinishTasks holds the tasks of all shards until the shards are ready to be given up, or until ctx is
+// FinishTasks calls HoldTasks for all shards until the shards are ready to be given up, or until ctx is
 // done.
 func (r *Runtime) FinishTasks(ctx context.Context) {
 	for {
