@@ -59,10 +59,12 @@
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
-// The parts follow three rules, which the tests in internal/test/repo/arch check:
+// The parts follow four rules, which the tests in internal/test/repo/arch check:
 //
 //   - The first three parts are the core parts, and the others are features. A feature may call any
 //     part, but a core part reaches features only through the lifecycle.
+//   - The drivers (shard.go, turn.go, operation.go, call*.go, work.go and commands*.go) use a fixed
+//     number of the features' functions, which may only fall.
 //   - Only the files of a part touch its fields. Other code calls the part's methods.
 //   - Work that runs outside the turn delivers its result through its activation (activation.post,
 //     postAfter, readStore or inBackground). The result is dropped if the activation has ended
@@ -80,14 +82,36 @@
 //	            handoverBegins
 //	load        loadBegins, readLoad, installGrain,            lacks
 //	            loadFailed, loadEnded
-//	grain       grainChanged, encodeGrain, grainCommitted,     weight, bytes, evictable, due
-//	            rollbackGrain, grainDropped
-//	commit      encode, committed, rollback                    hasChanges
+//	grain       grainChanged, encodeGrain, grainCommitted,     weight, bytes, evictable, due,
+//	            rollbackGrain, grainDropped, grainHeld,        aboutGrain
+//	            grainFreed
+//	commit      startCommit, encode, onVerdict, committed,     hasChanges
+//	            rollback
 //	call        proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
 // invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation
 // ends the process; see lifecycle_audit.go.
+//
+// # The shard's own work
+//
+// A call carries either an operation or a work. A work is a turn that the shard runs for itself: for a
+// timer, a message, an attempt of a task, a watch, or a request of another shard. A feature that needs
+// such a turn declares a type that holds the turn's arguments and implements the interface work. It passes
+// a value of that type to shard.queue in a turn, or to shard.submitWork from outside. Only the drivers
+// build calls.
+//
+// # Waiting calls
+//
+// A call that cannot go on waits in a waitQueue, which belongs to whatever the call waits for. Only that
+// type changes the shard's two counts of such calls:
+//
+//	count    limit             the calls wait for
+//	waiting  Config.WaitLimit  the epoch, a load, room in the next commit, a commit, or proof of ownership
+//	parked   Config.ParkLimit  a wake-up, a slow handler, or the end of a hold
+//
+// A part with a queue adds the queue's length to the totals in its method audit, and empties the queue in
+// its method reset.
 //
 // # Adding state to a shard
 //
@@ -106,7 +130,7 @@
 //	rollback   That commit was not written. Discard its changes and all later ones, so that
 //	           memory agrees with the store again.
 //	reset      The activation ends. Answer the calls that wait in the part, or pass them to
-//	           ownership.holdAll, and release waiting goroutines. No field needs to be cleared.
+//	           ownership.deferAll, and release waiting goroutines. No field needs to be cleared.
 //
 // A part omits a method that would have nothing to do. State that is not stored needs at most the
 // method reset. State that is stored with one grain needs only the method encode, because a
@@ -121,7 +145,7 @@
 // committing if the changes are in the commit in flight.
 //
 // The keys and encodings of records are in internal/record. A part starts to load its records in
-// beginActivation, with activation.readStore, and queues calls with shard.wait until the records
+// beginActivation, with activation.readStore, and keeps calls in a waitQueue until the records
 // have arrived; see outbox.startLoad and outbox.awaitLoad.
 //
 // # The output gate
@@ -270,7 +294,7 @@
 // there for one of the node's slots (internal/slots). Each attempt runs on its own goroutine, once its
 // number is durable, and does not make its grain busy. When the activation ends, so do the attempts.
 // The next activation finds their tasks in the queue; see tasks.go. Before a move or a stop, running
-// attempts get time to finish; see tasks_hold.go.
+// attempts get time to finish; see tasks_grace.go.
 //
 // # Collections
 //
