@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
 )
@@ -42,6 +43,9 @@ type Environment struct {
 	// Replica can adjust the options of the replicated store. The function is called each time the
 	// options are used.
 	Replica func(*replicated.Options)
+	// Runtime and Server can adjust the settings of the runtime and of the server.
+	Runtime func(*actors.Config)
+	Server  func(*server.Config)
 }
 
 // Authority is a cluster.Authority with the lifecycle methods of a Consul client.

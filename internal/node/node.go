@@ -26,6 +26,7 @@ import (
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
@@ -195,6 +196,9 @@ func (n *Node) start(ctx context.Context) error {
 	if n.member != nil {
 		n.member.configure(&cfg)
 	}
+	if n.env.Runtime != nil {
+		n.env.Runtime(&cfg)
+	}
 	var err error
 	if n.runtime, err = actors.New(cfg); err != nil {
 		return err
@@ -228,14 +232,21 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 	if n.member != nil && n.member.replica != nil {
 		store = n.member.replica.Serve
 	}
-	n.server = server.New(server.Config{
+	cfg := server.Config{
 		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
-	})
+	}
+	if n.env.Server != nil {
+		n.env.Server(&cfg)
+	}
+	n.server = server.New(cfg)
 	return n.server.Start(ctx)
 }
+
+// ServeStream serves a client's stream that does not come from a listener. The node must have a listener.
+func (n *Node) ServeStream(s wire.Stream) error { return n.server.ServeStream(s) }
 
 // apis describes the user-defined kinds.
 func (n *Node) apis() (all []kind.API) {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/adds"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
@@ -46,7 +47,7 @@ type tally struct {
 	Refused map[string]int64 `json:"refused,omitempty"`
 	// The value before and after each acknowledged add. Not every type of client process records
 	// spans.
-	Spans []span `json:"spans,omitempty"`
+	Spans []adds.Span `json:"spans,omitempty"`
 }
 
 // A function of this type adds delta to a key and returns the new value. If id is not empty, it is

@@ -7,10 +7,5 @@
 // acknowledged operations, or during startup. These tests need the build tag system. With the tag
 // long, they kill more often.
 //
-// TestStreamFaults and similar tests instead run a node's components and the clients in one
-// process. These tests use an in-memory disk, the network from package faultstream and simulated
-// time, so they can inject thousands of faults instead of a few. Each run derives from a seed,
-// which is logged. Goroutine scheduling is not deterministic, however, so reproducing a failure
-// may take several runs. These tests need no tag. The tag long adds seeds, and plants bugs to show
-// that the checks can fail.
+// Package internal/test/sim injects far more faults into a node, in one process and in simulated time.
 package crash

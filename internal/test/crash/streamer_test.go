@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/adds"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
@@ -49,7 +50,7 @@ func TestKillThroughFaults(t *testing.T) {
 
 	acked, unknown := checkTallys(t, dial(t, listen), known)
 	for key, k := range known {
-		for _, pair := range overlaps(k.Spans) {
+		for _, pair := range adds.Overlaps(k.Spans) {
 			t.Errorf("%s: %s", key, pair)
 		}
 		for why := range k.Refused {
@@ -81,16 +82,16 @@ func streamerMain() int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	o := &callers{
-		ledger: newLedger(), keys: adderKeys, key: adderKey, patient: patience, sure: true,
-		acked: func() { fmt.Fprintln(os.Stdout, "ack") },
+	o := &adds.Caller{Patience: patience, Sure: true, Acked: func() { fmt.Fprintln(os.Stdout, "ack") }}
+	for i := range adderKeys {
+		o.Keys = append(o.Keys, adderKey(i))
 	}
 	var all sync.WaitGroup
 	for w := range uint64(streamerWorkers) {
 		all.Go(func() { stream(stop, o, c, rand.New(rand.NewPCG(seed, w))) })
 	}
 	all.Wait()
-	report, err := json.Marshal(o.ledger.tallys())
+	report, err := json.Marshal(tallys(&o.Ledger))
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -100,9 +101,9 @@ func streamerMain() int {
 }
 
 // stream runs operations until the given channel is closed.
-func stream(stop <-chan struct{}, o *callers, c *client.Client, r *rand.Rand) {
+func stream(stop <-chan struct{}, o *adds.Caller, c *client.Client, r *rand.Rand) {
 	for {
-		o.operate(c, r)
+		o.Operate(c, r)
 		timer := time.NewTimer(time.Duration(r.IntN(10)) * time.Millisecond)
 		select {
 		case <-timer.C:
@@ -113,19 +114,18 @@ func stream(stop <-chan struct{}, o *callers, c *client.Client, r *rand.Rand) {
 	}
 }
 
-// tallys converts the ledger to the form in which adders report their results.
-func (l *ledger) tallys() map[string]tally {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// tallys converts a ledger to the form in which adders report their results.
+func tallys(l *adds.Ledger) map[string]tally {
+	counters, violations := l.Report()
 	all := make(map[string]tally)
-	for key, e := range l.entries {
-		all[key] = tally{Acked: e.acked, Unknown: e.unknown, Seen: e.highest, Spans: e.spans}
+	for key, c := range counters {
+		all[key] = tally{Acked: c.Acked, Unknown: c.Unknown, Seen: c.Highest, Spans: c.Spans}
 	}
-	if len(l.wrong) > 0 {
+	if len(violations) > 0 {
 		t := all[adderKey(0)]
 		t.Refused = make(map[string]int64)
-		for _, w := range l.wrong {
-			t.Refused[w]++
+		for _, v := range violations {
+			t.Refused[v]++
 		}
 		all[adderKey(0)] = t
 	}

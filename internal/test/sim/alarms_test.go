@@ -143,7 +143,7 @@ func (a *alarm) timeOut(_ *grains.Turn, o alarmOrder) {
 
 func (*alarms) begin() int { return 1 }
 
-func (*alarms) step(k *worker) {
+func (*alarms) operate(k *worker) {
 	key := fmt.Sprint("alarm", k.IntN(alarmKeys))
 	o := alarmOrder{
 		ID: k.newID(), Ticks: 1 + k.IntN(5), Delete: k.oneIn(2),

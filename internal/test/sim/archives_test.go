@@ -303,7 +303,7 @@ func drawEdit(d dice) edit {
 	return e
 }
 
-func (l *archives) step(k *worker) {
+func (l *archives) operate(k *worker) {
 	i := k.IntN(archiveKeys)
 	key := l.keys[i]
 	f := filing{
@@ -323,13 +323,13 @@ func (l *archives) step(k *worker) {
 	}
 	switch k.IntN(8) {
 	case 0, 1:
-		k.attempt(func(ctx context.Context) error {
+		k.try(func(ctx context.Context) error {
 			_, err := l.inspect(ctx, k.client, key, drawEdit(k.dice))
 			return err
 		})
 	case 2, 3:
 		from, d := oneOf(k.dice, l.keys...), dispatch{key, k.oneIn(3), f}
-		k.attempt(func(ctx context.Context) error {
+		k.try(func(ctx context.Context) error {
 			_, err := dispatchFiling.Call(ctx, k.client, from, d)
 			return err
 		})
@@ -391,7 +391,7 @@ func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], ke
 	if mayHaveKey {
 		c.result = k.write(call)
 	} else {
-		c.result = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+		c.result = k.try(func(ctx context.Context) error { return call(ctx, "") })
 	}
 	if c.err == nil && f.Ends != endsWell || errors.Is(c.err, failure.HandlerFailed) && f.Ends != endsInError ||
 		errors.Is(c.err, failure.Refused) && f.Ends != endsRefused {

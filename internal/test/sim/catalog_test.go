@@ -91,13 +91,13 @@ func (c *catalog) begin() int {
 	c.roles = make(chan func(*worker), sellers+1)
 	for i := range sellers {
 		s := &seller{prefix: fmt.Sprintf("advert%d-", i)}
-		c.roles <- s.step
+		c.roles <- s.operate
 	}
-	c.roles <- func(k *worker) { k.attempt(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
+	c.roles <- func(k *worker) { k.try(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
 	return sellers + 1
 }
 
-func (c *catalog) step(k *worker) {
+func (c *catalog) operate(k *worker) {
 	step := <-c.roles
 	step(k)
 	c.roles <- step
@@ -126,9 +126,9 @@ func readAdverts(ctx context.Context, c *client.Client, prefix string) (map[stri
 	return all, nil
 }
 
-func (s *seller) step(k *worker) {
+func (s *seller) operate(k *worker) {
 	if s.adverts == nil {
-		k.attempt(func(ctx context.Context) (err error) {
+		k.try(func(ctx context.Context) (err error) {
 			s.adverts, err = readAdverts(ctx, k.client, s.prefix)
 			return err
 		})
@@ -155,7 +155,7 @@ func (s *seller) step(k *worker) {
 		r.To = r.From
 	}
 	ix := oneOf(k.dice, byTown, byTown, byLabel, byFirstLabel)
-	k.attempt(func(ctx context.Context) error {
+	k.try(func(ctx context.Context) error {
 		return ix.compare(ctx, k.load.world, k.client, r, s.prefix, s.adverts)
 	})
 }

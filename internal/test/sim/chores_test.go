@@ -192,7 +192,7 @@ func (l *choreList) tick(t *grains.Turn, o choreOrder) {
 
 func (*chores) begin() int { return 1 }
 
-func (*chores) step(k *worker) {
+func (*chores) operate(k *worker) {
 	key := fmt.Sprint("chores", k.IntN(choreKeys))
 	o := choreOrder{
 		ID: k.newID(), Name: fmt.Sprint("task", k.IntN(3)), Fails: oneOf(k.dice, 0, 0, 1, 2), Attempts: 1 + k.IntN(3),

@@ -92,13 +92,13 @@ func (c *clerks) begin() int {
 	return 1
 }
 
-func (c *clerks) step(k *worker) {
+func (c *clerks) operate(k *worker) {
 	defer pass(k.upTo(time.Second)) // each deadlock takes time, so a faster pace would only build a backlog
 	pair := k.Perm(len(c.keys))
 	e := errand{ID: k.newID(), At: c.keys[pair[0]], To: c.keys[pair[1]], FailsUntil: time.Now().Add(oneOf(k.dice, 0, time.Second, 3*time.Second))}
 	if k.oneIn(2) {
 		back := errand{ID: k.newID(), At: e.To, To: e.At}
-		k.attempt(func(ctx context.Context) error {
+		k.try(func(ctx context.Context) error {
 			_, err := sendErrands.Call(ctx, k.client, c.keys[pair[2]], []errand{e, back})
 			return err
 		})
@@ -108,7 +108,7 @@ func (c *clerks) step(k *worker) {
 	if k.oneIn(4) {
 		k.abandonNext(50 * time.Millisecond)
 	}
-	r := k.attempt(func(ctx context.Context) error {
+	r := k.try(func(ctx context.Context) error {
 		_, err := once(runErrand, key).Call(ctx, k.client, e.At, e)
 		return err
 	})

@@ -69,7 +69,7 @@ func (d *depots) begin() int {
 	return 1
 }
 
-func (d *depots) step(k *worker) {
+func (d *depots) operate(k *worker) {
 	id := k.newID()
 	prefix := fmt.Sprint("depot", id, "-")
 	o := order{ID: id, To: prefix + "to", Times: 1 + k.IntN(3)}

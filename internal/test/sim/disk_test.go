@@ -28,6 +28,8 @@ type disk struct {
 	nearlyFull  atomic.Int32 // while positive, free space is below diskReserve
 	full        atomic.Int32 // while positive, writes fail
 	failingSync atomic.Int32 // while positive, syncs fail and lose their pages
+	// While this is positive, the embedded store rejects some commits, and leaves others unclear.
+	failingCommits atomic.Int32
 
 	mu    sync.Mutex // guards the fields below
 	dice  dice
@@ -86,7 +88,7 @@ func (d *disk) crash(of *mount, unsyncedPercent int) {
 	d.files = of.files.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsyncedPercent, RNG: d.dice.Rand})
 }
 
-// saveTime returns a random duration for the next write to the Raft log.
+// saveTime returns a random duration for the next write to the Raft log or the journal.
 func (d *disk) saveTime() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

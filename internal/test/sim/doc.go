@@ -1,5 +1,5 @@
-// Package sim simulates whole clusters under random faults, to find bugs that no hand-written
-// scenario covers.
+// Package sim simulates whole clusters and standalone nodes under random faults, to find bugs that no
+// hand-written scenario covers.
 //
 // Real nodes, usually three to five, and their Go clients run in one testing/synctest bubble. The
 // nodes use the fake Consul from cluster/clustertest, the network from memnet, and in-memory disks.
@@ -9,7 +9,7 @@
 //
 // A seed determines a plan, which consists of settings, often extreme ones, and a schedule of
 // faults. Each plan uses only a few kinds of faults, so that those faults overlap often (Groce et
-// al., "Swarm Testing", ISSTA 2012). Half of the faults are held back until a node logs the start
+// al., "Swarm Testing", ISSTA 2012). Half of the faults are delayed until a node logs the start
 // of a transition, such as a Raft membership change.
 //
 // While the schedule runs, clients use counters, map entries, transactions, locks, watches and
@@ -87,12 +87,24 @@
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
 // the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
 //
+// # A standalone node
+//
+// Seeds from 10000000000 on have one node, on the embedded or the memory store. Such a run costs a
+// fortieth of a cluster's. Its clients use the streams of package faultstream, which are cut, muted,
+// stalled and replayed frame by frame. The node loses power, gets unclear verdicts from its store,
+// forgets sessions, or admits only a few calls. Clients are closed while they are in use.
+//
+// Besides the linearizability of counters, map entries, locks and transactions, the run checks each add
+// against its outcome, the order of a lock's waiters, and that all replies to a numbered write are equal.
+// A patient caller must learn its outcome unless its session is lost, and no goroutine may be left.
+//
 // # Tiers
 //
-// Without a build tag, one fixed seed runs in the test's process. The tag system adds fixed seeds for
-// the variations. Neither tier requires that a run takes a particular path. The tag long runs new
-// seeds. It also chooses seeds until they have taken every path that the variations exist for, and
-// have run every sort of command in a batch.
+// Without a build tag, fixed seeds for one cluster and for some standalone nodes run in the test's
+// process. The tag system adds fixed seeds for the variations. Neither tier requires that a run takes a
+// rare path. The tag long runs new seeds. It also chooses seeds until they have taken every path that
+// the variations exist for, and have run every sort of command in a batch. Finally, it plants bugs in a
+// standalone node, to show that the checks can fail.
 //
 // # Reproducing a failure
 //
@@ -106,9 +118,9 @@
 // # The model
 //
 // The bubble's clock stops while a goroutine waits for a mutex. Delays are therefore injected only
-// at points that hold no lock: in the network, and before the steps of the replicated store. Some
-// seeds make one of the store's rare steps hang at random, like the "buggify" points in
-// FoundationDB's simulation.
+// at points that hold no lock: in the network, in the journal's syncs, and before the stages of the
+// replicated store. Some seeds make one of that store's rare stages hang at random, like the "buggify"
+// points in FoundationDB's simulation.
 //
 // A pause blocks a process's I/O while the process's timers keep running. A crash blocks the
 // process's I/O permanently, and gives the next process a copy of the disk that lacks some or all

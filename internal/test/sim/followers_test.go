@@ -137,9 +137,9 @@ func (r *followed) ended(ctx context.Context, who string, begun bool, err error)
 	}
 }
 
-func (s *followers) step(k *worker) {
+func (s *followers) operate(k *worker) {
 	h, r := headline{ID: k.newID()}, s.round
-	posted := k.attempt(func(ctx context.Context) (err error) {
+	posted := k.try(func(ctx context.Context) (err error) {
 		h.Seq, err = postBulletin.Call(ctx, k.client, r.key, h.ID)
 		return err
 	})

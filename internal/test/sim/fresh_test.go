@@ -5,6 +5,7 @@ package sim_test
 import (
 	"cmp"
 	"flag"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -23,12 +24,16 @@ func TestMain(m *testing.M) {
 }
 
 // TestFreshSeeds starts new seeds for a minute, or for -sim.time. If QUERN_SEED selects the seeds, it
-// repeats them for that long.
+// repeats them for that long. Otherwise every second run has a standalone node.
 func TestFreshSeeds(t *testing.T) {
 	all := slices.Collect(seeds.Each(t, 1_000_000))
 	end := time.Now().Add(cmp.Or(*timeFlag, time.Minute))
 	runCampaign(t, func(c *campaign) (uint64, bool) {
-		return all[c.started%len(all)], c.started == 0 || time.Now().Before(end)
+		seed := all[c.started%len(all)]
+		if os.Getenv(seeds.Variable) == "" {
+			seed = all[c.started/2%len(all)] + uint64(c.started%2)*standaloneSeeds
+		}
+		return seed, c.started == 0 || time.Now().Before(end)
 	})
 }
 

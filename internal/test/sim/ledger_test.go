@@ -40,7 +40,7 @@ func newLedger(w *world) *ledger {
 
 func (*ledger) begin() int { return 5 }
 
-func (l *ledger) step(k *worker) {
+func (l *ledger) operate(k *worker) {
 	from := k.IntN(len(l.accounts))
 	key := l.accounts[from]
 	o := order{

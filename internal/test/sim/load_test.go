@@ -25,18 +25,17 @@ var (
 // A workload is one way of using the cluster, together with checks of the guarantees that apply to
 // that use.
 type workload interface {
-	// begin prepares a round, and returns the number of workers to start.
+	// begin prepares a phase, and returns the number of workers to start.
 	begin() (workers int)
-	// step performs one operation.
-	step(*worker)
-	// check runs after a round, and reports whether all checks passed.
+	// operate performs one operation.
+	operate(*worker)
+	// check runs after a phase, and reports whether all checks passed.
 	check(*client.Client) bool
 }
 
 // A load runs all workloads concurrently.
 type load struct {
 	world     *world
-	clients   []*client.Client
 	quitter   *quitter
 	ledger    *ledger
 	magazines *magazines
@@ -46,6 +45,9 @@ type load struct {
 	workers   uint64 // the number of workers started so far
 	stopping  atomic.Bool
 	working   atomic.Int32
+
+	mu      sync.Mutex // guards the elements of clients while the fault closeClient can occur
+	clients []*client.Client
 }
 
 func newLoad(w *world) *load {
@@ -54,7 +56,7 @@ func newLoad(w *world) *load {
 	l.patrons = &patrons{world: w}
 	l.connect()
 	l.workloads = []workload{
-		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
+		l.ledger, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w},
@@ -74,6 +76,22 @@ func (l *load) connect() {
 		l.clients[i] = w.connect(d, o)
 	}
 	l.quitter.connect(w, d)
+}
+
+// pick returns a random client.
+func (l *load) pick(d dice) *client.Client {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return oneOf(d, l.clients...)
+}
+
+// replace replaces a client, and returns the old one.
+func (l *load) replace(i int, c *client.Client) *client.Client {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	old := l.clients[i]
+	l.clients[i] = c
+	return old
 }
 
 // reconnect replaces the clients, because a client does not switch to another cluster.
@@ -115,8 +133,8 @@ func (l *load) employ(use workload, workers int) {
 		go func() {
 			defer l.working.Add(-1)
 			for !l.stopping.Load() {
-				k.client = oneOf(k.dice, l.clients...)
-				use.step(k)
+				k.client = l.pick(k.dice)
+				use.operate(k)
 				pass(time.Millisecond + k.upTo(l.world.thinkTime))
 			}
 		}()
@@ -183,8 +201,8 @@ func (l *load) check() bool {
 }
 
 // rewind prepares for restoring a backup that was taken at the given logical time; see
-// world.steps. Writes that were acknowledged after that time get an unknown outcome.
-func (l *load) rewind(step int64) { l.ledger.rewind(step) }
+// world.clock. Writes that were acknowledged after that time get an unknown outcome.
+func (l *load) rewind(to int64) { l.ledger.rewind(to) }
 
 // A worker performs operations sequentially.
 type worker struct {
@@ -234,18 +252,18 @@ func (k *worker) callContext() (context.Context, context.CancelFunc) {
 	}
 }
 
-// attempt makes one call, with a timeout that is sometimes too short.
-func (k *worker) attempt(call func(context.Context) error) result {
+// try makes one call, with a timeout that is sometimes too short.
+func (k *worker) try(call func(context.Context) error) result {
 	w := k.load.world
 	ctx, cancel := k.callContext()
 	defer cancel()
 	w.operations.Add(1)
-	r := result{called: w.steps.Add(1)}
+	r := result{called: w.clock.Add(1)}
 	if r.called%tracedEvery == 0 {
 		ctx = sampled(ctx, -r.called)
 	}
 	r.err = call(ctx)
-	r.returned = w.steps.Add(1)
+	r.returned = w.clock.Add(1)
 	switch {
 	case r.err == nil:
 		r.outcome = done
@@ -261,10 +279,10 @@ func (k *worker) attempt(call func(context.Context) error) result {
 // outcome is known. For the other half, the given function receives an empty idempotency key.
 func (k *worker) write(call func(ctx context.Context, key string) error) result {
 	if k.oneIn(2) {
-		return k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+		return k.try(func(ctx context.Context) error { return call(ctx, "") })
 	}
 	key := fmt.Sprint("op-", k.newID())
-	first := k.attempt(func(ctx context.Context) error { return call(ctx, key) })
+	first := k.try(func(ctx context.Context) error { return call(ctx, key) })
 	if first.outcome != unknown {
 		return first
 	}
@@ -275,15 +293,15 @@ func (k *worker) write(call func(ctx context.Context, key string) error) result 
 
 // insist retries a write with the same idempotency key until the write succeeds or the handler
 // refuses it. No other error ends the retries, because such an error does not reveal whether an
-// earlier attempt was applied.
+// earlier try was applied.
 func (k *worker) insist(key string, call func(ctx context.Context, key string) error) result {
 	for {
-		r := k.attempt(func(ctx context.Context) error { return call(ctx, key) })
+		r := k.try(func(ctx context.Context) error { return call(ctx, key) })
 		if r.outcome == done || errors.Is(r.err, failure.Refused) {
 			return r
 		}
 		pass(50*time.Millisecond + k.upTo(500*time.Millisecond))
-		k.client = oneOf(k.dice, k.load.clients...)
+		k.client = k.load.pick(k.dice)
 	}
 }
 

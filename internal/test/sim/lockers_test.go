@@ -59,9 +59,9 @@ func lockerKey(i int) string { return fmt.Sprint("locker", i) }
 
 func (*lockers) begin() int { return 1 }
 
-func (*lockers) step(k *worker) {
+func (*lockers) operate(k *worker) {
 	o := order{To: lockerKey(k.IntN(lockerKeys)), Takes: k.upTo(3 * time.Second)}
-	k.attempt(func(ctx context.Context) error {
+	k.try(func(ctx context.Context) error {
 		_, err := postToLocker.Call(ctx, k.client, lockerKey(k.IntN(lockerKeys)), o)
 		return err
 	})

@@ -27,12 +27,12 @@ func newLocks(w *world) *locks { return &locks{world: w} }
 
 func (*locks) begin() int { return 2 }
 
-func (l *locks) step(k *worker) {
+func (l *locks) operate(k *worker) {
 	var lease *handles.Lease
 	l.mu.Lock()
 	before := l.token
 	l.mu.Unlock()
-	acquired := k.attempt(func(ctx context.Context) (err error) {
+	acquired := k.try(func(ctx context.Context) (err error) {
 		lease, err = k.client.Lock("lock").Acquire(ctx, handles.LockOptions{TTL: oneOf(k.dice, time.Second, 4*time.Second)})
 		return err
 	})
@@ -43,7 +43,7 @@ func (l *locks) step(k *worker) {
 	l.put(k, lease)
 	pass(k.upTo(oneOf(k.dice, 100*time.Millisecond, 2*time.Second)))
 	l.leave(lease)
-	k.attempt(lease.Release)
+	k.try(lease.Release)
 }
 
 func (l *locks) leave(lease *handles.Lease) {
@@ -79,7 +79,7 @@ func (l *locks) put(k *worker, lease *handles.Lease) {
 	before := l.version
 	l.mu.Unlock()
 	var version uint64
-	put := k.attempt(func(ctx context.Context) (err error) {
+	put := k.try(func(ctx context.Context) (err error) {
 		version, err = k.client.Map("guarded").Guarded(lease.Guard()).Put(ctx, []byte(lease.Owner()), handles.PutOptions{})
 		return err
 	})

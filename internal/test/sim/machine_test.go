@@ -49,6 +49,7 @@ type machine struct {
 type process struct {
 	*machine
 
+	life   int    // counts the machine's processes from 1
 	seed   uint64 // for the node's random pauses
 	host   *memnet.Host
 	consul *clustertest.Client
@@ -60,6 +61,7 @@ type process struct {
 	dead   atomic.Bool
 	paused atomic.Int32
 
+	attaching sync.Mutex // orders attach and crash
 	telemetry *telemetry
 }
 
@@ -122,13 +124,26 @@ func (m *machine) start() {
 	defer m.mu.Unlock()
 	w := m.world
 	m.lives++
-	p := &process{machine: m, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
+	p := &process{machine: m, life: m.lives, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
 	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
 	p.telemetry, p.seed = newTelemetry(), xxhash.Sum64String(fmt.Sprint(w.seed, m.name, m.lives))
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), lockerKind(m.upgraded.Load()), advertKind(m.upgraded.Load(), w.seed), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(w.release.Load()), patronKind(w.release.Load()), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(), w.chores.kind(), w.stops.kind(m), w.modems.kind(p), w.depots.kind(p)))
+	go p.open(ctx, p.kinds())
+}
+
+// kinds returns the program that the process runs.
+func (p *process) kinds() []*grains.Kind {
+	w, upgraded := p.world, p.upgraded.Load()
+	if w.standalone != nil {
+		return program(upgraded)
+	}
+	release := w.release.Load()
+	return append(program(upgraded),
+		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), shelfKind(), rackKind(),
+		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(),
+		w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
@@ -161,11 +176,35 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		cfg.BackupEvery = backupEvery
 		cfg.BackupKeep = 1
 	}
+	open := p.openMember
+	if w.standalone != nil {
+		open = p.openStandalone
+	}
+	n, err := open(ctx, cfg)
+	switch {
+	case err == nil:
+		p.log.Info("started")
+		p.node.Store(n)
+		p.attach(n)
+	case ctx.Err() != nil:
+	case w.refuses.Load() && errors.Is(err, node.ErrConfig):
+		w.take(refusedStart)
+	case p.files.hasFailed():
+		p.log.Warn("the start failed on a faulty disk", "err", err)
+		go p.restart()
+	default:
+		w.violate("%s does not start: %v", p.name, err)
+	}
+}
+
+// openMember starts a node of the cluster.
+func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, error) {
+	w := p.world
 	var store storage.Store
 	if w.servers != nil {
 		cfg.Store, store = serversURL, w.servers.connect(p)
 	}
-	n, err := node.OpenIn(ctx, cfg, node.Environment{
+	return node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
 		EntryCacheBytes: w.entryCache, Seed: p.seed,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
@@ -175,18 +214,14 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 			o.Before = p.before
 		},
 	})
-	switch {
-	case err == nil:
-		p.log.Info("started")
-		p.node.Store(n)
-	case ctx.Err() != nil:
-	case w.refuses.Load() && errors.Is(err, node.ErrConfig):
-		w.take(refusedStart)
-	case p.files.hasFailed():
-		p.log.Warn("the start failed on a faulty disk", "err", err)
-		go p.restart()
-	default:
-		w.violate("%s does not start: %v", p.name, err)
+}
+
+// attach lets the streams reach a standalone node, unless it has crashed during its start.
+func (p *process) attach(n *node.Node) {
+	p.attaching.Lock()
+	defer p.attaching.Unlock()
+	if p.world.streams != nil && !p.dead.Load() {
+		p.world.streams.Serve(n.ServeStream)
 	}
 }
 
@@ -241,6 +276,13 @@ func (p *process) crash(unsyncedPercent int) {
 	// write that is not in the copy.
 	p.host.Kill()
 	p.consul.Cut()
+	if streams := p.world.streams; streams != nil {
+		p.attaching.Lock()
+		defer p.attaching.Unlock()
+		streams.Silence()
+		// End the streams only after the copy, because the node then cancels their waiting calls.
+		defer streams.Serve(nil)
+	}
 	p.disk.crash(p.files, unsyncedPercent)
 	p.cancel()
 	go func() { // Close the node, whose goroutines would only waste CPU.
@@ -272,7 +314,11 @@ func (p *process) close(limit time.Duration) {
 	if n := p.node.Load(); n != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		p.log.Info("stopped", "err", n.Close(ctx))
+		err := n.Close(ctx)
+		p.log.Info("stopped", "err", err)
+		if err != nil && p.world.standalone != nil && !p.dead.Load() {
+			p.world.violate("%s does not stop cleanly: %v", p.name, err)
+		}
 	}
 }
 

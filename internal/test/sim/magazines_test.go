@@ -150,7 +150,7 @@ func (l *magazines) begin() int {
 	return 1
 }
 
-func (l *magazines) step(k *worker) {
+func (l *magazines) operate(k *worker) {
 	e := edition{
 		Round: l.round, Reader: k.IntN(readerKeys), Issues: oneOf(k.dice, 0, 1, 1, 2, 6), Keeps: oneOf(k.dice, 0, 2, 1000),
 		Issue: issue{Magazine: k.IntN(magazineKeys), Refused: k.oneIn(15)},

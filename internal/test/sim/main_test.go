@@ -92,18 +92,22 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 		p.processors = 1
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
-	defer abandonBubble()
+	defer abandonBubble(p, &r)
 
+	limit, interval := runLimit, 10*time.Millisecond
+	if p.standalone != nil { // Such a run spends most of its time waiting.
+		limit, interval = runLimit+sessionExpiry, time.Second
+	}
 	present := time.Now().Add(time.Minute)
 	synctest.Test(t, func(*testing.T) {
 		pass(time.Until(present)) // The engine measures time from the start of the process.
 		ended := make(chan report, 1)
 		go func() { ended <- simulate(p, log) }()
-		for time.Since(present) < runLimit {
+		for time.Since(present) < limit {
 			select {
 			case r = <-ended:
 				return
-			case <-time.After(10 * time.Millisecond):
+			case <-time.After(interval):
 				beat()
 			}
 		}
@@ -115,10 +119,16 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 
 // abandonBubble must be deferred. It recovers the panic with which synctest reports leftover goroutines,
 // such as those of crashed nodes. They never run again, because their bubble's clock has stopped, but
-// they keep about 50 MB in use.
-func abandonBubble() {
-	if reason := recover(); reason != nil && !strings.Contains(fmt.Sprint(reason), "main bubble goroutine has exited") {
+// they keep about 50 MB in use. A standalone node and its clients must leave no goroutine.
+func abandonBubble(p plan, r *report) {
+	reason := recover()
+	if reason != nil && !strings.Contains(fmt.Sprint(reason), "main bubble goroutine has exited") {
 		panic(reason)
+	}
+	if reason != nil && p.standalone != nil && len(r.Violations) == 0 {
+		var stacks strings.Builder
+		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1)
+		r.Violations = []string{"goroutines are left after the run:\n" + stacks.String()}
 	}
 	// Two collections empty every sync.Pool, so that the next bubble gets no channel or timer of this one.
 	runtime.GC()

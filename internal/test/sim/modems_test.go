@@ -136,7 +136,7 @@ func (m *modems) addUser(l *line, user lineOwner, n int) {
 
 func (m *modems) begin() int { return 1 }
 
-func (m *modems) step(k *worker) {
+func (m *modems) operate(k *worker) {
 	defer pass(k.upTo(500 * time.Millisecond))
 	key := fmt.Sprint("modem", k.IntN(modemKeys))
 	in := talk{Takes: oneOf(k.dice, 0, 50*time.Millisecond, time.Second), Permanent: k.oneIn(2), Discard: k.oneIn(8)}
@@ -144,7 +144,7 @@ func (m *modems) step(k *worker) {
 	if k.oneIn(5) {
 		k.abandonNext(50 * time.Millisecond)
 	}
-	k.attempt(func(ctx context.Context) (err error) {
+	k.try(func(ctx context.Context) (err error) {
 		switch action {
 		case 0:
 			_, err = deleteModem.Call(ctx, k.client, key, none{})

@@ -29,7 +29,7 @@ type operator struct {
 // backup holds a node's backup after it has been copied off the node's disk.
 type backup struct {
 	files *vfs.MemFS
-	// The logical time at which the backup began; see world.steps. The backup contains all
+	// The logical time at which the backup began; see world.clock. The backup contains all
 	// operations that had returned by then.
 	step int64
 }
@@ -236,7 +236,7 @@ func (o *operator) finishUpgrade() bool {
 
 // takeBackup tells a node to write a backup, and copies the backup off the node's disk.
 func (o *operator) takeBackup(m *machine) bool {
-	p, b := m.last(), &backup{files: vfs.NewMem(), step: o.world.steps.Load()}
+	p, b := m.last(), &backup{files: vfs.NewMem(), step: o.world.clock.Load()}
 	n := p.node.Load()
 	if n == nil {
 		return false

@@ -95,7 +95,7 @@ func (l *patrons) begin() int {
 	return 1
 }
 
-func (l *patrons) step(k *worker) {
+func (l *patrons) operate(k *worker) {
 	defer pass(k.upTo(time.Second))
 	key, name := fmt.Sprint(l.prefix, "-", k.newID()), oneOf(k.dice, erasedName, "Somebody")
 	inTransaction := k.oneIn(2)
@@ -124,7 +124,7 @@ func (l *patrons) step(k *worker) {
 		_, err := forgetPatron.Call(ctx, k.client, key, none{})
 		return err
 	})
-	r := k.attempt(func(ctx context.Context) error { return enroll(ctx, fmt.Sprint(k.IntN(enrollments))) })
+	r := k.try(func(ctx context.Context) error { return enroll(ctx, fmt.Sprint(k.IntN(enrollments))) })
 	if r.err == nil {
 		l.world.violate("a retry at %s got a reply after the purge", key)
 	} else if errors.Is(r.err, failure.Purged) {

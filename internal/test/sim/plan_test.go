@@ -20,14 +20,16 @@ type plan struct {
 	seed uint64
 	settings
 
-	// The first field holds the faults of the first round. secondSchedule holds the faults of the
-	// second round, which runs only after a restore or a change of the number of shards.
+	// standalone is nil if the plan has a cluster.
+	standalone *standaloneSettings
+	// The first field has the faults of the first phase. The second phase runs only after a restore, a
+	// change of the number of shards, or the expiry of a standalone node's sessions.
 	schedule, secondSchedule []event
 	// newShards, if not zero, is the number of shards of the cluster that replaces the first one.
 	newShards uint32
-	// lastingOutage, if not nil, begins in the first round and outlasts all other faults.
+	// lastingOutage, if not nil, begins in the first phase and outlasts all other faults.
 	lastingOutage *plannedOutage
-	// idleFrom, if not zero, is the time in the first round at which the clients stop. The cluster
+	// idleFrom, if not zero, is the time in the first phase at which the clients stop. The cluster
 	// must then recover without any calls from the clients. Such calls cause traffic between the
 	// nodes, which could mask a bug.
 	idleFrom time.Duration
@@ -102,6 +104,9 @@ func (d dice) upTo(most time.Duration) time.Duration {
 }
 
 func drawPlan(seed uint64) plan {
+	if seed >= standaloneSeeds {
+		return drawStandalonePlan(seed)
+	}
 	d := newDice(seed, 0)
 	p := plan{seed: seed, settings: drawSettings(d)}
 	// Only some seeds have these variations, which use their own dice to leave the other seeds unchanged.
@@ -260,6 +265,9 @@ func (p plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, task limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
 		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.tasks, p.confirmed, p.mixed, p.lostAfter)
+	if p.standalone != nil {
+		fmt.Fprintf(&b, "standalone %+v\n", *p.standalone)
+	}
 	fmt.Fprintf(&b, "servers %d, lasting outage %+v, new number of shards %d\n", p.lanes, p.lastingOutage, p.newShards)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
@@ -267,7 +275,7 @@ func (p plan) String() string {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}
 	for _, e := range p.secondSchedule {
-		fmt.Fprintf(&b, "\n  %v, in the second round", e)
+		fmt.Fprintf(&b, "\n  %v, in the second phase", e)
 	}
 	return b.String()
 }

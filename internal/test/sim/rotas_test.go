@@ -79,8 +79,8 @@ func (r *rota) end(t *grains.Turn, _ none) (string, error) {
 
 func (*rotas) begin() int { return 1 }
 
-func (*rotas) step(k *worker) {
-	k.attempt(func(ctx context.Context) error {
+func (*rotas) operate(k *worker) {
+	k.try(func(ctx context.Context) error {
 		_, err := setRota.Call(ctx, k.client, fmt.Sprint("rota", k.IntN(rotaKeys)), k.IntN(3))
 		return err
 	})

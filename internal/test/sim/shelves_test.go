@@ -151,7 +151,7 @@ func (l *shelves) begin() int {
 	return 1
 }
 
-func (l *shelves) step(k *worker) {
+func (l *shelves) operate(k *worker) {
 	key := fmt.Sprint(l.of.name, k.IntN(shelfKeys))
 	in := stocking{ID: k.newID(), Ends: oneOf(k.dice, endsWell, endsWell, endsWell, endsRefused, endsRefused, endsInError, endsUnstorable)}
 	call := func(ctx context.Context, id string) error { return l.of.stock(ctx, k.client, key, id, in) }
@@ -159,7 +159,7 @@ func (l *shelves) step(k *worker) {
 	if in.Ends == endsWell || in.Ends == endsRefused {
 		r = k.write(call)
 	} else { // make only one attempt, because this write would fail on every retry
-		r = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+		r = k.try(func(ctx context.Context) error { return call(ctx, "") })
 	}
 	switch {
 	case (r.err == nil || errors.Is(r.err, failure.HandlerFailed)) && (r.err == nil) != (in.Ends == endsWell):

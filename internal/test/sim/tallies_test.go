@@ -169,7 +169,7 @@ func (r *tallies) begin() int {
 
 // step sends a few batches without a pause. The first batch loads the grains and sessions, which
 // the next ones then find in memory even if the plan keeps few grains resident.
-func (r *tallies) step(k *worker) {
+func (r *tallies) operate(k *worker) {
 	targets := r.targets[k.IntN(len(r.targets)):]
 	targets = targets[:1+k.IntN(len(targets))]
 	for range 1 + k.IntN(3) {
@@ -205,7 +205,7 @@ func (r *tallies) complete(k *worker, all []*tally) {
 		if k.oneIn(12) {
 			k.abandonNext(4 * r.world.latency)
 		}
-		result := k.attempt(func(ctx context.Context) error { return r.attempt(ctx, k, some) })
+		result := k.try(func(ctx context.Context) error { return r.attempt(ctx, k, some) })
 		if r.stream != nil && (result.err != nil || k.oneIn(20)) {
 			r.stream.Close()
 			r.stream, r.declared = nil, false

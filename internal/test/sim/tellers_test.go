@@ -96,15 +96,15 @@ func (l *tellers) begin() int {
 	return 3
 }
 
-func (l *tellers) step(k *worker) {
+func (l *tellers) operate(k *worker) {
 	switch k.IntN(8) {
 	case 0:
-		k.attempt(func(ctx context.Context) error {
+		k.try(func(ctx context.Context) error {
 			_, err := l.audit(ctx, k.client, 1+k.IntN(l.rounds))
 			return err
 		})
 	case 1:
-		k.attempt(func(ctx context.Context) error {
+		k.try(func(ctx context.Context) error {
 			_, err := inspectVault.Call(ctx, k.client, vaultKey(l.rounds, k.IntN(vaults)), k.upTo(400*time.Millisecond))
 			return err
 		})

@@ -59,7 +59,7 @@ func (r *tills) begin() int {
 	return 2
 }
 
-func (r *tills) step(k *worker) {
+func (r *tills) operate(k *worker) {
 	c := oneOf(k.dice, r.counters[:]...)
 	taken := r.take(k, c)
 	batch, answers := handles.NewBatch(k.client), make([]handles.CounterAnswer, len(taken))
@@ -67,7 +67,7 @@ func (r *tills) step(k *worker) {
 		answers[i] = batch.CounterAdd(c.key, 1).IdempotencyKey(one.id)
 	}
 	began := time.Now()
-	k.attempt(func(ctx context.Context) error { return batch.Do(ctx) })
+	k.try(func(ctx context.Context) error { return batch.Do(ctx) })
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, one := range taken {

@@ -46,12 +46,12 @@ func (s *watches) watch(ctx context.Context, c *client.Client, key string, seen 
 	}
 }
 
-func (s *watches) step(k *worker) {
+func (s *watches) operate(k *worker) {
 	var before, value int64
 	for i := range s.seen {
 		before = max(before, s.seen[i].Load())
 	}
-	added := k.attempt(func(ctx context.Context) (err error) {
+	added := k.try(func(ctx context.Context) (err error) {
 		value, err = k.client.Counter(s.key).Add(ctx, 1)
 		return err
 	})

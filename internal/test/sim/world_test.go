@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
 
@@ -22,7 +24,7 @@ const (
 	progressBound = 3 * time.Minute
 )
 
-// A world is one simulated cluster and its environment.
+// A world is one simulated cluster or standalone node, and its environment.
 type world struct {
 	plan
 
@@ -33,6 +35,9 @@ type world struct {
 	consul   *clustertest.FakeConsul
 	servers  *servers // nil if the nodes use the replicated store
 	machines []*machine
+	load     *load
+	streams  *faultstream.Network // between the clients and a standalone node; nil for a cluster
+	replies  firstReplies
 	operator operator
 	prompter prompter
 	modems   modems
@@ -41,7 +46,7 @@ type world struct {
 	depots   depots
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
-	steps      atomic.Int64
+	clock      atomic.Int64
 	operations atomic.Int64
 	release    atomic.Int32 // the release of the magazines that new processes run
 	refuses    atomic.Bool  // new processes must refuse to start with that release
@@ -62,6 +67,7 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
+	w.replies.encoded = make(map[handles.Session]string)
 	w.modems.world = w
 	w.chores.world = w
 	w.depots.world = w
@@ -69,7 +75,11 @@ func simulate(p plan, output io.Writer) report {
 	for i := range w.maxNodes {
 		w.machines = append(w.machines, newMachine(w, i))
 	}
-	w.run()
+	if w.standalone != nil {
+		w.runStandalone()
+	} else {
+		w.run()
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), maps.Clone(w.taken), slices.Clone(w.violations)}
@@ -86,6 +96,7 @@ func (w *world) run() {
 		w.operator.drain(first, first, 0, false, true)
 	}
 	l := newLoad(w)
+	w.load = l
 	if w.failed() {
 		return
 	}
@@ -95,15 +106,15 @@ func (w *world) run() {
 		time.AfterFunc(w.idleFrom, func() { l.stopping.Store(true) })
 	}
 	switch {
-	case w.failed() || !w.round(l, w.schedule, w.lastingOutage):
+	case w.failed() || !w.phase(l, w.schedule, w.lastingOutage):
 	case w.operator.backup != nil:
 		l.rewind(w.operator.backup.step)
 		if l.restoreWithFollowers(kept) {
-			w.round(l, w.secondSchedule, nil)
+			w.phase(l, w.secondSchedule, nil)
 		}
 	case w.newShards != 0:
 		if w.operator.reshard(l) && l.check() {
-			w.round(l, w.secondSchedule, nil)
+			w.phase(l, w.secondSchedule, nil)
 		}
 	}
 	if w.faultyRelease && !w.failed() {
@@ -111,9 +122,9 @@ func (w *world) run() {
 	}
 }
 
-// round runs a schedule under load, and then runs all checks. The result reports whether the
+// phase runs a schedule under load, and then runs all checks. The result reports whether the
 // checks passed. The outage may be nil.
-func (w *world) round(l *load, schedule []event, outage *plannedOutage) bool {
+func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 	l.start()
 	if outage == nil {
 		w.storm(schedule)
@@ -159,7 +170,7 @@ func (w *world) inject(e event) {
 	if leader := slices.IndexFunc(members, (*machine).leads); e.leader && leader >= 0 {
 		i = leader
 	}
-	s := strike{world: w, event: e, victim: members[i], second: members[(i+1+e.other%(len(members)-1))%len(members)]}
+	s := strike{world: w, event: e, victim: members[i], second: members[(i+1+e.other%max(1, len(members)-1))%len(members)]}
 	w.log.Info("fault begins", "kind", e.kind.name, "victim", s.victim.name, "second", s.second.name, "lasts", e.lasts, "variant", e.variant)
 	happened := e.kind.inject(s)
 	w.log.Info("fault ends", "kind", e.kind.name, "victim", s.victim.name, "happened", happened)

@@ -21,10 +21,16 @@ func (r *record) operations(b *quernv1.StreamBatch) []*quernv1.StreamOperation {
 	if !in.Wide() {
 		in.Widen(func(ref uint32) bool { return r.writes[ref] })
 	}
+	info := b.GetInfo()
 	for i, c := range in.Commands {
+		for _, change := range b.GetInfos() {
+			if int(change.GetPlace()) == i {
+				info = change.GetInfo()
+			}
+		}
 		all[i] = &quernv1.StreamOperation{
 			Id: in.ID, Method: uint32(c.Method), Request: in.Requests[i], TimeoutMs: in.TimeoutMS,
-			Number: c.Number, Settled: c.Settled, SettledOther: c.SettledOther,
+			Number: c.Number, Settled: c.Settled, SettledOther: c.SettledOther, Info: info,
 		}
 	}
 	return all

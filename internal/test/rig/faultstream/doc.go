@@ -19,5 +19,5 @@
 // sessions that were declared earlier on the same stream. A replay therefore opens a new stream,
 // repeats those declarations, and then sends the frames. The server's replies are discarded.
 // Operations that the server rejected as not done are not replayed. The server would treat such a
-// replay as a new attempt, and may legitimately apply the operation.
+// replay as a new call, and may legitimately apply the operation.
 package faultstream

@@ -87,6 +87,16 @@ func (n *Network) Calm() {
 	n.note("calm")
 }
 
+// Disturb undoes Calm. Streams that were opened in the meantime have no faults, so it cuts them.
+func (n *Network) Disturb() {
+	n.calm.Store(false)
+	n.mu.Lock()
+	serve := n.serve
+	n.mu.Unlock()
+	n.Serve(nil)
+	n.Serve(serve)
+}
+
 // Close cuts all streams and waits for the network's goroutines. The server's handlers must return
 // when their streams are cut.
 func (n *Network) Close() {
@@ -211,9 +221,6 @@ func (n *Network) note(format string, args ...any) {
 		n.history = append(n.history, fmt.Sprintf("%12v  ", time.Since(n.start))+fmt.Sprintf(format, args...))
 	}
 }
-
-// Note adds a line to the log that Schedule returns.
-func (n *Network) Note(format string, args ...any) { n.note(format, args...) }
 
 // Schedule returns a timestamped log of the network's events so far.
 func (n *Network) Schedule() string {

@@ -1,57 +1,23 @@
 //go:build long
 
-package crash
+package sim_test
 
 import (
 	"slices"
-	"sync/atomic"
-	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/grains/lock"
+	"github.com/quern-io/quern/grains/mapentry"
+	"github.com/quern-io/quern/grains/transaction"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage"
 )
 
-// TestHistoriesAreNoticed injects bugs into the node, and checks that each bug makes a history
-// non-linearizable.
-func TestHistoriesAreNoticed(t *testing.T) {
-	t.Parallel()
-	noticed(t, map[string]breaks{
-		"replies do not wait for the commit":    {store: ungated},
-		"tokens and versions start anew":        {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, next: fromOne} }},
-		"a token is given twice":                {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, next: twice} }},
-		"the queue is read in the wrong order":  {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, reversed: true} }},
-		"a lock that is held is granted":        {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, generous: true} }},
-		"a lock is forgotten by who reads it":   {kind: func(k actors.Kind) actors.Kind { return brokenKind{Kind: k, forgetful: true} }},
-		"what has been written is undone later": {store: lagging},
-	}, func(t *testing.T, seed uint64, b breaks) []string {
-		t.Helper()
-		_, wrong := history(t, seed, b)
-		return wrong
-	})
-}
+// This file has the planted bugs of the built-in kinds.
 
-// ungated returns a store that claims not to be durable, so replies do not wait for commits.
-func ungated(inner storage.Store) storage.Store { return faultstore.WrapAs(inner, false) }
-
-// lagging returns a store that drops every twentieth commit, so later reads return old states.
-func lagging(inner storage.Store) storage.Store {
-	var commits atomic.Int64
-	s := faultstore.Wrap(inner)
-	s.OnCommit(func(c faultstore.Commit) []storage.Verdict {
-		if commits.Add(1)%20 == 0 { // report success without writing
-			return make([]storage.Verdict, len(c.Batches))
-		}
-		return c.Do()
-	})
-	return s
-}
-
-// brokenKind wraps a kind and injects the bugs that the wrapper's fields select.
+// brokenKind wraps the kind of locks or of map entries, and injects the bugs that the wrapper's fields select.
 type brokenKind struct {
 	actors.Kind
 
@@ -61,6 +27,17 @@ type brokenKind struct {
 	forgetful bool
 }
 
+// wrap implements bug.kind.
+func (k brokenKind) wrap(inner actors.Kind) actors.Kind {
+	switch inner.(type) {
+	case lock.Kind, mapentry.Kind:
+		k.Kind = inner
+		return k
+	default:
+		return inner
+	}
+}
+
 // fromOne is a bug that numbers each state's versions or tokens from 1, and starts over when the
 // state is reloaded.
 func fromOne(n *uint64) uint64 {
@@ -68,10 +45,10 @@ func fromOne(n *uint64) uint64 {
 	return *n
 }
 
-// This function injects a bug that hands out each version or token twice.
+// twice is a bug that issues each version or token twice.
 func twice(n *uint64) uint64 {
 	*n++
-	return *n / 2
+	return (*n + 1) / 2
 }
 
 func (k brokenKind) New() actors.State {
@@ -100,7 +77,7 @@ func (s *brokenState) Apply(t *actors.Turn, command, reply proto.Message) (bool,
 	if out, ok := reply.(*quernv1.LockServiceAcquireResponse); ok && s.kind.generous {
 		changed, err := s.State.Apply(t, command, reply)
 		s.grants++
-		if s.grants%10 == 0 && err == nil && !out.GetHeld() {
+		if s.grants%3 == 0 && err == nil && !out.GetHeld() {
 			out.Held, out.Token = true, t.Next()
 		}
 		return changed, err
@@ -164,4 +141,43 @@ func (s *brokenWaiting) Pinned() bool {
 func (s *brokenWaiting) Size() int {
 	p, _ := s.State.(actors.Sizer)
 	return p.Size()
+}
+
+// brokenTransaction is a transaction kind that runs other steps than the requested ones.
+type brokenTransaction struct {
+	transaction.Kind
+
+	change func([]actors.Step) []actors.Step
+}
+
+// wrap implements bug.kind.
+func (k brokenTransaction) wrap(inner actors.Kind) actors.Kind {
+	if _, ok := inner.(transaction.Kind); ok {
+		return k
+	}
+	return inner
+}
+
+func (k brokenTransaction) Compose(command, reply proto.Message) ([]actors.Step, error) {
+	steps, err := k.Kind.Compose(command, reply)
+	if err == nil {
+		steps = k.change(steps)
+	}
+	return steps, err
+}
+
+func dropConditions(steps []actors.Step) []actors.Step {
+	return slices.DeleteFunc(steps, func(s actors.Step) bool { return s.Reply == nil })
+}
+
+// misdirectHalf redirects the puts and sets in the second half of a transaction to keys that are never
+// read. The results of these operations still look correct.
+func misdirectHalf(steps []actors.Step) []actors.Step {
+	for i := len(steps) / 2; i < len(steps); i++ {
+		switch steps[i].Command.(type) {
+		case *quernv1.MapServicePutRequest, *quernv1.CounterServiceSetRequest:
+			steps[i].Key += "lost"
+		}
+	}
+	return steps
 }

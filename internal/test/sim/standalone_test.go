@@ -1,0 +1,249 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/faultstream"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
+)
+
+// This file has the plans, the faults and the run of a standalone node.
+
+const (
+	// standaloneSeeds is the first seed of a standalone node. All lower seeds have clusters.
+	standaloneSeeds = 10_000_000_000
+	// standaloneStorm is the length of the period in which a standalone node's faults begin.
+	standaloneStorm = 4 * time.Second
+	// longestDowntime is so short that a waiter keeps its position in a lock's queue.
+	longestDowntime = 3 * time.Second
+	// longPatience is a timeout within which every call gets through faulty streams.
+	longPatience = 20 * time.Minute
+	// latestFrame is longer than the streams can delay or replay a frame.
+	latestFrame = 3 * time.Minute
+	// sessionExpiry is longer than an unused session lasts.
+	sessionExpiry = 70 * time.Minute
+
+	repeatedNumber path = "repeat of a numbered write"
+	inlineCommand  path = "command in a batch on the memory store"
+)
+
+// standaloneSettings are the settings that only a standalone node has.
+type standaloneSettings struct {
+	memory      bool // the node uses the memory store instead of the embedded one, and is never stopped
+	rough       bool // the streams have faults
+	narrow      bool // the node admits only a few calls at a time
+	unbatched   bool // every second process rejects batches, as the first release does
+	connections int  // of each client
+	lastCut     bool // the power is cut before the checks
+	bug         bug
+}
+
+var (
+	processFaults = []*fault{
+		{"kill", strike.kill},
+		{"power cut", strike.cutPower},
+		{"power cut within a write", strike.cutPowerWithinWrite},
+		{"restart", strike.restart},
+	}
+	failCommits    = fault{"failing commits", func(s strike) bool { return s.during(&s.victim.disk.failingCommits) }}
+	forgetSessions = fault{"forgotten sessions", strike.forgetSessions}
+	closeClient    = fault{"closed client", strike.closeClient}
+)
+
+// TestStandalone runs the seeds of a standalone node in the test's own process.
+func TestStandalone(t *testing.T) {
+	taken := make(map[path]int)
+	for seed := range seeds.Each(t, tier.Size(24, 400)) {
+		r := runLogged(t, drawPlan(standaloneSeeds+seed%standaloneSeeds), func(p plan, log *os.File) report {
+			return runHere(t, p, log, func() {})
+		})
+		for p, n := range r.Taken {
+			taken[p] += n
+		}
+	}
+	// Without these paths, which occur hundreds of times, the checks would pass for the wrong reason.
+	for _, p := range []path{repeatedNumber, inlineCommand} {
+		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
+			t.Errorf("no run has had a %s", p)
+		}
+	}
+	t.Logf("paths: %v", taken)
+}
+
+// drawStandalonePlan derives the variations from the seed's remainders, so that a few consecutive seeds
+// have all of them.
+func drawStandalonePlan(seed uint64) plan {
+	const ms = time.Millisecond
+	d := newDice(seed, 0)
+	p := plan{seed: seed, settings: settings{
+		nodes: 1, maxNodes: 1, shards: oneOf[uint32](d, 1, 4, 4), resident: 8,
+		latency: ms, syncTime: oneOf(d, ms, 5*ms), thinkTime: oneOf(d, 100*ms, 300*ms), accounts: 3, processors: oneOf(d, 1, 2),
+	}}
+	p.mail.Chain = runawayChain
+	p.standalone = &standaloneSettings{
+		memory: seed%5 == 4, rough: seed%4 != 0, narrow: seed%7 == 5, unbatched: seed%3 == 1,
+		connections: 1 + d.IntN(3), lastCut: seed%5 != 4 && d.oneIn(2),
+	}
+	p.schedule = drawStandaloneSchedule(d, p)
+	if seed%16 == 9 {
+		p.secondSchedule = drawStandaloneSchedule(d, p)
+	}
+	return p
+}
+
+func drawStandaloneSchedule(d dice, p plan) []event {
+	events := []event{} // not nil, even if it stays empty
+	add := func(n int, kinds ...*fault) {
+		for range n {
+			events = append(events, event{
+				at: d.upTo(standaloneStorm), lasts: d.upTo(oneOf(d, longestDowntime/10, longestDowntime)),
+				kind: oneOf(d, kinds...), variant: d.IntN(1 << 10),
+			})
+		}
+	}
+	if !p.standalone.memory {
+		add(1+d.IntN(4), processFaults...)
+	}
+	if !p.standalone.memory && p.standalone.rough && p.seed%3 == 0 {
+		add(4, &failCommits)
+	}
+	if p.seed%8 == 2 || p.seed%8 == 6 {
+		add(6, &forgetSessions)
+	}
+	if p.seed%8 == 3 {
+		add(4, &forgetSessions, &closeClient)
+	}
+	slices.SortFunc(events, byTime)
+	return events
+}
+
+func (p plan) has(kind *fault) bool {
+	return slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == kind })
+}
+
+// keepsSessions reports whether all sessions of a standalone node's clients survive.
+func (p plan) keepsSessions() bool {
+	return !p.has(&forgetSessions) && !p.has(&closeClient) && p.secondSchedule == nil
+}
+
+// forgetSessions makes the node forget several recent sessions, as if they had expired.
+func (s strike) forgetSessions() (happened bool) {
+	d := newDice(uint64(s.variant), 0)
+	for range 1 + d.IntN(8) {
+		n, all := s.victim.running(), s.streams.Sessions()
+		if n != nil && len(all) > 0 {
+			session := oneOf(d, all[max(0, len(all)-2*len(clientIPs)):]...)
+			n.CloseSession(session.Shard, session.ID, func(uint64, error) {})
+			happened = true
+		}
+		pass(d.upTo(30 * time.Millisecond))
+	}
+	return happened
+}
+
+// closeClient replaces a client, and closes it while workers use it.
+func (s strike) closeClient() bool {
+	c := s.connectStandalone()
+	if c == nil {
+		return false
+	}
+	_ = s.load.replace(s.variant%len(clientIPs), c).Close()
+	return true
+}
+
+// connectStandalone returns a new client of the standalone node, or nil after a violation.
+func (w *world) connectStandalone() (c *client.Client) {
+	err := poll(progressBound, 10*time.Millisecond, func(ctx context.Context) (err error) {
+		c, err = client.Over(ctx, w.streams.Open, client.Options{Connections: w.standalone.connections})
+		return err
+	})
+	if err != nil {
+		w.violate("a client does not connect: %v", err)
+	}
+	return c
+}
+
+func newStandaloneLoad(w *world) *load {
+	l := &load{world: w, ledger: newLedger(w)}
+	for range clientIPs {
+		l.clients = append(l.clients, w.connectStandalone())
+	}
+	l.workloads = []workload{newCounters(w), &registers{world: w, workers: 6}}
+	if w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow {
+		l.workloads = append(l.workloads, &queues{world: w})
+	} else {
+		l.workloads = append(l.workloads, l.ledger)
+	}
+	return l
+}
+
+// runStandalone is like run, for a standalone node. A second phase begins after the clients' sessions
+// have expired.
+func (w *world) runStandalone() {
+	w.streams = faultstream.New(w.seed, faultstream.Rough())
+	w.streams.Calm()
+	m := w.machines[0]
+	m.join(true)
+	if !w.eventually("the node starts", m.started) {
+		return
+	}
+	w.load = newStandaloneLoad(w)
+	if w.failed() {
+		return
+	}
+	if w.standalonePhase(w.schedule) && w.secondSchedule != nil {
+		pass(sessionExpiry)
+		w.standalonePhase(w.secondSchedule)
+	}
+	if w.failed() {
+		fmt.Fprintln(w.output, w.streams.Schedule())
+	}
+	// Nothing may be left running; see runHere.
+	for _, c := range w.load.clients {
+		_ = c.Close()
+	}
+	m.last().terminate()
+	w.streams.Close()
+	pass(time.Minute)
+}
+
+// standalonePhase is like phase, for a standalone node.
+func (w *world) standalonePhase(schedule []event) bool {
+	m, l := w.machines[0], w.load
+	if w.standalone.rough {
+		w.streams.Disturb()
+	}
+	l.start()
+	end := time.Now().Add(standaloneStorm)
+	w.storm(schedule)
+	pass(time.Until(end) + time.Second)
+	w.streams.Calm()
+	w.log.Info("the last fault is over")
+	if !w.eventually("the node runs", m.started) || !l.stop() {
+		return false
+	}
+	if w.standalone.rough {
+		pass(latestFrame)
+	}
+	if w.standalone.lastCut {
+		m.last().crash(int(w.seed % keepAll))
+		m.start()
+	}
+	return w.eventually("the node runs", m.started) && l.check()
+}
+
+// started succeeds if the machine's node is running.
+func (m *machine) started(context.Context) error {
+	if m.running() == nil {
+		return errors.New(m.name + " has not started")
+	}
+	return nil
+}
