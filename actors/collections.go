@@ -7,7 +7,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // collections is the part of a shard that keeps the tables and feeds of grains; see package
@@ -16,10 +15,8 @@ import (
 type collections struct {
 	part
 	entries *entries.Shard
-	// own is the Tx that is reused by all turns that run on the shard. The field
-	// "current" is the Tx of the running turn. It is set only for grains that can have collections,
-	// and is nil after the turn has ended.
-	own, current *entries.Tx
+	// own is the Tx that is reused by all turns that run on the shard.
+	own *entries.Tx
 	// Invariant: the phase is sweepCommitting only while a commit is in flight.
 	sweep   entrySweep
 	uploads map[uploadKey]*upload // see collections_import.go
@@ -93,40 +90,23 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 	return nil
 }
 
-// begin gives a new turn access to the grain's collections. If the turn applies the result of a
-// handler that ran off the shard, it takes over that handler's changes. The steps of a transaction on
-// one grain share their changes. The grain must have the flag keeps.
-func (cs *collections) begin(g *grain, c *call) {
+// begin returns the Tx for a new turn of a grain that has the flag keeps. If the turn applies the result of
+// a handler that ran off the shard, it takes over that handler's changes.
+func (cs *collections) begin(g *grain, c *call) *entries.Tx {
 	if c.finished {
-		cs.current = c.slow.entries
-	} else if cs.current == nil || cs.shard.transactions.runningStep() == nil {
-		cs.current = cs.own
-		cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
-		if g.is(held) {
-			cs.own.Show(cs.shard.holds.decidedChanges(g))
-		}
+		return c.slow.entries
 	}
-	cs.shard.turnArg.Entries = cs.current
+	tx := cs.open(g)
+	if g.is(held) {
+		tx.Show(cs.shard.holds.decidedChanges(g))
+	}
+	return tx
 }
 
-// capture takes the changes of the running turn, or returns nil if there are none.
-func (cs *collections) capture() (changes *storev1.CollectionChanges) {
-	if cs.current != nil {
-		changes = cs.current.Changes()
-	}
-	cs.undo()
-	return changes
-}
-
-// adopt makes the result of capture, which may be nil, the changes of the running turn.
-func (cs *collections) adopt(g *grain, changes *storev1.CollectionChanges) {
-	if cs.current = nil; changes == nil {
-		return
-	}
-	g.set(keeps)
-	cs.current = cs.own
+// open returns the shard's Tx, without any changes, for a turn of g.
+func (cs *collections) open(g *grain) *entries.Tx {
 	cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
-	cs.own.Restore(changes)
+	return cs.own
 }
 
 // fork returns the Tx for a handler that runs off the shard, or nil if the grain cannot have
@@ -145,31 +125,18 @@ func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entri
 // snapshots returns the number of reads that are running off the shard.
 func (cs *collections) snapshots() int { return cs.entries.Snapshots() }
 
-// undo discards the changes of the running turn.
-func (cs *collections) undo() {
-	if cs.current == cs.own {
-		cs.own.Reset()
-	}
-	cs.current = nil
-}
-
 // abandon replaces the reusable Tx, because a handler that does not return may still be using the
 // old Tx.
-func (cs *collections) abandon() { cs.own, cs.current = cs.entries.NewTx(), nil }
+func (cs *collections) abandon() { cs.own = cs.entries.NewTx() }
 
-// written reports whether the running turn of g has changed a collection.
-func (cs *collections) written(g *grain) bool {
-	return g.is(keeps) && cs.current != nil && cs.current.Changed()
-}
-
-// finish applies the changes of a turn that has succeeded. Those changes cause the state to be
+// apply applies the changes of a turn that has succeeded. Those changes cause the state to be
 // rewritten only if its kind.Mark is added or removed, so the cost of writing an entry does not
 // depend on the size of the state.
-func (cs *collections) finish(g *grain) {
-	s, tx, written := cs.shard, cs.current, cs.written(g)
-	if cs.current = nil; !written {
+func (cs *collections) apply(g *grain, tx *entries.Tx) {
+	if !tx.Changed() {
 		return
 	}
+	s := cs.shard
 	all := cs.of(g)
 	marked, report := all.HasEntries(), *tx.Publishing()
 	s.gate.charge(tx.Apply(all))

@@ -138,20 +138,27 @@ func (cs *collections) abandonUpload(at uploadKey) {
 
 // replace runs the last chunk of an import. The function apply imports the state. If apply replaces
 // the state, the collections are replaced as well. The time of the export is 0 if it is unknown.
-func (cs *collections) replace(g *grain, st *Step, in *kind.Import, exportedAt int64, apply func() error) error {
+func (cs *collections) replace(g *grain, st *Step, exportedAt int64, apply func() error) error {
 	r := st.Imported
 	if r.Collections == nil && g.collections() == nil {
 		return apply()
 	}
-	imported := cs.entries.NewImport(g.kind.kind.Name(), g.key)
-	if r.GetPart() > 0 {
-		at := uploadKey{st.KindIndex, st.Key}
-		if !cs.uploads[at].continuesWith(r) {
-			return errUploadLost
-		}
-		imported = cs.uploads[at].Import
-		defer cs.abandonUpload(at)
+	if r.GetPart() == 0 {
+		return cs.replaceWith(cs.entries.NewImport(g.kind.kind.Name(), g.key), g, st, exportedAt, apply)
 	}
+	at := uploadKey{st.KindIndex, st.Key}
+	if !cs.uploads[at].continuesWith(r) {
+		return errUploadLost
+	}
+	err := cs.replaceWith(cs.uploads[at].Import, g, st, exportedAt, apply)
+	cs.abandonUpload(at) // not deferred: if the program's code hangs, this goroutine loses the shard
+	return err
+}
+
+// replaceWith continues replace, once the entries of all earlier chunks are in imported.
+func (cs *collections) replaceWith(imported *entries.Import, g *grain, st *Step, exportedAt int64, apply func() error) error {
+	r := st.Imported
+	in, _ := st.Command.(*kind.Import)
 	if g.is(busy) {
 		return failure.New(failure.Overloaded, "a handler of the grain is running; stop calling the grain, then import it again")
 	}

@@ -49,11 +49,11 @@ func (cs *collections) try(g *grain, c *call) {
 	before := g.size()
 	t.count++
 	t.running = true
-	if _, err := s.apply(g, c, c.command, c.reply); err == nil {
-		s.undo(g)
+	if _, err := s.runHandler(g, c, c.command, c.reply); err == nil {
+		s.effects.undo(g)
 	}
 	t.running = false
-	s.finishTurn(g, false, before)
+	s.effects.apply(s, g, false, before)
 	c.rewind(s.rt)
 	if t.missed = cs.own.Missed(); t.missed != nil {
 		t.missed.Want()

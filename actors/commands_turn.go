@@ -122,7 +122,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	r.cmd = cmd
 	r.bound = c
 	r.grain = g
-	changed, err := s.apply(g, s.current, nil, nil)
+	changed, err := s.runHandler(g, s.current, nil, nil)
 	if err != nil {
 		if needsOperation(err) {
 			if cmd.Method.Write && g.is(keeps) {
@@ -144,7 +144,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	if len(s.turnArg.Sent) > 0 {
 		s.needsFlush = true
 	}
-	s.finishTurn(g, changed, before)
+	s.effects.apply(s, g, changed, before)
 	if s.rt.gated && g.is(dirty) {
 		b.changes[place] = commandChange{g, client}
 	}

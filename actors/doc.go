@@ -22,13 +22,15 @@
 //	admit   The driver decides whether the handler may run now. shard.dispatch and shard.turn know
 //	        all rules for operations. admitCommand knows only the common case, and rejects any
 //	        grain flag or request field that is not on its lists.
-//	apply   shard.apply runs the handler, recovers from its panic, and undoes it if it fails. No other
-//	        function of this package starts a handler. Lists and exports do, in internal/scan, but
-//	        only on private copies of states, and so does a transaction that runs again after a miss.
+//	run     shard.runHandler runs the handler, recovers from its panic, and undoes it if it fails. Handlers
+//	        run elsewhere only on private copies of states: for lists and exports (internal/scan), and for
+//	        a transaction that runs again after a miss (transactions_offshard.go).
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
-//	finish  shard.finishTurn applies the handler's effects. A transaction encodes them first, and
-//	        applies them in transactions.adopt.
+//	apply   effects.apply adds the handler's effects to the next commit. A transaction encodes them first,
+//	        and decodes them when it commits.
+//
+// The file effects.go has the only list of what a handler can change, and says how to add to that list.
 //
 // # Activations and parts
 //
@@ -37,7 +39,7 @@
 // commit is unknown, or the shard restarts. All state that lasts for one activation is in the
 // struct activation, which is replaced as a whole when the activation ends.
 //
-// The shard itself is a small core (shard.go, turn.go, commands.go). All other state belongs to
+// The shard itself is a small core (shard.go, turn*.go, commands.go). All other state belongs to
 // a part. A part is a struct with its own methods, and its files share a prefix:
 //
 //	ownership*.go     phase, epoch and lease; replies that wait for proof of ownership
@@ -299,7 +301,7 @@
 // # Collections
 //
 // The tables and feeds of a grain are in internal/entries, whose documentation describes the
-// design. A handler changes collections in a private transaction, which finishTurn applies. The
+// design. A handler changes collections in a private transaction, which effects.apply applies. The
 // head of each collection (record.Head) is loaded, evicted and rolled back with the grain, and the
 // entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
 // runs again like a slow handler; see waits_slow.go. It also fetches the entries for the writes that
@@ -307,7 +309,7 @@
 //
 // # Indexes and changes
 //
-// shard.apply computes a grain's index entries after each handler that changes the state, so a failure
+// effects.list computes a grain's index entries after each handler that changes the state, so a failure
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
 // before (indexes.go). A marker says which indexes are complete in the shard, and a pass
 // visits the stored grains to complete the others, or to migrate them; see internal/passes. Queries and

@@ -37,8 +37,8 @@ type guards struct{ part }
 
 // guardTable holds the highest fencing tokens that one grain has seen.
 type guardTable struct {
-	// The slice marks is replaced on each change and never modified in place, because a capture
-	// shares it.
+	// The slice marks is replaced on each change and never modified in place, because a turn's
+	// change may be undone.
 	marks   []record.Mark
 	changed bool // the slice marks has changed since the last commit started
 }
@@ -68,9 +68,7 @@ func (t *guardTable) oldest() (index int) {
 
 // check rejects a token that is lower than its lock's highest token. It also rejects a new
 // lock if the table is full.
-func (gs *guards) check(g *grain, guard *handles.Guard) error { return gs.checkIn(g.guards(), guard) }
-
-func (gs *guards) checkIn(t *guardTable, guard *handles.Guard) error {
+func (gs *guards) check(t *guardTable, guard *handles.Guard) error {
 	s := gs.shard
 	if i := t.find(guard.Lock); i >= 0 {
 		if guard.Token < t.marks[i].Token {
@@ -83,16 +81,6 @@ func (gs *guards) checkIn(t *guardTable, guard *handles.Guard) error {
 	}
 	s.counts.overloaded.Add(1)
 	return errGuardsFull
-}
-
-// note records a guard that guards.check has accepted, and reports whether the guard table has
-// changed.
-func (gs *guards) note(g *grain, guard *handles.Guard) bool {
-	marks := gs.with(g.guards(), guard)
-	if marks != nil {
-		gs.set(g, marks)
-	}
-	return marks != nil
 }
 
 // with returns the marks of a table after an accepted guard, or nil if they are unchanged.
@@ -112,36 +100,6 @@ func (gs *guards) with(t *guardTable, guard *handles.Guard) []record.Mark {
 		marks[t.oldest()] = mark
 	}
 	return marks
-}
-
-// capture checks the guards of some steps, and returns the grain's new record, or nil if it is unchanged.
-// If a guard is rejected, capture returns the index of its step.
-func (gs *guards) capture(g *grain, steps []*Step) (stored []byte, rejected int, err error) {
-	var t guardTable
-	if loaded := g.guards(); loaded != nil {
-		t.marks = loaded.marks
-	}
-	for i, st := range steps {
-		if st.Guard == nil {
-			continue
-		}
-		if err := gs.checkIn(&t, st.Guard); err != nil {
-			return nil, i, err
-		}
-		if marks := gs.with(&t, st.Guard); marks != nil {
-			t.marks, t.changed = marks, true
-		}
-	}
-	if t.changed {
-		stored = record.AppendMarks(nil, t.marks)
-	}
-	return stored, 0, nil
-}
-
-// adopt gives a grain the record that capture has returned.
-func (gs *guards) adopt(g *grain, stored []byte) {
-	marks, _ := record.DecodeMarks(stored) // capture has encoded it
-	gs.set(g, marks)
 }
 
 // guardOverhead estimates the size of a mark's record without its lock's key.

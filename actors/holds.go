@@ -78,7 +78,7 @@ func (hs *holds) install(g *grain, stored []byte) error {
 	h := &hold{Hold: new(storev1.Hold), askAt: int64(time.Since(clockOrigin))}
 	err := proto.Unmarshal(stored, h.Hold)
 	if err == nil {
-		h.state, err = newState(g, h.GetEffects()) // a later version of the kind may have written it
+		h.state, err = decodeState(g, h.GetEffects()) // a later version of the kind may have written it
 	}
 	if err != nil {
 		return undecodable(g, err)
@@ -153,11 +153,12 @@ func (c *call) asksRuntime() bool {
 	return ok && c.work == nil && c.readOnly && (q.GetMethod() == kind.MethodHold || q.GetMethod() == kind.MethodWaits)
 }
 
-// apply replaces shard.apply for a held grain. Every path that runs a handler must have waited for the hold.
-func (hs *holds) apply(g *grain, c *call) (changed bool, err error) {
+// answerForHeld replaces shard.runHandler for a held grain. Every path that runs a handler must have waited
+// for the hold.
+func (hs *holds) answerForHeld(g *grain, c *call) (changed bool, err error) {
 	s := hs.shard
+	s.effects.discard() // not even a fencing token may change
 	if c.asksRuntime() && g.kind.detaches {
-		s.collections.undo()
 		return s.aboutGrain(g, c)
 	}
 	if invariants.Enabled {

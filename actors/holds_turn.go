@@ -195,7 +195,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 		s.mail.awaitInbox(g, c)
 		return
 	}
-	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: hc.request.GetPrepare().GetAttempt(), Effects: &k.effects}
+	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: hc.request.GetPrepare().GetAttempt(), Effects: &k.stored}
 	if c.finished {
 		h.Number = c.slow.number // a purge spares the messages that have arrived during the run
 		s.waits.leaveSlow(c.slow)
@@ -203,7 +203,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 	var encoded []byte
 	err := k.err
 	if err == nil {
-		if err = k.encodeState(); err == nil {
+		if err = encodeState(k.copy, &k.stored); err == nil {
 			encoded, err = proto.Marshal(h)
 		}
 		if err != nil {
@@ -211,7 +211,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 		}
 	}
 	if err == nil {
-		err = checkSizes(k.effects.SizeVT(), hc.results)
+		err = checkSizes(k.stored.SizeVT(), hc.results)
 	}
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
@@ -251,7 +251,8 @@ func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 	if found && in.GetCommit() {
 		e = g.extra.hold.GetEffects()
 	}
-	if hs.awaitLoad(g, c, len(e.GetGuards()) > 0, len(e.GetMessages()) > 0) {
+	guards, inbox := tablesFor(e)
+	if hs.awaitLoad(g, c, guards, inbox) {
 		return
 	}
 	if found {
@@ -260,7 +261,7 @@ func (hs *holds) finish(c *call, in *quernv1.HoldFinish) {
 		hs.release(g)
 		s.indexes.setHold(g, nil, nil)
 		if e != nil {
-			s.transactions.adopt(g, e, h.state, kind.Moment{Number: h.GetNumber(), At: h.GetAtMs()})
+			s.effects.adopt(s, g, e, h.state, kind.Moment{Number: h.GetNumber(), At: h.GetAtMs()})
 		}
 		s.grainFreed(g, c.kindIndex)
 		c.wrote = true

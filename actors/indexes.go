@@ -6,35 +6,20 @@ import (
 	"math"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/internal/kind"
-	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // indexes is the part that maintains the indexes and the changes of kinds. This file keeps the entries
 // of each grain equal to its state. Package passes knows which indexes are complete, and completes the others.
 type indexes struct {
 	part
-	// pending is the result of compute for the running turn.
-	// Invariant: its grain is nil between turns.
-	pending pendingListing
 }
 
 func (ix *indexes) audit(a *audit) {
-	a.require("indexes.pending", ix.pending.grain == nil)
 	a.require("marker.committing", !ix.shard.passes.Committing() || ix.shard.gate.busy())
-}
-
-// pendingListing describes the state that a turn has produced, until that turn ends.
-type pendingListing struct {
-	kind.Listing
-
-	grain   *grain
-	changed bool
 }
 
 // listing holds the index entries of a resident grain. It is discarded with the grain.
@@ -95,48 +80,6 @@ func (ix *indexes) maintains(g *grain) bool {
 	return g.is(listed) && (ix.shard.passes.Enabled() || g.listing() != nil)
 }
 
-// compute runs the index functions after a handler has succeeded, if the handler has changed the state or
-// the turn is a visit. If compute fails, so does the turn.
-func (ix *indexes) compute(g *grain, command proto.Message, changed bool) error {
-	_, visit := command.(*kind.Visit)
-	state, ok := g.state.(kind.Indexed)
-	if !ok || (!changed && !visit) || !ix.maintains(g) {
-		return nil
-	}
-	found, err := state.List(&ix.shard.turnArg, ix.pending.Entries[:0])
-	if err != nil {
-		return err
-	}
-	ix.pending = pendingListing{Listing: found, grain: g, changed: changed}
-	return nil
-}
-
-// undo discards the result of compute.
-func (ix *indexes) undo() { ix.pending.grain = nil }
-
-// capture takes the result of compute, or returns nil if there is none.
-func (ix *indexes) capture() *storev1.Listing {
-	if ix.pending.grain == nil {
-		return nil
-	}
-	ix.pending.grain = nil
-	return storedListing(ix.pending.Listing)
-}
-
-func storedListing(l kind.Listing) *storev1.Listing {
-	return &storev1.Listing{Entries: bytes.Clone(l.Entries), Empty: l.Empty, Tracked: l.Tracked}
-}
-
-// adopt makes the result of capture, which may be nil, the result of the running turn.
-func (ix *indexes) adopt(g *grain, l *storev1.Listing) {
-	if l == nil {
-		return
-	}
-	found := kind.Listing{Entries: append(ix.pending.Entries[:0], l.GetEntries()...), Empty: l.GetEmpty(), Tracked: l.GetTracked()}
-	ix.pending = pendingListing{Listing: found, grain: g, changed: true}
-	g.set(listed)
-}
-
 // setHold makes the next commit store a grain's hold and the entries that it promises, or remove them.
 func (ix *indexes) setHold(g *grain, hold []byte, promised kind.IndexEntries) {
 	var e record.Envelope
@@ -154,19 +97,15 @@ func (ix *indexes) setHold(g *grain, hold []byte, promised kind.IndexEntries) {
 	ix.shard.gate.charge(g.size() + len(hold) + 4*len(promised))
 }
 
-// finish adopts the result of compute, when the turn can no longer be undone.
-func (ix *indexes) finish(g *grain) {
-	p := &ix.pending
-	if p.grain != g {
-		return
-	}
-	p.grain = nil
+// update gives a grain the entries that a turn has computed, when that turn can no longer be undone. The
+// argument changed says whether the turn has changed the state.
+func (ix *indexes) update(g *grain, p *kind.Listing, changed bool) {
 	var e record.Envelope
 	if l := g.listing(); l != nil {
 		e = l.wanted
 	}
 	// A grain stays tracked under a program that tracks nothing, so that no deletion is lost in a rollout.
-	renumber := (e.Change != 0 && p.changed) || (e.Change == 0 && p.Tracked && !p.Empty)
+	renumber := (e.Change != 0 && changed) || (e.Change == 0 && p.Tracked && !p.Empty)
 	if renumber {
 		e.Change, e.Expires = nextChange, 0
 		if p.Empty {

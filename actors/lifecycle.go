@@ -156,7 +156,7 @@ func (s *shard) inProgress() bool {
 func (s *shard) endActivation(err error) {
 	defer s.replaceActivation() // deferred, so that late results are dropped even if a part panics
 	defer s.locals.reset()      // after the contexts of slow handlers and tasks have been canceled
-	s.dropSent()                // a panic may have interrupted a turn
+	s.effects.abandon()         // a panic may have interrupted a turn
 	s.tasks.reset()             // first, so that the calls that the other parts drop are not repeated
 	s.ownership.endFreeze()
 	s.ownershipInDoubt()

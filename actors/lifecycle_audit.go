@@ -35,6 +35,7 @@ func (s *shard) checkInvariants() {
 // audit returns the name of a field whose invariant does not hold, or "".
 func (s *shard) audit() string {
 	a := new(audit)
+	s.effects.audit(a)
 	s.ownership.audit(a)
 	s.replies.audit(a)
 	s.gate.audit(a)

@@ -76,7 +76,7 @@ func TestAuditNotices(t *testing.T) {
 		"outbox.n":          func() { s.outbox.n++ },
 		"tasks.committing":  func() { s.tasks.committing = []taskStep{{}} },
 		"tasks.count":       func() { s.tasks.count.Add(1) },
-		"indexes.pending":   func() { s.indexes.pending.grain = g },
+		"shard.effects":     func() { s.effects.wake("waiter") },
 		"marker.committing": func() { encodeMarker(s) },
 		"collections.sweep": func() { s.collections.sweep.phase = sweepCommitting },
 	} {

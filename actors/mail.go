@@ -123,11 +123,10 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 	s.needsFlush = true
 }
 
-// inherited returns the user, the metadata and the trace context for the messages of the running turn.
+// inherited returns the user, the metadata and the trace context for the messages of a turn.
 // If the copies in all those messages would exceed mailBytes, the messages get only the user. The turn
 // must not fail instead, because a client's metadata could then make a message fail forever.
-func (ml *mail) inherited() *callinfo.Info {
-	t := &ml.shard.turnArg
+func inheritedInfo(t *Turn) *callinfo.Info {
 	info := t.Info.Inherited()
 	if info.Size()*len(t.Sent) <= mailBytes {
 		return info
@@ -135,13 +134,13 @@ func (ml *mail) inherited() *callinfo.Info {
 	return (&callinfo.Info{User: info.User}).OrNil()
 }
 
-// send routes or cancels the messages that the running turn has sent. If one of those messages
+// send routes or cancels the messages that a turn of g has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.
-func (ml *mail) send(g *grain) (behind *localQueue) {
+func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 	s := ml.shard
-	ib, inherited := g.extra.inbox, ml.inherited()
-	for i := range s.turnArg.Sent {
-		sent := &s.turnArg.Sent[i]
+	ib, inherited := g.extra.inbox, inheritedInfo(t)
+	for i := range t.Sent {
+		sent := &t.Sent[i]
 		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, inherited) {
 			continue
 		}
@@ -192,7 +191,6 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 			ml.scheduleTurn(s.rt.kindOf(msg.GetFromKind()), g)
 		}
 	}
-	s.dropSent()
 	s.gate.markDirty(g) // so that the reply waits until the messages are durable
 	return behind
 }

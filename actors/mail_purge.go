@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/internal/fanout"
-	"github.com/quern-io/quern/internal/kind"
 )
 
 // purge removes the messages in the inbox of a grain that the running turn has purged. It keeps the
@@ -26,13 +25,5 @@ func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
 			ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
 		}
 		ml.remove(g, ib, msg)
-	}
-}
-
-// backdate notes in the messages of the running turn that its handler ran earlier.
-func (ml *mail) backdate(ran kind.Moment) {
-	sent := ml.shard.turnArg.Sent
-	for i := range sent {
-		sent[i].Ran = ran
 	}
 }

@@ -54,10 +54,10 @@ func (msg *message) scheduled() bool {
 // runs again after the load; see [mail.awaitInbox].
 var errInboxUnread = failure.New(failure.Overloaded, "the grain's inbox is not loaded yet")
 
-// refuseSend returns an error if the grain may not send the messages of the running turn.
-func (ml *mail) refuseSend(g *grain) error {
+// refuseSend returns an error if the grain may not send the messages of a turn.
+func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	s, of := ml.shard, ml.handling
-	ib, sent := g.inbox(), s.turnArg.Sent
+	ib, sent := g.inbox(), t.Sent
 	if ib == nil || !ib.read {
 		g.kind.sends = true
 		return errInboxUnread
@@ -70,14 +70,14 @@ func (ml *mail) refuseSend(g *grain) error {
 			return err
 		}
 	}
-	if err := ml.refuseScheduled(g, ib, of); err != nil {
+	if err := ml.refuseScheduled(g, t, ib, of); err != nil {
 		return err
 	}
 	waiting := ib.own
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting.n += ib.away
 	}
-	full := waiting.reachesMailLimit(of) && ml.overfills(g, ib, waiting, of)
+	full := waiting.reachesMailLimit(of) && ml.overfills(g, t, ib, waiting, of)
 	switch {
 	case !full && !s.outbox.full() && !s.rt.mail.dispatcher.local.full():
 		return nil
@@ -121,16 +121,16 @@ func (t *volume) reachesMailLimit(of *message) bool {
 	return t.n >= headroom*mailLimit || t.bytes >= headroom*mailBytes
 }
 
-// refuseScheduled returns an error if the running turn adds scheduled messages beyond a limit. The
+// refuseScheduled returns an error if the turn adds scheduled messages beyond a limit. The
 // grain's waiting messages count too, because a reminder that is refused becomes one of them.
-func (ml *mail) refuseScheduled(g *grain, ib *inbox, of *message) error {
+func (ml *mail) refuseScheduled(g *grain, t *Turn, ib *inbox, of *message) error {
 	s := ml.shard
-	if !slices.ContainsFunc(s.turnArg.Sent, func(one kind.Message) bool { return one.Due != 0 }) {
+	if !slices.ContainsFunc(t.Sent, func(one kind.Message) bool { return one.Due != 0 }) {
 		return nil
 	}
 	name := g.kind.kind.Name()
 	limit := min(scheduledLimit, deletionBytes/(len(name)+len(g.key)+deletionOverhead))
-	_, growth := ml.added(g, of)
+	_, growth := ml.added(g, t, of)
 	total := growth
 	total.add(ib.scheduled, 1)
 	total.add(ib.own, 1)
@@ -138,7 +138,7 @@ func (ml *mail) refuseScheduled(g *grain, ib *inbox, of *message) error {
 	if !needsFeature && total.n <= limit && total.bytes+total.names <= scheduledBytes {
 		return nil
 	}
-	_, freed := ml.freed(g, ib, of)
+	_, freed := ml.freed(g, t, ib, of)
 	growth.add(freed, -1)
 	total.add(freed, -1)
 	// A message of the grain may always replace itself, because it could never leave otherwise.
@@ -160,14 +160,14 @@ func (ml *mail) refuseScheduled(g *grain, ib *inbox, of *message) error {
 	}
 }
 
-// overfills reports whether the running turn adds to the waiting messages of a grain that has
+// overfills reports whether the turn adds to the waiting messages of a grain that has
 // already reached a limit. A waiting message may take the place of a scheduled one.
-func (ml *mail) overfills(g *grain, ib *inbox, waiting volume, of *message) bool {
-	added, scheduled := ml.added(g, of)
+func (ml *mail) overfills(g *grain, t *Turn, ib *inbox, waiting volume, of *message) bool {
+	added, scheduled := ml.added(g, t, of)
 	if added.n == 0 {
 		return false
 	}
-	freed, unscheduled := ml.freed(g, ib, of)
+	freed, unscheduled := ml.freed(g, t, ib, of)
 	freed.n += max(0, unscheduled.n-scheduled.n)
 	freed.bytes += max(0, unscheduled.bytes-scheduled.bytes)
 	own := of != nil && of.sentBy(g)
@@ -175,12 +175,12 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting volume, of *message) bool
 	return ((tooMany || tooLarge) && added.n > freed.n) || (tooLarge && !own && added.bytes > freed.bytes)
 }
 
-// added counts the messages that the running turn sends.
-func (ml *mail) added(g *grain, of *message) (waiting, scheduled volume) {
+// added counts the messages that the turn sends.
+func (ml *mail) added(g *grain, t *Turn, of *message) (waiting, scheduled volume) {
 	s := ml.shard
-	own, infoBytes := of != nil && of.sentBy(g), ml.inherited().Size()
-	for i := range s.turnArg.Sent {
-		one := &s.turnArg.Sent[i]
+	own, infoBytes := of != nil && of.sentBy(g), inheritedInfo(t).Size()
+	for i := range t.Sent {
+		one := &t.Sent[i]
 		size := volume{
 			n:     1,
 			bytes: messageBytes(len(one.Request)+one.Size+infoBytes, one.Key, g.key),
@@ -200,15 +200,15 @@ func (ml *mail) added(g *grain, of *message) (waiting, scheduled volume) {
 	return waiting, scheduled
 }
 
-// freed counts the grain's own messages that the running turn processes, cancels or replaces.
-func (ml *mail) freed(g *grain, ib *inbox, of *message) (waiting, scheduled volume) {
+// freed counts the grain's own messages that the turn processes, cancels or replaces.
+func (*mail) freed(g *grain, t *Turn, ib *inbox, of *message) (waiting, scheduled volume) {
 	gone := make(messageSet)
 	if of != nil && of.sentBy(g) {
 		gone[of] = struct{}{}
 	}
 	var cancelled []*message
-	for i := range ml.shard.turnArg.Sent {
-		cancelled = ib.appendCancelled(cancelled, g, &ml.shard.turnArg.Sent[i])
+	for i := range t.Sent {
+		cancelled = ib.appendCancelled(cancelled, g, &t.Sent[i])
 	}
 	for _, msg := range cancelled {
 		gone[msg] = struct{}{}

@@ -184,7 +184,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	t.From = msg.from()
 	t.Result = msg.taskResult()
 	ml.handling = msg
-	changed, err := s.apply(g, c, c.command, c.reply)
+	changed, err := s.runHandler(g, c, c.command, c.reply)
 	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok {
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
@@ -203,7 +203,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	if ml.pace.chain = msg.chain; !msg.publishes() { // a publisher may need any number of turns for one entry
 		ml.pace.chain++
 	}
-	s.finishTurn(g, changed, before)
+	s.effects.apply(s, g, changed, before)
 	ml.pace.chain = 0
 	ml.scheduleNext(g, ib, c)
 	if opened.value != nil {

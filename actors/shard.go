@@ -30,7 +30,7 @@ type shard struct {
 	// needsFlush is set if turns have left work for endBatch, such as a load. A dirty grain is no such work.
 	needsFlush bool
 	id         uint32
-	woken      []string // names of the waiters that the running turn has woken
+	effects    effects
 	ownership  ownership
 	turnArg    Turn
 	meter      turnMeter
@@ -94,8 +94,9 @@ func newShard(rt *Runtime, id uint32) *shard {
 		Now: s.now, Seen: s.clock.seen, Next: s.numbers.next, Log: rt.log,
 		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.mail.fanout,
 		KindName: rt.currentName,
-		Wake:     func(waiter string) { s.woken = append(s.woken, waiter) },
+		Wake:     s.effects.wake,
 	})
+	s.effects.turn = &s.turnArg
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}
 	s.meter.init(s)
 	s.ownership.init(s)

@@ -30,6 +30,9 @@ type transactions struct {
 	// Invariant: running is nil between turns.
 	running *capture
 	step    int
+	// alone is the grain of the independent operation whose handler is running.
+	// Invariant: alone is nil between turns.
+	alone *grain
 	// attempts holds the running attempts, by their numbers.
 	attempts  map[uint64]*transaction
 	decisions decisions
@@ -39,7 +42,7 @@ type transactions struct {
 }
 
 func (tx *transactions) audit(a *audit) {
-	a.require("transactions.running", tx.running == nil)
+	a.require("transactions.running", tx.running == nil && tx.alone == nil)
 	a.require("decisions.waiting", !tx.decisions.loaded || tx.decisions.waiting.len() == 0)
 	a.waiting += tx.decisions.waiting.len()
 }
@@ -193,7 +196,7 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 			st.Err = s.expire(grainOf(st), c)
 		}
 		if st.Err == nil {
-			st.Err = tx.stepAlone(c, st)
+			st.Err = tx.runAlone(c, st)
 		}
 	}
 	s.counts.turns.Add(uint64(len(c.steps)))
@@ -205,33 +208,42 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	s.gate.answer(nil, tx.stepFlags(c), c, err)
 }
 
-// stepAlone runs one independent step.
-func (tx *transactions) stepAlone(c *call, st *Step) error {
+// runAlone runs one independent operation.
+func (tx *transactions) runAlone(c *call, st *Step) error {
 	s := tx.shard
 	g := grainOf(st)
 	if st.Imported != nil {
-		return tx.importStep(g, c, st)
-	}
-	size := g.size()
-	changed, err := s.applyStep(g, c, st)
-	if err != nil {
-		return err
+		return tx.importKey(g, c, st)
 	}
 	if st.Guard != nil {
-		changed = s.guards.note(g, st.Guard) || changed
-	}
-	s.finishTurn(g, changed, size)
-	return nil
-}
-
-// applyStep checks the step's guard, if it has one, and then runs the handler.
-func (s *shard) applyStep(g *grain, c *call, st *Step) (changed bool, err error) {
-	if st.Guard != nil {
-		if err := s.guards.check(g, st.Guard); err != nil {
-			return false, err
+		if err := s.effects.guard(s, g, st.Guard); err != nil {
+			return err
 		}
 	}
-	return s.apply(g, c, st.Command, st.Reply)
+	return tx.handleAlone(g, c, st.Command, st.Reply)
+}
+
+// handleAlone runs the handler of an independent operation, and applies its effects.
+func (tx *transactions) handleAlone(g *grain, c *call, command, reply proto.Message) error {
+	s := tx.shard
+	before := g.size()
+	tx.alone = g
+	changed, err := s.runHandler(g, c, command, reply)
+	tx.alone = nil
+	s.effects.apply(s, g, changed, before)
+	return err
+}
+
+// abandon ends the step or the independent operation whose handler does not return. It returns the grain
+// on which that handler runs, which is a copy for a step. It returns nil if no such handler is running.
+func (tx *transactions) abandon() *grain {
+	g := tx.alone
+	if tx.running != nil {
+		g = tx.running.copy
+	}
+	tx.running = nil
+	tx.alone = nil
+	return g
 }
 
 // stepFlags returns the combined flags of all grains that the steps have read or changed, and of the

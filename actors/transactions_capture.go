@@ -1,23 +1,20 @@
 package actors
 
 import (
-	"context"
 	"runtime/debug"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The steps of a transaction on one grain are captured: they run on a copy of the state, and everything
-// else that they do is encoded. Adopting the copy and those effects runs none of the program's code, so it
-// cannot fail. A hold also encodes the copy, so that it can be adopted after a restart with another program.
+// The steps of a transaction on one grain are captured: they run on a copy of the state, and their other
+// effects are encoded. Adopting the copy and those effects runs none of the program's code, so it cannot
+// fail. A hold also encodes the copy, so that it can be adopted after a restart with another program.
 
 const (
 	// maxEffectBytes limits the effects of one hold, and those of a deciding turn together.
@@ -35,7 +32,9 @@ type capture struct {
 	places []uint32
 
 	copy    *grain // shares everything but its state with the real grain
-	effects storev1.Effects
+	changed bool   // a step has changed the state of the copy
+	// stored has the effects, once all steps have succeeded.
+	stored storev1.Effects
 	// If err is set, failed is the index in steps of the step that has failed.
 	failed int
 	err    error
@@ -51,8 +50,25 @@ func (k *capture) introduce(t *Turn, i int) {
 
 // fail records the error of a step. The later steps do not run.
 func (k *capture) fail(i int, err error) {
-	k.failed, k.err = i, err
+	k.failed = i
+	k.err = err
 	k.steps = k.steps[:i]
+}
+
+var errSlowStep = failure.New(failure.InvalidField, "the method has a slow handler, so it cannot be part of a transaction")
+
+// ran records the result of a step's handler.
+func (k *capture) ran(i int, changed bool, err error) {
+	_, slow := err.(kind.Slow)
+	_, again := err.(kind.Rerun)
+	switch {
+	case slow && !again:
+		k.fail(i, errSlowStep)
+	case err != nil:
+		k.fail(i, err)
+	case changed:
+		k.changed = true
+	}
 }
 
 // missed reports whether a handler needs entries that are not in memory.
@@ -61,56 +77,34 @@ func (k *capture) missed() bool {
 	return again
 }
 
-var errSlowStep = failure.New(failure.InvalidField, "the method has a slow handler, so it cannot be part of a transaction")
-
-// stepError returns the error of a step whose handler has returned err.
-func stepError(err error) error {
-	_, slow := err.(kind.Slow)
-	_, again := err.(kind.Rerun)
-	if slow && !again {
-		return errSlowStep
-	}
-	return err
-}
-
 // capture runs the steps on a grain that is neither held nor busy, and leaves the grain unchanged.
 func (tx *transactions) capture(g *grain, c *call, k *capture) {
 	s := tx.shard
-	tx.admitSteps(g, c, k)
-	s.collections.undo()
-	for i := 0; i < len(k.steps); i++ {
+	tx.admitSteps(g, c, k, &s.effects)
+	for i := 0; i < len(k.steps); i++ { // a failure shortens the slice
 		st := k.steps[i]
 		if st.Reply == nil {
-			if err := tx.check(g, c, st.Command); err != nil {
-				k.fail(i, err)
-			}
+			k.ran(i, false, tx.check(g, c, st.Command))
 			continue
 		}
 		if k.copy == nil && !k.copyState(g, i) {
 			break
 		}
-		tx.running, tx.step = k, i
-		changed, err := s.apply(k.copy, c, st.Command, st.Reply)
+		tx.running = k
+		tx.step = i
+		changed, err := s.runHandler(k.copy, c, st.Command, st.Reply)
 		tx.running = nil
-		if err != nil {
-			k.fail(i, stepError(err))
-			break
-		}
-		s.waits.wakeUp(g) // harmless if a later step fails: a woken call checks the state again
-		k.effects.Changed = k.effects.GetChanged() || changed
+		k.ran(i, changed, err)
 	}
-	if k.copy != nil {
-		k.effects.Listing = s.indexes.capture()
-		k.effects.Collections = s.collections.capture()
-		tx.encodeEffects(c, k)
-	}
+	tx.endCapture(g, k, &s.effects)
 }
 
-// admitSteps makes the checks that run no handler: expiry, the attempts of tasks, and fencing tokens.
-func (tx *transactions) admitSteps(g *grain, c *call, k *capture) {
+// admitSteps makes the checks that run no handler: expiry, the attempts of tasks, and fencing tokens. It
+// adds the tokens to e.
+func (tx *transactions) admitSteps(g *grain, c *call, k *capture, e *effects) {
 	s := tx.shard
 	err := s.expire(g, c)
-	if err == nil && g.kind.tasks {
+	if err == nil {
 		err = s.tasks.checkCallers(g, c)
 		k.unkept = err != nil
 	}
@@ -118,14 +112,20 @@ func (tx *transactions) admitSteps(g *grain, c *call, k *capture) {
 		k.fail(0, err)
 		return
 	}
-	if i := slices.IndexFunc(k.steps, func(st *Step) bool { return st.Reply != nil }); i >= 0 && g.kind.undoes && !g.kind.detaches {
-		k.fail(i, failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", k.steps[i].Kind))
+	operation := slices.IndexFunc(k.steps, func(st *Step) bool { return st.Reply != nil })
+	if operation >= 0 && g.kind.undoes && !g.kind.detaches {
+		name := k.steps[operation].Kind
+		k.fail(operation, failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", name))
 	}
-	marks, passed, err := s.guards.capture(g, k.steps)
-	if err != nil {
-		k.fail(passed, err)
+	for i, st := range k.steps {
+		if st.Guard == nil {
+			continue
+		}
+		if err := e.guard(s, g, st.Guard); err != nil {
+			k.fail(i, err)
+			return
+		}
 	}
-	k.effects.Guards = marks
 }
 
 // copyState copies the grain's state for the ith step, and reports whether it could.
@@ -145,43 +145,6 @@ func (k *capture) copyState(g *grain, i int) bool {
 	return true
 }
 
-// changedState returns the new state, or nil if the steps have not changed the state.
-func (k *capture) changedState() State {
-	if !k.effects.GetChanged() {
-		return nil
-	}
-	return k.copy.state
-}
-
-// encodeState adds the new state to the effects.
-func (k *capture) encodeState() (err error) {
-	if state := k.changedState(); state != nil {
-		k.effects.State, err = state.Append(make([]byte, 0, recordOverhead+k.copy.size()))
-	}
-	return err
-}
-
-// effectBytes returns the size of some captures. It encodes their states only if an estimate exceeds the limit.
-func effectBytes(captures []capture) int {
-	estimate, exact := 0, 0
-	for i := range captures {
-		k := &captures[i]
-		if estimate += k.effects.SizeVT(); k.changedState() != nil {
-			estimate += k.copy.size()
-		}
-	}
-	if estimate <= maxEffectBytes {
-		return estimate
-	}
-	for i := range captures {
-		if captures[i].encodeState() != nil {
-			return estimate
-		}
-		exact += captures[i].effects.SizeVT()
-	}
-	return exact
-}
-
 // check runs a condition against a grain's state.
 func (tx *transactions) check(g *grain, c *call, condition proto.Message) (err error) {
 	s := tx.shard
@@ -192,6 +155,7 @@ func (tx *transactions) check(g *grain, c *call, condition proto.Message) (err e
 	returned := false
 	defer func() {
 		if !returned {
+			s.effects.discard() // after a Goexit, the capture does not end
 			err = s.panicked(g, c, recover(), debug.Stack())
 		}
 	}()
@@ -201,29 +165,19 @@ func (tx *transactions) check(g *grain, c *call, condition proto.Message) (err e
 	return err
 }
 
-// encodeEffects takes the messages of the turn, and passes on the replies.
-func (tx *transactions) encodeEffects(c *call, k *capture) {
-	s, e := tx.shard, &k.effects
-	defer s.dropSent()
-	if finished := s.turnArg.Finished; finished != nil {
-		s.turnArg.Finished = nil
-		finished()
+// endCapture takes the effects of the steps from e, and passes on their replies.
+func (tx *transactions) endCapture(g *grain, k *capture, e *effects) {
+	s := tx.shard
+	if g.is(mayHaveLocals) { // the grain is not idle, even if it adopts nothing
+		s.locals.touch(g)
 	}
 	if k.err != nil {
+		e.discard()
 		return
 	}
-	var err error
-	for i := 0; i < len(s.turnArg.Sent) && err == nil; i++ {
-		var m *storev1.SentMessage
-		m, err = s.turnArg.Sent[i].Encode()
-		e.Messages = append(e.Messages, m)
-	}
-	if err != nil {
+	if err := e.encode(s, g, k.changed, &k.stored); err != nil {
 		k.fail(len(k.steps)-1, failure.Wrap(err, failure.HandlerFailed, "cannot encode a message; nothing was done"))
 		return
-	}
-	if info := c.info.Inherited(); info != nil && len(e.GetMessages()) > 0 {
-		e.Info = info.Append(nil)
 	}
 	for _, st := range k.steps {
 		if st.Call != nil {
@@ -232,17 +186,15 @@ func (tx *transactions) encodeEffects(c *call, k *capture) {
 	}
 }
 
-// abandon ends a capture whose handler does not return. It returns the copy on which the handler runs, and
-// the real grain, or nil if no capture is running.
-func (tx *transactions) abandon() (copied, of *grain) {
-	k := tx.running
-	if k == nil {
-		return nil, nil
+// writes reports whether the steps have any effect.
+func (k *capture) writes() bool { return k.stored.SizeVT() > 0 }
+
+// changedState returns the new state, or nil if the steps have not changed the state.
+func (k *capture) changedState() State {
+	if !k.changed {
+		return nil
 	}
-	tx.running = nil
-	tx.shard.dropSent()
-	tx.shard.indexes.undo()
-	return k.copy, k.copy.kind.grains.Get(k.copy.key)
+	return k.copy.state
 }
 
 // runningStep returns the step whose handler is running, or nil.
@@ -260,128 +212,38 @@ func (tx *transactions) introduce(t *Turn) {
 	}
 }
 
+// effectBytes returns the size of some captures. It encodes their states only if an estimate exceeds the limit.
+func effectBytes(captures []capture) int {
+	estimate := 0
+	for i := range captures {
+		k := &captures[i]
+		estimate += k.stored.SizeVT()
+		if k.changed {
+			estimate += k.copy.size()
+		}
+	}
+	if estimate <= maxEffectBytes {
+		return estimate
+	}
+	exact := 0
+	for i := range captures {
+		k := &captures[i]
+		if encodeState(k.copy, &k.stored) != nil {
+			return estimate
+		}
+		exact += k.stored.SizeVT()
+	}
+	return exact
+}
+
 // checkSizes refuses a transaction whose effects or results are too large.
 func checkSizes(effectBytes int, reply proto.Message) error {
 	if effectBytes > maxEffectBytes {
-		return failure.New(failure.Limit, "the transaction changes too much in one shard: %d bytes, limit %d; nothing was done", effectBytes, maxEffectBytes)
+		return failure.New(failure.Limit,
+			"the transaction changes too much in one shard: %d bytes, limit %d; nothing was done", effectBytes, maxEffectBytes)
 	}
 	if n := codec.Size(reply); n > maxReplyBytes {
 		return failure.New(failure.Limit, "reply too large: %d bytes, limit %d; nothing was done", n, maxReplyBytes)
 	}
 	return nil
-}
-
-// writes reports whether effects change anything.
-func writes(e *storev1.Effects) bool {
-	return e.GetChanged() || len(e.GetGuards()) > 0 || len(e.GetMessages()) > 0 || e.GetCollections() != nil
-}
-
-// newState returns the state that stored effects give a grain, or nil if they do not change the state.
-func newState(g *grain, e *storev1.Effects) (State, error) {
-	if !e.GetChanged() {
-		return nil, nil
-	}
-	state := g.kind.kind.New()
-	if len(e.GetState()) == 0 {
-		return state, nil
-	}
-	return state, record.DecodeState(state, e.GetState())
-}
-
-// adopt applies effects to their grain, whose guards and inbox must be loaded if the effects concern them.
-// state is the new state, or nil, and ran is the moment of the capture.
-func (tx *transactions) adopt(g *grain, e *storev1.Effects, state State, ran kind.Moment) {
-	s, before := tx.shard, g.size()
-	if state != nil {
-		g.state = state
-	}
-	if len(e.GetGuards()) > 0 {
-		s.guards.adopt(g, e.GetGuards())
-	}
-	s.turnArg.Info = nil
-	if len(e.GetInfo()) > 0 {
-		s.turnArg.Info, _ = callinfo.Decode(e.GetInfo())
-	}
-	for _, m := range e.GetMessages() {
-		s.turnArg.Sent = append(s.turnArg.Sent, kind.DecodeMessage(m))
-	}
-	s.mail.backdate(ran)
-	s.indexes.adopt(g, e.GetListing())
-	s.collections.adopt(g, e.GetCollections())
-	s.finishTurn(g, e.GetChanged() || len(e.GetGuards()) > 0, before)
-}
-
-// offShard repeats a capture after a miss. It runs like any other kind.Rerun: off the shard, while its
-// grain is busy, and with entries that are read from the store.
-type offShard struct {
-	*capture
-
-	turn  Turn
-	lists bool // the index entries are needed
-}
-
-// newOffShard returns a run of the steps of k, which has just been created.
-func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
-	s := tx.shard
-	tx.admitSteps(g, c, k)
-	if len(k.steps) > 0 {
-		k.copyState(g, 0)
-	}
-	s.turnArg.Enter(g.key)
-	s.turnArg.Info = c.info
-	return &offShard{capture: k, turn: s.turnArg.Detached(), lists: s.indexes.maintains(g)}
-}
-
-// Error implements error.
-func (o *offShard) Error() string { return "actors: a transaction has to wait for entries" }
-
-// State implements kind.Rerun.
-func (o *offShard) State() State { return o.copy.state }
-
-// Run implements kind.Slow.
-func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
-	if len(o.steps) == 0 {
-		return
-	}
-	o.turn.Entries = run.Entries
-	state, _ := o.copy.state.(Undoer) // only user-defined kinds have collections
-	log := o.copy.kind.kind.New()
-	for i, st := range o.steps {
-		state.Begin(log)
-		o.introduce(&o.turn, i)
-		changed, err := state.Apply(&o.turn, st.Command, st.Reply)
-		if indexed, ok := state.(kind.Indexed); ok && err == nil && changed && o.lists {
-			var l kind.Listing
-			l, err = indexed.List(&o.turn, nil)
-			o.effects.Listing = storedListing(l)
-		}
-		if err != nil {
-			o.fail(i, stepError(err))
-			return
-		}
-		o.effects.Changed = o.effects.GetChanged() || changed
-	}
-}
-
-// finishOffShard completes the capture of a call whose run has ended, and returns it.
-func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
-	s := tx.shard
-	o, _ := c.slow.handler.(*offShard)
-	if c.slow.broken != nil {
-		return &capture{places: o.places, err: s.waits.slowFailed(g, c)}
-	}
-	if o.err != nil {
-		return o.capture
-	}
-	s.turnArg.Info = c.info
-	s.turnArg.Sent = append(s.turnArg.Sent, o.turn.Sent...)
-	if len(s.turnArg.Sent) > 0 {
-		if err := s.mail.refuseSend(g); err != nil {
-			s.dropSent()
-			return &capture{places: o.places, err: err}
-		}
-	}
-	o.effects.Collections = c.slow.entries.Changes()
-	tx.encodeEffects(c, o.capture)
-	return o.capture
 }

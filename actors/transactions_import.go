@@ -59,8 +59,8 @@ func (importKind) Gather(steps []Step, reply proto.Message) {
 	}
 }
 
-// importStep gives a grain the data that its key had in another store.
-func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
+// importKey gives a grain the data that its key had in another store.
+func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	s := tx.shard
 	in, _ := st.Command.(*kind.Import)
 	if s.rt.kinds[st.KindIndex].userCode && !s.outbox.paused() {
@@ -79,14 +79,8 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 	switch {
 	case !in.GetMore():
 		q, _ := c.command.(*quernv1.TransferServiceImportRequest)
-		err = s.collections.replace(g, st, in, q.GetAtMs(), func() error {
-			size := g.size()
-			changed, err := s.apply(g, c, in, c.reply)
-			if changed && err == nil {
-				s.gate.markChanged(g, size)
-				s.indexes.finish(g)
-			}
-			return err
+		err = s.collections.replace(g, st, q.GetAtMs(), func() error {
+			return tx.handleAlone(g, c, in, c.reply)
 		})
 	case in.Collections != nil:
 		err = s.collections.stage(g, st, in)

@@ -135,8 +135,8 @@ func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
 	ran := kind.Moment{Number: s.numbers.latest()} // so that a purge spares the messages of its transaction
 	for i := range captures {
-		if k := &captures[i]; writes(&k.effects) {
-			tx.adopt(grainOf(&c.steps[k.places[0]]), &k.effects, k.changedState(), ran)
+		if k := &captures[i]; k.writes() {
+			s.effects.adopt(s, grainOf(&c.steps[k.places[0]]), &k.stored, k.changedState(), ran)
 			c.wrote = true
 		}
 	}

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -12,9 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -41,6 +44,7 @@ var (
 	tillSum   = grains.Read[sale, int]("Till", "Sum")
 	echoAdd   = grains.Write[*quernv1.Guard, *quernv1.Guard]("Echo", "Add")
 	tillSales = grains.NewTable[int, int]("Till", "sales")
+	tillBySum = grains.NewIndex[till, int]("Till", "bySum")
 )
 
 func (s *till) sell(t *grains.Turn, in sale) (int, error) {
@@ -49,7 +53,10 @@ func (s *till) sell(t *grains.Turn, in sale) (int, error) {
 		s.Sum += len(t.Caller().User)
 	}
 	tillSales.Put(t, in.Amount, in.Amount)
-	if in.Sends {
+	switch {
+	case in.Sends && in.Amount == 8:
+		tillSell.Send(t, "{x}total", sale{Amount: in.Amount}, grains.After(time.Second/2))
+	case in.Sends:
 		tillSell.Send(t, "{x}total", sale{Amount: in.Amount})
 	}
 	switch in.Ending {
@@ -70,6 +77,7 @@ func withTills(tb testing.TB) func(*actors.Config) {
 			tillSell.Send(t, in.Key, in)
 			return 0, nil
 		}),
+		grains.OnIndex(tillBySum, func(s *till) []int { return []int{s.Sum} }),
 		grains.OnRefusal(tillSell, func(*till, *grains.Turn, grains.Refused[sale]) error { return nil }),
 	).Keeps(tillSales), grains.New("Echo",
 		grains.OnWrite(echoAdd, func(s *quernv1.Guard, _ *grains.Turn, in *quernv1.Guard) (*quernv1.Guard, error) {
@@ -145,6 +153,21 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 	}
 }
 
+func randomCaller(random *rand.Rand) *callinfo.Info {
+	return []*callinfo.Info{nil, {User: "ann"}, {User: "bert", Personal: true}}[random.IntN(3)]
+}
+
+// openTills gives each till its table. A new table takes the shard's next number, which depends on the
+// order of the turns.
+func openTills(t *testing.T, r *rig) {
+	t.Helper()
+	for _, key := range []string{"0", "1", "2", "3", "total"} {
+		if _, err := tillSell.Call(t.Context(), r, "{x}"+key, sale{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // recordLines returns the records of the shard of {x} that begin with prefix, once the shard is idle.
 // It leaves the session's ID out of the keys, because the ID is random.
 func recordLines(t *testing.T, r *rig, prefix, session string) (lines []string) {
@@ -176,7 +199,7 @@ func wantSameLines(t *testing.T, got, want []string) {
 }
 
 // driveCommands runs random commands, and returns their results followed by the stored records.
-// The commands of a round have different keys, because a command that leaves its batch runs later.
+// The commands of a batch have different keys, because a command that leaves its batch runs later.
 func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -184,14 +207,8 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 		random := rand.New(rand.NewPCG(seed, 0))
 		session := b.mustOpen(t, "{x}")
 		const keys = 4
-		// A new table takes the shard's next number, which depends on the order of the turns.
-		for _, key := range []string{"0", "1", "2", "3", "total"} {
-			if _, err := tillSell.Call(t.Context(), b.rig, "{x}"+key, sale{}); err != nil {
-				t.Fatal(err)
-			}
-		}
+		openTills(t, b.rig)
 		stayed := false
-		callers := []*callinfo.Info{nil, {User: "ann"}, {User: "bert", Personal: true}}
 		for round := range uint64(150) {
 			var in handles.Session
 			var id string
@@ -204,7 +221,7 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 			var all []*command
 			for _, key := range random.Perm(keys) {
 				c := randomCommand(random, "{x}"+strconv.Itoa(key), id)
-				c.info = callers[random.IntN(len(callers))]
+				c.info = randomCaller(random)
 				all = append(all, c)
 			}
 			for range 1 + random.IntN(2) { // the second time is a retry
@@ -271,4 +288,120 @@ func TestMessagesEqualSingleCalls(t *testing.T) {
 		return lines
 	}
 	wantSameLines(t, drive(tillRelay), drive(tillSell))
+}
+
+// asStep returns a transaction whose only step is a command, or nil if the command cannot be a step. Its
+// key has the given prefix.
+func asStep(c *command, home string) *command {
+	step := new(quernv1.TransactionOperation)
+	txn := &quernv1.TransactionServiceCommitRequest{Key: home + c.key, Operations: []*quernv1.TransactionOperation{step}}
+	switch q := proto.Clone(c.request).(type) {
+	case *quernv1.CounterServiceGetRequest:
+		step.Operation = &quernv1.TransactionOperation_CounterGet{CounterGet: q}
+	case *quernv1.CounterServiceExpireRequest:
+		txn.IdempotencyKey, q.IdempotencyKey = q.GetIdempotencyKey(), ""
+		step.Operation = &quernv1.TransactionOperation_CounterExpire{CounterExpire: q}
+	case *quernv1.CounterServiceAddRequest:
+		if c.method != handles.CounterAdd { // a rogue
+			return nil
+		}
+		txn.IdempotencyKey, q.IdempotencyKey = q.GetIdempotencyKey(), ""
+		step.Operation = &quernv1.TransactionOperation_CounterAdd{CounterAdd: q}
+	case *quernv1.GrainCommand:
+		if q.GetMethod() == handles.GrainState {
+			return nil
+		}
+		call := &quernv1.TransactionCall{
+			Kind: q.GetKind(), Key: q.GetKey(), Method: q.GetMethod(),
+			ReadOnly: !c.method.Write, Guard: q.GetGuard(), Strict: q.GetStrict(),
+		}
+		if q.GetEncoding() == quernv1.Encoding_ENCODING_JSON {
+			call.Json = string(q.GetRequest())
+		} else {
+			call.Request = append([]byte{}, q.GetRequest()...)
+		}
+		txn.IdempotencyKey = q.GetIdempotencyKey()
+		txn.Callers = q.GetCallers()
+		step.Operation = &quernv1.TransactionOperation_Call{Call: call}
+	}
+	reply := new(quernv1.TransactionServiceCommitResponse)
+	return &command{method: handles.TransactionCommit, key: txn.GetKey(), request: txn, reply: reply, info: c.info}
+}
+
+// outcome describes the result of a command or of its transaction, in the same words for both.
+func (c *command) outcome() string {
+	if c.err != nil {
+		return strings.Replace(c.err.Error(), "operations[0]: ", "", 1)
+	}
+	switch reply := c.reply.(type) {
+	case *quernv1.GrainReply:
+		return string(reply.GetReply())
+	case *quernv1.TransactionServiceCommitResponse:
+		result := reply.GetResults()[0].ProtoReflect()
+		if call := reply.GetResults()[0].GetCall(); call != nil {
+			return call.GetJson() + string(call.GetReply())
+		}
+		return fmt.Sprint(result.Get(result.WhichOneof(result.Descriptor().Oneofs().Get(0))).Message().Interface())
+	default:
+		return fmt.Sprint(reply)
+	}
+}
+
+// loopback carries the requests that the shards of one rig send each other.
+type loopback struct{ *rig }
+
+func (l *loopback) Invoke(ctx context.Context, op *handles.Operation) error {
+	_, err := l.Runtime.Invoke(ctx, l.shardOf(op.Key), &actors.Operation{
+		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, Info: op.Info, Command: op.Request, Reply: op.Reply,
+	})
+	return err
+}
+
+// driveSteps runs random commands, each in a transaction whose key begins with home, or alone if home is
+// empty. It returns the result of each command, followed by the records that handlers can change.
+func driveSteps(t *testing.T, seed uint64, home string) (lines []string) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		self := new(loopback)
+		self.rig = newRig(t, newFaultStoreOf(4), withRogue, withTills(t), withTransactions, func(c *actors.Config) { c.Invoker = self })
+		b := &batcher{rig: self.rig}
+		if away := b.shardOf(home+"{x}") != b.shardOf("{x}"); away != (home == "{y}") {
+			t.Fatalf("the home %q is in another shard: %t", home, away)
+		}
+		random := rand.New(rand.NewPCG(seed, 0))
+		openTills(t, b.rig)
+		for n := range 300 {
+			next := time.Now().Truncate(time.Second).Add(time.Second) // a hold takes longer, which must not show
+			id := []string{"", strconv.Itoa(n)}[random.IntN(2)]
+			c := randomCommand(random, "{x}"+strconv.Itoa(random.IntN(4)), id)
+			c.info = randomCaller(random)
+			name := fmt.Sprintf("%s {%.200v}", c.method.Procedure, c.request)
+			if step := asStep(c, home); step != nil && home != "" {
+				c = step
+			}
+			for range 1 + random.IntN(2) { // the second time is a retry
+				b.singles(handles.Session{}, c)
+				lines = append(lines, name+": "+c.outcome())
+			}
+			pass(time.Until(next))
+			for _, table := range []byte{record.TableState, record.TableGuard, record.TableHeads, record.TableEntry, record.TableIndex} {
+				lines = append(lines, recordLines(t, b.rig, string(table), "")...)
+			}
+		}
+	})
+	return lines
+}
+
+// TestStepsEqualSingleCalls checks that the same operations give the same replies and the same records,
+// whether they run alone or in transactions, and whether their grains are at home or held.
+func TestStepsEqualSingleCalls(t *testing.T) {
+	t.Parallel()
+	for name, home := range map[string]string{"at home": "{x}", "held": "{y}"} {
+		for seed := range seeds.Each(t, tier.Size(1, 10)) {
+			t.Run(fmt.Sprintf("%s/%d", name, seed), func(t *testing.T) {
+				t.Parallel()
+				wantSameLines(t, driveSteps(t, seed, home), driveSteps(t, seed, ""))
+			})
+		}
+	}
 }

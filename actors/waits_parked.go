@@ -101,15 +101,12 @@ var errWaitTimeout = failure.New(failure.DeadlineExceeded, "deadline exceeded wh
 func (wt *waits) parkedTurn(g *grain, c *call, name string, before int, changed, resumed bool) {
 	s := wt.shard
 	if refused := wt.parkRefusal(resumed); refused != nil {
-		s.undo(g)
+		s.effects.undo(g)
 		c.complete(refused)
 		return
 	}
 	c.wrote = true
-	if c.guard != nil {
-		changed = s.guards.note(g, c.guard) || changed
-	}
-	s.finishTurn(g, changed, before)
+	s.effects.apply(s, g, changed, before)
 	wt.park(g, c, name)
 }
 
@@ -202,24 +199,21 @@ func (c *call) leaveGroup() (last bool) {
 	return true
 }
 
-// wakeUp resumes the calls that the last turn has woken.
-func (wt *waits) wakeUp(g *grain) {
-	s := wt.shard
-	for i, name := range s.woken {
-		s.woken[i] = ""
-		if g.extra == nil {
-			continue
-		}
+// wakeUp resumes the calls that wait at g under the given names.
+func (wt *waits) wakeUp(g *grain, names []string) {
+	if g.extra == nil {
+		return
+	}
+	for _, name := range names {
 		w := g.extra.waiters[name]
 		for w != nil && w.calls.len() > 0 {
 			c := w.calls.first()
 			wt.unpark(c)
 			c.grain = g
 			g.extra.pins++
-			s.box.ready.push(c)
+			wt.shard.box.ready.push(c)
 		}
 	}
-	s.woken = s.woken[:0]
 }
 
 // resumeWaiter begins the next turn of a call that was parked. It has three results:
@@ -285,13 +279,13 @@ func (wt *waits) cancel(g *grain, c *call) {
 		return
 	}
 	before, returned := g.size(), false
-	g.begin()
+	s.effects.begin(g)
 	defer func() {
 		if returned {
 			return
 		}
 		reason := recover()
-		s.undo(g)
+		s.effects.undo(g)
 		s.counts.panics.Add(1)
 		s.rt.log.Error("cancel panicked", slog.String("kind", g.kind.kind.Name()), slog.Any("shard", s.id),
 			slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
@@ -303,7 +297,7 @@ func (wt *waits) cancel(g *grain, c *call) {
 	s.turnArg.Enter(g.key)
 	changed := canceler.Cancel(&s.turnArg, c.command)
 	returned = true
-	s.finishTurn(g, changed, before)
+	s.effects.apply(s, g, changed, before)
 }
 
 // failWaiters returns err to all calls that are parked at a grain.

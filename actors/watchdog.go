@@ -111,18 +111,18 @@ func (wd *watchdog) loseHandler() {
 	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
 	s.mail.endTurn()
 	s.collections.abandon()
-	s.dropWoken()
+	s.effects.abandon()
 	if c != nil {
-		g := s.residents.lookup(c.kindIndex, c.key)
-		if c.runner != nil {
+		g := s.transactions.abandon()
+		switch {
+		case c.runner != nil:
 			g = c.runner.grain
+		case g == nil:
+			g = s.residents.lookup(c.kindIndex, c.key)
 		}
-		if copied, of := s.transactions.abandon(); copied != nil {
-			wd.detach(copied)
-			wd.quarantine(of, method)
-		} else if g != nil {
+		if g != nil {
 			wd.detach(g)
-			wd.quarantine(g, method)
+			wd.quarantine(g.kind.grains.Get(g.key), method) // g may be a copy
 		}
 		why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, lostAfter, key)
 		s.meter.end(why)
@@ -187,7 +187,7 @@ func (wd *watchdog) stack() string {
 		all = make([]byte, size)
 		all = all[:runtime.Stack(all, true)]
 	}
-	turn := fmt.Appendf(nil, ".(*shard).apply(%p", wd.shard)
+	turn := fmt.Appendf(nil, ".(*shard).runHandler(%p", wd.shard)
 	for one := range bytes.SplitSeq(all, []byte("\n\n")) {
 		if bytes.Contains(one, turn) {
 			return string(one)

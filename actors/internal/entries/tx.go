@@ -85,6 +85,14 @@ func (tx *Tx) Reset() {
 	}
 }
 
+// Discard ends a turn that is undone. A fork keeps its changes, because its handler does not run again if
+// the turn is repeated.
+func (tx *Tx) Discard() {
+	if tx.fork == nil {
+		tx.Reset()
+	}
+}
+
 // Publishing implements kind.Entries.
 func (tx *Tx) Publishing() *kind.Publishing { return &tx.publishing }
 

@@ -13,7 +13,7 @@ var drivers = []string{"call", "commands", "operation", "shard", "turn", "work"}
 
 // driverUses is the number of the features' functions that the drivers use. It may only fall. A new
 // feature reaches the turn through a work, the effects or the lifecycle.
-const driverUses = 57
+const driverUses = 45
 
 // checkDrivers counts the functions of features that the drivers name.
 func checkDrivers(t *testing.T, p *actorsPackage) {

@@ -25,15 +25,16 @@ func TestParts(t *testing.T) {
 	checkFields(t, p)
 	checkPosts(t, p)
 	checkApply(t, p)
+	checkEffects(t, p)
 	checkDirection(t, p)
 	checkDrivers(t, p)
 	checkCalls(t, p)
 	checkWaitQueues(t, p)
 }
 
-// checkApply checks that only shard.apply runs a handler. The type State is not loaded, so the check
-// looks for calls of any method named Apply that takes at least three arguments. A kind.Bound may pass
-// its call on to the state, and the kind.Rerun of a transaction runs its steps off the shard.
+// checkApply checks that only effects.run passes a command to a state. The type State is not loaded, so the
+// check looks for calls of any method named Apply that takes at least three arguments. For a batch,
+// shard.runHandler calls a kind.Bound instead, and messageMethod is the Bound of a kind that has none.
 func checkApply(t *testing.T, p *actorsPackage) {
 	t.Helper()
 	var sites []string
@@ -41,20 +42,38 @@ func checkApply(t *testing.T, p *actorsPackage) {
 		within := ""
 		for n := range ast.Preorder(file) {
 			if f, ok := n.(*ast.FuncDecl); ok {
-				within = f.Name.Name
+				within = nameOf(p.info.Defs[f.Name])
 			}
 			call, ok := n.(*ast.CallExpr)
 			if !ok || len(call.Args) < 3 {
 				continue
 			}
 			if method, ok := call.Fun.(*ast.SelectorExpr); ok && method.Sel.Name == "Apply" {
-				sites = append(sites, within)
+				sites = append(sites, within+" calls "+types.ExprString(method))
 			}
 		}
 	}
 	slices.Sort(sites)
-	if !slices.Equal(sites, []string{"Apply", "Run", "apply", "apply"}) {
-		t.Errorf("Apply is called in %v; want one call in messageMethod.Apply, one in offShard.Run, and two in shard.apply", sites)
+	want := []string{
+		"effects.run calls g.state.Apply",
+		"messageMethod.Apply calls s.Apply",
+		"shard.runHandler calls r.method.code.Apply",
+	}
+	if !slices.Equal(sites, want) {
+		t.Errorf("got the calls %q, want %q; use shard.runHandler", sites, want)
+	}
+}
+
+// checkEffects checks that only effects.go touches what a handler has changed. Other code may only give an
+// effects its turn.
+func checkEffects(t *testing.T, p *actorsPackage) {
+	t.Helper()
+	fields := fieldsOf(p.pkg.Scope().Lookup("effects").Type())
+	for id, used := range p.info.Uses {
+		field, _ := used.(*types.Var)
+		if slices.Contains(fields, field) && id.Name != "turn" && p.prefix(id.Pos()) != "effects" {
+			t.Errorf("%s: field effects.%s is private to effects.go; call a method instead", p.fset.Position(id.Pos()), id.Name)
+		}
 	}
 }
 

@@ -1,0 +1,325 @@
+package actors
+
+import (
+	"bytes"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// effects is all that a handler has changed, until its turn ends. This file has the only list of such
+// things. Every path that runs a handler ends in one of these ways:
+//
+//	begin ─► run ─┬─► apply                       the handler has succeeded
+//	              ├─► undo                        it has failed
+//	              ├─► abandon                     it does not return
+//	              └─► encode ─► decode ─► apply   it is a step of a transaction, which commits later
+//
+// A handler changes the state in place, so the state is not a field, and the callers pass on whether it
+// has changed. A deletion or a purge consists of an empty state, cleared collections and a message that
+// cancels others.
+//
+// A new kind of effect needs a field here or in Turn, one in storev1.Effects, and a line in each of the
+// methods empty, discard, apply, encode and decode. TestEveryEffectIsOnEveryPath checks that.
+//
+// The shard has one effects for all its turns. Steps that run off the shard have their own, and there
+// use only the methods that take no shard.
+//
+// Invariant: the shard's effects are empty between turns.
+type effects struct {
+	// turn is what the handler is given. The kind leaves the messages in its field Sent, which inherit its
+	// field Info, and may set its field Finished.
+	turn *Turn
+	// entries has the changes to tables and feeds. It is nil if the grain cannot have any.
+	// Invariant: it equals turn.Entries.
+	entries *entries.Tx
+	// woken has the names of the waiters that the handler has woken.
+	woken []string
+	// marks has all fencing tokens of the grain, or is nil if they are unchanged.
+	marks   []record.Mark
+	listing pendingListing
+}
+
+// pendingListing has the index entries of the state that a handler has produced.
+type pendingListing struct {
+	computed bool // otherwise the other fields mean nothing
+	changed  bool // otherwise the turn is a visit that has left the state as it was
+	found    kind.Listing
+}
+
+func (e *effects) audit(a *audit) { a.require("shard.effects", e.empty()) }
+
+// empty reports whether nothing is left of a handler's run.
+func (e *effects) empty() bool {
+	return e.turn.Finished == nil &&
+		e.marks == nil &&
+		!e.listing.computed &&
+		e.entries == nil &&
+		len(e.turn.Sent) == 0 &&
+		len(e.woken) == 0
+}
+
+// writes reports whether anything but the state has to be stored. Index entries follow from the state.
+func (e *effects) writes() bool {
+	return e.marks != nil || len(e.turn.Sent) > 0 || (e.entries != nil && e.entries.Changed())
+}
+
+// guard checks the fencing token under which a handler is about to run. Like any other effect, the token
+// is recorded only if the handler succeeds. The grain's guards must be loaded.
+func (e *effects) guard(s *shard, g *grain, guard *handles.Guard) error {
+	current := guardTable{marks: e.marks} // an earlier step may have had a guard
+	if e.marks == nil {
+		current.marks = g.guards().marks
+	}
+	if err := s.guards.check(&current, guard); err != nil {
+		return err
+	}
+	if marks := s.guards.with(&current, guard); marks != nil {
+		e.marks = marks
+	}
+	return nil
+}
+
+// useEntries makes the handler read and change its collections through tx, which may be nil.
+func (e *effects) useEntries(tx *entries.Tx) {
+	e.entries = tx
+	e.turn.Entries = nil
+	if tx != nil {
+		e.turn.Entries = tx
+	}
+}
+
+// hasEntries reports whether the collections are already in use, as they are after an earlier step of the
+// same transaction.
+func (e *effects) hasEntries() bool { return e.entries != nil }
+
+// wake notes a wake-up; see kind.Turn.Wake.
+func (e *effects) wake(waiter string) { e.woken = append(e.woken, waiter) }
+
+// begin saves what undo needs to restore the state.
+func (*effects) begin(g *grain) {
+	if g.kind.undoes {
+		if u, ok := g.state.(Undoer); ok {
+			u.Begin(g.kind.undo)
+			return
+		}
+	}
+	g.kind.undo.Assign(g.state)
+}
+
+// run runs the handler of a command. If lists is set, it also computes the index entries.
+func (e *effects) run(g *grain, command, reply proto.Message, lists bool) (changed bool, err error) {
+	changed, err = g.state.Apply(e.turn, command, reply)
+	if lists && err == nil {
+		err = e.list(g, command, changed)
+	}
+	return changed, err
+}
+
+// list runs the index functions after a handler has succeeded, if the handler has changed the state or
+// the turn is a visit. If list fails, so does the turn.
+func (e *effects) list(g *grain, command proto.Message, changed bool) error {
+	_, visit := command.(*kind.Visit)
+	state, ok := g.state.(kind.Indexed)
+	if !ok || (!changed && !visit) {
+		return nil
+	}
+	found, err := state.List(e.turn, e.listing.found.Entries[:0])
+	if err != nil {
+		return err
+	}
+	e.listing = pendingListing{computed: true, changed: changed, found: found}
+	return nil
+}
+
+// backdate notes that the handler ran earlier than its effects are applied.
+func (e *effects) backdate(ran kind.Moment) {
+	for i := range e.turn.Sent {
+		e.turn.Sent[i].Ran = ran
+	}
+}
+
+// undo restores the state that begin has saved, and discards all other effects.
+func (e *effects) undo(g *grain) {
+	if u, ok := g.state.(Undoer); ok && g.kind.undoes {
+		u.Undo()
+	} else {
+		g.state.Assign(g.kind.undo)
+	}
+	e.discard()
+}
+
+// discard drops all effects but those on the state, which can no longer be undone afterwards.
+func (e *effects) discard() {
+	e.freeUndoData()
+	e.marks = nil
+	e.listing.computed = false
+	if e.entries != nil {
+		e.entries.Discard()
+		e.useEntries(nil)
+	}
+	e.dropSent()
+	e.dropWoken()
+}
+
+// abandon is like discard for a handler that has not returned. It leaves alone whatever that handler may
+// still be using.
+func (e *effects) abandon() {
+	e.turn.Finished = nil
+	e.useEntries(nil)
+	e.listing = pendingListing{}
+	e.discard()
+}
+
+func (e *effects) freeUndoData() {
+	t := e.turn
+	if free := t.Finished; free != nil {
+		t.Finished = nil
+		free()
+	}
+}
+
+func (e *effects) dropSent() {
+	clear(e.turn.Sent)
+	e.turn.Sent = e.turn.Sent[:0]
+}
+
+func (e *effects) dropWoken() {
+	clear(e.woken)
+	e.woken = e.woken[:0]
+}
+
+// apply ends a turn of g, and adds its effects to the next commit. It may also follow undo. The last
+// argument is the size that the state had before the turn. If a message joined a local queue that is
+// backed up, apply returns that queue.
+func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *localQueue) {
+	if e.turn.Finished != nil {
+		e.freeUndoData()
+	}
+	if e.marks != nil {
+		s.guards.set(g, e.marks)
+		e.marks = nil
+		changed = true
+	}
+	if changed {
+		s.gate.markChanged(g, before)
+	}
+	if e.listing.computed {
+		e.listing.computed = false
+		s.indexes.update(g, &e.listing.found, e.listing.changed)
+	}
+	if tx := e.entries; tx != nil {
+		e.useEntries(nil)
+		s.collections.apply(g, tx)
+	}
+	if g.is(mayHaveLocals) {
+		s.locals.touch(g)
+	}
+	if len(e.turn.Sent) > 0 {
+		behind = s.mail.send(g, e.turn)
+		e.dropSent()
+	}
+	if len(e.woken) > 0 {
+		s.waits.wakeUp(g, e.woken)
+		e.dropWoken()
+	}
+	return behind
+}
+
+// encode ends the steps that have run on a copy of g, and moves their effects into the stored form. The
+// copy itself is left to encodeState, because only a hold needs it encoded.
+func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects) error {
+	defer e.discard()
+	into.Changed = changed
+	if e.marks != nil {
+		into.Guards = record.AppendMarks(nil, e.marks)
+	}
+	if e.listing.computed {
+		found := &e.listing.found
+		into.Listing = &storev1.Listing{Entries: bytes.Clone(found.Entries), Empty: found.Empty, Tracked: found.Tracked}
+	}
+	if e.entries != nil {
+		into.Collections = e.entries.Changes()
+	}
+	for i := range e.turn.Sent {
+		m, err := e.turn.Sent[i].Encode()
+		if err != nil {
+			return err
+		}
+		into.Messages = append(into.Messages, m)
+	}
+	if len(e.turn.Sent) > 0 {
+		into.Info = e.turn.Info.Inherited().Append(nil)
+	}
+	// Wake-ups need not wait for the decision, because a woken call checks the state again. A kind whose
+	// calls wait is never held, so that call runs after the deciding turn.
+	s.waits.wakeUp(g, e.woken)
+	return nil
+}
+
+// decode reverses encode. The argument state is the new state, or nil if the grain keeps its own.
+func (e *effects) decode(s *shard, g *grain, from *storev1.Effects, state State) (changed bool) {
+	if state != nil {
+		g.state = state
+	}
+	if len(from.GetGuards()) > 0 {
+		e.marks, _ = record.DecodeMarks(from.GetGuards()) // encode has written the record
+	}
+	if l := from.GetListing(); l != nil {
+		g.set(listed)
+		found := kind.Listing{Empty: l.GetEmpty(), Tracked: l.GetTracked()}
+		found.Entries = append(e.listing.found.Entries[:0], l.GetEntries()...)
+		e.listing = pendingListing{computed: true, changed: true, found: found}
+	}
+	if changes := from.GetCollections(); changes != nil {
+		g.set(keeps)
+		e.useEntries(s.collections.open(g))
+		e.entries.Restore(changes)
+	}
+	for _, m := range from.GetMessages() {
+		e.turn.Sent = append(e.turn.Sent, kind.DecodeMessage(m))
+	}
+	e.turn.Info, _ = callinfo.DecodeExtended(from.GetInfo()) // a slow handler or a task may have added metadata
+	return from.GetChanged()
+}
+
+// adopt applies stored effects to their grain, for which the tables that tablesFor names must be loaded.
+// The argument state is as in decode, and ran is the moment at which the handlers ran.
+func (e *effects) adopt(s *shard, g *grain, from *storev1.Effects, state State, ran kind.Moment) {
+	before := g.size()
+	changed := e.decode(s, g, from, state)
+	e.backdate(ran)
+	e.apply(s, g, changed, before)
+}
+
+// tablesFor reports which tables of a grain must be loaded before it adopts stored effects, which may be nil.
+func tablesFor(stored *storev1.Effects) (guards, inbox bool) {
+	return len(stored.GetGuards()) > 0, len(stored.GetMessages()) > 0
+}
+
+// encodeState adds the new state to stored effects, if they change it. copied is the grain on which their
+// handlers ran.
+func encodeState(copied *grain, into *storev1.Effects) (err error) {
+	if into.GetChanged() {
+		into.State, err = copied.state.Append(make([]byte, 0, recordOverhead+copied.size()))
+	}
+	return err
+}
+
+// decodeState returns the state that stored effects give a grain, or nil if they do not change the state.
+func decodeState(g *grain, from *storev1.Effects) (State, error) {
+	if !from.GetChanged() {
+		return nil, nil
+	}
+	state := g.kind.kind.New()
+	if len(from.GetState()) == 0 {
+		return state, nil
+	}
+	return state, record.DecodeState(state, from.GetState())
+}

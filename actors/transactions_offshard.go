@@ -1,0 +1,71 @@
+package actors
+
+import (
+	"context"
+
+	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// offShard repeats a capture after a miss. It runs like any other kind.Rerun: off the shard, while its
+// grain is busy, and with entries that are read from the store. It shares nothing with the shard's turns.
+type offShard struct {
+	*capture
+
+	turn    Turn
+	effects effects
+	lists   bool // the index entries are needed
+}
+
+// newOffShard returns a run of the steps of k, which has just been created.
+func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
+	s := tx.shard
+	o := &offShard{capture: k, lists: s.indexes.maintains(g)}
+	o.effects.turn = &o.turn
+	tx.admitSteps(g, c, k, &o.effects)
+	if len(k.steps) > 0 && k.copyState(g, 0) {
+		of := g.kind.kind
+		k.copy.kind = &kindGrains{kind: of, undo: of.New(), undoes: g.kind.undoes, sized: g.kind.sized}
+		k.copy.extra = nil
+	}
+	o.turn = s.turnArg.Detached()
+	o.turn.Enter(g.key)
+	o.turn.Info = c.info
+	return o
+}
+
+// Error implements error.
+func (o *offShard) Error() string { return "actors: a transaction has to wait for entries" }
+
+// State implements kind.Rerun.
+func (o *offShard) State() State { return o.copy.state }
+
+// Run implements kind.Slow.
+func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
+	fork, _ := run.Entries.(*entries.Tx)
+	o.effects.useEntries(fork)
+	for i := 0; i < len(o.steps); i++ { // a failure shortens the slice
+		st := o.steps[i]
+		o.introduce(&o.turn, i)
+		o.effects.begin(o.copy)
+		changed, err := o.effects.run(o.copy, st.Command, st.Reply, o.lists)
+		o.ran(i, changed, err)
+	}
+}
+
+// finishOffShard completes the capture of a call whose run has ended, and returns it. The grain's inbox
+// must be loaded.
+func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
+	s := tx.shard
+	o, _ := c.slow.handler.(*offShard)
+	if c.slow.broken != nil {
+		return &capture{places: o.places, err: s.waits.slowFailed(g, c)}
+	}
+	if o.err == nil && len(o.turn.Sent) > 0 {
+		if err := s.mail.refuseSend(g, &o.turn); err != nil {
+			return &capture{places: o.places, err: err}
+		}
+	}
+	tx.endCapture(g, o.capture, &o.effects)
+	return o.capture
+}
