@@ -4,7 +4,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/decisions"
+	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/passes"
+	"github.com/quern-io/quern/actors/internal/timers"
 )
 
 // activation holds all state that lives for one activation of a shard. An activation is one period
@@ -22,13 +25,14 @@ type activation struct {
 	replies       replies
 	transitions   transitions
 	watches       watches
-	timers        timers
+	timers        timers.Table
 	sessions      sessions
 	dedup         dedup
 	guards        guards
 	transactions  transactions
+	decisions     decisions.Set
 	holds         holds
-	outbox        outbox
+	outbox        outbox.Outbox[*message]
 	mail          mail
 	tasks         tasks
 	collections   collections
@@ -53,13 +57,14 @@ func (s *shard) replaceActivation() {
 	a.gate.init(s, a)
 	a.replies.init(s)
 	a.watches.init(s)
-	a.timers.init(s)
+	a.timers.Init(timerHost{shardHost{a}}, &s.backlog)
 	a.sessions.init(s)
 	a.dedup.init(s)
 	a.guards.init(s)
 	a.transactions.init(s)
+	a.decisions.Init(decisionHost{shardHost{a}}, s.rt.gated)
 	a.holds.init(s)
-	a.outbox.init(s)
+	a.outbox.Init(outboxHost{shardHost{a}}, outbox.Config{Durable: s.rt.gated, Batch: s.rt.cfg.Mail.Parcel})
 	a.mail.init(s)
 	a.tasks.init(s)
 	a.collections.init(s)

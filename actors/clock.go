@@ -46,6 +46,10 @@ var clockOrigin = time.Now()
 // seen returns the shard's current time without caching it. Any goroutine may call it.
 func (k *shardClock) seen() int64 { return k.at(time.Since(clockOrigin)) }
 
+// reached reports whether the shard's time has reached the given time; 0 means never. Any goroutine may
+// call it.
+func (k *shardClock) reached(at int64) bool { return at != 0 && at <= k.seen() }
+
 // at returns the shard's time at the given duration after clockOrigin. A simulated clock
 // ignores the duration and returns its current time.
 func (k *shardClock) at(passed time.Duration) int64 {

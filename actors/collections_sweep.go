@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/host"
 )
 
 // entrySweep is the progress of the sweep that deletes the entries of cleared, trimmed and deleted
@@ -122,7 +123,7 @@ func (cs *collections) sweepStep(found *entries.Garbage, err error) {
 		return
 	}
 	if found.Malformed > 0 {
-		s.rt.log.Error("ignored malformed records of deleted entries", slog.Any("shard", s.id), slog.Int("records", found.Malformed), damaged)
+		s.rt.log.Error("ignored malformed records of deleted entries", slog.Any("shard", s.id), slog.Int("records", found.Malformed), host.Damaged)
 	}
 	size, held := cs.entries.Sweep(found)
 	if size > 0 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -67,7 +68,7 @@ type tally struct {
 func (n *tally) add(at int64, bytes int) {
 	n.count++
 	n.bytes += bytes
-	n.oldest = earlier(n.oldest, at)
+	n.oldest = host.Earlier(n.oldest, at)
 }
 
 // reaches reports whether the records have reached the limits of earlier releases.

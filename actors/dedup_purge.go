@@ -80,7 +80,7 @@ func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
 	case t.purge != purgeLookedUp || t.grain.is(dropped): // a purge has overtaken the read
 	case err != nil:
 		t.purge = purgeUnknown
-		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
+		d.shard.timers.SweepAt(d.shard.now() + time.Second.Milliseconds())
 	case found:
 		d.beginPurge(t)
 	default:
@@ -129,11 +129,13 @@ func (d *dedup) encodeMark(f *commit.Buffer, t *dedupTable) {
 		return
 	}
 	t.markChanged = false
-	addTimer(f, t.grain.address(), record.TableDedup, record.PurgeDue, t.purge != purgeMarked)
-	if t.purge == purgeMarked {
-		d.marking = append(d.marking, t)
-		d.shard.timers.add(record.PurgeDue)
+	mark := t.grain.address().timer(record.TableDedup, record.PurgeDue)
+	if t.purge != purgeMarked {
+		d.shard.timers.Delete(f, mark)
+		return
 	}
+	d.shard.timers.Put(f, mark)
+	d.marking = append(d.marking, t)
 }
 
 // failPurging fails the calls that wait for purges, which a stopping node leaves to its next start.

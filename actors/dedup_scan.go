@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/filter"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -252,7 +253,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 // another scan.
 func (d *dedup) abandonScan(t *dedupTable) {
 	if len(t.timers.fired) > 0 || t.purge == purging {
-		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
+		d.shard.timers.SweepAt(d.shard.now() + time.Second.Milliseconds())
 	}
 	t.scan, t.timers.fired = nil, nil
 }
@@ -289,7 +290,7 @@ func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 		return
 	}
 	p.cursor = page.next
-	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), earlier(t.total.oldest, p.seen.oldest)}
+	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), host.Earlier(t.total.oldest, p.seen.oldest)}
 	counting := !d.unlimited && !p.seen.reaches(d.shard.rt.cfg.Dedup.Loadable) // makeRoom needs the tally
 	if counting || page.erases || len(t.timers.fired) > 0 || p.removeUntil != 0 {
 		d.requestPage(t)

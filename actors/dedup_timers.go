@@ -6,6 +6,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -35,7 +36,7 @@ type dedupTimers struct {
 	replacedAt int64
 }
 
-func (ts *dedupTimers) want(expiry int64) { ts.wanted = earlier(ts.wanted, expiry) }
+func (ts *dedupTimers) want(expiry int64) { ts.wanted = host.Earlier(ts.wanted, expiry) }
 
 // timerFired starts a scan for a due timer.
 func (d *dedup) timerFired(g *grain, due int64) {
@@ -71,12 +72,12 @@ func (d *dedup) replaceFired(t *dedupTable) {
 func (d *dedup) encodeTimers(f *commit.Buffer, t *dedupTable) {
 	s, ts := d.shard, &t.timers
 	for _, due := range ts.replaced {
-		s.timers.encode(f, t.grain, record.TableDedup, &due, 0)
+		s.moveTimer(f, t.grain, record.TableDedup, &due, 0)
 	}
 	if ts.wanted != 0 && (ts.stored == 0 || ts.wanted < ts.stored) {
 		if due := d.scanTime(t.grain, ts.wanted); due != ts.stored {
 			ts.stored = 0 // any later timer stays in the store until it fires
-			s.timers.encode(f, t.grain, record.TableDedup, &ts.stored, due)
+			s.moveTimer(f, t.grain, record.TableDedup, &ts.stored, due)
 		}
 	}
 	ts.replaced, ts.wanted = nil, 0

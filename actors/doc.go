@@ -45,10 +45,10 @@
 //	ownership*.go     phase, epoch and lease; replies that wait for proof of ownership
 //	gate*.go          the next commit and the one in flight; replies that wait for them
 //	residents*.go     grains in memory, their loads and their eviction
-//	mail*.go          messages between grains: inboxes and the outbox (not mailbox.go)
+//	mail*.go          messages between grains: inboxes (not mailbox.go); internal/outbox has the outbox
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls and slow handlers
-//	transactions*.go  calls on several grains, and imports
+//	transactions*.go  calls on several grains, and imports; internal/decisions has the outcomes
 //	holds*.go         grains that the transactions of other shards have reserved
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
@@ -58,7 +58,7 @@
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
 //	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
-//	timers*.go        the timer table and its sweeps
+//	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
 //	watches*.go       watchers and their events
 //
 // The parts follow four rules, which the tests in internal/test/repo/arch check:
@@ -123,6 +123,10 @@
 // that must survive the end of an activation is rare, and goes into the struct lasting (shard.go)
 // instead. The architecture test finds the parts in these two structs by itself.
 //
+// State that refers to no call and no grain belongs in a package under internal, which sees its
+// activation as a host.Shard, and is tested on a fake one. Its type is a field of the same structs.
+// Package internal/decisions is a small example.
+//
 // A part whose state is stored needs four methods. For each of these methods, the lifecycle has a
 // function that calls the method on all parts:
 //
@@ -148,7 +152,7 @@
 //
 // The keys and encodings of records are in internal/record. A part starts to load its records in
 // beginActivation, with activation.readStore, and keeps calls in a waitQueue until the records
-// have arrived; see outbox.startLoad and outbox.awaitLoad.
+// have arrived; see transactions.start and transactions.awaitDecisions.
 //
 // # The output gate
 //
@@ -275,18 +279,16 @@
 // receiver sends, and the removal of the processed message go into one commit, so each message is
 // applied once.
 //
-// A message to another shard goes through the outbox. Each pair of shards has at most one delivery
-// batch in flight, which holds the durable messages with the lowest numbers. The receiving shard
-// stores those messages together with the highest number that it has accepted, so a batch may
-// safely be repeated, even by a later owner of the sending shard. The turn that delivers a message
-// to its inbox also runs the message's handler, unless earlier messages are waiting in the inbox.
+// A message to another shard goes through the outbox; package internal/outbox describes the design.
+// The turn that delivers a message to its inbox also runs the message's handler, unless earlier
+// messages are waiting in the inbox.
 // On a single node whose store is not durable, messages pass between shards in memory; see
 // mail_local.go.
 //
 // A reminder is a message that waits in its sender's inbox until its due time. The timer table
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
-// timers; see timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
+// timers; see internal/timers. Messages are interleaved with calls and commits; see mail_pace.go.
 // An inbox keeps its reminders apart from the messages that must stay in order; see mail_agenda.go.
 //
 // # Tasks and periodic reminders

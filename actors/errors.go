@@ -8,7 +8,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
 )
 
 // Delays that a rejected caller is asked to wait before it retries.
@@ -53,10 +52,6 @@ func isNoAnswer(err error) bool {
 		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare
 	}
 }
-
-// damaged marks the log of a record that the runtime goes on without. No caller gets an error for the
-// message, task or timer that is lost with the record.
-var damaged = problem.Until("damaged record", "The store has a record that this release cannot read. If a later release wrote it, upgrade the node. Otherwise restore a backup, and report a bug.")
 
 // reported reports whether the store has already logged the cause of an error. Reads fail immediately
 // while a lane's server is down, so logging each of them would flood the log.

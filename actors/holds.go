@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/invariants"
@@ -189,7 +190,7 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 	}
 	c.plain = false
 	c.client = nil
-	c.waitUntil = earlier(c.waitUntil, now+int64(patience))
+	c.waitUntil = host.Earlier(c.waitUntil, now+int64(patience))
 	c.noteWait()
 	switch {
 	case !g.is(held):

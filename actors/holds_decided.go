@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -29,7 +30,7 @@ func (hs *holds) committed() { clear(hs.outcomes) }
 func (hs *holds) recallOutcome(h *hold) {
 	h.commits, h.decided = hs.outcomes[h.GetNumber()]
 	if h.decided { // each try unloads the grain, which interrupts the reads that wait for entries
-		h.askAt = int64(time.Since(clockOrigin) + decisionRetry)
+		h.askAt = int64(time.Since(clockOrigin) + decisions.RetryDelay)
 	}
 }
 

@@ -10,8 +10,8 @@ import "time"
 
 // beginActivation starts the features' background work when the shard begins to serve.
 func (s *shard) beginActivation() {
-	s.timers.start()
-	s.outbox.startLoad()
+	s.timers.Start()
+	s.outbox.Load()
 	s.mail.start()
 	s.tasks.start()
 	s.collections.start()
@@ -24,7 +24,7 @@ func (s *shard) beginActivation() {
 // shard may skip endBatch if needsFlush is not set and the shard is not leased.
 func (s *shard) endBatch() {
 	s.residents.trim()
-	s.outbox.publish()
+	s.mail.publishOutbox()
 	if !s.ownership.is(serving) {
 		if s.ownership.turnless() {
 			s.endTurnlessBatch()
@@ -37,10 +37,10 @@ func (s *shard) endBatch() {
 	s.startCommit() // the steps below must not make a grain dirty, because no commit would follow
 	s.dedup.startPages()
 	s.ownership.continueLiveRaise()
-	s.outbox.send()
+	s.mail.sendOutbox()
 	s.tasks.advance()
 	s.gate.unstall()
-	s.timers.nextPage()
+	s.timers.NextPage()
 	s.collections.continueSweep()
 	if s.ownership.leased() {
 		s.replies.release()
@@ -51,7 +51,7 @@ func (s *shard) endBatch() {
 	s.settlers.settle()
 	// The next page of timers, a shutdown, Settle and an import all wait for calls to finish. While
 	// any of them is waiting, endBatch must also run after the next batch.
-	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
+	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
 	}
@@ -101,8 +101,8 @@ func (s *shard) nodeStopping() {
 // tick posts the periodic work that is due. It runs on the sweeper's goroutine.
 func (s *shard) tick(now time.Time) {
 	a, elapsed := s.published.Load(), int64(now.Sub(clockOrigin))
-	if a.timers.due() {
-		a.post(a.timers.sweep)
+	if s.clock.reached(a.timers.Next()) {
+		a.post(a.timers.Sweep)
 	}
 	if a.mail.restingDue() {
 		a.post(a.mail.forgetResting)
@@ -124,17 +124,17 @@ func (s *shard) tick(now time.Time) {
 	if a.waits.anySlow() {
 		a.post(a.waits.sweepSlow)
 	}
-	if at := a.passes.RetryAt(); at != 0 && at <= s.clock.seen() {
+	if s.clock.reached(a.passes.RetryAt()) {
 		a.post(a.indexes.retry)
 	}
 	if a.holds.any() {
 		a.post(a.holds.sweep)
 	}
-	if a.transactions.retryDue() {
-		a.post(a.transactions.retry)
+	if s.clock.reached(a.decisions.RetryAt()) {
+		a.post(a.decisions.Retry)
 	}
-	if a.outbox.retryDue(elapsed) {
-		a.post(a.outbox.retry)
+	if a.outbox.RetryDue(now) {
+		a.post(a.mail.retryOutbox)
 	}
 }
 
@@ -146,8 +146,8 @@ func (s *shard) quiet() bool {
 // inProgress reports whether the shard has work that will continue without further calls. The
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
-	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy() || s.passes.Busy() || s.transactions.busy() || s.holds.any()
+	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.Busy() || s.outbox.Busy() || s.mail.busy() ||
+		s.tasks.busy() || s.collections.busy() || s.passes.Busy() || s.transactions.busy() || s.decisions.Busy() || s.holds.any()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
@@ -164,7 +164,7 @@ func (s *shard) endActivation(err error) {
 	s.ownership.endLiveRaise()
 	s.gate.reset(err)
 	s.sessions.reset()
-	s.outbox.reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
+	s.outbox.Reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
 	s.subscriptions.reset()
 	s.shapes.reset()

@@ -23,6 +23,9 @@ func (a *audit) require(field string, holds bool) {
 	}
 }
 
+// note records the result of a part in another package, which is the name of a field or "".
+func (a *audit) note(violated string) { a.require(violated, violated == "") }
+
 // checkInvariants ends the process if invariants are enabled and one of them does not hold.
 func (s *shard) checkInvariants() {
 	if invariants.Enabled {
@@ -41,12 +44,13 @@ func (s *shard) audit() string {
 	s.gate.audit(a)
 	s.waits.audit(a)
 	s.watches.audit(a)
-	s.timers.audit(a)
+	a.note(s.timers.Audit(s.gate.busy()))
 	s.sessions.audit(a)
 	s.dedup.audit(a)
 	s.transactions.audit(a)
 	s.holds.audit(a)
-	s.outbox.audit(a)
+	a.note(s.outbox.Audit(s.gate.busy(), auditLimit))
+	s.mail.audit(a)
 	s.tasks.audit(a)
 	s.collections.audit(a)
 	s.subscriptions.audit(a)

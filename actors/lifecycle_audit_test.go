@@ -1,10 +1,12 @@
 package actors
 
 import (
+	"context"
 	"testing"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -21,10 +23,19 @@ func auditedShard(t *testing.T) (*shard, *grain) {
 	return s, s.residents.newGrain(s.residents.ofKind(0), "a")
 }
 
+// loadNow starts a read of the store, and does the work of the loader and of the mailbox for it.
+func loadNow(s *shard, start func()) {
+	s.box.enter() // so that the event is only queued
+	start()
+	s.rt.loader.queue[0](context.Background())
+	s.box.gather()
+	s.box.todo.event()
+}
+
 func TestAuditDoesNotAllocate(t *testing.T) {
 	s, g := auditedShard(t)
 	s.gate.markDirty(g)
-	s.outbox.add(1, new(message), nil)
+	s.mail.addToOutbox(1, new(message), nil)
 	var field string
 	if n := testing.AllocsPerRun(1000, func() { field = s.audit() }); n > 0 || field != "" {
 		t.Errorf("%v allocations, and a violation of %q", n, field)
@@ -61,19 +72,24 @@ func TestAuditNotices(t *testing.T) {
 		"inbox.changed":         func() { g.ownInbox().changed = []*message{{}} },
 		"waits.slow":            func() { s.waits.slow.running = []*slowCall{{}} },
 		"watches.committing":    func() { s.watches.committing = []topicEvent{{}} },
-		"timers.committing":     func() { s.timers.add(1) },
+		"timers.committing":     func() { s.timers.Put(new(commit.Buffer), record.TimerKey{Due: 1}) },
 		"sessions.openers":      func() { s.sessions.openers.add(&s.waiting, new(call)) },
 		"dedup.committing":      func() { s.dedup.committing = []*dedupEntry{{}} },
 		"transactions.running":  func() { s.transactions.running = new(capture) },
-		"decisions.waiting": func() {
-			s.transactions.decisions.loaded = true
-			s.transactions.decisions.waiting.add(&s.waiting, new(call))
+		"transactions.loadWaiters": func() {
+			loadNow(s, s.decisions.Load)
+			s.transactions.loadWaiters.add(&s.waiting, new(call))
 		},
-		"holds.grains":      func() { s.holds.grains = []*grain{g} },
-		"extra.hold":        func() { g.set(held) },
-		"outbox.committing": func() { s.outbox.committing = []*message{{}} },
-		"outbox.queues":     func() { s.outbox.queue(1).messages = []*message{{number: 2}, {number: 1}} },
-		"outbox.n":          func() { s.outbox.n++ },
+		"holds.grains": func() { s.holds.grains = []*grain{g} },
+		"extra.hold":   func() { g.set(held) },
+		"mail.outboxWaiters": func() {
+			loadNow(s, s.outbox.Load)
+			s.mail.outboxWaiters.add(&s.waiting, new(call))
+		},
+		"outbox.queues": func() {
+			s.outbox.Add(1, outgoing{Number: 2})
+			s.outbox.Add(1, outgoing{Number: 1})
+		},
 		"tasks.committing":  func() { s.tasks.committing = []taskStep{{}} },
 		"tasks.count":       func() { s.tasks.count.Add(1) },
 		"shard.effects":     func() { s.effects.wake("waiter") },

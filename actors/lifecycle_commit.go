@@ -14,7 +14,7 @@ import (
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
-	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.transactions.changed()
+	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -57,8 +57,8 @@ func (s *shard) encode(f *commit.Buffer) error {
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
 	s.tasks.encode()        // after the states, for the same reason
 	s.shapes.encode(f)
-	s.transactions.encode(f)
-	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
+	s.decisions.Encode(f)
+	return cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
 }
 
 // encodeGrain adds to f the records that the parts keep for one dirty grain.
@@ -74,7 +74,7 @@ func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
 		if envelope != nil {
 			s.indexes.encodeEntries(f, g)
 		}
-		s.timers.encode(f, g, record.TableState, &g.timer, g.due())
+		s.moveTimer(f, g, record.TableState, &g.timer, g.due())
 	}
 	g.clear(mailOnly)
 	if t := g.dedup(); t != nil {
@@ -113,7 +113,7 @@ func (s *shard) onVerdict(verdict storage.Verdict) {
 
 // committed notifies the parts that the commit is durable. The replies are sent last.
 func (s *shard) committed() {
-	s.timers.committed()
+	s.timers.Committed()
 	s.gate.committed()
 	s.dedup.committed()
 	s.collections.committed()
@@ -122,8 +122,10 @@ func (s *shard) committed() {
 	s.shapes.committed()
 	s.passes.Committed()
 	s.holds.committed()
-	s.transactions.committed()
-	s.outbox.committed()
+	s.decisions.Committed()
+	if resumed := s.outbox.Committed(); resumed {
+		s.timers.Again()
+	}
 	s.watches.committed()
 	s.gate.answerCommitted()
 }
@@ -135,14 +137,14 @@ func (s *shard) rollback(err error) {
 	s.dedup.rollback()
 	s.collections.rollback()
 	s.watches.dropEvents()
-	s.outbox.rollback()
+	s.outbox.Rollback()
 	s.mail.rollback()
 	s.tasks.rollback()
 	s.shapes.rollback()
 	s.passes.Rollback()
-	s.transactions.rollback()
+	s.decisions.Rollback()
 	s.subscriptions.rollback()
-	s.timers.rollback()
+	s.timers.Rollback()
 	s.sessions.rollback()
 	s.gate.answerRolledBack(err)
 }

@@ -3,6 +3,7 @@ package actors
 import (
 	"encoding/json"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -44,7 +45,7 @@ func (s *shard) grainHeld(g *grain) {
 // grainFreed resumes the work that was skipped while a grain was held.
 func (s *shard) grainFreed(g *grain, kindIndex int) {
 	if due := g.due(); due != 0 && due <= s.now() {
-		s.timers.sweepAt(due)
+		s.timers.SweepAt(due)
 	}
 	s.mail.resumeInbox(g, kindIndex)
 }
@@ -137,7 +138,7 @@ func (g *grain) bytes() int {
 // due returns the time of the timer of the grain's state record, or 0.
 func (g *grain) due() int64 {
 	if g.is(listed) {
-		return earlier(g.state.Due(), g.listing().expires())
+		return host.Earlier(g.state.Due(), g.listing().expires())
 	}
 	return g.state.Due()
 }

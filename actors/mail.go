@@ -51,6 +51,11 @@ type mail struct {
 	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
 	// durable yet. No load may start until they are, because the load would miss them.
 	unloaded grainFlags
+	// outboxWaiters contains the calls that need the stored outbox.
+	// Invariant: empty once that is loaded.
+	outboxWaiters waitQueue
+	skippedTimer  bool // an inbox's turn was skipped because the outbox was not loaded
+	orphans       int  // the loaded messages of the outbox that are not linked to their senders' inboxes
 	// moves is nil until moveInbox is called, and after a rollback.
 	moves *aliasMoves
 	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
@@ -66,6 +71,11 @@ type mail struct {
 	activated int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
+}
+
+func (ml *mail) audit(a *audit) {
+	a.waiting += ml.outboxWaiters.len()
+	a.require("mail.outboxWaiters", ml.outboxWaiters.len() == 0 || !ml.shard.outbox.Loaded())
 }
 
 // sharedMail holds what the mail of all shards shares.
@@ -88,7 +98,7 @@ func (ml *mail) start() {
 
 // changed reports whether messages need a commit even if no grain is dirty.
 func (ml *mail) changed() bool {
-	return len(ml.loose) > 0 || len(ml.overdue) > 0 || ml.shard.outbox.commits()
+	return len(ml.loose) > 0 || len(ml.overdue) > 0 || ml.shard.outbox.Changed()
 }
 
 // committed updates the table of failed messages with the changes that the commit has made
@@ -107,8 +117,12 @@ func (ml *mail) rollback() {
 	ml.moves, ml.failureChanges = nil, nil
 }
 
-// reset cancels any pending survey of the inboxes; see mail_survey.go.
-func (ml *mail) reset() { ml.failures.reset(nil) }
+// reset passes the calls that wait for the outbox to the next activation, and cancels any pending survey
+// of the inboxes; see mail_survey.go.
+func (ml *mail) reset() {
+	ml.shard.ownership.deferAll(&ml.outboxWaiters)
+	ml.failures.reset(nil)
+}
 
 // busy reports whether a runaway chain of messages (see mail_pace.go) is pausing. Such a chain
 // continues by itself.
@@ -223,7 +237,7 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 		s.counts.deliveries.Add(1)
 		return s.rt.mail.dispatcher.sendLocal(to, msg)
 	default:
-		s.outbox.add(to, msg, sender)
+		ml.addToOutbox(to, msg, sender)
 	}
 	return nil
 }

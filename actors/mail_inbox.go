@@ -3,6 +3,7 @@ package actors
 import (
 	"slices"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -252,7 +253,7 @@ func (ib *inbox) due(now int64) (first int64) {
 		first = msg.GetNextAtMs()
 	}
 	ib.each(func(msg *message) bool {
-		first = earlier(first, msg.GetNextAtMs())
+		first = host.Earlier(first, msg.GetNextAtMs())
 		return first > now
 	})
 	return first

@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"slices"
 	"sync/atomic"
+
+	"github.com/quern-io/quern/actors/internal/outbox"
 )
 
 // On a single node whose store is not durable, messages pass between shards in memory, without an
@@ -81,7 +83,7 @@ func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 
 // full reports whether so many messages are in transit that no more may be sent.
 func (local *localQueues) full() bool {
-	return local.n.Load() >= outboxMessages || local.bytes.Load() >= outboxBytes
+	return local.n.Load() >= outbox.MaxMessages || local.bytes.Load() >= outbox.MaxBytes
 }
 
 func (queue *localQueue) seal(*dispatcher) {
@@ -96,17 +98,17 @@ func (queue *localQueue) dispatch(dp *dispatcher) { dp.rt.shards[queue.to].hostW
 func (*localQueue) needs() needs { return needsWorker }
 
 func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
-	if s.outbox.admitDelivery(c) {
-		s.outbox.beginDelivery(c)
+	if s.mail.admitDelivery(c) {
+		s.mail.beginDelivery(c)
 		queue.arrive(s, c)
-		s.outbox.endDelivery(c, 0)
+		s.mail.endDelivery(c, 0)
 	}
 }
 
-// arrive delivers up to localBatch messages, or deliveryBytes. It runs in a turn of the receiving shard.
+// arrive delivers up to localBatch messages, or outbox.BatchBytes. It runs in a turn of the receiving shard.
 func (queue *localQueue) arrive(s *shard, c *call) {
 	for range min(localBatch, len(queue.sent)-queue.arrived) {
-		if queue.bytes >= deliveryBytes {
+		if queue.bytes >= outbox.BatchBytes {
 			return
 		}
 		msg := queue.sent[queue.arrived]

@@ -24,7 +24,7 @@ type message struct {
 	// when it is first needed; see callInfo and encode.
 	info   *callinfo.Info
 	bytes  int    // approximate size in memory
-	number uint64 // orders the messages of an inbox or of the outbox
+	number uint64 // orders the messages of an inbox or of a delivery batch
 	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
 	// since the last commit started.
 	change int
@@ -45,11 +45,8 @@ type message struct {
 	// storedTicket is the key of the task's entry in the stored task queue, once the commit in flight
 	// is durable, or 0 if there is no such entry.
 	storedTicket uint64
-	// durable is set once the message may leave the outbox. Until the message has left the outbox,
-	// the message counts against the limit of its sender's inbox, which is in the field sender.
-	durable bool
-	queue   *outQueue
-	sender  *inbox
+	// sender is the inbox against whose limit the message counts while it is in the outbox, or nil.
+	sender *inbox
 }
 
 // messagePool recycles messages that are no longer referenced.
@@ -65,7 +62,7 @@ func (p *messagePool) get() *message {
 // put recycles a message that has been applied, unless a commit still has to delete the message's
 // record.
 func (p *messagePool) put(msg *message) {
-	if msg.stored || msg.queue != nil {
+	if msg.stored {
 		return
 	}
 	*msg = message{}

@@ -79,14 +79,14 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	}
 	full := waiting.reachesMailLimit(of) && ml.overfills(g, t, ib, waiting, of)
 	switch {
-	case !full && !s.outbox.full() && !s.rt.mail.dispatcher.local.full():
+	case !full && !s.outbox.Full() && !s.rt.mail.dispatcher.local.full():
 		return nil
 	case !slices.ContainsFunc(sent, func(one kind.Message) bool { return !one.Cancel }):
 		return nil
-	case s.outbox.paused():
+	case s.outbox.Paused():
 		return ml.overloaded("grains are paused and too many messages are waiting; run quern grain resume to deliver them")
 	case !full:
-		return ml.overloaded("too many messages are waiting for delivery to other shards: %d", int64(s.outbox.n)+s.rt.mail.dispatcher.local.n.Load())
+		return ml.overloaded("too many messages are waiting for delivery to other shards: %d", int64(s.outbox.Len())+s.rt.mail.dispatcher.local.n.Load())
 	default:
 		return ml.overloaded("%d messages from %s/%s are already waiting; run quern grain show to see why", waiting.n, g.kind.kind.Name(), g.key)
 	}

@@ -3,12 +3,14 @@ package actors
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/inspect"
+	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -54,9 +56,9 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		s.gate.markDirty(g) // so that the reply waits for the commit
 		return true, nil
 	}
-	if msg := s.outbox.find(g, id); msg != nil && command.GetMethod() == handles.GrainDrop {
+	if to, e, found := ml.findOutgoing(g, id); found && command.GetMethod() == handles.GrainDrop {
 		reply.Reply = []byte("{}")
-		err := s.outbox.dropPosted(g, msg)
+		err := ml.dropOutgoing(g, to, e)
 		return err == nil, err
 	}
 	if g.standsIn() { // the message may be stored under another name of its kind
@@ -84,31 +86,28 @@ func (ib *inbox) find(id string) *message {
 	return nil
 }
 
-// find returns the message with the given ID that g has sent to another shard, or nil.
-func (o *outbox) find(g *grain, id string) *message {
-	for _, queue := range o.queues {
-		for _, msg := range queue.messages {
-			if msg.GetRefusal() == nil && msg.sentBy(g) && msg.id() == id {
-				return msg
-			}
+// findOutgoing returns the message with the given ID that g has sent to another shard, and that shard.
+func (ml *mail) findOutgoing(g *grain, id string) (_ uint32, _ outgoing, found bool) {
+	for to, e := range ml.shard.outbox.All() {
+		if msg := e.Message; msg.GetRefusal() == nil && msg.sentBy(g) && msg.id() == id {
+			return to, e, true
 		}
 	}
-	return nil
+	return 0, outgoing{}, false
 }
 
-// dropPosted makes the next commit delete a message from the outbox. The grains must be paused, so
-// that the message is not delivered before that commit. The message is not delivered even if the
-// grains are resumed in the meantime, because a resumption also needs a commit to take effect.
-func (o *outbox) dropPosted(g *grain, msg *message) error {
-	switch {
-	case o.pause.since == 0:
-		return failure.New(failure.ConditionFailed, "message %s is being delivered to another shard; run quern grain pause before dropping it", msg.id())
-	case msg.queue.inProgress || !msg.stored || o.pause.stored == 0:
-		return failure.New(failure.Overloaded, "message %s is being sent; try again", msg.id()).After(time.Second)
-	case !slices.Contains(o.dropped, msg) && !slices.Contains(o.droppedCommitting, msg):
-		o.dropped = append(o.dropped, msg)
+// dropOutgoing makes the next commit delete a message from the outbox.
+func (ml *mail) dropOutgoing(g *grain, to uint32, e outgoing) error {
+	s := ml.shard
+	id := e.Message.id()
+	err := s.outbox.Drop(to, e.Number)
+	if errors.Is(err, outbox.ErrNotPaused) {
+		return failure.New(failure.ConditionFailed, "message %s is being delivered to another shard; run quern grain pause before dropping it", id)
 	}
-	o.shard.gate.markDirty(g) // so that the reply waits for the commit
+	if err != nil {
+		return failure.New(failure.Overloaded, "message %s is being sent; try again", id).After(time.Second)
+	}
+	s.gate.markDirty(g) // so that the reply waits for the commit
 	return nil
 }
 
@@ -200,17 +199,16 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 	for _, msg := range listed {
 		infos = append(infos, ml.describe(g, msg))
 	}
-	for _, queue := range s.outbox.queues {
-		for _, msg := range queue.messages {
-			if msg.sender == ib {
-				one := ml.describe(g, msg)
-				one.Status, one.DueAt = "sent", nil
-				infos = append(infos, one)
-			}
+	for _, e := range s.outbox.All() {
+		if e.Message.sender == ib {
+			one := ml.describe(g, e.Message)
+			one.Status = "sent"
+			one.DueAt = nil
+			infos = append(infos, one)
 		}
 	}
 	for i := range infos {
-		if one := &infos[i]; s.outbox.paused() && one.Status != "refused" && one.Status != "failed" && one.Status != "running" {
+		if one := &infos[i]; s.outbox.Paused() && one.Status != "refused" && one.Status != "failed" && one.Status != "running" {
 			one.Status = "paused"
 		}
 	}

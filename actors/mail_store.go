@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/storage"
 )
@@ -63,7 +64,7 @@ func (ml *mail) forgetResting() {
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
-		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.paused() && earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
+		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
 			ml.rest(g)
 			continue
 		}
@@ -110,8 +111,7 @@ func (ml *mail) encode(f *commit.Buffer) error {
 
 // addTimer adds to the commit a timer for an inbox, which may have other timers.
 func (ml *mail) addTimer(f *commit.Buffer, id keyID, due int64) {
-	addTimer(f, id, record.TableMail, due, false)
-	ml.shard.timers.add(due)
+	ml.shard.timers.Put(f, id.timer(record.TableMail, due))
 }
 
 // keptChanges is the longest list of changed messages that an inbox reuses for the next commit.
@@ -150,7 +150,7 @@ func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 	}
 	ib.timerUnsure = false
 	if ib.timer == 0 || due == 0 || due < ib.timer || ib.timer <= s.now() {
-		s.timers.encode(f, g, record.TableMail, &ib.timer, due)
+		s.moveTimer(f, g, record.TableMail, &ib.timer, due)
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func (ml *mail) install(g *grain, read []*message) {
 	}
 	ib.messages = append(ib.messages, arrived...)
 	s.residents.charge(ib.weight() - before)
-	ib.away += s.outbox.adopt(g, ib)
+	ml.adoptOrphans(g, ib)
 }
 
 // storeUnloaded makes the next commit store the new messages of a grain that could not be loaded.

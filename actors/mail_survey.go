@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -81,7 +82,7 @@ func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error
 	overdue := make(map[keyID]int64)
 	visit := func(id keyID, msg *message) {
 		if due := msg.GetNextAtMs(); !msg.kept() && !msg.queued() && due < now-overdueAfter && len(overdue) < overdueLimit {
-			overdue[id] = earlier(overdue[id], due)
+			overdue[id] = host.Earlier(overdue[id], due)
 		}
 		if paused && !msg.kept() && msg.firstDue() <= now {
 			s.rt.logOverdue(ctx, "overdue message is waiting because grains are paused; run quern grain resume to deliver it", id, msg)
@@ -125,7 +126,7 @@ func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, vis
 			err = record.ErrKey
 		}
 		if err != nil {
-			r.log.ErrorContext(ctx, "message record ignored", slog.Any("shard", shard), slog.String("kind", kind), slog.String("key", grainKey), slog.Any("err", err), damaged)
+			r.log.ErrorContext(ctx, "message record ignored", slog.Any("shard", shard), slog.String("kind", kind), slog.String("key", grainKey), slog.Any("err", err), host.Damaged)
 			return true
 		}
 		visit(keyID{kind, grainKey}, msg)

@@ -119,7 +119,7 @@ func (o *ownership) admit(c *call) bool {
 			return true
 		}
 		if c.internal() {
-			o.shard.timers.again()
+			o.shard.timers.Again()
 		}
 		c.complete(errNotOwner)
 	case raising:

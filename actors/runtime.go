@@ -28,6 +28,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/locals"
@@ -279,8 +280,8 @@ type pools struct {
 
 // sweeper is the state of the periodic work; see sweepAll.
 type sweeper struct {
-	ticks  atomic.Uint64
-	behind chan *shard // shards with a backlog of timers; has room for all shards
+	ticks   atomic.Uint64
+	backlog *timers.Backlog
 }
 
 // New validates cfg and returns a runtime that has not been started. It does no I/O.
@@ -319,7 +320,8 @@ func New(cfg Config) (*Runtime, error) {
 	r.loader.wake = make(chan struct{}, loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}
 	r.mail.startsPaused.Store(cfg.Paused)
-	r.sweeper.behind, r.mail.surveys = make(chan *shard, shards), make(chan struct{}, 1)
+	r.sweeper.backlog = timers.NewBacklog(shards)
+	r.mail.surveys = make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
 	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
@@ -358,8 +360,10 @@ func (r *Runtime) Start(ctx context.Context) error {
 	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
 	r.life.background.Go(func() { r.surveyAll(ctx) })
+	// Backlogs of timers use half of the processors plus one. So even on two processors, one page can be
+	// read while the turns of another page run.
 	for range runtime.GOMAXPROCS(0)/2 + 1 {
-		r.life.background.Go(func() { r.catchUp(ctx) })
+		r.life.background.Go(func() { r.sweeper.backlog.Run(ctx) })
 	}
 
 	r.life.system = pactor.NewActorSystem(pactor.WithLoggerFactory(func(*pactor.ActorSystem) *slog.Logger { return r.log }))

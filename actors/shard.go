@@ -6,6 +6,7 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 
 	"github.com/quern-io/quern/actors/internal/polls"
+	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -49,7 +50,7 @@ type shard struct {
 // comment on the type of each field explains why that state must survive.
 type lasting struct {
 	numbers  numbers
-	backlog  backlog
+	backlog  timers.Place
 	runaways runaways
 	watchdog watchdog
 	settlers settlers
@@ -101,6 +102,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.meter.init(s)
 	s.ownership.init(s)
 	s.numbers.init(s)
+	s.backlog.Init(rt.sweeper.backlog, s.box.post)
 	s.watchdog.init(s)
 	s.settlers.init(s)
 	s.locals.init(s)

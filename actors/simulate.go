@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -68,12 +69,12 @@ func (sl *settlers) settle() {
 		s.activation.post(s.tasks.sweep) // as an event, so that another batch starts the work that the sweep finds
 		return
 	}
-	next := s.timers.nextDue()
+	next := s.timers.Next()
 	if next != 0 && next <= s.now() {
-		s.timers.sweep()
+		s.timers.Sweep()
 		return
 	}
-	next = earlier(next, s.tasks.nextDue())
+	next = host.Earlier(next, s.tasks.nextDue())
 	wait := time.Duration(0)
 	if next != 0 {
 		wait = time.Duration(next-s.now()) * time.Millisecond

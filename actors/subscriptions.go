@@ -117,7 +117,7 @@ func (sb *subscriptions) newMessage(from, to keyID, method string, request []byt
 // postpones the publisher's message, and lets the grain's other messages go first.
 func (sb *subscriptions) delayPublisher(g *grain, msg *message) bool {
 	s := sb.shard
-	if !s.outbox.crowded() {
+	if !s.mail.crowded() {
 		return false
 	}
 	if sb.crowded == nil {
@@ -136,7 +136,7 @@ func (sb *subscriptions) resumePublishers() {
 	if len(sb.crowded) == 0 {
 		return
 	}
-	if s.outbox.crowded() {
+	if s.mail.crowded() {
 		sb.pollLocalQueues()
 		return
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
@@ -130,7 +131,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 	s := sb.shard
 	e, err := fanout.Open(&envelope.MessageRecord)
 	if err != nil {
-		s.rt.log.Error("malformed message dropped", slog.String("from", envelope.GetFromKind()+"/"+envelope.GetFromKey()), slog.Any("err", err), damaged)
+		s.rt.log.Error("malformed message dropped", slog.String("from", envelope.GetFromKind()+"/"+envelope.GetFromKey()), slog.Any("err", err), host.Damaged)
 		return
 	}
 	// All messages are added before any handler runs, because a handler may never return.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -156,7 +157,7 @@ func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64)
 		if entry, ok := record.ParseQueuedTask(key, value); ok {
 			page = append(page, entry)
 		} else {
-			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey), damaged)
+			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey), host.Damaged)
 		}
 		return len(page) < taskPage
 	})

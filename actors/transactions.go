@@ -22,7 +22,7 @@ func grainOf(st *Step) *grain {
 }
 
 // transactions is the part that runs calls on several grains: transactions, independent steps and
-// imports. It stores only decisions; all other changes are committed with the grains.
+// imports. It stores nothing itself: its changes are committed with the grains, or as decisions.
 type transactions struct {
 	part
 	items []*grain // the grains of the running call
@@ -34,8 +34,10 @@ type transactions struct {
 	// Invariant: alone is nil between turns.
 	alone *grain
 	// attempts holds the running attempts, by their numbers.
-	attempts  map[uint64]*transaction
-	decisions decisions
+	attempts map[uint64]*transaction
+	// loadWaiters contains the calls that need the stored decisions.
+	// Invariant: empty once those are loaded.
+	loadWaiters waitQueue
 	// stateChunks holds the chunks received so far of each state that is imported in several
 	// chunks.
 	stateChunks map[*grain][]byte
@@ -43,8 +45,8 @@ type transactions struct {
 
 func (tx *transactions) audit(a *audit) {
 	a.require("transactions.running", tx.running == nil && tx.alone == nil)
-	a.require("decisions.waiting", !tx.decisions.loaded || tx.decisions.waiting.len() == 0)
-	a.waiting += tx.decisions.waiting.len()
+	a.require("transactions.loadWaiters", !tx.shard.decisions.Loaded() || tx.loadWaiters.len() == 0)
+	a.waiting += tx.loadWaiters.len()
 }
 
 // stepsOf is like compose for an operation that has just arrived. It also checks that the caller may run

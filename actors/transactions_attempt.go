@@ -233,7 +233,7 @@ func (tx *transactions) refuseAttempt(t *transaction) error {
 		return errStopping
 	case int64(time.Since(clockOrigin)) >= t.deadline:
 		return failure.New(failure.Overloaded, "the transaction could not get its grains in time; nothing was done").After(time.Second)
-	case t.attempt == 0 && tx.decisions.bytes >= maxDecisionBytes:
+	case t.attempt == 0 && s.decisions.Full():
 		s.counts.overloaded.Add(1)
 		return failure.New(failure.Overloaded, "too many transactions of this shard are waiting for other shards to finish them").After(time.Second)
 	default:

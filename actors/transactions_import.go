@@ -63,7 +63,7 @@ func (importKind) Gather(steps []Step, reply proto.Message) {
 func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	s := tx.shard
 	in, _ := st.Command.(*kind.Import)
-	if s.rt.kinds[st.KindIndex].userCode && !s.outbox.paused() {
+	if s.rt.kinds[st.KindIndex].userCode && !s.outbox.Paused() {
 		return failure.New(failure.ConditionFailed, "user-defined grains must be paused during an import, so that no message is applied twice; run quern grain pause")
 	}
 	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
@@ -155,7 +155,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		c.complete(failure.New(failure.Denied, "operate")) // as the access check names a missing right
 		return true
 	}
-	if s.outbox.awaitLoad(c) { // the outbox knows whether grains are paused
+	if s.mail.awaitOutbox(c) { // the outbox knows whether grains are paused
 		return true
 	}
 	err := s.collections.admitImport(c)

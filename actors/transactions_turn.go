@@ -3,6 +3,7 @@ package actors
 import (
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -48,7 +49,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 func (tx *transactions) begin(c *call) {
 	s, t := tx.shard, c.txn
 	t.call, t.began = c, s.now()
-	t.deadline = earlier(c.deadline, int64(time.Since(clockOrigin)+transactionLimit))
+	t.deadline = host.Earlier(c.deadline, int64(time.Since(clockOrigin)+transactionLimit))
 	if t.calls {
 		of := c.identify()
 		if of.Of == "" {

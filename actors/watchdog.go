@@ -154,7 +154,7 @@ func (wd *watchdog) quarantine(g *grain, method string) {
 	x.lost.quarantine = min(2*x.lost.quarantine, maxQuarantine)
 	x.lost.until = s.now() + x.lost.quarantine.Milliseconds()
 	g.set(quarantined)
-	s.timers.sweepAt(x.lost.until)
+	s.timers.SweepAt(x.lost.until)
 }
 
 // refuseQuarantined rejects a call while its grain is quarantined, and reports whether the call was
@@ -167,7 +167,7 @@ func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
 		return false
 	}
 	if c.internal() {
-		s.timers.sweepAt(g.extra.lost.until)
+		s.timers.SweepAt(g.extra.lost.until)
 	}
 	if ib := g.inbox(); ib != nil && c.takesMessage() {
 		ib.called = false // the inbox's timer will schedule another turn

@@ -1,6 +1,7 @@
 package arch
 
 import (
+	"cmp"
 	"go/ast"
 	"go/types"
 	"slices"
@@ -15,7 +16,7 @@ var coreParts = []string{"gate", "ownership", "residents"}
 // event would only be a second name.
 var directCalls = map[string]string{
 	"gate.failEncode uses sessions.takeBack":      "only sessions keep results outside the grain that is rolled back",
-	"ownership.admit uses timers.again":           "only a sweep repeats the internal call that an expired lease drops",
+	"ownership.admit uses timers.Again":           "only a sweep repeats the internal call that an expired lease drops",
 	"ownership.remainingWork uses waits.anySlow":  "the error of a drain names slow handlers as its cause",
 	"ownership.startDraining uses waits.failSlow": "only slow handlers need a second turn, which a draining shard cannot give",
 	"residents.startLoad uses mail.delaysLoads":   "only mail writes records for a grain that could not be loaded",
@@ -28,6 +29,7 @@ const maxDirectCalls = 10
 func checkDirection(t *testing.T, p *actorsPackage) {
 	t.Helper()
 	features := p.features(t)
+	methods := p.foreignMethods(features)
 	bodies := make(map[types.Object]*ast.FuncDecl) // the functions that have not been reached
 	var reached []*ast.FuncDecl
 	for _, file := range p.files {
@@ -45,15 +47,17 @@ func checkDirection(t *testing.T, p *actorsPackage) {
 	for i := 0; i < len(reached); i++ {
 		for n := range ast.Preorder(reached[i].Body) {
 			id, _ := n.(*ast.Ident)
-			switch used := p.info.Uses[id]; {
-			case used == nil, used.Pkg() != p.pkg:
-			case p.belongsTo(features, used):
-				use := nameOf(p.info.Defs[reached[i].Name]) + " uses " + nameOf(used)
+			used := p.info.Uses[id]
+			if used == nil || used.Pkg() != p.pkg {
+				continue
+			}
+			if p.belongsTo(features, used) {
+				use := nameOf(p.info.Defs[reached[i].Name]) + " uses " + cmp.Or(methods[id], nameOf(used))
 				found[use] = true
 				if directCalls[use] == "" {
 					t.Errorf("%s: %s, but a core part may reach a feature only through actors/lifecycle*.go", p.fset.Position(id.Pos()), use)
 				}
-			case bodies[used] != nil:
+			} else if bodies[used] != nil {
 				reached = append(reached, bodies[used])
 				delete(bodies, used)
 			}
@@ -69,13 +73,21 @@ func checkDirection(t *testing.T, p *actorsPackage) {
 	}
 }
 
-// features returns the file prefixes of the features. A new part counts as a feature.
+// features returns the file prefixes of the features. A new part counts as a feature. A part in another
+// package counts by the name of its field.
 func (p *actorsPackage) features(t *testing.T) map[string]bool {
 	t.Helper()
 	features := map[string]bool{"polls": true} // its state is in another package
 	for _, part := range p.fieldOwners(t) {
 		prefix := p.prefix(part.Pos())
 		features[prefix] = !slices.Contains(coreParts, prefix)
+	}
+	for _, holder := range []string{"activation", "lasting"} {
+		for _, field := range fieldsOf(p.lookup(t, holder).Type()) {
+			if isForeign(field) {
+				features[field.Name()] = true
+			}
+		}
 	}
 	delete(features, "numbers") // counters that call no other part
 	return features
@@ -87,12 +99,37 @@ func (p *actorsPackage) belongsTo(features map[string]bool, object types.Object)
 	case *types.Func:
 		return features[p.prefix(object.Pos())]
 	case *types.Var:
-		// The types of other packages are not loaded, so fields such as shard.polls count by name.
-		foreign := strings.Contains(object.Type().String(), "invalid type")
-		return object.IsField() && (features[p.prefix(object.Pos())] || (features[object.Name()] && foreign))
+		return object.IsField() && (features[p.prefix(object.Pos())] || (features[object.Name()] && isForeign(object)))
 	default:
 		return false
 	}
+}
+
+// isForeign reports whether the type of a field is from another package. Those types are not loaded.
+func isForeign(field types.Object) bool {
+	return strings.Contains(field.Type().String(), "invalid type")
+}
+
+// foreignMethods finds the uses of the features in other packages, such as s.timers.Again. It maps the
+// identifier of the field to the name "timers.Again".
+func (p *actorsPackage) foreignMethods(features map[string]bool) map[*ast.Ident]string {
+	methods := make(map[*ast.Ident]string)
+	for _, file := range p.files {
+		for n := range ast.Preorder(file) {
+			method, ok := n.(*ast.SelectorExpr)
+			if !ok {
+				continue
+			}
+			field, ok := method.X.(*ast.SelectorExpr)
+			if !ok || !features[field.Sel.Name] {
+				continue
+			}
+			if used := p.info.Uses[field.Sel]; used != nil && isForeign(used) {
+				methods[field.Sel] = field.Sel.Name + "." + method.Sel.Name
+			}
+		}
+	}
+	return methods
 }
 
 // nameOf returns the name of an object, preceded by its receiver's type if it is a method.

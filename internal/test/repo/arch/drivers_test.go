@@ -26,6 +26,12 @@ func checkDrivers(t *testing.T, p *actorsPackage) {
 			names[nameOf(used)] = true
 		}
 	}
+	for id, name := range p.foreignMethods(features) {
+		constructs := strings.HasSuffix(name, ".Init") || name == "polls.Table"
+		if slices.Contains(drivers, p.prefix(id.Pos())) && !constructs {
+			names[name] = true
+		}
+	}
 	if len(names) > driverUses {
 		t.Errorf("the drivers use too many functions of features: %d, limit %d:\n%s",
 			len(names), driverUses, strings.Join(slices.Sorted(maps.Keys(names)), " "))

@@ -1,0 +1,246 @@
+// Package timers finds the grains of a shard that are due.
+//
+// The timer table in the store is the only index of those grains, whether or not they are resident. In
+// memory, a [Table] keeps only a lower bound of the earliest due time. When that time has come, a sweep
+// reads the start of the table, and fires each timer that is due. Firing does not remove a timer; the
+// grain's turn does that. A timer may fire more than once, but it never fires early.
+//
+// A sweep reads its first page at once. Further pages are the shard's backlog, which waits for its turn
+// among the other shards; see [Backlog].
+package timers
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// The number of timers on the first page of a sweep, and on each page of its backlog.
+const (
+	firstPage   = 16
+	backlogPage = 128
+)
+
+// immediately is a due time that has always passed.
+const immediately = 1
+
+// Shard is the activation to which a [Table] belongs.
+type Shard interface {
+	host.Shard
+	// Fire queues the turn of a timer that is due. The shard may keep t.
+	Fire(t *record.TimerKey)
+	// FireAwaited queues the turns of the due timers for which calls are waiting, ahead of the backlog.
+	FireAwaited()
+	// MayFire reports whether a queued turn can still run, now or when the shard serves again.
+	MayFire() bool
+	// Crowded reports whether turns are queued or wait for the store, so that the next page should wait.
+	Crowded() bool
+}
+
+// Table is the timer table of one activation. Its methods must be called in a turn, unless they say
+// otherwise. Times are by the shard's clock, and 0 means never.
+type Table struct {
+	shard Shard
+	place *Place
+	// cursor is the key at which the sweep continues after a full page, even if nothing on that page
+	// could run. It is nil if there is no backlog.
+	cursor []byte
+	// next is a lower bound of the earliest due time, apart from the timers that have fired.
+	next atomic.Int64
+	// reading is set while a page is being read.
+	reading bool
+	// restart is set if Again was called during that read, so that the sweep must start over.
+	// Invariant: it is set only while reading is set.
+	restart bool
+	// refused is set from a rollback until the next sweep; see BackingOff.
+	refused bool
+	// committing is the due time of the earliest timer in the commit in flight.
+	// Invariant: it is 0 unless a commit is in flight.
+	committing int64
+	// missed is the due time of the earliest timer that the current sweep may not see, because the timer
+	// reaches the store after its part of the table has been read.
+	missed int64
+}
+
+// Init attaches the table to its activation, and to the shard's place in the backlog.
+func (t *Table) Init(shard Shard, place *Place) {
+	t.shard = shard
+	t.place = place
+	place.table = t
+}
+
+// Audit returns the name of a field whose invariant does not hold, or "". The argument reports whether
+// a commit is in flight.
+func (t *Table) Audit(committing bool) string {
+	switch {
+	case t.committing != 0 && !committing:
+		return "timers.committing"
+	case t.restart && !t.reading:
+		return "timers.restart"
+	default:
+		return ""
+	}
+}
+
+// Start asks for a first sweep, when the shard begins to serve.
+func (t *Table) Start() { t.next.Store(immediately) }
+
+// Next returns the time at which Sweep should be called, or 0. Any goroutine may call it.
+func (t *Table) Next() int64 { return t.next.Load() }
+
+// Busy reports whether a page is being read, or waits to be read.
+func (t *Table) Busy() bool { return t.reading || t.place.queued }
+
+// HasBacklog reports whether the current sweep has further pages.
+func (t *Table) HasBacklog() bool { return t.cursor != nil }
+
+// BackingOff reports whether messages must wait for the next sweep, after a refused commit. The rollback
+// has returned the processed messages to their inboxes, so without this delay the shard would spin if the
+// store kept refusing commits.
+func (t *Table) BackingOff() bool { return t.refused }
+
+// Put adds a timer to the commit that is starting.
+func (t *Table) Put(b *commit.Buffer, timer record.TimerKey) {
+	add(b, timer, false)
+	t.committing = host.Earlier(t.committing, timer.Due)
+	t.SweepAt(timer.Due)
+}
+
+// Delete adds the deletion of a timer to the commit that is starting.
+func (*Table) Delete(b *commit.Buffer, timer record.TimerKey) { add(b, timer, true) }
+
+func add(b *commit.Buffer, timer record.TimerKey, remove bool) {
+	start := len(b.Arena)
+	b.Arena = record.AppendTimerKey(b.Arena, timer.Due, timer.Class, timer.Kind, timer.Key)
+	b.Add(start, len(b.Arena), remove)
+}
+
+// Committed records that the timers of the commit are now visible to reads.
+func (t *Table) Committed() { t.committing = 0 }
+
+// Rollback restarts the sweep, so that it finds the timers whose turns have been undone.
+func (t *Table) Rollback() {
+	t.committing = 0
+	t.Again()
+	t.refused = true
+}
+
+// Again makes the next sweep start from the beginning of the table, as soon as possible.
+func (t *Table) Again() {
+	t.cursor = nil
+	t.restart = t.reading
+	t.next.Store(immediately)
+}
+
+// SweepAt schedules a sweep for the given time. If a timer's turn leaves the timer in the table, the
+// timer is certain to fire again only if that turn schedules a sweep.
+func (t *Table) SweepAt(at int64) {
+	if t.reading || t.cursor != nil {
+		t.missed = host.Earlier(t.missed, at)
+	}
+	t.next.Store(host.Earlier(t.next.Load(), at))
+}
+
+// Sweep starts to read the timers that are due, or keeps the current sweep going.
+func (t *Table) Sweep() {
+	t.refused = false
+	if t.cursor == nil {
+		t.startRead()
+		return
+	}
+	t.fallBehind()
+	if t.shard.Serving() {
+		t.shard.FireAwaited()
+	}
+}
+
+// startRead starts to read the next page.
+func (t *Table) startRead() {
+	s := t.shard
+	if !s.Serving() || t.reading || s.Stopping() {
+		return
+	}
+	if t.cursor == nil {
+		t.missed = 0
+	}
+	t.missed = host.Earlier(t.missed, t.committing)
+	t.reading = true
+	now := s.Now()
+	from := t.cursor
+	s.Read(func(ctx context.Context) func() {
+		p, err := readPage(ctx, s, from, now)
+		return func() { t.fire(p, err) }
+	})
+}
+
+// page is the result of one read.
+type page struct {
+	due []record.TimerKey
+	// cursor is the first key of the next page, or nil if this is the last page.
+	cursor []byte
+	// next is the time of the first timer that is not due, or 0 if there is none.
+	next int64
+}
+
+// readPage returns at most one page of due timers, starting at the given key, or at the start of the
+// table if that key is nil.
+func readPage(ctx context.Context, s host.Shard, from []byte, now int64) (page, error) {
+	table := []byte{record.TableTimer}
+	limit := backlogPage
+	if from == nil {
+		from = table
+		limit = firstPage
+	}
+	var p page
+	err := host.Scan(ctx, s, from, record.PrefixEnd(table), func(key, _ []byte) bool {
+		timer, err := record.ParseTimerKey(key)
+		switch {
+		case err != nil:
+			s.Log().ErrorContext(ctx, "timer record ignored", slog.Any("shard", s.ID()), slog.Any("err", err), host.Damaged)
+			return true
+		case timer.Due > now:
+			p.next = timer.Due
+			return false
+		case len(p.due) == limit:
+			p.cursor = slices.Clone(key)
+			return false
+		default:
+			p.due = append(p.due, timer)
+			return true
+		}
+	})
+	return p, err
+}
+
+// fire handles a page that has been read.
+func (t *Table) fire(p page, err error) {
+	s := t.shard
+	if !s.MayFire() {
+		return
+	}
+	t.reading = false
+	if err != nil {
+		s.ReadFailed("cannot read timers", err)
+		t.Again()
+		return
+	}
+	if t.restart {
+		t.restart = false
+		p.cursor = nil
+		p.next = immediately
+	}
+	t.cursor = p.cursor
+	next := host.Earlier(p.next, t.missed)
+	if p.cursor != nil {
+		next = s.Now()
+	}
+	t.next.Store(next)
+	for i := range p.due {
+		s.Fire(&p.due[i])
+	}
+}
