@@ -98,7 +98,7 @@ func (a *activation) postAfter(delay time.Duration, event func()) *time.Timer {
 // readStore runs the given function on a goroutine of the loader, and posts the event that the
 // function returns. Only that event may touch the shard's state.
 func (a *activation) readStore(read func(context.Context) (event func())) {
-	a.owner.rt.loader.run(func(ctx context.Context) { a.post(read(ctx)) })
+	a.owner.rt.loader.Add(func(ctx context.Context) { a.post(read(ctx)) })
 }
 
 // inBackground is like readStore, but is meant for calls to other grains. It runs the given
@@ -111,10 +111,10 @@ func (a *activation) inBackground(timeout time.Duration, ask func(context.Contex
 // inBackground is like activation.inBackground, but posts no event.
 func (r *Runtime) inBackground(timeout time.Duration, work func(context.Context)) {
 	r.life.background.Add(1)
-	r.workers.run(jobFunc(func() {
+	r.workers.Schedule(func() {
 		defer r.life.background.Done()
 		ctx, cancel := context.WithTimeout(r.life.ctx, timeout)
 		defer cancel()
 		work(ctx)
-	}))
+	})
 }

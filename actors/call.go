@@ -121,7 +121,7 @@ type rare struct {
 // was created in a synctest bubble must stay in that bubble.
 type callPool struct {
 	free     sync.Pool
-	activity *activity // nil only in tests
+	activity *measurements // nil only in tests
 }
 
 func (p *callPool) get() *call {

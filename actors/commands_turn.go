@@ -221,5 +221,5 @@ func (b *commandBatch) fail(cmd *op.Command, err error) {
 		err = errSlow
 	}
 	cmd.Reply, cmd.Err = cmd.Reply[:0], asFailure(err)
-	b.rt.activity.fail(cmd.Err)
+	b.rt.activity.Fail(cmd.Err)
 }

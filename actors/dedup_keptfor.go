@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/quern-io/quern/actors/internal/ask"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
 )
@@ -58,19 +59,21 @@ func (r *Runtime) inquire(ctx context.Context, pages []resultPage) {
 
 // messagesGone reports, for each result, whether its message is known to have left the inbox.
 func (r *Runtime) messagesGone(ctx context.Context, batch []*pagedResult) []bool {
-	questions, ids := make([]grainQuery, len(batch)), make([]string, len(batch))
+	questions := make([]ask.Question, len(batch))
+	ids := make([]string, len(batch))
 	for i, one := range batch {
 		kind, rest, _ := strings.Cut(one.kept.KeptFor, "/")
 		q := &questions[i]
-		q.kind = kind
-		ids[i], q.key, _ = strings.Cut(rest, "/")
-		q.method, q.request = handles.GrainMessages, []byte(`"`+ids[i]+`"`)
+		q.Kind = kind
+		ids[i], q.Key, _ = strings.Cut(rest, "/")
+		q.Method = handles.GrainMessages
+		q.Request = []byte(`"` + ids[i] + `"`)
 	}
 	type listed struct {
 		ID string `json:"id"`
 	}
 	gone := make([]bool, len(batch))
-	for i, list := range askGrains[[]listed](ctx, r.cfg.Invoker, questions) {
+	for i, list := range ask.All[[]listed](ctx, r.cfg.Invoker, questions) {
 		gone[i] = list != nil && !slices.Contains(*list, listed{ids[i]}) // older releases list all messages
 	}
 	return gone

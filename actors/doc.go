@@ -378,6 +378,6 @@
 // table of timers in the store. In addition, each call applies any overdue expiry to its grain
 // before using the grain. Config.QueueLimit and Config.WaitLimit bound the queues of each shard.
 // Config.ResidentLimit and Config.MemoryBudget bound the grains in memory, which are evicted by the
-// clock algorithm; see budget.go. A shard has at most 8,192 sessions, and does not evict a session
+// clock algorithm; see internal/budget. A shard has at most 8,192 sessions, and does not evict a session
 // that was used within the last 10 seconds.
 package actors

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -23,7 +24,7 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 	for _, sessions := range found {
 		waits = waits || len(sessions) > 0
 	}
-	if waits && !pause(ctx, grace, r.life.ctx.Done()) {
+	if waits && !workers.Pause(ctx, grace, r.life.ctx.Done()) {
 		return nil, ctx.Err()
 	}
 	if waits && r.life.ctx.Err() != nil {

@@ -53,7 +53,7 @@ func (r *Runtime) Resident() (n int) {
 }
 
 // BudgetUsed returns the bytes that the shards have charged to the budget.
-func (r *Runtime) BudgetUsed() int64 { return r.budget.used.Load() }
+func (r *Runtime) BudgetUsed() int64 { return r.budget.Used() }
 
 // Lookups returns how many idempotency keys were looked up in the store.
 func (r *Runtime) Lookups() (n int) {
@@ -295,18 +295,14 @@ func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 }
 
 // TakeNoSamples turns sampling off until the next sweep.
-func (r *Runtime) TakeNoSamples() { r.activity.sampler.SetChance(0) }
+func (r *Runtime) TakeNoSamples() { r.activity.Sampler.SetChance(0) }
 
 // Schedule runs f on one of the runtime's workers.
 func (r *Runtime) Schedule(f func()) { r.workers.Schedule(f) }
 
 // KeptWorkers returns the number of worker goroutines that have run a job and are kept for further
 // jobs.
-func (r *Runtime) KeptWorkers() int {
-	r.workers.mu.Lock()
-	defer r.workers.mu.Unlock()
-	return len(r.workers.all)
-}
+func (r *Runtime) KeptWorkers() int { return r.workers.Kept() }
 
 // StartAsync starts one piece of work through each asynchronous mechanism of a shard's current
 // activation. Each piece of work takes the duration d. The returned channel receives the name of

@@ -17,7 +17,7 @@ func (r *Runtime) newPasses(shards int) *passes.Node {
 	return passes.NewNode(passes.Config{
 		Kinds: &r.catalog, Shards: shards, Log: r.log,
 		MayStore:       func() bool { return r.cfg.UseFeature(featureIndexes) == nil },
-		Calls:          r.activity.samples.Load,
+		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
 	})
 }

@@ -47,7 +47,7 @@ func (c *call) complete(err error) {
 		c.pool.activity.measured(c)
 	}
 	if err != nil {
-		c.pool.activity.fail(err)
+		c.pool.activity.Fail(err)
 		if c.work == nil && c.reply != nil {
 			// The operation may be submitted again, and handlers expect an empty reply.
 			proto.Reset(c.reply)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/workers"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -203,7 +204,7 @@ func (r *Runtime) reportFailures(ctx context.Context, out *quernv1.NodeActivity)
 	for _, s := range r.shards {
 		t := &s.published.Load().mail.failures
 		if v := t.pending(); v != nil {
-			if !receive(ctx, v.done) {
+			if !workers.Receive(ctx, v.done) {
 				out.UncountedShards++
 			}
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/workers"
 )
 
 // When a shard is activated, a survey reads all its inboxes once, to find the messages that have
@@ -43,14 +44,14 @@ func (ml *mail) beginSurvey() {
 		return
 	}
 	ml.failures.reset(&survey{done: make(chan struct{}), outdated: make(map[keyID]bool)})
-	signal(s.rt.mail.surveys)
+	workers.Signal(s.rt.mail.surveys)
 }
 
 // surveyAll runs the pending surveys until ctx ends.
 func (r *Runtime) surveyAll(ctx context.Context) {
-	for receive(ctx, r.mail.surveys) {
+	for workers.Receive(ctx, r.mail.surveys) {
 		for !r.surveyPending(ctx) {
-			if !pause(ctx, surveyRetry, nil) {
+			if !workers.Pause(ctx, surveyRetry, nil) {
 				return
 			}
 		}

@@ -23,7 +23,7 @@ func (r *Runtime) observeCommit(took time.Duration, shards int) {
 		r.commits.seconds.Update(took.Seconds())
 		r.commits.shards.Update(float64(shards))
 	}
-	r.activity.commit(took)
+	r.activity.AddCommit(took)
 }
 
 // metricPrefix is the prefix of the metrics that this package registers by name.

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
@@ -96,9 +97,9 @@ func (o *ownership) enter(p phase) {
 	owned := p.active() || (p == raising && o.isOwned())
 	switch was := o.owned.Swap(owned); {
 	case owned && !was:
-		o.shard.rt.budget.serve(1)
+		o.shard.rt.budget.Serve(1)
 	case was && !owned:
-		o.shard.rt.budget.serve(-1)
+		o.shard.rt.budget.Serve(-1)
 	}
 	o.ready.Store(p == serving)
 }
@@ -153,14 +154,22 @@ func (o *ownership) claim(epoch uint64, done chan struct{}) {
 	}
 	o.enter(raising)
 	o.claimDone = done
-	o.shard.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: epoch}))
+	o.shard.rt.epochRaiser.Enqueue(o.raise(storage.Raise{Epoch: epoch}))
 }
 
 // raise returns a request to raise the epoch, whose result goes to the current activation.
-func (o *ownership) raise(r storage.Raise) raiseRequest {
+func (o *ownership) raise(r storage.Raise) epochs.Request {
 	s := o.shard
-	r.Shard, r.Incarnation = s.id, s.rt.cfg.Incarnation
-	return raiseRequest{s.activation, r}
+	a := s.activation
+	r.Shard = s.id
+	r.Incarnation = s.rt.cfg.Incarnation
+	return epochs.Request{Raise: r, Report: func(epoch uint64, result storage.Raised) {
+		if result.Unknown {
+			a.post(func() { o.postponeLiveRaise(result) })
+		} else {
+			a.post(func() { o.raised(epoch, result) })
+		}
+	}}
 }
 
 // raised handles the store's response to a request to raise the epoch.
@@ -173,7 +182,7 @@ func (o *ownership) raised(epoch uint64, result storage.Raised) {
 	case result.OK:
 		o.activate(epoch, result.Time)
 		if o.term != nil {
-			s.rt.ownershipEvents.raised(s, epoch)
+			s.rt.ownershipEvents.Raised(s.id, epoch)
 		}
 	default:
 		o.onFenced(result.Err, result.Epoch)
@@ -220,7 +229,7 @@ func (o *ownership) reload(err error) {
 	o.enter(raising)
 	next := max(o.epoch()+1, s.transitions.nextEpoch)
 	s.endActivation(err)
-	s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
+	s.rt.epochRaiser.Enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
 }
 
 // onFenced stops a shard whose epoch the store has rejected. The argument "why" is the store's
@@ -243,7 +252,7 @@ func (o *ownership) fence(known uint64) {
 	o.deferred.fail(errNotOwner)
 	o.finishClaim()
 	if o.term != nil {
-		s.rt.ownershipEvents.fenced(s, o.epoch(), known)
+		s.rt.ownershipEvents.Fenced(s.id, o.epoch(), known)
 		o.refusal = nil
 		o.closeTerm()
 	}

@@ -2,63 +2,24 @@ package actors
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/quern-io/quern/storage"
 )
 
-// confirmer asks the store whether this node still owns its shards. Each check covers many shards,
-// and at most one check is in flight.
-type confirmer struct {
-	notifier
-	witness storage.Witness
-
-	mu    sync.Mutex
-	begun uint64              // the number of checks that have begun
-	queue map[uint32]question // by shard, for the next check; protected by mu
-}
-
-// A question asks whether the store still has the given epoch for a shard.
-type question struct {
-	activation *activation
-	epoch      uint64
-}
-
 // checkEvery is the interval at which shards without a lease are checked even if no reply is
 // waiting for a check.
 const checkEvery = 500 * time.Millisecond
 
-// ask adds a shard to the next check, and returns the number of that check.
-func (c *confirmer) ask(s *shard) uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.queue == nil {
-		c.queue = make(map[uint32]question)
-	}
-	c.queue[s.id] = question{s.activation, s.ownership.epoch()}
-	c.signal()
-	return c.begun + 1
+// askWitness adds the shard to the next check of the store, and returns the number of that check.
+func (o *ownership) askWitness() uint64 {
+	s := o.shard
+	return s.rt.confirmer.Ask(storage.ShardEpoch{Shard: s.id, Epoch: o.epoch()}, shardHost{s.activation})
 }
 
-// check runs one check, for the questions that were asked before the check began.
-func (c *confirmer) check(ctx context.Context) {
-	c.mu.Lock()
-	c.begun++
-	number, queue := c.begun, c.queue
-	c.queue = nil
-	c.mu.Unlock()
-	if len(queue) == 0 {
-		return
-	}
-	asked, epochs := make([]question, 0, len(queue)), make([]storage.ShardEpoch, 0, len(queue))
-	for id, q := range queue {
-		asked, epochs = append(asked, q), append(epochs, storage.ShardEpoch{Shard: id, Epoch: q.epoch})
-	}
-	for i, verdict := range c.witness.Confirm(ctx, epochs) {
-		q := asked[i]
-		q.activation.post(func() { q.activation.replies.checked(q.epoch, number, verdict) })
-	}
+// Checked implements epochs.Asker.
+func (h shardHost) Checked(epoch, check uint64, verdict storage.Verdict) {
+	h.post(func() { h.replies.checked(epoch, check, verdict) })
 }
 
 // Confirm ends the lease of a shard but keeps serving the shard. From then on, Config.Witness
@@ -79,7 +40,7 @@ func (r *Runtime) confirmIdle() {
 		}
 		s.box.post(func() {
 			if s.ownership.phase == serving {
-				s.rt.confirmer.ask(s)
+				s.ownership.askWitness()
 			}
 		})
 	}
@@ -105,7 +66,7 @@ func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, rai
 	}
 	answers, asked := make(chan answer, len(requests)), 0
 	for i, q := range requests {
-		if r.confirmer.witness == nil || q.From == 0 {
+		if r.cfg.Witness == nil || q.From == 0 {
 			remaining = append(remaining, i)
 			continue
 		}
@@ -155,7 +116,7 @@ func (o *ownership) continueLiveRaise() {
 	if s.transitions.liveRaise != nil && !s.transitions.liveRaise.asked && !s.gate.busy() {
 		s.transitions.liveRaise.asked = true
 		s.gate.reserve()
-		s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: s.transitions.liveRaise.epoch, From: o.epoch()}))
+		s.rt.epochRaiser.Enqueue(o.raise(storage.Raise{Epoch: s.transitions.liveRaise.epoch, From: o.epoch()}))
 	}
 }
 

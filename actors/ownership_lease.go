@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
@@ -36,7 +37,7 @@ func (r *Runtime) Serve(l Lease) {
 	if !r.cfg.Leased || r.life.stopping.Load() {
 		return
 	}
-	if last := s.ownership.granted.Load(); last != nil && r.confirmer.witness != nil && s.ownership.epoch() == l.Epoch {
+	if last := s.ownership.granted.Load(); last != nil && r.cfg.Witness != nil && s.ownership.epoch() == l.Epoch {
 		last.extend(l.Until)
 		if !last.isRevoked() {
 			return // the shard was served without a lease, and its term continues
@@ -80,7 +81,7 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 		if t == nil || !t.isRevoked() {
 			continue
 		}
-		if !receive(ctx, t.ended) {
+		if !workers.Receive(ctx, t.ended) {
 			return nil, ctx.Err()
 		}
 	}
@@ -115,7 +116,7 @@ func (o *ownership) serve(t *leaseTerm, l Lease) {
 			slog.Uint64("epoch", l.Epoch), slog.Uint64("last_epoch", o.epoch()), slog.Uint64("last", o.epoch()))
 		t.revoke()
 		close(t.ended)
-		s.rt.ownershipEvents.fenced(s, l.Epoch, o.epoch())
+		s.rt.ownershipEvents.Fenced(s.id, l.Epoch, o.epoch())
 		return
 	case o.term != nil:
 		o.endTerm(errNotOwner)

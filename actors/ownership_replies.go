@@ -48,7 +48,7 @@ func (rs *replies) release() {
 		return
 	}
 	if !s.rt.leaseValid(s.ownership.term) {
-		if s.rt.confirmer.witness != nil && !s.ownership.term.isRevoked() {
+		if s.rt.cfg.Witness != nil && !s.ownership.term.isRevoked() {
 			rs.confirm()
 		} else {
 			s.ownership.onLeaseExpired()
@@ -85,7 +85,7 @@ type unconfirmed struct {
 // awaitCheck requests a check, and returns the entry for the replies that wait for that check.
 func (rs *replies) awaitCheck() *unconfirmed {
 	s := rs.shard
-	check := s.rt.confirmer.ask(s)
+	check := s.ownership.askWitness()
 	if n := len(rs.unconfirmed); n == 0 || rs.unconfirmed[n-1].check != check {
 		rs.unconfirmed = append(rs.unconfirmed, unconfirmed{check: check})
 	}
@@ -115,7 +115,7 @@ func (rs *replies) checked(epoch, check uint64, verdict storage.Verdict) {
 	case verdict.Status != storage.Fenced:
 		rs.releaseConfirmed(check, false, func(c *call) { c.complete(notConfirmed(c, verdict.Err)) })
 	case s.transitions.liveRaise != nil || epoch != s.ownership.epoch(): // the store may already have this node's next epoch
-		s.rt.confirmer.ask(s)
+		s.ownership.askWitness()
 	default:
 		s.counts.fenced.Add(1)
 		s.ownership.onFenced(verdict.Err, 0)

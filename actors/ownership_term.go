@@ -114,7 +114,7 @@ func (o *ownership) leaseExpired() bool {
 }
 
 // witnessed reports whether the shard is leased, and the store can prove its ownership instead.
-func (o *ownership) witnessed() bool { return o.term != nil && o.shard.rt.confirmer.witness != nil }
+func (o *ownership) witnessed() bool { return o.term != nil && o.shard.rt.cfg.Witness != nil }
 
 const movingRetryAfter = 50 * time.Millisecond
 

@@ -139,14 +139,14 @@ func (r *residents) charge(delta int) { r.weight += delta }
 // overfull reports whether the weight is so far above the limit that no grain may be added.
 func (r *residents) overfull() bool {
 	rt := r.shard.rt
-	return r.weight >= 4*rt.budget.grainsPerShard()+rt.cfg.WaitLimit
+	return r.weight >= 4*rt.budget.GrainsPerShard()+rt.cfg.WaitLimit
 }
 
 // trim evicts grains beyond the limits, and publishes the metrics.
 func (r *residents) trim() {
 	s := r.shard
 	evicted := 0
-	if limit := s.rt.budget.grainsPerShard(); r.weight > limit {
+	if limit := s.rt.budget.GrainsPerShard(); r.weight > limit {
 		evicted = r.evict(limit, s.now())
 	}
 	if evicted += r.trimBytes(); evicted > 0 {

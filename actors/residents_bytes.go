@@ -50,7 +50,7 @@ func (s shortSize) bytes() int64 { return int64(s&(1<<shortSizeDigits-1)) << (s 
 func (r *residents) publishBytes(granule int64) {
 	s, b := r.shard, &r.bytes
 	if change := b.total - b.published; change != 0 && max(change, -change) >= granule {
-		s.rt.budget.used.Add(change)
+		s.rt.budget.Use(change)
 		b.published = b.total
 	}
 	publishCount(&s.counts.bytes, b.total)
@@ -63,9 +63,8 @@ func (r *residents) publishBytes(granule int64) {
 // evicted and loaded again continually.
 func (r *residents) trimBytes() (evicted int) {
 	s, b := r.shard, &r.bytes
-	budget := &s.rt.budget
-	r.publishBytes(budget.granule)
-	excess, urgent := budget.excess(b.total)
+	r.publishBytes(s.rt.budget.Granule())
+	excess, urgent := s.rt.budget.Excess(b.total)
 	if excess <= 0 {
 		return 0
 	}
@@ -85,6 +84,13 @@ func (r *residents) trimBytes() (evicted int) {
 
 // overBudget reports whether the shard should evict grains. Any goroutine may call it.
 func (s *shard) overBudget() bool {
-	excess, _ := s.rt.budget.excess(s.counts.bytes.Load())
-	return excess > 0 || s.counts.resident.Load() > int64(s.rt.budget.grainsPerShard())
+	excess, _ := s.rt.budget.Excess(s.counts.bytes.Load())
+	return excess > 0 || s.counts.resident.Load() > int64(s.rt.budget.GrainsPerShard())
+}
+
+// limitEntryCache divides the budget between the grains and the cached entries, according to their
+// current sizes.
+func (r *Runtime) limitEntryCache() {
+	limit := r.budget.ShareWithCache(r.entries.cache.Used())
+	r.entries.cache.SetLimit(min(limit, int64(r.cfg.EntryCacheBytes)))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/passes"
@@ -159,44 +158,6 @@ func (r *residents) failLoad(g *grain, err error) {
 	}
 	s.loadFailed(g, &waiting, err)
 	waiting.fail(err)
-}
-
-// loader runs reads on a fixed number of goroutines. Each shard has at most three reads in progress
-// (records, timers and the count of sessions). This limit bounds the queue, except for reads of
-// activations that have ended.
-type loader struct {
-	mu    sync.Mutex
-	queue []func(context.Context)
-	wake  chan struct{} // holds one signal for each worker that should check the queue
-}
-
-// work runs reads until ctx is done.
-func (l *loader) work(ctx context.Context) {
-	for receive(ctx, l.wake) {
-		for read := l.take(); read != nil; read = l.take() {
-			read(ctx)
-		}
-	}
-}
-
-func (l *loader) take() func(context.Context) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.queue) == 0 {
-		return nil
-	}
-	read := l.queue[0]
-	l.queue[0] = nil
-	l.queue = l.queue[1:]
-	return read
-}
-
-// run queues a read. It never blocks.
-func (l *loader) run(read func(context.Context)) {
-	l.mu.Lock()
-	l.queue = append(l.queue, read)
-	l.mu.Unlock()
-	signal(l.wake)
 }
 
 func unreadable(err error) error { return host.Unreadable(err) }

@@ -19,8 +19,10 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/budget"
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/meter"
@@ -29,6 +31,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/actors/internal/timers"
+	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/locals"
@@ -227,7 +230,7 @@ type Runtime struct {
 
 	// The shards share these resources.
 	pools      pools
-	budget     budget
+	budget     budget.Budget
 	entries    sharedEntries
 	parked     nodeWaitCount // see Config.ParkLimit
 	taskSlots  slots.Pool
@@ -236,17 +239,19 @@ type Runtime struct {
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
-	epochRaiser     epochRaiser
-	confirmer       confirmer
-	ownershipEvents ownershipEvents
-	loader          loader
-	sweeper         sweeper
-	workers         workers
-	watchNotifier   watchNotifier
-	polls           *polls.Hub
-	mail            sharedMail
+	epochRaiser     *epochs.Raiser
+	confirmer       epochs.Confirmer
+	ownershipEvents epochs.Events
+	// loader runs the reads of the store. Each shard has at most a few reads in progress, which bounds the
+	// queue, except for the reads of activations that have ended.
+	loader        workers.Queue
+	sweeper       sweeper
+	workers       workers.Pool
+	watchNotifier watchNotifier
+	polls         *polls.Hub
+	mail          sharedMail
 
-	activity    activity
+	activity    measurements
 	commits     commitHistograms
 	methods     meter.Methods
 	localCounts locals.Counts
@@ -308,21 +313,21 @@ func New(cfg Config) (*Runtime, error) {
 	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
-	r.budget.init(&cfg, shards)
+	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.limitEntryCache()
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
-	r.pools.calls.activity, r.activity.kinds = &r.activity, r.kinds
+	r.pools.calls.activity = &r.activity
+	r.activity.kinds = r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.inspector = r.newInspector()
 	r.passes = r.newPasses(shards)
-	r.epochRaiser = epochRaiser{rt: r, wake: make(chan struct{}, 1)}
-	r.loader.wake = make(chan struct{}, loaderWorkers)
+	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
+	r.loader.Init(loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}
 	r.mail.startsPaused.Store(cfg.Paused)
 	r.sweeper.backlog = timers.NewBacklog(shards)
 	r.mail.surveys = make(chan struct{}, 1)
-	r.confirmer.witness = cfg.Witness
 	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
@@ -345,18 +350,17 @@ func (r *Runtime) Start(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.life.ctx, r.life.cancel = ctx, cancel //nolint:fatcontext // Start runs only once
 	r.life.background.Go(func() { r.lanes.Run(ctx) })
-	r.life.background.Go(func() { r.epochRaiser.raiseAll(ctx) })
-	if r.confirmer.witness != nil {
-		r.confirmer.start(func() { r.confirmer.check(ctx) })
+	r.life.background.Go(func() { r.epochRaiser.Run(ctx) })
+	if r.cfg.Witness != nil {
+		r.confirmer.Start(ctx, r.cfg.Witness)
 	}
-	for range loaderWorkers {
-		r.life.background.Go(func() { r.loader.work(ctx) })
-	}
-	r.watchNotifier.start(r.watchNotifier.deliver)
+	r.loader.Start(ctx, &r.life.background)
+	r.watchNotifier.Start(r.watchNotifier.deliver)
 	r.mail.dispatcher.rt = r
 	if r.cfg.Leased {
-		r.ownershipEvents.cfg = &r.cfg
-		r.ownershipEvents.start(r.ownershipEvents.deliver)
+		r.ownershipEvents.OnRaised = r.cfg.OnEpoch
+		r.ownershipEvents.OnFenced = r.cfg.OnFenced
+		r.ownershipEvents.Start()
 	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
 	r.life.background.Go(func() { r.surveyAll(ctx) })
@@ -370,7 +374,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	for _, s := range r.shards {
 		props := pactor.PropsFromProducer(func() pactor.Actor { return s },
 			pactor.WithMailbox(func() pactor.Mailbox { return s.box }),
-			pactor.WithDispatcher(&r.workers),
+			pactor.WithDispatcher(actorDispatcher{&r.workers}),
 			pactor.WithGuardian(pactor.NewRestartingStrategy()))
 		pid, err := r.life.system.Root.SpawnNamed(props, "shard-"+strconv.Itoa(int(s.id)))
 		if err != nil {
@@ -380,6 +384,11 @@ func (r *Runtime) Start(ctx context.Context) error {
 	}
 	return nil
 }
+
+// actorDispatcher implements pactor.Dispatcher.
+type actorDispatcher struct{ *workers.Pool }
+
+func (actorDispatcher) Throughput() int { return inlineCalls }
 
 // Claim is the ownership of a shard under a given epoch.
 type Claim struct {
@@ -407,7 +416,7 @@ func (r *Runtime) Activate(ctx context.Context, claims []Claim) error {
 		s.box.post(func() { s.ownership.claim(c.Epoch, done[i]) })
 	}
 	for i, d := range done {
-		if !receive(ctx, d) {
+		if !workers.Receive(ctx, d) {
 			return fmt.Errorf("actors: shard %d has no durable epoch yet: %w", claims[i].Shard, ctx.Err())
 		}
 		if !r.shards[claims[i].Shard].ownership.isOwned() {
@@ -441,17 +450,17 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		}
 		now := time.Now()
 		r.sweeper.ticks.Add(1)
-		if r.confirmer.witness != nil && now.Sub(checked) >= checkEvery {
+		if r.cfg.Witness != nil && now.Sub(checked) >= checkEvery {
 			checked = now
 			r.confirmIdle()
 		}
-		r.epochRaiser.refuseDeferred(now)
+		r.refuseDeferred(now)
 		r.mail.dispatcher.watch()
-		r.workers.trim()
+		r.workers.Trim()
 		r.limitEntryCache()
-		r.activity.tick(now.Sub(clockOrigin))
+		r.activity.Adapt(now.Sub(clockOrigin))
 		r.methods.Tick(now.Sub(clockOrigin))
-		r.note(now)
+		r.activity.EndPoint(now, r.totals)
 		for _, s := range r.shards {
 			s.tick(now)
 		}
@@ -515,16 +524,16 @@ func (r *Runtime) end() error {
 			err = fmt.Errorf("actors: %s did not stop: %w", pid.Id, e)
 		}
 	}
-	if r.confirmer.witness != nil {
-		r.confirmer.end()
+	if r.cfg.Witness != nil {
+		r.confirmer.End()
 	}
 	r.life.background.Wait()
-	r.watchNotifier.end()
+	r.watchNotifier.End()
 	r.mail.dispatcher.remote.Wait()
 	r.polls.Wait()
-	r.workers.close()
+	r.workers.Close()
 	if r.cfg.Leased {
-		r.ownershipEvents.end()
+		r.ownershipEvents.End()
 	}
 	r.life.system.Shutdown()
 	r.unregister(r.cfg.Metrics)
@@ -538,7 +547,7 @@ func (r *Runtime) shutDownShards(ctx context.Context) error {
 		s.box.post(func() { s.ownership.shutDown(done[i]) })
 	}
 	for i, d := range done {
-		if !receive(ctx, d) {
+		if !workers.Receive(ctx, d) {
 			return fmt.Errorf("actors: shard %d still had uncommitted work: %w", r.shards[i].id, ctx.Err())
 		}
 	}

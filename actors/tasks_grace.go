@@ -5,6 +5,8 @@ import (
 	"context"
 	"log/slog"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/workers"
 )
 
 // Before a shard moves or its node stops, the shard's running attempts get time to finish, so that
@@ -74,7 +76,7 @@ func (r *Runtime) FinishTasks(ctx context.Context) {
 		for _, s := range r.shards {
 			ready = r.HoldTasks(s.id) && ready
 		}
-		if ready || !pause(ctx, finishPoll, nil) {
+		if ready || !workers.Pause(ctx, finishPoll, nil) {
 			return
 		}
 	}

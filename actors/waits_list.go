@@ -1,11 +1,10 @@
 package actors
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
-	"github.com/quern-io/quern/actors/internal/stats"
+	"github.com/quern-io/quern/actors/internal/activity"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -44,8 +43,8 @@ func (p *parkedCalls) tidy() {
 
 // waitsNow returns the grains at which calls are currently waiting. It omits the shards that do
 // not reply before ctx is done.
-func (r *Runtime) waitsNow(ctx context.Context) map[keyID]*quernv1.KeyWaits {
-	found, asked := make(map[keyID]*quernv1.KeyWaits), 0
+func (r *Runtime) waitsNow(ctx context.Context) (found []*quernv1.KeyWaits) {
+	asked := 0
 	answers := make(chan []*quernv1.KeyWaits, len(r.shards))
 	for _, s := range r.shards {
 		if s.published.Load().waits.parked.listed.Load() > 0 {
@@ -56,9 +55,7 @@ func (r *Runtime) waitsNow(ctx context.Context) map[keyID]*quernv1.KeyWaits {
 	for range asked {
 		select {
 		case waits := <-answers:
-			for _, w := range waits {
-				found[keyID{w.GetKind(), w.GetKey()}] = w
-			}
+			found = append(found, waits...)
 		case <-ctx.Done():
 			return found
 		}
@@ -85,13 +82,5 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 			Longest: float64(s.now()-first) / 1000,
 		})
 	}
-	return longestWaits(waits)
-}
-
-// longestWaits sorts waits, longest first, and returns at most the first stats.MaxTop waits.
-func longestWaits(waits []*quernv1.KeyWaits) []*quernv1.KeyWaits {
-	slices.SortFunc(waits, func(a, b *quernv1.KeyWaits) int {
-		return cmp.Or(cmp.Compare(b.GetLongest(), a.GetLongest()), cmp.Compare(b.GetAverage(), a.GetAverage()), cmp.Compare(a.GetKey(), b.GetKey()))
-	})
-	return waits[:min(len(waits), stats.MaxTop)]
+	return activity.LongestWaits(waits)
 }

@@ -3,6 +3,8 @@ package actors
 import (
 	"context"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/workers"
 )
 
 // stopGrace is how long a slow handler may keep running after a stopping node has canceled its
@@ -31,7 +33,7 @@ func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
 		})
 	}
 	for _, done := range finished {
-		if !receive(ctx, done) {
+		if !workers.Receive(ctx, done) {
 			return
 		}
 	}

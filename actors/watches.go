@@ -188,7 +188,7 @@ func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Eve
 		case <-*changed:
 		case <-beat:
 			if !w.shard.rt.leaseValid(t.term) {
-				if w.shard.rt.confirmer.witness == nil {
+				if w.shard.rt.cfg.Witness == nil {
 					return nil, errNotOwner
 				}
 				if !w.confirmed(ctx, *changed) {

@@ -1,4 +1,4 @@
-// Package epochs chooses the epochs of stores that are restored or imported into.
+// Package epochs raises and confirms the epochs of shards, and chooses them after a restore or an import.
 //
 // Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so tokens and
 // versions increase as long as epochs do. A restored store cannot know which epochs the lost store

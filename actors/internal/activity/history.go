@@ -1,11 +1,10 @@
-package actors
+package activity
 
 import (
 	"math"
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/stats"
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -19,41 +18,26 @@ const (
 	keptPoints = 360
 )
 
-// Quantile returns the q-quantile, in seconds, of a latency histogram of a quernv1.ActivityPoint.
-// It returns 0 if the histogram is empty.
-func Quantile(counts []uint64, q float64) float64 { return stats.Quantile(counts, q) }
-
-// totals holds counters that are summed over all shards since the node started.
-type totals struct{ overloaded, defects, kept, evicted uint64 }
-
-func (r *Runtime) totals() (sum totals) {
-	for _, s := range r.shards {
-		c := &s.counts
-		sum.overloaded += c.overloaded.Load()
-		sum.defects += c.panics.Load() + c.restarts.Load()
-		sum.kept += c.kept.Load()
-		sum.evicted += c.evicted.Load()
-	}
-	return sum
-}
+// Totals holds counters that are summed over all shards since the node started.
+type Totals struct{ Overloaded, Defects, Kept, Evicted uint64 }
 
 // history holds the most recent points, oldest first. Points are immutable.
 type history struct {
 	points []*quernv1.ActivityPoint
-	last   totals // the totals at the end of the last point
+	last   Totals // the totals at the end of the last point
 	failed [64]uint64
 	began  int64 // start of the current point, in Unix milliseconds
 }
 
-// note completes the current point if its interval has ended.
-func (r *Runtime) note(at time.Time) {
-	a, every := &r.activity, pointEvery.Milliseconds()
+// EndPoint completes the current point if its interval has ended. Only one goroutine may call it.
+func (a *Recorder) EndPoint(at time.Time, totals func() Totals) {
+	every := pointEvery.Milliseconds()
 	began := at.UnixMilli() / every * every
 	h := &a.history
 	if began == h.began { // needs no lock, because only this goroutine writes h.began
 		return
 	}
-	sum := r.totals()
+	sum := totals()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if h.began == 0 { // the seconds before the first boundary count toward the first point
@@ -61,8 +45,9 @@ func (r *Runtime) note(at time.Time) {
 		return
 	}
 	point := &quernv1.ActivityPoint{
-		AtMs: began, Operations: uint64(math.Round(a.now.operations)), Took: a.now.took.Counts(), Commits: a.now.commits.Counts(),
-		Defects: sum.defects - h.last.defects, Kept: sum.kept - h.last.kept, Evicted: sum.evicted - h.last.evicted,
+		AtMs: began, Operations: uint64(math.Round(a.now.operations)),
+		Took: a.now.took.Counts(), Commits: a.now.commits.Counts(),
+		Defects: sum.Defects - h.last.Defects, Kept: sum.Kept - h.last.Kept, Evicted: sum.Evicted - h.last.Evicted,
 		Failed: make(map[string]uint64),
 	}
 	failed := func(reason failure.Reason, n uint64) {
@@ -70,7 +55,7 @@ func (r *Runtime) note(at time.Time) {
 			point.Failed[reason.String()] += n
 		}
 	}
-	failed(failure.Overloaded, sum.overloaded-h.last.overloaded)
+	failed(failure.Overloaded, sum.Overloaded-h.last.Overloaded)
 	for i := range a.failed {
 		n := a.failed[i].Load()
 		failed(failure.Reason(i), n-h.failed[i])

@@ -1,4 +1,4 @@
-package actors
+package workers
 
 import (
 	"runtime"
@@ -14,7 +14,7 @@ func TestWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const jobs = 20_000
 		var (
-			w   workers
+			w   Pool
 			ran atomic.Int64
 		)
 		late := make(chan struct{})
@@ -27,18 +27,18 @@ func TestWorkers(t *testing.T) {
 				case 1:
 					<-late
 				case 2, 3, 4:
-					w.trim()
+					w.Trim()
 				default:
 				}
 			})
 			runtime.Gosched()
 		}
 		synctest.Wait()
-		w.trim()
-		if ran.Load() != jobs || len(w.all) > jobs/100 {
-			t.Errorf("%d jobs have run, and %d workers are kept for %d that wait", ran.Load(), len(w.all), jobs/100)
+		w.Trim()
+		if ran.Load() != jobs || w.Kept() > jobs/100 {
+			t.Errorf("%d jobs have run, and %d workers are kept for %d that wait", ran.Load(), w.Kept(), jobs/100)
 		}
-		w.close()
+		w.Close()
 		close(late)
 	})
 }

@@ -1,4 +1,5 @@
-package actors
+// Package workers has the goroutines on which a runtime does its work outside the callers' goroutines.
+package workers
 
 import (
 	"slices"
@@ -6,20 +7,20 @@ import (
 	"sync/atomic"
 )
 
-// job is a unit of work for a worker. A job may end the worker's goroutine, or never return.
-type job interface{ Run() }
+// Job is a unit of work for a worker. A job may end the worker's goroutine, or never return.
+type Job interface{ Run() }
 
 type jobFunc func()
 
 func (f jobFunc) Run() { f() }
 
-// workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
-// a new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
-// shards' actors.
-type workers struct {
+// Pool runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because a new
+// goroutine would have to grow its stack again. The zero value is ready to use, and the methods may be
+// called concurrently.
+type Pool struct {
 	// idle holds the idle workers. A sync.Pool keeps each worker near the processor that has its
 	// stack in cache. Because a pool may drop its items, the workers are also listed in the field
-	// named all, where workers.trim finds them.
+	// named all, where Trim finds them.
 	idle   sync.Pool
 	closed atomic.Bool
 	mu     sync.Mutex
@@ -30,7 +31,7 @@ type workers struct {
 // either send the worker a job or close the worker's job channel.
 type worker struct {
 	state atomic.Uint32
-	jobs  chan job
+	jobs  chan Job
 }
 
 const (
@@ -39,14 +40,11 @@ const (
 	workerEnded
 )
 
-// Schedule implements pactor.Dispatcher.
-func (w *workers) Schedule(f func()) { w.run(jobFunc(f)) }
+// Schedule is like Run, for a function.
+func (w *Pool) Schedule(f func()) { w.Run(jobFunc(f)) }
 
-// Throughput implements pactor.Dispatcher.
-func (*workers) Throughput() int { return inlineCalls }
-
-// run starts a job immediately, on an idle worker or on a new goroutine.
-func (w *workers) run(j job) {
+// Run starts a job immediately, on an idle worker or on a new goroutine.
+func (w *Pool) Run(j Job) {
 	for {
 		k, found := w.idle.Get().(*worker)
 		if !found {
@@ -60,9 +58,9 @@ func (w *workers) run(j job) {
 	}
 }
 
-func (w *workers) work(j job) {
+func (w *Pool) work(j Job) {
 	j.Run()
-	k := &worker{jobs: make(chan job, 1)}
+	k := &worker{jobs: make(chan Job, 1)}
 	defer k.state.Store(workerEnded)
 	w.mu.Lock()
 	w.all = append(w.all, k)
@@ -80,8 +78,8 @@ func (w *workers) work(j job) {
 	}
 }
 
-// trim ends the goroutines that have no job.
-func (w *workers) trim() {
+// Trim ends the goroutines that have no job.
+func (w *Pool) Trim() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.all = slices.DeleteFunc(w.all, func(k *worker) bool {
@@ -92,8 +90,15 @@ func (w *workers) trim() {
 	})
 }
 
-// close ends all worker goroutines. A busy worker ends when its job has finished.
-func (w *workers) close() {
+// Close ends all worker goroutines. A busy worker ends when its job has finished.
+func (w *Pool) Close() {
 	w.closed.Store(true)
-	w.trim()
+	w.Trim()
+}
+
+// Kept returns the number of goroutines that have run a job, and are kept for further jobs.
+func (w *Pool) Kept() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.all)
 }

@@ -1,0 +1,91 @@
+// Package budget divides a node's limits on grains and bytes among the shards that it serves.
+//
+// Each shard may have an even share of the grains. The limit on bytes is more flexible, because one
+// grain can be large: a shard may exceed its share for as long as the node has bytes to spare.
+//
+// Grains and cached entries share one budget. Either group may use the bytes that the other group
+// leaves free, and may always claim half of the budget.
+package budget
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// Budget holds the limits and their shares. Its methods may be called concurrently, except for Init.
+type Budget struct {
+	limits  struct{ grains, bytes int64 }
+	granule int64
+	used    atomic.Int64 // the bytes of the resident grains of all shards
+
+	// forGrains is the part of the budget that cached entries leave to grains. grainsEach and
+	// bytesEach are the shares of one shard. All three fields are written under mu.
+	forGrains, grainsEach, bytesEach atomic.Int64
+
+	mu     sync.Mutex // protects the fields below
+	served int64      // the number of shards
+	cached int64      // the bytes of cached entries
+}
+
+// Init sets the limits, for a store with the given number of shards.
+func (b *Budget) Init(grains int, bytes int64, shards int) {
+	b.limits.grains = int64(grains)
+	b.limits.bytes = bytes
+	b.granule = bytes / int64(64*max(1, shards))
+	b.divide()
+}
+
+// Granule returns the number of bytes by which a shard's total should change before the shard calls Use.
+// Adding every change would make all shards write to one cache line.
+func (b *Budget) Granule() int64 { return b.granule }
+
+// Use adds to the bytes of the resident grains. The change may be negative.
+func (b *Budget) Use(change int64) { b.used.Add(change) }
+
+// Used returns the bytes of the resident grains, as far as the shards have reported them.
+func (b *Budget) Used() int64 { return b.used.Load() }
+
+// Serve adds delta to the number of shards that the node serves.
+func (b *Budget) Serve(delta int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.served += delta
+	b.divide()
+}
+
+// ShareWithCache records the current size of the cached entries, and returns the size that they
+// may reach.
+func (b *Budget) ShareWithCache(cached int64) (limit int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.cached = cached
+	b.divide()
+	return b.limits.bytes - min(b.used.Load(), b.limits.bytes/2)
+}
+
+func (b *Budget) divide() {
+	shards := max(1, b.served)
+	bytes := b.limits.bytes - min(b.cached, b.limits.bytes/2)
+	b.forGrains.Store(bytes)
+	b.grainsEach.Store(max(1, b.limits.grains/shards))
+	b.bytesEach.Store(comfortable(bytes) / shards)
+}
+
+// comfortable returns the size at which eviction begins. The rest of the limit is a reserve for
+// grains that are in constant use.
+func comfortable(limit int64) int64 { return limit - limit/8 }
+
+// GrainsPerShard returns the number of grains that a shard may keep.
+func (b *Budget) GrainsPerShard() int { return int(b.grainsEach.Load()) }
+
+// Excess returns how many bytes a shard should free, given how many it uses. The number may be
+// negative. The second result reports whether the reserve is used up.
+func (b *Budget) Excess(own int64) (bytes int64, urgent bool) {
+	bytes = own - b.bytesEach.Load()
+	if bytes <= 0 {
+		return bytes, false
+	}
+	used := b.used.Load()
+	limit := b.forGrains.Load()
+	return min(bytes, used-comfortable(limit)), used > limit
+}

@@ -1,0 +1,143 @@
+package epochs
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/workers"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// The pause between tries doubles from firstPause to lastPause.
+	firstPause = 10 * time.Millisecond
+	lastPause  = time.Second
+	// patience is the longest time that calls wait for their shard's epoch.
+	patience = 5 * time.Second
+)
+
+// Request is the request of one shard for a new epoch. If From is zero, the request is repeated with higher
+// epochs until its epoch is above the store's. Otherwise the request is a compare-and-set, and a different
+// epoch in the store means that the shard is lost.
+type Request struct {
+	storage.Raise
+
+	// Report gets the epoch that was last requested, and the store's result. It is called once more after each
+	// result that is Unknown. It runs on the raiser's goroutine.
+	Report func(epoch uint64, result storage.Raised)
+}
+
+// Raiser raises epochs in the store, for many shards at a time, and retries until the store responds. Its
+// methods may be called concurrently.
+type Raiser struct {
+	store storage.Store
+	log   *slog.Logger
+	wake  chan struct{}
+
+	mu    sync.Mutex
+	queue []Request // at most one for each activation
+	since time.Time // when the oldest request was queued; zero if there is none
+	err   error     // the error of the last try
+}
+
+// NewRaiser returns a Raiser. Requests wait until Run is called.
+func NewRaiser(store storage.Store, log *slog.Logger) *Raiser {
+	return &Raiser{store: store, log: log, wake: make(chan struct{}, 1)}
+}
+
+// Enqueue adds requests. It never blocks.
+func (r *Raiser) Enqueue(requests ...Request) {
+	r.mu.Lock()
+	r.queue = append(r.queue, requests...)
+	if r.since.IsZero() {
+		r.since = time.Now()
+	}
+	r.mu.Unlock()
+	workers.Signal(r.wake)
+}
+
+// Run serves the requests until ctx ends.
+func (r *Raiser) Run(ctx context.Context) {
+	wait := firstPause
+	for workers.Receive(ctx, r.wake) {
+		r.mu.Lock()
+		requests := r.queue
+		r.queue = nil
+		r.mu.Unlock()
+		again, err := r.raise(ctx, requests)
+		r.tried(err)
+		if err == nil {
+			wait = firstPause
+		} else {
+			r.log.WarnContext(ctx, "cannot raise epochs in the store, so shards are not served; retrying",
+				slog.Int("shards", len(again)), slog.Any("err", err))
+			if !workers.Pause(ctx, wait, nil) {
+				return
+			}
+			wait = min(2*wait, lastPause)
+		}
+		if len(again) > 0 {
+			r.Enqueue(again...)
+		}
+	}
+}
+
+// raise calls the store once and returns the requests to retry.
+func (r *Raiser) raise(ctx context.Context, requests []Request) (again []Request, _ error) {
+	raises := make([]storage.Raise, len(requests))
+	for i, q := range requests {
+		raises[i] = q.Raise
+	}
+	results, err := r.store.Raise(ctx, raises)
+	if err != nil {
+		return requests, err
+	}
+	for i, result := range results {
+		q := requests[i]
+		switch {
+		case result.Unknown:
+			err = result.Err
+			again = append(again, q)
+			q.Report(q.Epoch, result)
+		case !result.OK && q.From == 0:
+			q.Epoch = result.Epoch + 1
+			again = append(again, q)
+		default:
+			q.Report(q.Epoch, result)
+		}
+	}
+	return again, err
+}
+
+// tried records the result of a try.
+func (r *Raiser) tried(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = err
+	if err != nil {
+		return
+	}
+	r.since = time.Time{}
+	if len(r.queue) > 0 {
+		r.since = time.Now()
+	}
+}
+
+// Overdue returns STORE_UNAVAILABLE, for the calls that wait for an epoch, each time that the store has not
+// responded for another 5 seconds. Otherwise it returns nil.
+func (r *Raiser) Overdue(now time.Time) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.since.IsZero() || now.Sub(r.since) < patience {
+		return nil
+	}
+	r.since = now
+	const text = "the store is not responding; nothing was done"
+	if r.err == nil {
+		return failure.New(failure.StoreUnavailable, text).After(time.Second)
+	}
+	return failure.Wrap(r.err, failure.StoreUnavailable, text+": %v", r.err).After(time.Second)
+}
