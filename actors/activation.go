@@ -7,7 +7,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/passes"
+	"github.com/quern-io/quern/actors/internal/sweep"
 	"github.com/quern-io/quern/actors/internal/timers"
+	"github.com/quern-io/quern/actors/internal/troubles"
 )
 
 // activation holds all state that lives for one activation of a shard. An activation is one period
@@ -40,6 +42,8 @@ type activation struct {
 	shapes        shapes
 	indexes       indexes
 	passes        passes.Passes
+	troubles      troubles.Table
+	sweep         sweep.Sweep
 
 	owner *shard
 }
@@ -71,6 +75,8 @@ func (s *shard) replaceActivation() {
 	a.subscriptions.init(s)
 	a.shapes.init(s)
 	a.indexes.init(s)
+	a.troubles.Init(troubleHost{shardHost{a}}, s.rt.troubles)
+	a.sweep.Init(sweepHost{shardHost{a}})
 	a.passes.Init(passHost{shardHost{a}}, s.rt.passes)
 	s.activation = a
 	s.published.Store(a)

@@ -16,14 +16,12 @@ type collections struct {
 	part
 	entries *entries.Shard
 	// own is the Tx that is reused by all turns that run on the shard.
-	own *entries.Tx
-	// Invariant: the phase is sweepCommitting only while a commit is in flight.
-	sweep   entrySweep
+	own     *entries.Tx
 	uploads map[uploadKey]*upload // see collections_import.go
 }
 
 func (cs *collections) audit(a *audit) {
-	a.require("collections.sweep", cs.sweep.phase != sweepCommitting || cs.shard.gate.busy())
+	a.require("collections.sweep", !cs.shard.sweep.Committing() || cs.shard.gate.busy())
 }
 
 // sharedEntries holds what the collections of all shards share.
@@ -41,6 +39,13 @@ func (cs *collections) init(s *shard) {
 		MaySubscribe: func() error { return rt.cfg.UseFeature(featureSubscriptions) },
 	})
 	cs.own = cs.entries.NewTx()
+}
+
+// start makes the sweep look for garbage that an earlier activation has left behind.
+func (cs *collections) start() {
+	if cs.shard.rt.keepsCollections() {
+		cs.shard.sweep.Resume()
+	}
 }
 
 // collections returns the grain's collections, or nil if the grain has had no collections since it
@@ -158,20 +163,20 @@ func (cs *collections) changed() bool { return cs.entries.Changed() }
 func (cs *collections) encode(f *commit.Buffer) {
 	var garbage bool
 	f.Records, garbage = cs.entries.Encode(f.Records)
-	cs.sweep.encoded(garbage)
+	cs.shard.sweep.Encoded(garbage)
 }
 
 // committed lets the entries of the commit be evicted, and lets the sweep continue.
 func (cs *collections) committed() {
 	cs.entries.Committed()
-	cs.sweep.committed()
+	cs.shard.sweep.Committed()
 }
 
 // rollback discards the changes that are not durable. The gate has already discarded the changed
 // grains.
 func (cs *collections) rollback() {
 	cs.entries.Rollback()
-	cs.sweep.restart()
+	cs.shard.sweep.Rollback()
 	cs.rollbackUploads()
 }
 

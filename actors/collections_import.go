@@ -190,7 +190,7 @@ func (cs *collections) replaceWith(imported *entries.Import, g *grain, st *Step,
 func (cs *collections) rollbackUploads() {
 	cs.dropUploads()
 	if cs.entries.ForgetImports() {
-		cs.sweep.startOver()
+		cs.shard.sweep.StartOver()
 	}
 }
 

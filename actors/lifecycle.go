@@ -13,6 +13,7 @@ func (s *shard) beginActivation() {
 	s.timers.Start()
 	s.outbox.Load()
 	s.mail.start()
+	s.troubles.Start()
 	s.tasks.start()
 	s.collections.start()
 	s.shapes.start()
@@ -41,7 +42,7 @@ func (s *shard) endBatch() {
 	s.tasks.advance()
 	s.gate.unstall()
 	s.timers.NextPage()
-	s.collections.continueSweep()
+	s.sweep.Continue()
 	if s.ownership.leased() {
 		s.replies.release()
 	}
@@ -110,8 +111,8 @@ func (s *shard) tick(now time.Time) {
 	if s.overBudget() {
 		a.post(a.residents.trim)
 	}
-	if a.collections.retryDue() {
-		a.post(a.collections.retry)
+	if at := a.sweep.RetryAt(); at != 0 && at <= s.clock.seen() {
+		a.post(a.sweep.Resume)
 	}
 	s.locals.closeIdle()
 	if a.tasks.due() {
@@ -147,7 +148,7 @@ func (s *shard) quiet() bool {
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.Busy() || s.outbox.Busy() || s.mail.busy() ||
-		s.tasks.busy() || s.collections.busy() || s.passes.Busy() || s.transactions.busy() || s.decisions.Busy() || s.holds.any()
+		s.tasks.busy() || s.sweep.Busy() || s.passes.Busy() || s.transactions.busy() || s.decisions.Busy() || s.holds.any()
 }
 
 // endActivation releases everything that waits in the parts, and replaces the activation.
@@ -166,6 +167,7 @@ func (s *shard) endActivation(err error) {
 	s.sessions.reset()
 	s.outbox.Reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
+	s.troubles.Reset()
 	s.subscriptions.reset()
 	s.shapes.reset()
 	s.passes.Reset()

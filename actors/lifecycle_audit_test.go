@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage/memory"
@@ -94,7 +95,7 @@ func TestAuditNotices(t *testing.T) {
 		"tasks.count":       func() { s.tasks.count.Add(1) },
 		"shard.effects":     func() { s.effects.wake("waiter") },
 		"marker.committing": func() { encodeMarker(s) },
-		"collections.sweep": func() { s.collections.sweep.phase = sweepCommitting },
+		"collections.sweep": func() { encodeGarbage(s) },
 	} {
 		s, g = auditedShard(t)
 		plant()
@@ -117,6 +118,20 @@ func encodeMarker(s *shard) {
 	s.passes.Init(passHost{shardHost{s.activation}}, s.rt.newPasses(len(s.rt.shards)))
 	s.passes.Loaded(s.passes.Wanted())
 	s.passes.Encode(new(commit.Buffer))
+}
+
+// littered is a shard that always finds garbage, without a goroutine.
+type littered struct{ sweepHost }
+
+func (littered) Read(read func(context.Context) func()) { read(context.Background())() }
+func (littered) Delete(*entries.Garbage) (bool, bool)   { return true, false }
+
+// encodeGarbage makes the shard's sweep encode a page, although no commit starts.
+func encodeGarbage(s *shard) {
+	s.sweep.Init(littered{sweepHost{shardHost{s.activation}}})
+	s.sweep.Resume()
+	s.sweep.Continue()
+	s.sweep.Encoded(false)
 }
 
 // TestEmptyCommitReleasesItsGrains checks that a grain can be evicted after a message has come and gone

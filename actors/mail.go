@@ -46,8 +46,8 @@ type mail struct {
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
-	// overdue holds the timers of inboxes that the next commit writes again; see mail_survey.go.
-	overdue map[keyID]int64
+	// overdue holds the timers of inboxes that the next commit writes again; see package troubles.
+	overdue map[kind.Address]int64
 	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
 	// durable yet. No load may start until they are, because the load would miss them.
 	unloaded grainFlags
@@ -63,10 +63,6 @@ type mail struct {
 	// The sweeper reads restingNext.
 	resting     []restingInbox
 	restingNext atomic.Int64
-	// failureChanges are applied to the table in the field failures when the commit in flight is
-	// durable.
-	failureChanges []failureChange
-	failures       failureTable
 	// activated is when the shard began to serve, according to the shard's clock.
 	activated int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
@@ -83,9 +79,7 @@ type sharedMail struct {
 	local        bool // messages go between shards in memory
 	fanout       *kind.Fanout
 	delay        *metrics.PrometheusHistogram // nil without metrics
-	surveys      chan struct{}                // signals that a survey is pending
 	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
-	suspects     suspects
 	notices      notices
 	dispatcher   dispatcher
 }
@@ -93,7 +87,6 @@ type sharedMail struct {
 // start is called when the shard begins to serve.
 func (ml *mail) start() {
 	ml.activated = ml.shard.clock.seen()
-	ml.beginSurvey()
 }
 
 // changed reports whether messages need a commit even if no grain is dirty.
@@ -101,11 +94,8 @@ func (ml *mail) changed() bool {
 	return len(ml.loose) > 0 || len(ml.overdue) > 0 || ml.shard.outbox.Changed()
 }
 
-// committed updates the table of failed messages with the changes that the commit has made
-// durable.
+// committed lets loads start again, if they have waited for the commit; see mail.unloaded.
 func (ml *mail) committed() {
-	ml.failures.committed(ml.failureChanges)
-	ml.failureChanges = nil
 	ml.unloaded &^= committing
 }
 
@@ -114,14 +104,13 @@ func (ml *mail) rollback() {
 	ml.loose = nil
 	ml.overdue = nil
 	ml.unloaded = 0
-	ml.moves, ml.failureChanges = nil, nil
+	ml.moves = nil
 }
 
 // reset passes the calls that wait for the outbox to the next activation, and cancels any pending survey
 // of the inboxes; see mail_survey.go.
 func (ml *mail) reset() {
 	ml.shard.ownership.deferAll(&ml.outboxWaiters)
-	ml.failures.reset(nil)
 }
 
 // busy reports whether a runaway chain of messages (see mail_pace.go) is pausing. Such a chain

@@ -118,7 +118,7 @@ func (ib *inbox) queuedTask(ticket uint64) *message {
 
 type messageSet map[*message]struct{}
 
-// severity identifies the messages that have the same effect on an inboxFailure. It is zero for a
+// severity identifies the messages that have the same effect on a troubles.Summary. It is zero for a
 // message that has no effect.
 type severity struct{ failed, stuck, kept, unserved bool }
 

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/troubles"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // aliasMoves tracks the moves of mail.moveInbox since the last rollback.
@@ -46,7 +48,7 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 				return
 			}
 			s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
-			ml.failureChanges = append(ml.failureChanges, failureChange{id: keyID{t.Kind, t.Key}})
+			s.troubles.Note(kind.Address{Kind: t.Kind, Key: t.Key}, troubles.Summary{})
 			for _, msg := range messages {
 				if key := record.AppendMailKey(nil, t.Kind, t.Key, msg.number); !moves.taken[string(key)] {
 					moves.taken[string(key)] = true

@@ -39,7 +39,7 @@ type message struct {
 	// mail_pace.go.
 	chain  uint32
 	rested bool
-	logged bool // the message was logged as overdue; see mail_suspects.go
+	logged bool // the message was logged as overdue; see logSuspect
 	// refusedBefore is set if the previous tick of a periodic reminder was refused.
 	refusedBefore bool
 	// storedTicket is the key of the task's entry in the stored task queue, once the commit in flight
@@ -105,7 +105,7 @@ func (msg *message) from() kind.Address {
 func (msg *message) kept() bool { return record.Kept(&msg.MessageRecord) }
 
 // firstDue returns the earliest time at which the message could have been processed.
-func (msg *message) firstDue() int64 { return max(msg.GetSentAtMs(), msg.GetDueAtMs()) }
+func (msg *message) firstDue() int64 { return record.FirstDue(&msg.MessageRecord) }
 
 // awaitsMethod reports whether the last attempt found no handler. A handler can be missing during a
 // rolling upgrade, on a node that runs the older program. Such a message is treated as waiting

@@ -99,7 +99,7 @@ func (ml *mail) encode(f *commit.Buffer) error {
 		ml.addTimer(f, keyID{msg.kind, msg.key}, msg.GetNextAtMs())
 	}
 	for id, due := range ml.overdue {
-		ml.addTimer(f, id, due)
+		ml.addTimer(f, keyID{id.Kind, id.Key}, due)
 	}
 	clear(ml.loose)
 	ml.loose, ml.overdue = ml.loose[:0], nil

@@ -2,7 +2,6 @@ package actors
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"log/slog"
 	"time"
@@ -106,7 +105,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		return nil
 	}
 	if state.GetCrashes() > 0 {
-		s.rt.logOverdue(context.Background(), "retrying a task that was running when a node crashed; if this node crashes now, restart it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
+		s.mail.logOverdue("retrying a task that was running when a node crashed; if this node crashes now, restart it with --paused", g, msg)
 	}
 	state.Attempt++
 	state.Running = true

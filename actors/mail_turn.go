@@ -52,7 +52,7 @@ func (ml *mail) timerFired(t *record.TimerKey) {
 	switch {
 	case ml.suspended():
 	case index == rt.standInIndex():
-		if !ml.failures.unserved(keyID{t.Kind, t.Key}) { // every sweep finds this timer
+		if !ml.shard.troubles.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
 			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
 	case t.Kind != rt.kinds[index].kind.Name():

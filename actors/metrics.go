@@ -97,8 +97,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.Counts(); return float64(running) })
 	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.Counts(); return float64(waiting) })
-	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.failureCounts(); return float64(refused) })
-	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.failureCounts(); return float64(failing) })
+	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.troubles.Counts(); return float64(refused) })
+	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubles.Counts(); return float64(failing) })
 	set.NewGauge(metricPrefix+"held_grains", func() float64 { return float64(r.heldGrains()) })
 	set.NewGauge(metricPrefix+"oldest_hold_seconds", func() float64 { return r.OldestHold().Seconds })
 	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })

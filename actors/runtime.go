@@ -31,6 +31,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/actors/internal/timers"
+	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
@@ -235,6 +236,7 @@ type Runtime struct {
 	parked     nodeWaitCount // see Config.ParkLimit
 	taskSlots  slots.Pool
 	passes     *passes.Node
+	troubles   *troubles.Node
 	unrecorded inspect.Unrecorded // see shapes
 
 	// These services work for the shards, on other goroutines.
@@ -322,12 +324,12 @@ func New(cfg Config) (*Runtime, error) {
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.inspector = r.newInspector()
 	r.passes = r.newPasses(shards)
+	r.troubles = r.newTroubles(shards)
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule}
 	r.mail.startsPaused.Store(cfg.Paused)
 	r.sweeper.backlog = timers.NewBacklog(shards)
-	r.mail.surveys = make(chan struct{}, 1)
 	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
@@ -363,7 +365,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.ownershipEvents.Start()
 	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
-	r.life.background.Go(func() { r.surveyAll(ctx) })
+	r.life.background.Go(func() { r.troubles.Run(ctx) })
 	// Backlogs of timers use half of the processors plus one. So even on two processors, one page can be
 	// read while the turns of another page run.
 	for range runtime.GOMAXPROCS(0)/2 + 1 {

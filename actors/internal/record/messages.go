@@ -33,6 +33,12 @@ func Handler(m *storev1.MessageRecord) string {
 // Kept reports whether a message is waiting for an operator, with no further try scheduled.
 func Kept(m *storev1.MessageRecord) bool { return m.GetNextAtMs() == 0 }
 
+// FailedOrRefused reports whether a message has failed, or was refused and waits for an operator.
+func FailedOrRefused(m *storev1.MessageRecord) bool { return m.GetFailure() != "" || Kept(m) }
+
+// FirstDue returns the earliest time at which a message could have been processed.
+func FirstDue(m *storev1.MessageRecord) int64 { return max(m.GetSentAtMs(), m.GetDueAtMs()) }
+
 // AwaitsKind reports whether a message has been marked by a node that does not serve its kind.
 func AwaitsKind(m *storev1.MessageRecord) bool {
 	return m.GetFailure() != "" && strings.HasPrefix(m.GetFailure(), failure.UnknownKind.String()+":")
