@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -30,6 +31,13 @@ type sharedEntries struct {
 	reads chan struct{} // see entries.Config.Reads
 }
 
+// limitEntryCache divides the budget between the grains and the cached entries, according to their
+// current sizes.
+func (r *Runtime) limitEntryCache() {
+	limit := r.budget.ShareWithCache(r.entries.cache.Used())
+	r.entries.cache.SetLimit(min(limit, int64(r.cfg.EntryCacheBytes)))
+}
+
 func (cs *collections) init(s *shard) {
 	rt := s.rt
 	cs.shard = s
@@ -43,7 +51,7 @@ func (cs *collections) init(s *shard) {
 
 // start makes the sweep look for garbage that an earlier activation has left behind.
 func (cs *collections) start() {
-	if cs.shard.rt.keepsCollections() {
+	if cs.shard.rt.kinds.keepsCollections() {
 		cs.shard.sweep.Resume()
 	}
 }
@@ -83,14 +91,14 @@ func (cs *collections) install(g *grain, stored []byte) error {
 
 // readLateHeads reads a grain's heads if its kind declares no collections but its state turns out
 // to have a kind.Mark.
-func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) error {
+func (r shardReader) readLateHeads(ctx context.Context, w *wanted) error {
 	k := w.grain.kind
 	if _, marked := kind.CutMark(w.state); !marked || k.keeps || !k.detaches {
 		return nil
 	}
 	key := record.AppendHeadsKey(nil, k.kind.Name(), w.grain.key)
-	if err := r.store.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) { w.heads = append([]byte{}, value...) }); err != nil {
-		return unreadable(err)
+	if err := r.store.Read(ctx, r.shard, [][]byte{key}, func(_ int, value []byte) { w.heads = append([]byte{}, value...) }); err != nil {
+		return host.Unreadable(err)
 	}
 	return nil
 }

@@ -111,7 +111,7 @@ func (p *procedure) find(names, options string) *boundMethod {
 
 // bind binds the method that a request calls, or returns nil if the kind never runs in a batch.
 func (p *procedure) bind(kindName string, request proto.Message) *boundMethod {
-	index := p.rt.kindOf(kindName)
+	index := p.rt.catalog.Index(kindName)
 	if index < 0 || p.rt.kinds[index].composer != nil || p.rt.kinds[index].userCode != runsUserCode(p.Method) {
 		return nil
 	}

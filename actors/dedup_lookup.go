@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -39,7 +40,7 @@ func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 }
 
 // readResults reads the records of lookups from the store.
-func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []lookup) error {
+func (r shardReader) readResults(ctx context.Context, lookups []lookup) error {
 	if len(lookups) == 0 {
 		return nil
 	}
@@ -54,9 +55,9 @@ func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []looku
 			keys[i] = append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
 		}
 	}
-	err := r.store.Read(ctx, shard, keys, func(i int, value []byte) { lookups[i].record = append([]byte{}, value...) })
+	err := r.store.Read(ctx, r.shard, keys, func(i int, value []byte) { lookups[i].record = append([]byte{}, value...) })
 	if err != nil {
-		return unreadable(err)
+		return host.Unreadable(err)
 	}
 	return nil
 }

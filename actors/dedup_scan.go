@@ -170,7 +170,7 @@ func (d *dedup) startPages() {
 	}
 	q.waiting, q.inProgress = slices.Delete(q.waiting, 0, len(pages)), true
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
-		s.rt.readPages(ctx, s.id, pages)
+		s.reader().readPages(ctx, pages, s.rt.cfg.Dedup.Page)
 		s.rt.inquire(ctx, pages)
 		s.rt.eraseAtHomes(ctx, pages)
 		return func() {
@@ -183,15 +183,15 @@ func (d *dedup) startPages() {
 }
 
 // readPages reads the requested pages from the store. It stops once they add up to the size of one
-// full page.
-func (r *Runtime) readPages(ctx context.Context, shard uint32, pages []resultPage) {
-	records, bytes := r.cfg.Dedup.Page, pageBytes
+// full page, which has the given number of records.
+func (r shardReader) readPages(ctx context.Context, pages []resultPage, records int) {
+	bytes := pageBytes
 	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
 		page := &pages[i]
 		g := page.table.grain
 		prefix := record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key)
 		page.read = true
-		page.err = r.store.Scan(ctx, shard, append(slices.Clip(prefix), page.from...), record.PrefixEnd(prefix), func(key, value []byte) bool {
+		page.err = r.store.Scan(ctx, r.shard, append(slices.Clip(prefix), page.from...), record.PrefixEnd(prefix), func(key, value []byte) bool {
 			id := string(key[len(prefix):])
 			if records == 0 || bytes <= 0 {
 				page.next = id
@@ -236,7 +236,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 		s.logFailedRead("cannot read the results of idempotency keys", page.err)
 		d.abandonScan(t)
 		if t.purge == purging {
-			s.residents.failLoad(t.grain, unreadable(page.err))
+			s.residents.failLoad(t.grain, host.Unreadable(page.err))
 		}
 	case !usable || !s.ownership.is(serving) || (page.erases && !d.erasePage(t, page)):
 		d.requestPage(t)

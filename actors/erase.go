@@ -48,7 +48,7 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 		n := min(len(sessions), atOnce)
 		w, i := NewWaiter(n), 0
 		for id, upTo := range sessions {
-			s.submitWork(s.rt.sessionIndex(), id, erasing{upTo: upTo}, w.For(i))
+			s.submitWork(s.rt.kinds.sessionIndex(), id, erasing{upTo: upTo}, w.For(i))
 			delete(sessions, id)
 			i++
 			if i == n {

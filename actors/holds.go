@@ -234,7 +234,7 @@ func (hs *holds) describe(g *grain) *kind.Hold {
 	}
 	s, home := hs.shard, hs.attemptOf(g).GetHome()
 	return &kind.Hold{
-		Kind: s.rt.currentName(g.kind.kind.Name()), Key: g.key,
+		Kind: s.rt.catalog.CurrentName(g.kind.kind.Name()), Key: g.key,
 		Home: home, Shard: keyspace.Shard(home, uint32(len(s.rt.shards))),
 		Seconds: float64(s.now()-g.extra.hold.GetAtMs()) / 1000,
 	}

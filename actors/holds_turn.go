@@ -35,8 +35,8 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 		return nil, failure.New(failure.InvalidField, "the step of the transaction is malformed")
 	}
 	if in.GetOutcome() == nil && in.GetErase() == nil {
-		if index = r.kindOf(in.GetKind()); index < 0 {
-			return nil, r.unknownKind(in.GetKind())
+		if index = r.catalog.Index(in.GetKind()); index < 0 {
+			return nil, r.catalog.Unknown(in.GetKind())
 		}
 		if k := &r.kinds[index]; !mayBeHeld(k.kind, k.userCode) {
 			return nil, failure.New(failure.InvalidField, "a %s cannot be held", in.GetKind())
@@ -174,7 +174,7 @@ func (hs *holds) mayAwait(g *grain, in *quernv1.HoldPrepare) bool {
 func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err error) {
 	rt, in := hs.shard.rt, h.request.GetPrepare()
 	h.results = new(quernv1.TransactionServiceCommitResponse)
-	if h.steps, err = rt.compose(rt.kinds[rt.kindOf(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
+	if h.steps, err = rt.compose(rt.kinds[rt.catalog.Index(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
 		return nil, false, err
 	}
 	k = &capture{id: in.GetId(), places: in.GetSteps(), steps: make([]*Step, len(h.steps))}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -47,22 +48,6 @@ func newKindInfo(k Kind) kindInfo {
 	return info
 }
 
-// keepsCollections reports whether any kind declares collections.
-func (r *Runtime) keepsCollections() bool {
-	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.keeps })
-}
-
-// hasTasks reports whether any kind has tasks.
-func (r *Runtime) hasTasks() bool {
-	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.tasks })
-}
-
-// gathers reports whether the kind is a Gatherer, whose commands consist of independent steps.
-func (r *Runtime) gathers(index int) bool {
-	_, ok := r.kinds[index].composer.(Gatherer)
-	return ok
-}
-
 // methodName returns the name of a command's method for error and log messages. For a user-defined
 // kind, the name comes from the request.
 func methodName(procedure string, command proto.Message) string {
@@ -73,6 +58,36 @@ func methodName(procedure string, command proto.Message) string {
 		return q.GetKind() + "/" + q.GetMethod()
 	}
 	return procedure
+}
+
+// kindTable holds the kinds of the catalog, under the same indexes. Two internal kinds follow them, which no
+// operation can name.
+type kindTable []kindInfo
+
+func newKindTable(kinds []Kind) (t kindTable) {
+	for _, k := range kinds {
+		t = append(t, newKindInfo(k))
+	}
+	return append(t, kindInfo{kind: standIn{}}, kindInfo{kind: session.Kind{}})
+}
+
+func (t kindTable) standInIndex() int { return len(t) - 2 }
+func (t kindTable) sessionIndex() int { return len(t) - 1 }
+
+// keepsCollections reports whether any kind declares collections.
+func (t kindTable) keepsCollections() bool {
+	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.keeps })
+}
+
+// hasTasks reports whether any kind has tasks.
+func (t kindTable) hasTasks() bool {
+	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.tasks })
+}
+
+// gathers reports whether the kind is a Gatherer, whose commands consist of independent steps.
+func (t kindTable) gathers(index int) bool {
+	_, ok := t[index].composer.(Gatherer)
+	return ok
 }
 
 // logWarnings logs the warnings of the kinds.
@@ -88,14 +103,6 @@ func logWarnings(log *slog.Logger, kinds []Kind) {
 		}
 	}
 }
-
-func (r *Runtime) kindOf(name string) int { return r.catalog.Index(name) }
-
-func (r *Runtime) namesOf(name string) []string { return r.catalog.Names(name) }
-
-func (r *Runtime) currentName(stored string) string { return r.catalog.CurrentName(stored) }
-
-func (r *Runtime) unknownKind(name string) error { return r.catalog.Unknown(name) }
 
 // HasIndexes reports whether any kind declares an index or tracks its changes.
 func (r *Runtime) HasIndexes() bool {

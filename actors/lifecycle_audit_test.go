@@ -28,7 +28,7 @@ func auditedShard(t *testing.T) (*shard, *grain) {
 func loadNow(s *shard, start func()) {
 	s.box.enter() // so that the event is only queued
 	start()
-	s.rt.loader.queue[0](context.Background())
+	s.rt.loader.Drain(context.Background())
 	s.box.gather()
 	s.box.todo.event()
 }

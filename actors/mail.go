@@ -191,7 +191,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.NextAtMs = sent.Due
 		ml.keep(g, ib, msg)
 		if sent.Due <= s.now() {
-			ml.scheduleTurn(s.rt.kindOf(msg.GetFromKind()), g)
+			ml.scheduleTurn(s.rt.catalog.Index(msg.GetFromKind()), g)
 		}
 	}
 	s.gate.markDirty(g) // so that the reply waits until the messages are durable

@@ -34,7 +34,7 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 	s.activation.readStore(func(ctx context.Context) func() {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		messages, broken, err := s.rt.scanInbox(ctx, s.id, t.Kind, t.Key)
+		messages, broken, err := s.reader().scanInbox(ctx, t.Kind, t.Key)
 		return func() {
 			delete(moves.reading, t)
 			// After a rollback, it is unknown which of the messages have moved, and the sweep starts again.

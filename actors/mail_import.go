@@ -98,7 +98,7 @@ func (ml *mail) admitImport(c *call) (err error) {
 // the metadata or the store ID of any imported message is invalid.
 func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	rt := ml.shard.rt
-	index := rt.kindOf(g.kind.kind.Name())
+	index := rt.catalog.Index(g.kind.kind.Name())
 	for _, m := range messages {
 		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
 		switch _, invalid := callinfo.DecodeExtended(m.GetInfo()); {
@@ -108,7 +108,7 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 			problem = fmt.Sprintf("its store ID has %d bytes, but must have %d", len(m.GetStoreId()), storeIDBytes)
 		case task == nil && repeat == nil:
 			continue
-		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:
+		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.catalog.Index(m.GetKind()) != index || rt.catalog.Index(m.GetFromKind()) != index:
 			problem = "its sender and its recipient must both be the imported grain"
 		case task != nil && repeat != nil, m.GetRefusal() != nil, m.GetDueAtMs() <= 0, m.GetNextAtMs() <= 0:
 			problem = "it must be a task or a periodic reminder, but not both; it must have a due time and a time for its next attempt, and must not have been refused"

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"strconv"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/outbox"
 )
 
@@ -73,7 +74,7 @@ func (h outboxHost) Loaded(added []outgoing, err error) {
 		if !reported(err) {
 			s.rt.log.Error("cannot read the outbox; retrying", slog.Any("shard", s.id), slog.Any("err", err))
 		}
-		ml.outboxWaiters.fail(unreadable(err))
+		ml.outboxWaiters.fail(host.Unreadable(err))
 		return
 	}
 	if s.rt.mail.startsPaused.Load() {

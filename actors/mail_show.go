@@ -31,7 +31,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		return false, failure.New(failure.UnknownMethod, "%T is not a request about messages", c.command)
 	}
 	if g.standsIn() && ib.size() == 0 {
-		return false, s.rt.unknownKind(g.address().kind)
+		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
 	if command.GetMethod() == handles.GrainMessages {
@@ -62,7 +62,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		return err == nil, err
 	}
 	if g.standsIn() { // the message may be stored under another name of its kind
-		return false, s.rt.unknownKind(g.address().kind)
+		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
 	return false, failure.New(failure.InvalidField, "no message %q is waiting at %s/%s; run quern grain show to list the messages", id, g.kind.kind.Name(), g.key)
 }

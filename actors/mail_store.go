@@ -222,14 +222,14 @@ const surveyedMessages = 16
 
 // surveyInboxes reads the small inboxes of a load together. It leaves the other inboxes, and all errors, to
 // readInbox.
-func (r *Runtime) surveyInboxes(ctx context.Context, shard uint32, items []wanted) {
+func (r shardReader) surveyInboxes(ctx context.Context, items []wanted) {
 	var probes []storage.Probe
 	var of []*wanted
 	for i := range items {
 		if w := &items[i]; w.inbox {
 			at := w.grain.address()
 			prefix := record.AppendMailPrefix(nil, at.kind, at.key)
-			probes = append(probes, storage.Probe{Shard: shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})
+			probes = append(probes, storage.Probe{Shard: r.shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})
 			of = append(of, w)
 		}
 	}
@@ -249,15 +249,15 @@ func (r *Runtime) surveyInboxes(ctx context.Context, shard uint32, items []wante
 }
 
 // readInbox reads a grain's inbox from the store, unless surveyInboxes has.
-func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err error) {
+func (r shardReader) readInbox(ctx context.Context, w *wanted) (err error) {
 	if w.surveyed {
 		return nil
 	}
 	var broken error
 	at := w.grain.address()
-	w.messages, broken, err = r.scanInbox(ctx, shard, at.kind, at.key)
+	w.messages, broken, err = r.scanInbox(ctx, at.kind, at.key)
 	if err != nil {
-		return unreadable(err)
+		return host.Unreadable(err)
 	}
 	if broken != nil {
 		return undecodable(w.grain, broken)
@@ -265,9 +265,9 @@ func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err e
 	return nil
 }
 
-func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string) (messages []*message, broken, err error) {
+func (r shardReader) scanInbox(ctx context.Context, kind, key string) (messages []*message, broken, err error) {
 	prefix := record.AppendMailPrefix(nil, kind, key)
-	err = r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
+	err = r.store.Scan(ctx, r.shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		var msg *message
 		if msg, broken = decodeInboxRecord(prefix, key, value); broken != nil {
 			return false

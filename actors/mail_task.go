@@ -175,7 +175,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 		ml.endTask(g, msg, reply, e)
 	case !failed, s.rt.stopsTasks(): // the attempt was interrupted
 		ml.delayTask(g, msg, s.now())
-		ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+		ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
 	default:
 		s.counts.attemptsFailed.Add(1)
 		msg.Failures++
@@ -214,7 +214,7 @@ func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error
 	result.bytes = result.measure()
 	ml.remove(g, ib, msg)
 	ml.keep(g, ib, result)
-	ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+	ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
 }
 
 // taskResult returns the result that the message holds, or nil if the message is not a task.
@@ -232,5 +232,5 @@ func (msg *message) taskResult() *kind.TaskResult {
 
 func (ml *mail) taskLog(g *grain, msg *message) *slog.Logger {
 	rt := ml.shard.rt
-	return rt.taskLog(rt.kindOf(g.kind.kind.Name()), g.key, msg.handler())
+	return rt.taskLog(rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
 }

@@ -51,7 +51,7 @@ func (ml *mail) timerFired(t *record.TimerKey) {
 	index, key := rt.inboxHolder(t.Kind, t.Key)
 	switch {
 	case ml.suspended():
-	case index == rt.standInIndex():
+	case index == rt.kinds.standInIndex():
 		if !ml.shard.troubles.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
 			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
@@ -110,7 +110,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 		ml.scheduleNext(g, ib, c)
 	case msg.GetRepeat() != nil && !ml.beginTick(g, msg):
 		ml.scheduleNext(g, ib, c)
-	case msg.GetRefusal() == nil && (msg.GetKey() != g.key || s.rt.kindOf(msg.GetKind()) != c.kindIndex):
+	case msg.GetRefusal() == nil && (msg.GetKey() != g.key || s.rt.catalog.Index(msg.GetKind()) != c.kindIndex):
 		ml.remove(g, ib, msg)
 		ml.route(msg.forward(), ib) // a reminder for another grain is now due
 		ml.scheduleNext(g, ib, c)
@@ -136,7 +136,7 @@ func (ml *mail) scheduleResidents() {
 	for g := range s.residents.all {
 		ib := g.inbox()
 		if ib != nil && ib.read && !g.standsIn() && ib.next(s.now()) != nil {
-			ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+			ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
 		}
 	}
 }
@@ -176,7 +176,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	t := &s.turnArg
 	if t.Due = msg.GetDueAtMs(); msg.GetRefusal() != nil {
 		t.Returned = &kind.Returned{
-			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.namesOf(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),
+			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.catalog.Names(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),
 		}
 	}
 	before := g.size()
@@ -281,7 +281,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		}
 	case msg.isEntry() && msg.GetFailures() >= record.KeepsFailing && !isTemporary(err) && !isUnhandled(err) && s.subscriptions.overflows(ib):
 		s.subscriptions.refuseOverflow(g, ib, msg, err)
-	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(msg.GetKind()) >= 0:
+	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.catalog.Index(msg.GetKind()) >= 0:
 		// The sender has no handler for the refusal, so the message waits for an operator. This
 		// case does not apply if the receiver's kind is unknown here, which means that this node
 		// runs an older program. The default case then retries the message, as for a missing

@@ -33,8 +33,6 @@ func (standIn) New() State { return standIn{} }
 // Apply implements State.
 func (standIn) Apply(*Turn, proto.Message, proto.Message) (bool, error) { return false, kind.ErrMail }
 
-func (r *Runtime) standInIndex() int { return r.sessionIndex() - 1 }
-
 func (g *grain) standsIn() bool {
 	_, ok := g.kind.kind.(standIn)
 	return ok
@@ -42,10 +40,10 @@ func (g *grain) standsIn() bool {
 
 // inboxHolder returns the kind index and the key of the grain that holds an inbox on this node.
 func (r *Runtime) inboxHolder(name, key string) (int, string) {
-	if index := r.kindOf(name); index >= 0 && r.kinds[index].userCode {
+	if index := r.catalog.Index(name); index >= 0 && r.kinds[index].userCode {
 		return index, key
 	}
-	return r.standInIndex(), strconv.Itoa(len(name)) + " " + name + key // an operation can name any kind, so no separator would be safe
+	return r.kinds.standInIndex(), strconv.Itoa(len(name)) + " " + name + key // an operation can name any kind, so no separator would be safe
 }
 
 // address returns the kind and the key under which the grain's messages and timers are stored.
@@ -67,7 +65,7 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 	}
 	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop)
 	if (method != handles.GrainMessages && !changes) || len(op.Kind) > catalog.MaxName || op.Guard != nil {
-		return nil, r.unknownKind(op.Kind)
+		return nil, r.catalog.Unknown(op.Kind)
 	}
 	index, key := r.inboxHolder(op.Kind, op.Key)
 	redirected := *op

@@ -148,7 +148,7 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	if err := r.check(op); err != nil {
 		return nil, err
 	}
-	index := r.kindOf(op.Kind)
+	index := r.catalog.Index(op.Kind)
 	if index < 0 {
 		return r.fillUnserved(op)
 	}
@@ -186,7 +186,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.hash = hash
 	c.steps = steps
 	c.readOnly = op.ReadOnly
-	if steps != nil && !r.gathers(index) {
+	if steps != nil && !r.kinds.gathers(index) {
 		c.txn = r.newTransaction(op.Key, op.Command, steps)
 		c.userCode = c.txn.calls
 	}

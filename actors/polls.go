@@ -51,10 +51,10 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 	if err := keyspace.Check(in.GetKey()); err != nil {
 		return "", err
 	}
-	index, method := r.kindOf(in.GetKind()), in.GetMethod()
+	index, method := r.catalog.Index(in.GetKind()), in.GetMethod()
 	switch {
 	case index < 0:
-		return "", r.unknownKind(in.GetKind())
+		return "", r.catalog.Unknown(in.GetKind())
 	case !r.kinds[index].userCode:
 		return "", failure.New(failure.UnknownMethod, "%s is a built-in kind, which has neither read methods nor feeds", in.GetKind())
 	case len(method) > polls.MaxRequestBytes:

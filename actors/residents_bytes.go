@@ -87,10 +87,3 @@ func (s *shard) overBudget() bool {
 	excess, _ := s.rt.budget.Excess(s.counts.bytes.Load())
 	return excess > 0 || s.counts.resident.Load() > int64(s.rt.budget.GrainsPerShard())
 }
-
-// limitEntryCache divides the budget between the grains and the cached entries, according to their
-// current sizes.
-func (r *Runtime) limitEntryCache() {
-	limit := r.budget.ShareWithCache(r.entries.cache.Used())
-	r.entries.cache.SetLimit(min(limit, int64(r.cfg.EntryCacheBytes)))
-}

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"log/slog"
 
-	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
 )
 
 // loadQueue batches the reads of a shard. Only one read is in progress at a time, and all grains
@@ -78,7 +78,7 @@ func (r *residents) startLoad() {
 	r.load = loadQueue{inProgress: true}
 	s.loadBegins(l)
 	s.activation.readStore(func(ctx context.Context) func() {
-		s.rt.readLoad(ctx, s.id, l)
+		s.reader().readLoad(ctx, l)
 		return func() {
 			r.loaded(l.wanted)
 			s.loadEnded(l)
@@ -100,11 +100,23 @@ func undecodable(g *grain, err error) error {
 	return failure.Wrap(err, failure.Internal, "cannot decode a record of this grain; nothing was done")
 }
 
+// shardReader reads the records of one shard. Its methods block, and so must not run in a turn.
+type shardReader struct {
+	store storage.Store
+	shard uint32
+	log   *slog.Logger
+}
+
+// reader returns the reader of the shard's records. Any goroutine may call it.
+func (s *shard) reader() shardReader {
+	return shardReader{store: s.rt.store, shard: s.id, log: s.rt.log}
+}
+
 // scanRecords is Store.Scan with readTimeout.
-func (r *Runtime) scanRecords(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+func (r shardReader) scanRecords(ctx context.Context, from, to []byte, yield func(key, value []byte) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	return r.store.Scan(ctx, shard, from, to, yield)
+	return r.store.Scan(ctx, r.shard, from, to, yield)
 }
 
 // loaded installs the records that were read, and resumes the calls that waited for those records.
@@ -159,5 +171,3 @@ func (r *residents) failLoad(g *grain, err error) {
 	s.loadFailed(g, &waiting, err)
 	waiting.fail(err)
 }
-
-func unreadable(err error) error { return host.Unreadable(err) }

@@ -221,12 +221,12 @@ type Runtime struct {
 	store          storage.Store
 	log            *slog.Logger
 	shards         []*shard
-	kinds          []kindInfo      // the last entry is the internal kind for sessions
-	catalog        catalog.Catalog // finds the indexes in kinds, except for the two internal kinds
-	process        string          // random prefix for generated identities; see numbers.newIdentity
-	gated          bool            // replies wait for their commit
-	openWatches    bool            // watch events do not wait for their commit
-	ignoreLeaseEnd bool            // for tests: replies are sent even after the lease has ended
+	kinds          kindTable
+	catalog        catalog.Catalog
+	process        string // random prefix for generated identities; see numbers.newIdentity
+	gated          bool   // replies wait for their commit
+	openWatches    bool   // watch events do not wait for their commit
+	ignoreLeaseEnd bool   // for tests: replies are sent even after the lease has ended
 	life           life
 
 	// The shards share these resources.
@@ -307,11 +307,7 @@ func New(cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, k := range cfg.Kinds {
-		r.kinds = append(r.kinds, newKindInfo(k))
-	}
-	r.kinds = append(r.kinds, kindInfo{kind: standIn{}})      // see standInIndex
-	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and is not in the catalog, so no operation can reach it
+	r.kinds = newKindTable(cfg.Kinds)
 	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
@@ -65,8 +66,6 @@ func (ss *sessions) rollback() {
 // reset passes the calls that are waiting for the count to the next activation.
 func (ss *sessions) reset() { ss.shard.ownership.deferAll(&ss.openers) }
 
-func (r *Runtime) sessionIndex() int { return len(r.kinds) - 1 }
-
 // OpenSession opens a session at a shard. Once the session is durable, the callback is called with
 // the session's ID, under the same rules as a [Completer]. OpenSession fails with OVERLOADED if the
 // shard already has 8,192 sessions. A session expires after 5 minutes if it is never used, and
@@ -91,7 +90,7 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		done(0, failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(id), session.IDBytes))
 		return
 	}
-	r.shards[shard].submitWork(r.sessionIndex(), id, closing(done), closing(done))
+	r.shards[shard].submitWork(r.kinds.sessionIndex(), id, closing(done), closing(done))
 }
 
 func (r *Runtime) checkShard(shard uint32) error {
@@ -206,15 +205,15 @@ func (ss *sessions) startCount() {
 	}
 	rollbacks := ss.rollbacks
 	s.activation.readStore(func(ctx context.Context) func() {
-		ids, err := s.rt.readSessions(ctx, s.id)
+		ids, err := s.reader().readSessions(ctx)
 		return func() { ss.finishCount(rollbacks, ids, err) }
 	})
 }
 
 // readSessions returns the IDs of a shard's stored sessions.
-func (r *Runtime) readSessions(ctx context.Context, shard uint32) (ids []string, err error) {
+func (r shardReader) readSessions(ctx context.Context) (ids []string, err error) {
 	prefix := record.AppendStateKey(nil, session.KindName, "")
-	err = r.scanRecords(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
+	err = r.scanRecords(ctx, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
 		ids = append(ids, string(key[len(prefix):]))
 		return true
 	})
@@ -228,7 +227,7 @@ func (ss *sessions) finishCount(rollbacks uint64, ids []string, err error) {
 	switch {
 	case err != nil:
 		s.logFailedRead("cannot count sessions", err)
-		ss.openers.fail(unreadable(err))
+		ss.openers.fail(host.Unreadable(err))
 	case rollbacks == ss.rollbacks:
 		ss.counted, ss.open = true, len(ids)
 		for _, id := range ids {
@@ -310,14 +309,14 @@ func (ss *sessions) sessionOf(c *call) *grain {
 	s := ss.shard
 	memo := c.memo
 	if memo == nil {
-		return s.residents.find(s.rt.sessionIndex(), c.session.ID)
+		return s.residents.find(s.rt.kinds.sessionIndex(), c.session.ID)
 	}
 	g, _ := memo.Found.(*grain)
 	if g != nil && g.kind == s.residents.sessions() && !g.is(dropped) {
 		g.set(touched)
 		return g
 	}
-	g = s.residents.find(s.rt.sessionIndex(), c.session.ID)
+	g = s.residents.find(s.rt.kinds.sessionIndex(), c.session.ID)
 	memo.Found = g
 	return g
 }

@@ -94,7 +94,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.turnArg = kind.NewTurn(kind.Shard{
 		Now: s.now, Seen: s.clock.seen, Next: s.numbers.next, Log: rt.log,
 		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.mail.fanout,
-		KindName: rt.currentName,
+		KindName: rt.catalog.CurrentName,
 		Wake:     s.effects.wake,
 	})
 	s.effects.turn = &s.turnArg

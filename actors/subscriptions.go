@@ -51,7 +51,7 @@ func (sb *subscriptions) reset() { sb.shard.ownership.deferAll(&sb.loading) }
 // newFanout returns the settings that turns need for subscriptions.
 func (r *Runtime) newFanout(shards uint32) *kind.Fanout {
 	return &kind.Fanout{Shards: shards, Window: uint64(r.cfg.Mail.Window), Lag: uint64(r.cfg.Mail.Lag), StoredName: func(name string) string {
-		if index := r.kindOf(name); index >= 0 {
+		if index := r.catalog.Index(name); index >= 0 {
 			return r.kinds[index].kind.Name()
 		}
 		return name
@@ -146,7 +146,7 @@ func (sb *subscriptions) resumePublishers() {
 		if ib := g.inbox(); ib != nil && !g.is(dropped) {
 			for _, msg := range ib.messages {
 				if msg.publishes() && msg.GetFailures() == 0 {
-					s.mail.retry(g, ib, msg, s.rt.kindOf(g.kind.kind.Name()))
+					s.mail.retry(g, ib, msg, s.rt.catalog.Index(g.kind.kind.Name()))
 					resumed++
 				}
 			}

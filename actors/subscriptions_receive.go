@@ -105,7 +105,7 @@ func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 // whether there are any.
 func (sb *subscriptions) loadSubscribers(envelope *message) (loading bool) {
 	s := sb.shard
-	index := s.rt.kindOf(envelope.GetKind())
+	index := s.rt.catalog.Index(envelope.GetKind())
 	e, err := fanout.Open(&envelope.MessageRecord)
 	if err != nil || index < 0 || !s.rt.kinds[index].userCode {
 		return false
@@ -135,7 +135,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 		return
 	}
 	// All messages are added before any handler runs, because a handler may never return.
-	index := s.rt.kindOf(envelope.GetKind())
+	index := s.rt.catalog.Index(envelope.GetKind())
 	served := index >= 0 && s.rt.kinds[index].userCode
 	grains := make([]*grain, len(e.Keys()))
 	for i, key := range e.Keys() {

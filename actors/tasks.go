@@ -75,7 +75,7 @@ const (
 
 // start is called when the shard begins to serve. The stored queue holds both the tasks that were
 // waiting and the tasks that were running when the last activation ended.
-func (ts *tasks) start() { ts.queue.more = ts.shard.rt.hasTasks() }
+func (ts *tasks) start() { ts.queue.more = ts.shard.rt.kinds.hasTasks() }
 
 // note adds a step to the next commit.
 func (ts *tasks) note(step taskStep) {

@@ -166,7 +166,7 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	run.Identity = msg.identity()
 	run.Message = messageName(g, msg)
 	run.Info = msg.callInfo()
-	run.Kind = s.rt.currentName(msg.GetKind())
+	run.Kind = s.rt.catalog.CurrentName(msg.GetKind())
 	run.Request = msg.GetRequest()
 	run.Attempt = msg.GetTask().GetAttempt()
 	run.Cluster = msg.homeStore()

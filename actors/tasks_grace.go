@@ -31,7 +31,7 @@ type gracePeriod struct {
 // caller repeats it for as long as it intends to give up the shard. The effect lapses soon after the
 // last call or after the time is over, so a move that fails cannot keep tasks from running.
 func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
-	if !r.hasTasks() || r.cfg.TaskGrace < 0 {
+	if !r.kinds.hasTasks() || r.cfg.TaskGrace < 0 {
 		return true
 	}
 	ts, now := &r.shards[shard].published.Load().tasks, time.Now()

@@ -47,7 +47,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	if len(ts.queue.page) > 0 || !ts.mayStart() || !s.rt.taskSlots.Take(nil) {
 		return
 	}
-	a := ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
+	a := ts.newAttempt(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
 	if ts.inGrace() { // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
 		return
@@ -116,7 +116,7 @@ func (a *activation) GrantSlot() {
 // belong to a kind that this node does not serve. It reports whether an entry remains.
 func (ts *tasks) skipToWaiting() bool {
 	for q := &ts.queue; len(q.page) > 0; q.page = q.page[1:] {
-		if first := q.page[0]; ts.attempts[first.Ticket] == nil && ts.shard.rt.kindOf(first.Kind) >= 0 {
+		if first := q.page[0]; ts.attempts[first.Ticket] == nil && ts.shard.rt.catalog.Index(first.Kind) >= 0 {
 			return true
 		}
 	}
@@ -128,7 +128,7 @@ func (ts *tasks) skipToWaiting() bool {
 func (ts *tasks) startNext() {
 	first := ts.queue.page[0]
 	ts.queue.page = ts.queue.page[1:]
-	ts.queueTurn(ts.newAttempt(ts.shard.rt.kindOf(first.Kind), first.Key, first.Ticket))
+	ts.queueTurn(ts.newAttempt(ts.shard.rt.catalog.Index(first.Kind), first.Key, first.Ticket))
 }
 
 // readPage starts to read the entries after the cursor.
@@ -137,7 +137,7 @@ func (ts *tasks) readPage() {
 	q.reading, q.more = true, false
 	after := q.cursor
 	s.activation.readStore(func(ctx context.Context) func() {
-		page, err := s.rt.readTaskQueue(ctx, s.id, after)
+		page, err := s.reader().readTaskQueue(ctx, after)
 		return func() {
 			switch q.reading = false; {
 			case err != nil:
@@ -152,12 +152,12 @@ func (ts *tasks) readPage() {
 	})
 }
 
-func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64) (page []record.QueuedTask, err error) {
-	err = r.scanRecords(ctx, shard, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
+func (r shardReader) readTaskQueue(ctx context.Context, after uint64) (page []record.QueuedTask, err error) {
+	err = r.scanRecords(ctx, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
 		if entry, ok := record.ParseQueuedTask(key, value); ok {
 			page = append(page, entry)
 		} else {
-			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey), host.Damaged)
+			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", r.shard), slog.Any("err", record.ErrKey), host.Damaged)
 		}
 		return len(page) < taskPage
 	})
@@ -169,7 +169,7 @@ func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64)
 // as they do if a grain cannot be loaded.
 func (ts *tasks) rescan() {
 	s, q := ts.shard, &ts.queue
-	if q.rescanAt != 0 || !s.rt.hasTasks() {
+	if q.rescanAt != 0 || !s.rt.kinds.hasTasks() {
 		return
 	}
 	if q.rescanDelay = min(2*q.rescanDelay, lastRescanDelay); s.now()-q.rescanned > lastRescanDelay {

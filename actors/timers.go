@@ -55,9 +55,9 @@ func (h timerHost) Fire(t *record.TimerKey) {
 		return
 	}
 	// The timers of a kind that this node does not serve stay in the table.
-	index := s.rt.kindOf(t.Kind)
+	index := s.rt.catalog.Index(t.Kind)
 	if t.Kind == session.KindName {
-		index = s.rt.sessionIndex()
+		index = s.rt.kinds.sessionIndex()
 	}
 	if index >= 0 {
 		s.runDue(index, t)
@@ -72,7 +72,7 @@ func (h timerHost) FireAwaited() {
 		due := g.state.Due()
 		if due != 0 && due <= s.now() {
 			name := g.kind.kind.Name()
-			s.runDue(s.rt.kindOf(name), &record.TimerKey{Due: due, Class: record.TableState, Kind: name, Key: g.key})
+			s.runDue(s.rt.catalog.Index(name), &record.TimerKey{Due: due, Class: record.TableState, Kind: name, Key: g.key})
 		}
 	}
 }

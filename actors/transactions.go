@@ -78,13 +78,13 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		if err == nil && st.Guard != nil {
 			err = checkGuard(st.Guard)
 		}
-		st.KindIndex = r.kindOf(st.Kind)
+		st.KindIndex = r.catalog.Index(st.Kind)
 		switch {
 		case err != nil:
 		case each && keyspace.Shard(st.Key, count) != shard:
 			return nil, failure.New(failure.InvalidField, "keys %q and %q are in different shards", st.Key, key)
 		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil) || (st.Call != nil && !r.kinds[st.KindIndex].userCode):
-			err = r.unknownKind(st.Kind)
+			err = r.catalog.Unknown(st.Kind)
 		case keyspace.Shard(st.Key, count) != shard && !r.mayPrepare(command, st.KindIndex):
 			err = failure.New(failure.CrossShard, "the %s %q is not in the shard of %q; give them the same tag in braces, or use a guard", st.Kind, st.Key, key)
 		}
@@ -270,7 +270,7 @@ func (tx *transactions) stepFlags(c *call) (flags grainFlags) {
 // those calls, which then skip their steps on the grain g, whose record cannot be decoded.
 func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 	s := tx.shard
-	independent := q.extract(func(c *call) bool { return c.steps != nil && s.rt.gathers(c.kindIndex) })
+	independent := q.extract(func(c *call) bool { return c.steps != nil && s.rt.kinds.gathers(c.kindIndex) })
 	for c := range independent.all {
 		for i := range c.steps {
 			if st := &c.steps[i]; st.Key == g.key {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -16,7 +17,7 @@ type decisionHost struct{ shardHost }
 
 func (h decisionHost) Loaded(err error) {
 	if err != nil {
-		h.transactions.loadWaiters.fail(unreadable(err))
+		h.transactions.loadWaiters.fail(host.Unreadable(err))
 		return
 	}
 	h.transactions.loadWaiters.resume()
@@ -40,7 +41,7 @@ func (h decisionHost) Finish(holds []*storev1.DecidedHold, done func(results []e
 // start reads the decisions that earlier activations have left. Their holds may have messages to send, so
 // this does not wait for a call.
 func (tx *transactions) start() {
-	if s := tx.shard; s.rt.kindOf(handles.KindTransaction) >= 0 {
+	if s := tx.shard; s.rt.catalog.Index(handles.KindTransaction) >= 0 {
 		s.decisions.Load()
 	}
 }

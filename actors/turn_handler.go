@@ -126,7 +126,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	switch {
 	case c.runner != nil:
 		s.abandonCommands(c, err)
-	case c.steps != nil && s.rt.gathers(c.kindIndex):
+	case c.steps != nil && s.rt.kinds.gathers(c.kindIndex):
 		broken := failure.New(failure.OutcomeUnknown,
 			"the handler of %s failed partway through a batch; some operations may have been applied", method)
 		c.complete(broken)

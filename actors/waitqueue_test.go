@@ -19,7 +19,7 @@ type queueRig struct {
 }
 
 func newQueueRig() *queueRig {
-	r := &queueRig{pool: callPool{activity: new(activity)}}
+	r := &queueRig{pool: callPool{activity: new(measurements)}}
 	r.waiting = newWaitCount(&r.ready, nil)
 	r.parked = newWaitCount(&r.ready, &r.node)
 	return r

@@ -41,7 +41,7 @@ func (c *call) caller() string {
 
 // runsAt reports whether a caller is a handler or a task of the grain g.
 func (r *Runtime) runsAt(by *quernv1.GrainCaller, g *grain) bool {
-	index := r.kindOf(by.GetKind())
+	index := r.catalog.Index(by.GetKind())
 	return by.GetKey() == g.key && index >= 0 && r.kinds[index].kind.Name() == g.kind.kind.Name()
 }
 
@@ -75,7 +75,7 @@ func (wt *waits) waitsOf(g *grain) *waitgraph.Waits {
 		}
 	}
 	for _, to := range r.inner.OpenWrites() {
-		if index := s.rt.kindOf(to.Kind); index < 0 || s.rt.kinds[index].userCode { // built-in kinds are never busy
+		if index := s.rt.catalog.Index(to.Kind); index < 0 || s.rt.kinds[index].userCode { // built-in kinds are never busy
 			w.Calls = append(w.Calls, waitgraph.Name{Kind: to.Kind, Key: to.Key})
 		}
 	}

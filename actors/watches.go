@@ -148,12 +148,12 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 	if err := keyspace.Check(key); err != nil {
 		return nil, err
 	}
-	index := r.kindOf(kind)
+	index := r.catalog.Index(kind)
 	switch {
 	case r.life.stopping.Load():
 		return nil, errStopping
 	case index < 0:
-		return nil, r.unknownKind(kind)
+		return nil, r.catalog.Unknown(kind)
 	}
 	if _, ok := r.kinds[index].kind.New().(Watchable); !ok {
 		return nil, failure.New(failure.UnknownMethod, "grains of kind %q cannot be watched", kind)

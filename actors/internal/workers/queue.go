@@ -20,7 +20,11 @@ func (q *Queue) Init(goroutines int) { q.wake = make(chan struct{}, goroutines) 
 // Start starts the goroutines in a group. They end with ctx, which they also pass to the functions.
 func (q *Queue) Start(ctx context.Context, group *sync.WaitGroup) {
 	for range cap(q.wake) {
-		group.Go(func() { q.work(ctx) })
+		group.Go(func() {
+			for Receive(ctx, q.wake) {
+				q.Drain(ctx)
+			}
+		})
 	}
 }
 
@@ -32,11 +36,10 @@ func (q *Queue) Add(f func(context.Context)) {
 	Signal(q.wake)
 }
 
-func (q *Queue) work(ctx context.Context) {
-	for Receive(ctx, q.wake) {
-		for f := q.take(); f != nil; f = q.take() {
-			f(ctx)
-		}
+// Drain runs functions on the caller's goroutine, until none is waiting.
+func (q *Queue) Drain(ctx context.Context) {
+	for f := q.take(); f != nil; f = q.take() {
+		f(ctx)
 	}
 }
 
