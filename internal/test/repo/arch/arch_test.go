@@ -186,6 +186,22 @@ func TestClientStaysSmall(t *testing.T) {
 	}
 }
 
+// TestTheSpecStandsAlone checks that the model uses only the standard library. A fault in code that it shared with
+// the engine would go unnoticed.
+func TestTheSpecStandsAlone(t *testing.T) {
+	t.Parallel()
+
+	imports := readImports(t)["internal/test/spec"]
+	if len(imports) == 0 {
+		t.Error("the model is missing")
+	}
+	for _, imp := range imports {
+		if ours(imp) || strings.Contains(top(imp), ".") {
+			t.Errorf("the model imports %s", imp)
+		}
+	}
+}
+
 // TestMessagesAreGenerated keeps hand-written code out of messages/, because code generation may
 // delete everything in that directory.
 func TestMessagesAreGenerated(t *testing.T) {

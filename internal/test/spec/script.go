@@ -1,0 +1,182 @@
+package spec
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A Script is the request of a handler or a task, which performs all actions in order. If one of them is a
+// failure, the handler then fails. Otherwise it refuses if one of them has asked for that, or else replies with
+// what it has seen. A script must not change once it is in use.
+type Script struct {
+	// ID tells requests apart. No two scripts of a program have the same one.
+	ID      int
+	Actions []Action `json:",omitempty"`
+}
+
+// Has reports whether one of the script's own actions has the given operation.
+func (s *Script) Has(op Op) bool {
+	return slices.ContainsFunc(s.Actions, func(a Action) bool { return a.Op == op })
+}
+
+// An Op is something that a handler can do. The comments name the fields of [Action] that it uses.
+type Op string
+
+// Every handler can perform these operations. A task has no grain to look at, and can only refuse and fail.
+const (
+	Look    Op = "look"    // see a [View] of the grain
+	Get     Op = "get"     // see the table's row with the key N
+	Who     Op = "who"     // see the caller and the time
+	Require Op = "require" // refuse if the state's number is below N
+	Refuse  Op = "refuse"  // refuse
+	Fail    Op = "fail"    // return an error if the time is before the hour N
+	Panic   Op = "panic"   // panic if the time is before the hour N
+)
+
+// Only write handlers can perform these operations.
+const (
+	Add         Op = "add"         // add N to the state's number
+	Note        Op = "note"        // append all that the handler has seen to the state's notes
+	Reset       Op = "reset"       // set the state to its zero value
+	Put         Op = "put"         // store Value in the table's row with the key N
+	Remove      Op = "remove"      // delete the row with the key N
+	Clear       Op = "clear"       // delete all rows
+	Append      Op = "append"      // append Value to the feed
+	Trim        Op = "trim"        // keep the newest N entries of the feed
+	Subscribe   Op = "subscribe"   // subscribe the grain To to the feed
+	Unsubscribe Op = "unsubscribe" // end that subscription
+	Send        Op = "send"        // send Script to the Method of the grain To, with Name, After and Every
+	Start       Op = "start"       // start Script as a task, with Name, After and Attempts
+	Cancel      Op = "cancel"      // cancel the message, reminder or task with the Name
+	Delete      Op = "delete"      // delete the grain
+	Purge       Op = "purge"       // purge the grain
+)
+
+// Only slow handlers and tasks can perform these operations, which must come before all others.
+const (
+	Invoke Op = "invoke" // make the Call, and see its reply
+	Afresh Op = "afresh" // the same, but again in each run
+)
+
+// An Action is an operation with its arguments.
+type Action struct {
+	Op     Op
+	N      int     `json:",omitempty"`
+	Value  int     `json:",omitempty"`
+	To     string  `json:",omitempty"`
+	Method Method  `json:",omitempty"`
+	Script *Script `json:",omitempty"`
+	Call   *Call   `json:",omitempty"`
+
+	// These fields are the options of the same names. Times are in hours. A message with a Name must have
+	// After or Every.
+	Name     string `json:",omitempty"`
+	After    *int   `json:",omitempty"`
+	Every    int    `json:",omitempty"`
+	Attempts int    `json:",omitempty"`
+}
+
+// A Method says how the handler that performs a script is bound.
+type Method string
+
+// The methods of a grain.
+const (
+	Read     Method = "Read"
+	Write    Method = "Write"
+	Internal Method = "Internal" // a write that only grains may use
+	Slow     Method = "Slow"     // a write with a slow handler
+)
+
+// A Call is a call of one method, or a transaction.
+type Call struct {
+	// Home is the key of a transaction. If it is empty, the call has exactly one step, which may be slow.
+	Home  string `json:",omitempty"`
+	Steps []Step
+	// Only the calls of clients have an IdempotencyKey or a User.
+	IdempotencyKey string `json:",omitempty"`
+	User           string `json:",omitempty"`
+}
+
+// A Step is the call of a method on the grain with the key To.
+type Step struct {
+	To     string
+	Method Method
+	Script *Script
+}
+
+// Writes reports whether the call uses a write method.
+func (c *Call) Writes() bool {
+	return slices.ContainsFunc(c.Steps, func(s Step) bool { return s.Method != Read })
+}
+
+// A Reply is the outcome of a call or a task: what its handlers have seen, or one of the errors below.
+type Reply string
+
+// The errors have the names of their reasons.
+const (
+	Refused      Reply = "REFUSED"
+	Failed       Reply = "HANDLER_FAILED"
+	Denied       Reply = "DENIED"
+	Purged       Reply = "PURGED"
+	IDReused     Reply = "ID_REUSED"
+	InvalidField Reply = "INVALID_FIELD"
+	StateTooNew  Reply = "STATE_TOO_NEW"
+	// Replayed is the failure of a task that says that its retries get the replay of a refusal.
+	Replayed Reply = "HANDLER_FAILED after a replay"
+)
+
+// Saw returns the reply of a handler that has seen the given things.
+func Saw(seen []string) Reply { return Reply("(" + strings.Join(seen, ", ") + ")") }
+
+// Poison is the value of a feed's entry that every subscriber refuses.
+const Poison = 9
+
+// State is the state of a grain.
+type State struct {
+	Number int
+	Notes  []string
+}
+
+func (s State) String() string { return fmt.Sprintf("%d %q", s.Number, s.Notes) }
+
+// An Entry is an entry of a feed.
+type Entry struct{ Seq, Hour, Value int }
+
+func (e Entry) String() string { return fmt.Sprintf("#%d=%d@%dh", e.Seq, e.Value, e.Hour) }
+
+// A View is all that a handler can see of its grain, except for the text of the notes.
+type View struct {
+	Number, Notes int
+	Rows          [][2]int // keys and values, in the order of the keys
+	RowCount      int
+	Entries       []Entry
+	EntryCount    int
+	Last          int
+	Subscribers   []string // sorted
+}
+
+func (v View) String() string {
+	return fmt.Sprintf("number %d notes %d table %d%v feed %d%v last %d subscribers %v",
+		v.Number, v.Notes, v.RowCount, v.Rows, v.EntryCount, v.Entries, v.Last, v.Subscribers)
+}
+
+// A Caller is the grain that has made a call or sent a message, if any, and the user on whose behalf it acts.
+type Caller struct{ Key, User string }
+
+// SawCaller returns what the operation [Who] sees.
+func SawCaller(c Caller, now, due int) string {
+	return fmt.Sprintf("from %s/%s at %dh due %dh", c.Key, c.User, now, due)
+}
+
+// SawRow returns what the operation [Get] sees.
+func SawRow(value int, exists bool) string { return fmt.Sprint("row ", value, exists) }
+
+// NoteEntry returns the note that a subscriber makes of an entry.
+func NoteEntry(publisher string, e Entry) string { return fmt.Sprint("entry ", publisher, e) }
+
+// NoteRefusal returns the note that a grain makes if a recipient has refused its message or its entry.
+func NoteRefusal(recipient string) string { return "refused by " + recipient }
+
+// NoteResult returns the note that a grain makes of the result of its task.
+func NoteResult(name string, r Reply) string { return fmt.Sprintf("task %s: %s", name, r) }

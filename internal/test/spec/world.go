@@ -1,0 +1,137 @@
+package spec
+
+import (
+	"maps"
+	"slices"
+)
+
+// A world is the state of a cluster and of its clients' unfinished calls.
+type world struct {
+	hour int
+	// release is the version of the state's type in the program that the nodes run.
+	release int
+	// cluster counts the imports into new clusters.
+	cluster int
+	// paused is set between PauseGrains and ResumeGrains.
+	paused bool
+	// faulty is set while nodes may crash, shards may move, and commits may fail.
+	faulty bool
+
+	// grains has the grains that were ever written. Worlds share them, so only edit may change one.
+	grains map[string]*grain
+	// requests are the clients' calls that have not taken effect, by their tickets. replies has the others,
+	// until the clients have received them.
+	requests map[int]request
+	replies  map[int]Reply
+	// jobs are the slow handlers and the attempts of tasks that are running, by their IDs.
+	jobs map[string]job
+
+	// either makes a choice that the manual leaves to Quern.
+	either func() bool
+}
+
+// A grain is all that is stored under one key. Every key has a grain, which is empty at first.
+type grain struct {
+	state State
+	// exists is set from the first write that leaves data in the state until the grain is deleted, even if the
+	// state returns to zero. Only queries can tell.
+	exists bool
+
+	table map[int]int
+	feed  []Entry
+	// last is the sequence number of the latest entry, even if that has been removed.
+	last int
+	// subscriptions has the feed's subscriptions, by the keys of the subscribers.
+	subscriptions map[string]subscription
+	// usedTable and usedFeed are set once a handler has written to the collection. Only the type check can tell.
+	usedTable, usedFeed bool
+
+	// scheduled has the grain's reminders, delayed messages and tasks, which it can still cancel.
+	scheduled []message
+	// inbox has the messages to the grain that were sent and not yet applied, wherever they are now.
+	inbox []message
+	// results has the results of calls, by their idempotency keys.
+	results map[string]result
+
+	// digest caches a hash of the other fields for the search, or is 0.
+	digest uint64
+}
+
+// An event is one atomic change of a world.
+type event func(*world)
+
+// events returns all that can happen next. The world has settled if there is nothing.
+func (w *world) events() (all []event) {
+	for ticket, r := range w.requests {
+		if w.mayServe(r) {
+			all = append(all, func(w *world) { w.serve(ticket) })
+		}
+	}
+	for id, j := range w.jobs {
+		if w.mayContinue(j) {
+			all = append(all, func(w *world) { w.continueJob(id) })
+		}
+	}
+	// A pause stops messages, reminders and tasks, but no calls.
+	if w.paused {
+		return all
+	}
+	for key, g := range w.grains {
+		for _, m := range g.inbox {
+			if w.mayDeliver(g, m) {
+				all = append(all, func(w *world) { w.deliver(m) })
+			}
+		}
+		for _, m := range g.scheduled {
+			if w.mayFire(key, m) {
+				all = append(all, func(w *world) { w.fire(key, m) })
+			}
+		}
+	}
+	return all
+}
+
+// grain returns the grain with the given key, which the caller must not change.
+func (w *world) grain(key string) *grain {
+	if g := w.grains[key]; g != nil {
+		return g
+	}
+	return new(grain)
+}
+
+// edit returns the grain with the given key, which the caller may change until the next call of edit.
+func (w *world) edit(key string) *grain {
+	g := w.grain(key).clone()
+	w.grains[key] = g
+	return g
+}
+
+func (g *grain) clone() *grain {
+	c := *g
+	c.state.Notes = slices.Clone(g.state.Notes)
+	c.table = cloneMap(g.table)
+	c.feed = slices.Clone(g.feed)
+	c.subscriptions = cloneMap(g.subscriptions)
+	c.scheduled = slices.Clone(g.scheduled)
+	c.inbox = slices.Clone(g.inbox)
+	c.results = cloneMap(g.results)
+	c.digest = 0
+	return &c
+}
+
+func (w *world) clone() *world {
+	c := *w
+	c.grains = cloneMap(w.grains)
+	c.requests = cloneMap(w.requests)
+	c.replies = cloneMap(w.replies)
+	c.jobs = cloneMap(w.jobs)
+	return &c
+}
+
+// cloneMap is like maps.Clone, but never returns nil.
+func cloneMap[K comparable, V any](m map[K]V) map[K]V {
+	if m == nil {
+		return make(map[K]V)
+	}
+	return maps.Clone(m)
+}
