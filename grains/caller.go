@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/tracing"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // The limits of a call's user and metadata.
@@ -114,11 +115,17 @@ func (t *innerCalls) infoFor(ctx context.Context, op *handles.Operation) *callin
 		merged := t.own
 		merged.Overlay(added)
 		return &merged
-	case t.inherited == nil && op.Method.Kind != handles.KindGrain: // a built-in kind needs the calling grain only to ignore the user
+	case t.inherited == nil && !runsHandlers(op): // a built-in kind needs the calling grain only to ignore the user
 		return nil
 	default:
 		return &t.own
 	}
+}
+
+// runsHandlers reports whether an operation calls a user-defined kind, by itself or in a transaction.
+func runsHandlers(op *handles.Operation) bool {
+	q, _ := op.Request.(*quernv1.TransactionServiceCommitRequest)
+	return op.Method.Kind == handles.KindGrain || slices.ContainsFunc(q.GetOperations(), isCall)
 }
 
 // Internal marks the method of an [OnWrite] or [OnRead] part as internal, and returns the marked
