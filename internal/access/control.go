@@ -190,6 +190,23 @@ func (p *Policy) endsBetween(from, to time.Time) bool {
 // Policy returns the current policy.
 func (c *Control) Policy() *Policy { return c.state.Load().policy }
 
+// FileRefused reports whether the file is invalid or unreadable, so that an earlier policy is in effect.
+func (c *Control) FileRefused() bool { return c != nil && c.invalid.Get() > 0 }
+
+// Remaining returns the time until each user expires, by name. It omits the users who never expire.
+func (c *Control) Remaining() map[string]time.Duration {
+	if c == nil {
+		return nil
+	}
+	remaining := make(map[string]time.Duration)
+	for _, u := range c.Policy().users {
+		if !u.until.IsZero() {
+			remaining[u.name] = time.Until(u.until)
+		}
+	}
+	return remaining
+}
+
 // unenforced names the problem of a policy that allows everything.
 const unenforced = "access not enforced"
 

@@ -20,15 +20,40 @@ const (
 	warnEvery  = 24 * time.Hour
 )
 
-// EndsSoon reports whether a certificate deserves a warning about its expiry. A warning is due if
-// the remaining time is less than both the last argument and a quarter of the certificate's
-// lifetime. Automatic renewal usually happens when a third of the lifetime remains, so short-lived
-// certificates cause no warning as long as renewal works.
-func EndsSoon(remaining, lifetime, within time.Duration) bool {
-	return remaining < min(within, lifetime/4)
+// An Expiry describes when a certificate expires.
+type Expiry struct {
+	File      string // "certificate" or "authority"
+	Remaining time.Duration
+	Lifetime  time.Duration
 }
 
-func lifetime(c *x509.Certificate) time.Duration { return c.NotAfter.Sub(c.NotBefore) }
+func expiryAt(c *x509.Certificate, now time.Time) Expiry {
+	return Expiry{Remaining: c.NotAfter.Sub(now), Lifetime: c.NotAfter.Sub(c.NotBefore)}
+}
+
+// EndsWithin reports whether the remaining time is less than both d and a quarter of the lifetime.
+// Automatic renewal usually happens when a third of the lifetime remains, so short-lived certificates
+// cause no warning as long as renewal works.
+func (e Expiry) EndsWithin(d time.Duration) bool { return e.Remaining < min(d, e.Lifetime/4) }
+
+// Expiries describes the certificate authority that expires first, if there is one, and then the
+// certificate. The Source must come from Open, or be nil.
+func (s *Source) Expiries() (all []Expiry) {
+	if s == nil {
+		return nil
+	}
+	add := func(file string, c *x509.Certificate) {
+		e := expiryAt(c, time.Now())
+		e.File = file
+		all = append(all, e)
+	}
+	m := s.current()
+	if len(s.ca.paths) > 0 {
+		add("authority", slices.MinFunc(m.authorities, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }))
+	}
+	add("certificate", m.cert.Leaf)
+	return all
+}
 
 // Watch polls the files until ctx is done. Watch logs when the files change, when they cannot be
 // used, and when a certificate or a certificate authority is about to expire.
@@ -102,7 +127,7 @@ func validityAt(c *x509.Certificate, now time.Time) validity {
 		return notYetValid
 	case now.After(c.NotAfter):
 		return expired
-	case EndsSoon(c.NotAfter.Sub(now), lifetime(c), warnBefore):
+	case expiryAt(c, now).EndsWithin(warnBefore):
 		return expiringSoon
 	default:
 		return valid
@@ -144,14 +169,9 @@ func (s *Source) register(set *metrics.Set) {
 		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered the same metric
 		set.NewGauge(name, func() float64 { return value().Seconds() })
 	}
-	describe := func(labels string, get func() *x509.Certificate) {
-		gauge("quern_tls_remaining_seconds"+labels, func() time.Duration { return time.Until(get().NotAfter) })
-		gauge("quern_tls_lifetime_seconds"+labels, func() time.Duration { return lifetime(get()) })
-	}
-	describe(`{file="certificate"}`, func() *x509.Certificate { return s.current().cert.Leaf })
-	if len(s.ca.paths) > 0 {
-		describe(`{file="authority"}`, func() *x509.Certificate {
-			return slices.MinFunc(s.current().authorities, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-		})
+	for i, e := range s.Expiries() {
+		labels := `{file="` + e.File + `"}`
+		gauge("quern_tls_remaining_seconds"+labels, func() time.Duration { return s.Expiries()[i].Remaining })
+		gauge("quern_tls_lifetime_seconds"+labels, func() time.Duration { return s.Expiries()[i].Lifetime })
 	}
 }

@@ -68,12 +68,10 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	out := n.runtime.Activity(ctx)
 	out.Node = n.cfg.Node
 	facts := health.Facts{
-		Activity: out, Metrics: n.cfg.Metrics, Postgres: n.cfg.postgres(), ReservesSpace: n.cfg.MinFreeBytes >= 0,
+		Activity: out, Store: n.storeFacts(), Certificates: n.certs.Expiries(),
+		AccessFileRefused: n.access.FileRefused(), AccessRemaining: n.access.Remaining(),
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
 		Logged: n.problems.Current(),
-	}
-	if s, ok := n.store.(interface{ Warnings() []string }); ok {
-		facts.StoreWarnings = s.Warnings()
 	}
 	if n.member != nil {
 		facts.View = n.member.seen()
@@ -81,6 +79,26 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	out.Findings = facts.Findings()
 	out.Points = slices.DeleteFunc(out.GetPoints(), func(p *quernv1.ActivityPoint) bool { return p.GetAtMs() <= after })
 	return out
+}
+
+// storeFacts returns as much as the node's store can tell about itself.
+func (n *Node) storeFacts() health.StoreFacts {
+	facts := health.StoreFacts{Postgres: n.cfg.postgres(), ReservesSpace: n.cfg.MinFreeBytes >= 0}
+	if s, ok := n.store.(interface{ Warnings() []string }); ok {
+		facts.Warnings = s.Warnings()
+	}
+	if s, ok := n.store.(interface{ Usable() bool }); ok {
+		facts.Away = !s.Usable()
+	}
+	if s, ok := n.store.(interface{ Room() float64 }); ok {
+		facts.HasDisk = true
+		facts.Room = s.Room()
+	}
+	if n.member != nil && n.member.replica != nil {
+		facts.Away = n.member.replica.Failing() != nil
+		facts.ReplicasAway = n.member.replica.OthersAway()
+	}
+	return facts
 }
 
 // Diagnose returns the node's profiles, metrics, recent log and settings.

@@ -95,7 +95,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		closing: make(chan struct{}), supervised: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.mu.changed = make(chan struct{})
-	s.metrics.room(o.Metrics, s.space.Room)
+	s.metrics.room(o.Metrics, s.Room)
 	if err := s.start(); err != nil {
 		s.retiring.Wait()
 		return nil, errors.Join(fmt.Errorf("embedded: open %s: %w", o.Dir, advised(asFull(err))), lock.Close())
@@ -141,6 +141,17 @@ func asFull(err error) error {
 
 // Info describes the store.
 func (s *Store) Info() storage.Info { return s.info }
+
+// Usable reports whether the store is neither broken nor closed.
+func (s *Store) Usable() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.phase == phaseOpen
+}
+
+// Room returns the number of bytes that the store can write before its disk counts as full, or NaN if
+// the free space is unknown.
+func (s *Store) Room() float64 { return s.space.Room() }
 
 // acquire returns the generation to read from. While the store is broken, acquire waits as long as
 // ctx allows. The caller must call Release on the result.

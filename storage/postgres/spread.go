@@ -81,7 +81,7 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 	if err := s.meet(ctx); err != nil {
 		return nil, errors.Join(err, s.Close(ctx))
 	}
-	o.Metrics.NewGauge("quern_store_open", s.openness)
+	o.Metrics.NewGauge("quern_store_open", gaugeOf(s.Usable))
 	if !s.Several() {
 		s.measure(firstServer)
 	}
@@ -227,32 +227,25 @@ func (s *Spread) run() {
 	}
 }
 
-// openness returns 1 if all servers can be used, and otherwise 0.
-func (s *Spread) openness() float64 {
+// Usable reports whether all servers can be used.
+func (s *Spread) Usable() bool {
 	w := s.view.Load()
-	switch {
-	case slices.ContainsFunc(w.servers, func(v *server) bool { return v.problem() != nil }):
-		return 0
-	case !w.several():
-		return w.servers[0].store.Load().openness()
-	default:
-		return 1
+	if slices.ContainsFunc(w.servers, func(v *server) bool { return v.problem() != nil }) {
+		return false
 	}
+	return w.several() || w.servers[0].store.Load().Usable()
 }
 
 // measure registers the metric that shows whether a server can be used, and returns the metric's name.
 func (s *Spread) measure(name string) (metric string) {
 	metric = fmt.Sprintf(`quern_store_server_up{server=%q}`, name)
-	s.options.Metrics.GetOrCreateGauge(metric, func() float64 {
-		switch w := s.view.Load(); {
-		case !w.several():
-			return s.openness()
-		case w.named(name) == nil || w.named(name).problem() != nil:
-			return 0
-		default:
-			return 1
+	s.options.Metrics.GetOrCreateGauge(metric, gaugeOf(func() bool {
+		w := s.view.Load()
+		if !w.several() {
+			return s.Usable()
 		}
-	})
+		return w.named(name) != nil && w.named(name).problem() == nil
+	}))
 	return metric
 }
 

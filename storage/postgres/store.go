@@ -70,7 +70,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		return nil, err
 	}
 	if !o.spread {
-		s.options.Metrics.NewGauge("quern_store_open", s.openness)
+		s.options.Metrics.NewGauge("quern_store_open", gaugeOf(s.Usable))
 	}
 	if err := s.start(ctx); err != nil {
 		s.end(ctx)
@@ -142,12 +142,19 @@ func (s *Store) identify(info storage.Info, claims []claim) {
 	s.identified.Store(true)
 }
 
-// openness returns 1 if the store can be used, and otherwise 0.
-func (s *Store) openness() float64 {
-	if !s.locked.Load() || !s.history.verdict.Load().good() {
+// Usable reports whether the store can be used, as far as its last calls have shown.
+func (s *Store) Usable() bool {
+	return s.locked.Load() && s.history.verdict.Load().good() && s.open.Load() == 1
+}
+
+// gaugeOf returns a gauge that is 1 while a condition is true, and otherwise 0.
+func gaugeOf(condition func() bool) func() float64 {
+	return func() float64 {
+		if condition() {
+			return 1
+		}
 		return 0
 	}
-	return float64(s.open.Load())
 }
 
 func (s *Store) start(ctx context.Context) error {

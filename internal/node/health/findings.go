@@ -1,17 +1,13 @@
 package health
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
-
-	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/controller"
@@ -31,7 +27,6 @@ const (
 	lowDiskSpace   = 2e9 // bytes
 	slowCommit     = 0.1 // p99 commit latency in seconds
 	manyEvictions  = 1000
-	farClock       = 5.0
 	longHold       = 20.0 // seconds; more than a takeover
 	soon           = 7 * 24 * time.Hour
 	failuresSecond = 1.0
@@ -49,64 +44,53 @@ func (f *findings) add(urgent bool, alert, remedy, what string, about ...any) *q
 
 // Facts describe the current state of one node.
 type Facts struct {
-	Activity      *quernv1.NodeActivity
-	Metrics       *metrics.Set
-	View          *controller.View // nil for a standalone node
-	Postgres      bool             // the store is PostgreSQL
-	ReservesSpace bool             // the store is set to keep some of the disk free
-	StoreWarnings []string         // the checks that the store cannot make
-	PausedShards  int
-	Runaways      []actors.Runaway
-	OldestHold    kind.Hold
-	StuckPass     string // see actors.Runtime.StuckPass
-	Logged        []problem.Problem
+	Activity     *quernv1.NodeActivity
+	View         *controller.View // nil for a standalone node
+	Store        StoreFacts
+	PausedShards int
+	Runaways     []actors.Runaway
+	OldestHold   kind.Hold
+	StuckPass    string // see actors.Runtime.StuckPass
+	Logged       []problem.Problem
+
+	Certificates      []certs.Expiry
+	AccessFileRefused bool
+	AccessRemaining   map[string]time.Duration // by user, for the users who expire
+}
+
+// StoreFacts describe the current state of a node's store.
+type StoreFacts struct {
+	Postgres     bool
+	Away         bool     // the store cannot be used
+	ReplicasAway int      // the number of replicas whose nodes are not running
+	Warnings     []string // the checks that the store cannot make
+
+	HasDisk       bool    // the store is on the node's disk, so that the next two fields apply
+	Room          float64 // the bytes that can be written before the disk counts as full, or NaN if unknown
+	ReservesSpace bool    // the store is set to keep some of the disk free
 }
 
 // Findings returns the problems of the node.
 func (f *Facts) Findings() []*quernv1.Finding {
 	var found findings
-	storeAway := false
-	lifetimes := make(map[string]time.Duration) // certificate lifetimes; metrics are visited in name order, so each lifetime is stored before it is needed
-	eachGauge(f.Metrics, func(name, label string, value float64) {
-		remaining := time.Duration(value * float64(time.Second))
-		if name == "quern_store_open" {
-			storeAway = value == 0
+	f.findAccess(&found)
+	if v := f.View; v != nil && v.Skewed {
+		found.add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
+			"the clock is off by %.0f s: the node keeps its shards but acquires no new ones", v.Skew.Seconds())
+	}
+	f.findStore(&found)
+	for _, c := range f.Certificates {
+		if c.EndsWithin(soon) {
+			found.add(c.Remaining < 0, "QuernCertificateEnds", "Replace the file. The node reloads it without a restart.",
+				"the TLS %s %s", c.File, ends(c.Remaining))
 		}
-		switch {
-		case name == "quern_store_open" && value == 0 && f.Postgres:
-			found.add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
-				"the store is unreachable, is read-only or may have lost commits: calls fail")
-		case name == "quern_store_open" && value == 0:
-			found.add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
-				"the store is unreachable: calls fail with STORE_UNAVAILABLE")
-		case name == "quern_store_free_bytes" && value < lowDiskSpace:
-			found.add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
-				"the disk is nearly full: writes will be rejected after another %.1f GB", max(0, value)/1e9)
-		case name == "quern_store_free_bytes" && math.IsNaN(value) && f.ReservesSpace:
-			found.add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
-				"the file system does not report its free space: the node cannot keep the disk from filling up")
-		case name == "quern_lease_clock_ahead_seconds" && math.Abs(value) > farClock:
-			found.add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
-				"the clock is off by %.0f s: the node keeps its shards but acquires no new ones", value)
-		case name == "quern_store_replicas_away" && value > 0:
-			found.add(false, "QuernReplicaAway", `Find the node with "quern cluster status" and restart it. If its disk is lost, use an empty data directory.`,
-				"replicas that are down: %.0f", value)
-		case name == "quern_tls_lifetime_seconds":
-			lifetimes[label] = remaining
-		case name == "quern_tls_remaining_seconds" && certs.EndsSoon(remaining, lifetimes[label], soon):
-			found.add(remaining < 0, "QuernCertificateEnds", "Replace the file. The node reloads it without a restart.", "the TLS %s %s", label, ends(remaining))
-		case name == "quern_access_remaining_seconds" && remaining < soon:
-			found.add(false, "QuernAccessEnds", "Give that user a later expiry date or a new token in the access file.", "access for %s %s", label, ends(remaining))
-		case name == "quern_access_file_refused" && value > 0:
-			found.add(false, "QuernAccessFileRefused", `The log has the error. "quern access check FILE" checks a corrected file.`, "the access file is invalid; the previous version remains in effect")
-		}
-	})
+	}
 	for _, p := range f.Logged {
 		found.add(p.Urgent, "", p.Remedy, "%s", p.What)
 	}
-	for _, warning := range f.StoreWarnings {
+	for _, warning := range f.Store.Warnings {
 		remedy := `See "quern help replication".`
-		if f.Postgres {
+		if f.Store.Postgres {
 			remedy = "See the requirements for PostgreSQL in the manual."
 		}
 		found.add(false, "", remedy, "a check of the store is off: %s", warning)
@@ -115,7 +99,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		switch {
 		case v.Err != nil:
 			found.add(true, "", "Correct the node's settings and restart it.", "the node cannot own shards: %v", v.Err)
-		case !v.Fresh && storeAway: // a node that cannot commit ends its session, even if Consul is healthy
+		case !v.Fresh && f.Store.Away: // a node that cannot commit ends its session, even if Consul is healthy
 			found.add(true, "", "Bring back the store, and the node rejoins. If it does not, check Consul.",
 				"the node is not in the cluster, and can own no shards")
 		case !v.Fresh:
@@ -142,35 +126,48 @@ func (f *Facts) Findings() []*quernv1.Finding {
 	return append(found, findingsOf(f.Activity)...)
 }
 
+func (f *Facts) findAccess(found *findings) {
+	if f.AccessFileRefused {
+		found.add(false, "QuernAccessFileRefused", `The log has the error. "quern access check FILE" checks a corrected file.`,
+			"the access file is invalid; the previous version remains in effect")
+	}
+	for _, user := range slices.Sorted(maps.Keys(f.AccessRemaining)) {
+		if remaining := f.AccessRemaining[user]; remaining < soon {
+			found.add(false, "QuernAccessEnds", "Give that user a later expiry date or a new token in the access file.",
+				"access for %s %s", user, ends(remaining))
+		}
+	}
+}
+
+func (f *Facts) findStore(found *findings) {
+	s := f.Store
+	switch {
+	case s.HasDisk && s.Room < lowDiskSpace:
+		found.add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
+			"the disk is nearly full: writes will be rejected after another %.1f GB", max(0, s.Room)/1e9)
+	case s.HasDisk && math.IsNaN(s.Room) && s.ReservesSpace:
+		found.add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
+			"the file system does not report its free space: the node cannot keep the disk from filling up")
+	}
+	switch {
+	case s.Away && s.Postgres:
+		found.add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
+			"the store is unreachable, is read-only or may have lost commits: calls fail")
+	case s.Away:
+		found.add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
+			"the store is unreachable: calls fail with STORE_UNAVAILABLE")
+	}
+	if s.ReplicasAway > 0 {
+		found.add(false, "QuernReplicaAway", `Find the node with "quern cluster status" and restart it. If its disk is lost, use an empty data directory.`,
+			"replicas that are down: %d", s.ReplicasAway)
+	}
+}
+
 func ends(remaining time.Duration) string {
 	if remaining < 0 {
 		return "has expired"
 	}
 	return fmt.Sprintf("expires in %.0f hours", remaining.Hours())
-}
-
-// eachGauge visits the metrics on which findings depend. It parses the text format, because a set's
-// only lookup creates a missing gauge, after which the gauge's owner would panic on registering it.
-func eachGauge(set *metrics.Set, visit func(name, label string, value float64)) {
-	var text bytes.Buffer
-	set.WritePrometheus(&text)
-	for line := range strings.Lines(text.String()) {
-		if !strings.HasPrefix(line, "quern_store_") && !strings.HasPrefix(line, "quern_lease_") &&
-			!strings.HasPrefix(line, "quern_tls_") && !strings.HasPrefix(line, "quern_access_") {
-			continue
-		}
-		at := strings.LastIndexByte(line, ' ')
-		value, err := strconv.ParseFloat(strings.TrimSpace(line[at+1:]), 64)
-		if err != nil {
-			continue
-		}
-		name, labels, _ := strings.Cut(line[:at], "{")
-		_, label, _ := strings.Cut(strings.TrimSuffix(labels, "}"), "=")
-		if text, err := strconv.Unquote(label); err == nil {
-			label = text
-		}
-		visit(name, label, value)
-	}
 }
 
 // findingsOf returns the problems that show in a node's activity over the last hour.

@@ -1,13 +1,14 @@
 package health
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/VictoriaMetrics/metrics"
+	"time"
 
 	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/internal/certs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
@@ -47,16 +48,45 @@ func TestRemedyForFailedBackups(t *testing.T) {
 	}
 }
 
+// TestFindingsOfFacts checks the threshold and the text of each finding about the store, the clock and the
+// credentials.
+func TestFindingsOfFacts(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	for _, test := range []struct {
+		facts Facts
+		want  string // the start of the only finding, or empty if there must be none
+	}{
+		{Facts{Store: StoreFacts{Postgres: true}}, ""},
+		{Facts{Store: StoreFacts{Postgres: true, Away: true}}, "the store is unreachable, is read-only"},
+		{Facts{Store: StoreFacts{Away: true}}, "the store is unreachable: calls fail"},
+		{Facts{Store: StoreFacts{ReplicasAway: 2}}, "replicas that are down: 2"},
+		{Facts{Store: StoreFacts{HasDisk: true, Room: 3e9}}, ""},
+		{Facts{Store: StoreFacts{HasDisk: true, Room: 1.5e9}}, "the disk is nearly full: writes will be rejected after another 1.5 GB"},
+		{Facts{Store: StoreFacts{HasDisk: true, Room: math.NaN()}}, ""},
+		{Facts{Store: StoreFacts{HasDisk: true, Room: math.NaN(), ReservesSpace: true}}, "the file system does not report"},
+		{Facts{View: &controller.View{Fresh: true, Skew: 4 * time.Second}}, ""},
+		{Facts{View: &controller.View{Fresh: true, Skew: -9 * time.Second, Skewed: true}}, "the clock is off by -9 s"},
+		{Facts{Certificates: []certs.Expiry{{File: "certificate", Remaining: day, Lifetime: 2 * day}}}, ""},
+		{Facts{Certificates: []certs.Expiry{{File: "authority", Remaining: day, Lifetime: 90 * day}}}, "the TLS authority expires in 24 hours"},
+		{Facts{AccessFileRefused: true}, "the access file is invalid"},
+		{Facts{AccessRemaining: map[string]time.Duration{"ann": 8 * day, "bob": -day}}, "access for bob has expired"},
+	} {
+		found := test.facts.Findings()
+		if len(found) != min(1, len(test.want)) || len(found) == 1 && !strings.HasPrefix(found[0].GetWhat(), test.want) {
+			t.Errorf("%+v: got %v, want %q", test.facts, found, test.want)
+		}
+	}
+}
+
 // TestAFailedStoreIsNotBlamedOnConsul checks the findings of a node that has no session, which is also the
 // case after it has left the cluster because of its store.
 func TestAFailedStoreIsNotBlamedOnConsul(t *testing.T) {
 	t.Parallel()
-	for open, want := range map[float64]string{0: "not in the cluster", 1: "Consul is unreachable"} {
-		set := metrics.NewSet()
-		set.NewGauge("quern_store_open", func() float64 { return open })
-		found := (&Facts{Activity: new(quernv1.NodeActivity), Metrics: set, View: new(controller.View)}).Findings()
+	for away, want := range map[bool]string{true: "not in the cluster", false: "Consul is unreachable"} {
+		found := (&Facts{Activity: new(quernv1.NodeActivity), Store: StoreFacts{Away: away}, View: new(controller.View)}).Findings()
 		if len(found) == 0 || !strings.Contains(found[len(found)-1].GetWhat(), want) {
-			t.Errorf("quern_store_open is %v: got %v, want %q", open, found, want)
+			t.Errorf("the store is away: %t: got %v, want %q", away, found, want)
 		}
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -41,8 +40,8 @@ func (r *Replica) gauges() map[string]func() float64 {
 			}
 			return 1
 		},
-		"quern_store_free_bytes":    func() float64 { return r.store.Load().Room() },
-		"quern_store_replicas_away": func() float64 { return float64(countAway(r.cfg.View())) },
+		"quern_store_free_bytes":    r.store.Room,
+		"quern_store_replicas_away": func() float64 { return float64(r.OthersAway()) },
 	}
 }
 
@@ -56,8 +55,9 @@ func (r *Replica) register() {
 	}
 }
 
-// countAway returns the number of replicas whose nodes are not running.
-func countAway(v *controller.View) (away int) {
+// OthersAway returns the number of replicas whose nodes are not running.
+func (r *Replica) OthersAway() (away int) {
+	v := r.cfg.View()
 	for name := range v.Replicas {
 		if !slices.ContainsFunc(v.Members, func(m cluster.Member) bool { return m.Name == name && m.Passing }) {
 			away++

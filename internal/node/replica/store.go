@@ -36,6 +36,9 @@ func (r *renewable) Warnings() []string {
 	return nil
 }
 
+// Room is like replicated.Store.Room.
+func (r *renewable) Room() float64 { return r.Load().Room() }
+
 // Info implements storage.Store.
 func (r *renewable) Info() storage.Info { return r.Load().Info() }
 
