@@ -25,6 +25,19 @@
 // Consul has a new leader, and that blocking reads are stuck on the old one. Both watches therefore
 // restart after the next successful call.
 //
+// # Invariants
+//
+// Invariant: the runtime starts to serve a shard, or gets a longer lease, only through a decision of the
+// lease machine. The placement, the members and the notices of peers affect only which shards the machine
+// wants and when it acts. They may therefore be stale or wrong without causing two owners.
+//
+// Invariant: the runtime is told to stop a shard before the release of its lock is sent. The loop calls
+// the runtime at once, and queues the request. The receiver of a clean release relies on this, because it
+// does not wait for the lock-delay.
+//
+// Invariant: a lease reaches the runtime as the time at which it ends, and the runtime checks that time
+// itself. A loop that is slow or stuck therefore cannot prolong a lease.
+//
 // # Large clusters
 //
 // If every node read the whole table after every change, the authority's work would grow with the

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"
 	"github.com/quern-io/quern/cluster/placement"
+	"github.com/quern-io/quern/internal/invariants"
 )
 
 // core is the state of the loop. No other goroutine accesses it.
@@ -38,6 +39,10 @@ type core struct {
 	// (want), the epoch under which the shard is served (serving), the end of its lease if it has
 	// one (leaseUntil), its clock in the store (clocks), the epoch of its states in this node's
 	// store (storedEpoch), and its owner (routes).
+	//
+	// Invariant: a shard with an epoch in serving either has a lease or is confirmed, and any other shard
+	// has neither. That epoch is at least firstEpoch. The call of Shards.Stop relies on the epoch, because
+	// the runtime ignores a stop for another one.
 	want        []bool
 	serving     []uint64
 	confirmed   []bool   // whether the shard is served without a lease
@@ -134,6 +139,9 @@ func (c *core) round(ctx context.Context) {
 	c.setFocus()
 	c.logStopped()
 	c.publish()
+	if invariants.Enabled {
+		c.checkInvariants()
+	}
 }
 
 // nextRound returns the time at which the next round is due if no event arrives.

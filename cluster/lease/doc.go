@@ -22,6 +22,21 @@
 // authority has lost all trace of that owner, and that owner cannot write even if the clocks are
 // wrong.
 //
+// # Invariants
+//
+// Invariant: a lease ends at most Delay minus Margin after the start of a request that found the lock
+// held by this session. The time of the response never counts, because it can be arbitrarily late.
+//
+// Invariant: [Serve] is decided only after the store has accepted the epoch, and after the wait for the
+// previous owner's lease, unless that owner has released the shard cleanly. The runtime relies on this to
+// reply to reads from memory.
+//
+// Invariant: a shard has at most one request whose outcome counts, apart from renewals and an early
+// raise. A late outcome therefore cannot revive a lock that the machine has dropped.
+//
+// Further invariants are stated beside the fields of state and heldLock. With the build tag invariants,
+// a violation of those ends the process.
+//
 // # Serving without a lease
 //
 // If the store can report a shard's current epoch (Config.Witness), a shard can be served after

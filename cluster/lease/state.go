@@ -3,6 +3,8 @@ package lease
 import (
 	"math"
 	"time"
+
+	"github.com/quern-io/quern/internal/invariants"
 )
 
 // state is the machine's view of one shard.
@@ -11,6 +13,9 @@ type state struct {
 	wanted bool
 	// highest is the highest epoch ever seen in a lock, in the store or from a peer, including
 	// this node's own epochs.
+	//
+	// Invariant: it never decreases, and is at least held.epoch. This makes each new epoch higher than
+	// all that this node has used.
 	highest uint64
 	// memoryEpoch is the epoch in the store that matches this node's states in memory, as far as
 	// the node knows. memoryEpoch is 0 if the node has no states in memory.
@@ -18,6 +23,8 @@ type state struct {
 	// While the shard is served without a lease, the field "confirmed" is the epoch at which the
 	// shard lost its lease; see [Confirm]. At other times the field is 0. The epoch may have been
 	// raised since.
+	//
+	// Invariant: 0 while held.serving is set, so the runtime never serves a shard in both ways.
 	confirmed uint64
 	// The flag "observed" is set if the field "lock" contains the result of a read. In that case,
 	// this node does not hold the lock, and the lock has not changed since observedAt.
@@ -42,6 +49,9 @@ type state struct {
 	retryAt time.Duration
 	// held is the lock that this node has acquired. The field is nil if the node has not acquired
 	// the lock or does not know the lock's state.
+	//
+	// Invariant: nil unless the machine has a session, and nil while observed is set. A wait for the free
+	// lock therefore never counts time from before this node last lost the lock.
 	held *heldLock
 }
 
@@ -60,6 +70,9 @@ type heldLock struct {
 	handoff string
 	// The field "until" is when the lease ends. The field "lapsed" reports whether the lease has
 	// ended without being renewed.
+	//
+	// Invariant: if lapsed is set, needsEpoch is set. A shard is therefore never leased again under an
+	// epoch that another owner may have outlived.
 	until  time.Duration
 	lapsed bool
 	// waitUntil is when the previous owner's lease is certain to have ended. The field "confirmed"
@@ -71,8 +84,13 @@ type heldLock struct {
 	// means that the rewrite in progress started during the current lease. The field "raised" means
 	// that the store has the epoch. keepMemory means that the states in memory are current under
 	// that epoch.
+	//
+	// Invariant: raised is not set together with needsEpoch.
 	needsEpoch, rewriteValid, raised, keepMemory bool
-	serving                                      bool
+	// Invariant: after each event, serving implies that the lease has not ended, that the store has the
+	// epoch, and that the epoch equals both state.highest and state.memoryEpoch. The guarantee in doc.go
+	// rests on this.
+	serving bool
 	// lockBehind reports whether the epoch in the lock is lower than the epoch under which the
 	// shard is served. While the outcome of a rewrite is unknown, index is 0.
 	lockBehind bool
@@ -94,7 +112,7 @@ func (m *Machine) restartCount(s *state) {
 	s.countFrom = m.now
 }
 
-// advance takes the next step that is due for one shard.
+// advance does the next thing that is due for one shard.
 func (m *Machine) advance(s *state) {
 	m.checkLease(s)
 	h := s.held
@@ -113,6 +131,9 @@ func (m *Machine) advance(s *state) {
 		m.raise(s)
 	default:
 		m.serve(s)
+	}
+	if invariants.Enabled {
+		m.checkInvariants(s)
 	}
 }
 

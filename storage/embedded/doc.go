@@ -66,6 +66,25 @@
 // No read is served between the failure and step 4. Afterwards, an Unclear batch is either
 // completely present or completely absent.
 //
+// # Invariants
+//
+// Invariant: each acknowledged commit is in Pebble's synced files, or in a synced journal file. A
+// checkpoint deletes journal files only after Pebble has flushed their frames, together with their
+// position. A recovery deletes them only after the rewritten file has been published. A replay checks
+// that the journal continues where Pebble ends.
+//
+// Invariant: a batch is never split between frames, so a crash keeps all of its records or none. The
+// engine relies on this to store a state together with the results and the messages of its turns. Only
+// a rewritten file divides records differently, and that file is published as a whole.
+//
+// Invariant: a batch is written only if its epoch is the shard's epoch at that point in the journal.
+// The check and the append happen under one lock, which raises take too.
+//
+// Invariant: at most one generation can modify files. A recovery waits for the operations that have
+// passed the old generation's fence before it reads anything.
+//
+// Invariant: at most one tail is frozen. The bounds below rely on this.
+//
 // # Failure modes
 //
 //   - Free space falls below the reserve (MinFreeBytes): commits are refused with ErrDiskFull
@@ -99,7 +118,7 @@
 //     16 more bytes per key once the shard has been scanned. With the defaults, the two tails use
 //     about 128 MiB at worst and typically 32 to 64 MiB.
 //   - The journal consists of at most three files, including the spare file, each at most as large
-//     as a tail, plus one growth step. A recovery adds one more file.
+//     as a tail, plus one increment of GrowBytes. A recovery adds one more file.
 //   - A recovery reads at most two journal files and writes at most one record for each distinct
 //     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger

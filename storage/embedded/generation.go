@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/internal/invariants"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/payload"
@@ -21,6 +22,9 @@ type generation struct {
 	s         *Store
 	directory *journal.Directory
 	// The remaining fields are guarded by Store.write.
+	//
+	// Invariant: the journal's current file has exactly the frames of the active tail. A checkpoint of
+	// the frozen tail can therefore delete all earlier files.
 	journal    *journal.Journal
 	nextFreeze time.Time
 	freezeErr  error
@@ -190,6 +194,9 @@ func (g *generation) closeFiles() error {
 // After a failure, freeze keeps returning the same error until freezeRetry has elapsed, and only
 // then tries again. Store.write must be held, and there must be no frozen tail.
 func (g *generation) freeze() error {
+	if invariants.Enabled && g.Frozen() {
+		invariants.Fail("embedded: a second tail is frozen")
+	}
 	if time.Now().Before(g.nextFreeze) {
 		return g.freezeErr
 	}

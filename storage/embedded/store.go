@@ -26,7 +26,9 @@ type Store struct {
 	// append to the journal or to replace the generation. The lock also guards the field rows and
 	// the fields marked "writer only".
 	write chan struct{}
-	rows  []payload.Row
+	// Invariant: rows and the active tail include a frame only after the frame has been synced. No read
+	// and no check of an epoch can therefore depend on something that a power failure undoes.
+	rows []payload.Row
 
 	// snapshots holds a value while a snapshot is open.
 	snapshots chan struct{}
@@ -42,6 +44,7 @@ type Store struct {
 	mu struct {
 		sync.Mutex
 		phase phase
+		// Invariant: while the phase is phaseOpen, gen is not retired. Store.acquire relies on this.
 		gen   *generation
 		cause error // why the store is broken
 		// The channel changed is closed and replaced whenever the phase changes.

@@ -41,6 +41,25 @@
 // A replica that installs a snapshot does not see the individual entries that the snapshot covers,
 // so the proposals that the replica had already sent are Unclear.
 //
+// # Invariants
+//
+// Invariant: a replica acknowledges entries, and grants a vote, only after the save that contains them
+// is synced. The responses wait in that save. This is why a majority has every committed entry, and why
+// no term has two leaders.
+//
+// Invariant: replicas that have applied the same index have the same rows and records, because the
+// effects of an entry depend only on the entry and the rows. Audit compares them.
+//
+// Invariant: a proposal is committed at most once. It is sent to a new leader only when no earlier
+// copy can be committed, and each leader admits it once. Without this, a repeated commit could
+// overwrite a later one of the same epoch.
+//
+// Invariant: a caller gets the verdict Refused only for a proposal of which no copy can be committed.
+// The engine relies on this when it tells its own callers that nothing was done.
+//
+// Further invariants are stated beside the fields of core, proposals and entryLog. With the build tag
+// invariants, a violation of those ends the process; see invariants.go.
+//
 // # Voters
 //
 // SetMembers declares which replicas belong to the cluster, and the leader changes the group to

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/internal/invariants"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 )
@@ -55,15 +56,24 @@ type entryLog struct {
 	// hard is the latest hard state. That state has been saved, or will be saved with the next entries.
 	hard hardState
 	// base is the last entry that has been dropped, and the field "last" is the last entry in the log.
+	//
+	// Invariant: base <= last, and the entries up to base are durable in the state database. A restart can
+	// therefore continue from the state database with the entries that remain.
 	base, last entryID
 	// terms holds the first entry of each term after base, in order.
+	//
+	// Invariant: the terms never decrease; see "Each proposal is applied once" in doc.go.
 	terms []entryID
 	files []*logFile
 	marks []mark
 	// recent holds the most recent entries, and recentSize is their total size.
+	//
+	// Invariant: it is a suffix of the log that includes every entry after applied, so applying an entry
+	// never needs a read from a file.
 	recent     []*raftpb.Entry
 	recentSize int64
-	applied    uint64
+	// Invariant: no save replaces an entry up to applied, because those entries are committed.
+	applied uint64
 	// held lists the indexes of open snapshots; the entries after those indexes are kept.
 	held []uint64
 }
@@ -327,6 +337,10 @@ func (l *entryLog) write(hard hardState, entries []*raftpb.Entry, size int) erro
 	file.size, file.next = l.journal.Offset(), l.journal.Next()
 	if len(entries) == 0 {
 		return nil
+	}
+	if invariants.Enabled {
+		require(entries[0].GetIndex() > l.applied, "entryLog.applied")
+		defer l.checkInvariants()
 	}
 	defer l.forget()
 	return l.add(entries, file, off, seq)

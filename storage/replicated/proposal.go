@@ -62,10 +62,15 @@ func (p *proposal) leave() int32 { return p.state.Swap(abandoned) }
 type proposals struct {
 	origin uint64
 	last   uint64 // the last number assigned
-	bytes  int    // total size of the pending proposals
+	// Invariant: bytes is the size of the proposals in waiting and sent. The limit in add relies on this.
+	bytes int
 
 	waiting []*proposal // in order
-	sent    []*proposal // in the order in which they were sent
+	// sent is in the order in which the proposals were sent.
+	//
+	// Invariant: their terms never decrease, and lie between core.appliedTerm and the field "term". The
+	// methods reached and overdue rely on this, because they take a prefix and a suffix.
+	sent []*proposal
 
 	// stream is the id of this term's stream, and position is the position of the last proposal in
 	// that stream.

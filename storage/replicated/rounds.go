@@ -30,6 +30,9 @@ const (
 // a delay in the network.
 type rounds struct {
 	// held has the admitted proposals of other replicas, in order, and bytes is their size.
+	//
+	// Invariant: empty unless this replica leads the term in which they were admitted. Their senders
+	// repeat them in a later term, so appending them then would apply them twice.
 	held  []*raftpb.Entry
 	bytes int
 	// senders lists the replicas that have a proposal for the next round, and busy those of them whose

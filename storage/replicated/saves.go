@@ -1,6 +1,10 @@
 package replicated
 
-import "go.etcd.io/raft/v3/raftpb"
+import (
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quern-io/quern/internal/invariants"
+)
 
 // This file turns raft's writes into saves, and merges the writes so that they share a sync.
 
@@ -22,6 +26,9 @@ func (c *core) addSave(m *raftpb.Message) {
 	hard := c.hard
 	if m.Term != nil || m.Vote != nil || m.Commit != nil {
 		hard = &raftpb.HardState{Term: new(m.GetTerm()), Vote: new(m.GetVote()), Commit: new(m.GetCommit())}
+	}
+	if invariants.Enabled {
+		c.checkHard(hard)
 	}
 	voted := hard.GetTerm() != c.hard.GetTerm() || hard.GetVote() != c.hard.GetVote()
 	c.hard = hard

@@ -50,6 +50,9 @@ type Directory struct {
 
 	// spare is the state of the spare file. Only the goroutine that has changed the state to
 	// spareBusy may rename a file to or from spareName.
+	//
+	// Invariant: in the state spareReady, the rename to spareName is durable. A power failure therefore
+	// cannot give the old name to a file that has new frames.
 	spare atomic.Uint32
 	// firstReusable is the lowest number of a file that may become the spare file, or 0 if no file
 	// may. A file whose sync has failed is never reused, because its later syncs cannot be trusted.

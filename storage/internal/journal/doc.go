@@ -34,10 +34,21 @@
 // a frame header. Any other bad frame is reported as ErrCorrupt, with the file and offset. Damage
 // that affects only the last frame is indistinguishable from a torn append.
 //
-// A file is extended with zeros, one step at a time, before frames are written to the new space.
+// A file is extended with zeros, one increment at a time, before frames are written to the new space.
 // As a result, syncing a small frame changes neither the file's size nor the file's extents, and a
 // full disk is detected before a frame is started. To keep syncs cheap, an obsolete file is also
 // reused as the next file; the old frames in that file are ignored because they have a different
 // salt. Each file is written and synced before it is published under its final name, so every
 // published file has an intact header. Small frames bypass the page cache if the file system allows it.
+//
+// # Invariants
+//
+// Invariant: in the published files, only the last frame of the last file can be unsynced. This is what
+// lets a replay drop a torn frame, and report all other damage.
+//
+// Invariant: a file whose sync has failed gets no further frames, and is never reused. The kernel treats
+// the lost pages as clean, so a later sync would succeed without them. The journal's user must copy the
+// frames to a new file instead.
+//
+// With the build tag invariants, a write after an unsynced frame ends the process.
 package journal
