@@ -90,8 +90,8 @@ func (st *stream) encodePiece(p piece) {
 			st.announceSession(s)
 		}
 		if c.state = commandSent; p.call != nil {
-			p.call.attempts++
-			if p.call.attempts > 1 {
+			p.call.tries++
+			if p.call.tries > 1 {
 				e.stats.Retries++
 			}
 		}

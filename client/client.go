@@ -140,7 +140,7 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	for pause := minBackoff; c.again(first.err) && sleep(life, pause); pause = min(2*pause, maxBackoff) {
 		d := open(0).dial(life)
 		if d.err != nil && life.Err() != nil {
-			break // the previous attempt's error is more informative
+			break // the previous try's error is more informative
 		}
 		first = d
 	}

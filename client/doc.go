@@ -19,7 +19,7 @@
 // sequence number in a session on the key's shard, and the node stores the result in case the
 // write is retried (as in RIFL, Lee et al., SOSP 2015). A session lasts for an hour after its last
 // use, and survives node restarts if the store is durable. A retry that arrives after the session
-// has expired is not applied. Such a retry fails with OUTCOME_UNKNOWN, because the first attempt
+// has expired is not applied. Such a retry fails with OUTCOME_UNKNOWN, because the first try
 // may have been applied.
 //
 // An idempotency key (handles.Counter.IdempotencyKey) also prevents a write from being applied

@@ -60,7 +60,7 @@ type Stats struct {
 	// Operations is the number of completed operations, and Failed is the number of completed
 	// operations that returned an error.
 	Operations, Failed uint64
-	// Retries is the number of attempts beyond the first attempt of each operation.
+	// Retries is the number of tries beyond the first try of each operation.
 	Retries uint64
 	// Frames is the number of frames sent. Under load, many operations share a frame.
 	Frames uint64
@@ -75,7 +75,7 @@ func newEngine(o Options) *engine {
 	}
 }
 
-// Bounds of the backoff between attempts.
+// Bounds of the backoff between tries.
 const (
 	minRetryPause = 5 * time.Millisecond
 	maxRetryPause = time.Second

@@ -56,8 +56,8 @@ func (f *framed) Close() {
 	f.Conn.Close()
 }
 
-// attempt is the result of dialing an address.
-type attempt struct {
+// dialResult is the result of dialing an address.
+type dialResult struct {
 	conn net.Conn
 	err  error
 }
@@ -68,7 +68,7 @@ type dialFunc func(ctx context.Context, addr string) (net.Conn, error)
 func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	results := make(chan attempt, len(addrs))
+	results := make(chan dialResult, len(addrs))
 	next := time.NewTimer(0)
 	defer next.Stop()
 	var failed []error
@@ -78,7 +78,7 @@ func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn,
 			if started < len(addrs) {
 				go func(addr string) {
 					conn, err := dial(ctx, addr)
-					results <- attempt{conn: conn, err: err}
+					results <- dialResult{conn: conn, err: err}
 				}(addrs[started])
 				started++
 				next.Reset(headStart)

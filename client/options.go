@@ -30,8 +30,8 @@ type Options struct {
 	// its context is done.
 	FailFast bool
 	// Patience is the retry timeout for operations whose context has no deadline. The default is
-	// 10 s. This timeout does not interrupt an attempt that a node is working on. With a negative
-	// value, the client makes a single attempt and does not wait for an unreachable node,
+	// 10 s. This timeout does not interrupt a try that a node is working on. With a negative
+	// value, the client makes a single try and does not wait for an unreachable node,
 	// regardless of the context's deadline.
 	Patience time.Duration
 	// Connections is the number of connections to the node that Dial connects to. The default is
@@ -79,7 +79,7 @@ type Hooks struct {
 	Connected func(node string)
 	// Disconnected is called with the cause when a stream ends.
 	Disconnected func(err error)
-	// Retried is called when an attempt at an operation has failed and will be retried.
+	// Retried is called when a try at an operation has failed and will be retried.
 	Retried func(method string, err error)
 }
 

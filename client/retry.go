@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// onError handles a failed attempt by either retrying or failing the call.
+// onError handles a failed try by either retrying or failing the call.
 func (e *engine) onError(c *call, err *failure.Error) {
 	switch {
 	case err.Reason == failure.SessionExpired && c.numbered:
@@ -26,7 +26,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		e.answer(c, c.verdict(err))
 		return
 	}
-	pause := e.pause(err, int(c.attempts))
+	pause := e.pause(err, int(c.tries))
 	if time.Now().Add(pause).After(c.of.retryUntil) {
 		e.answer(c, c.verdict(err))
 		return
@@ -45,13 +45,13 @@ func (e *engine) sendSlow(c *call) {
 	e.begin(c)
 }
 
-// pause returns how long to wait before the next attempt. It ignores the RetryAfter of a stopping
+// pause returns how long to wait before the next try. It ignores the RetryAfter of a stopping
 // node if another node is available.
-func (e *engine) pause(err *failure.Error, attempts int) time.Duration {
+func (e *engine) pause(err *failure.Error, tries int) time.Duration {
 	if err.Reason == failure.Stopping && e.hasOtherNode() {
-		return jittered(attempts)
+		return jittered(tries)
 	}
-	return max(err.RetryAfter, jittered(attempts))
+	return max(err.RetryAfter, jittered(tries))
 }
 
 // repeatable reports whether the call can be retried without being applied twice.
@@ -59,7 +59,7 @@ func (c *call) repeatable() bool {
 	return c.number != 0 || !c.numbered
 }
 
-// verdict returns the error to report to the caller. If an earlier attempt may have been applied,
+// verdict returns the error to report to the caller. If an earlier try may have been applied,
 // the error becomes OUTCOME_UNKNOWN, unless the shard has stored err as the result for the call's
 // sequence number.
 func (c *call) verdict(err *failure.Error) *failure.Error {
@@ -70,7 +70,7 @@ func (c *call) verdict(err *failure.Error) *failure.Error {
 }
 
 // onSessionExpired handles a session that the shard does not know. The shard did not apply this
-// attempt, so the call is resent in a new session unless an earlier attempt may have been applied.
+// try, so the call is resent in a new session unless an earlier try may have been applied.
 func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 	if s := e.sessions[e.shard(c.command)]; s.generation == c.generation && s.state == sessionOpen {
 		s.forget()
@@ -83,8 +83,8 @@ func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 		e.answer(c, c.verdict(err))
 		return
 	}
-	if c.attempts > 1 { // back off, in case the shard keeps losing new sessions
-		e.retry(c, jittered(int(c.attempts)), err)
+	if c.tries > 1 { // back off, in case the shard keeps losing new sessions
+		e.retry(c, jittered(int(c.tries)), err)
 		return
 	}
 	e.begin(c)
@@ -124,8 +124,8 @@ func (e *engine) after(pause time.Duration, c *call, f func()) {
 	e.timers[t] = c
 }
 
-// jittered returns an exponential backoff for the given number of attempts, randomized by ±50%.
-func jittered(attempts int) time.Duration {
-	pause := min(minRetryPause<<min(attempts-1, 16), maxRetryPause)
+// jittered returns an exponential backoff for the given number of tries, randomized by ±50%.
+func jittered(tries int) time.Duration {
+	pause := min(minRetryPause<<min(tries-1, 16), maxRetryPause)
 	return pause/2 + rand.N(pause)
 }

@@ -32,7 +32,7 @@ type round struct {
 	remaining int // commands that have not completed
 	wake      chan struct{}
 	// deadline is the caller's deadline, or zero if the caller has none. retryUntil is the retry
-	// deadline, after which no attempt starts.
+	// deadline, after which no try starts.
 	deadline, retryUntil time.Time
 	turn                 uint // selects the stream; see engine.nextTurn
 	// reusable is true if no timer or stream will refer to the round once all of its commands have
@@ -66,7 +66,7 @@ const (
 	commandSent                            // encoded in a frame
 	commandQueued                          // waiting for a stream, or for room on one
 	commandNeedsNumber                     // waiting for a session or a sequence number
-	commandDelayed                         // waiting for its next attempt
+	commandDelayed                         // waiting for its next try
 	commandAnswered                        // completed
 	commandAbandoned                       // the caller gave up after the command was sent
 )
@@ -153,7 +153,7 @@ func (r *round) call(i int) *call {
 		c.of = r
 		c.index = i
 		if c.state == commandSent {
-			c.attempts = 1
+			c.tries = 1
 		}
 	}
 	return c

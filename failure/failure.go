@@ -26,7 +26,7 @@ import (
 type Outcome uint8
 
 const (
-	// NotDone means that this attempt changed nothing and never will.
+	// NotDone means that this try changed nothing and never will.
 	NotDone Outcome = iota
 	// Unknown means that the operation may or may not have been applied.
 	Unknown
@@ -46,7 +46,7 @@ type Error struct {
 	Reason Reason
 	// Message is a human-readable description of what went wrong and what to do about it.
 	Message string
-	// RetryAfter is how long to wait before the next attempt. It is 0 if the caller may choose the
+	// RetryAfter is how long to wait before the next try. It is 0 if the caller may choose the
 	// delay, or if a retry cannot help.
 	RetryAfter time.Duration
 	// Owner is the node that owns the key's shard, or nil if the responding node does not know the

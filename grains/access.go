@@ -84,7 +84,7 @@ func (a *access) check(err error) bool {
 		}
 	}
 	if a.slow == nil {
-		panic(unwound{}) //nolint:forbidigo // see access; Turn.attempt recovers it
+		panic(unwound{}) //nolint:forbidigo // see access; Turn.try recovers it
 	}
 	if a.slow.cancel != nil {
 		a.slow.cancel(a.failed)
@@ -217,9 +217,9 @@ func (v *View) errUnreadable(c *collection, key []byte, err error) error {
 	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err))
 }
 
-// attempt calls the given function, which runs an ordinary handler, and returns the handler's
-// error. If the handler's access to a collection has failed, attempt returns that error instead.
-func (t *Turn) attempt(run func() error) (err error) {
+// try calls the given function, which runs an ordinary handler, and returns the handler's
+// error. If the handler's access to a collection has failed, try returns that error instead.
+func (t *Turn) try(run func() error) (err error) {
 	defer func() {
 		if t.access.failed == nil {
 			return

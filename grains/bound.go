@@ -40,7 +40,7 @@ func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply 
 	}
 	s.sharedState.enter(&b.turn, t)
 	b.command.Request = request
-	err = b.turn.attempt(func() error {
+	err = b.turn.try(func() error {
 		out, err := h.handle(s, &b.turn, &b.command, b.command.Encoding)
 		if err != nil {
 			return err

@@ -106,7 +106,7 @@ func (s *state) unseal(t *kind.Turn) error {
 	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s cannot be read: %s", m.stored, t.Key(), excerpt(err))
 }
 
-// readable reports whether the state can be opened. It does not repeat a failed attempt, so that
+// readable reports whether the state can be opened. It does not repeat a failure, so that
 // an operator can inspect or delete a grain whose Upgrade hangs.
 func (s *state) readable(t *kind.Turn) bool { return s.rare().unreadable == nil && s.Open(t) == nil }
 

@@ -57,7 +57,7 @@ func (r *rerun) State() kind.State { return r.state }
 // Run implements kind.Slow.
 func (r *rerun) Run(_ context.Context, run *kind.SlowRun) {
 	r.turn.access.entries = run.Entries
-	r.err = r.turn.attempt(func() error { return r.handle(r.state, &r.turn, &r.command, &r.answer) })
+	r.err = r.turn.try(func() error { return r.handle(r.state, &r.turn, &r.command, &r.answer) })
 }
 
 // finish implements ended.

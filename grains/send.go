@@ -35,7 +35,7 @@ const (
 // already has 1,000 pending messages, or 1 MiB of pending messages. Messages that are scheduled for a
 // time have a separate limit of 150,000 messages or 32 MiB.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
-	at, value := hold(m.to, in)
+	at, value := locate(m.to, in)
 	m.to.sendMessage(t, key, at, value, options)
 }
 
@@ -103,7 +103,7 @@ func (m *machine) checkBackground(sent []kind.Message, key string) error {
 func (m *machine) isNamed(name Name) bool { return name == m.name || name == m.stored }
 
 // pack adds the request at the given address to a message. The argument "value" is the sent
-// that hold returned, if any.
+// that locate returned, if any.
 func (m *method) pack(to *kind.Message, in unsafe.Pointer, value *sent) (err error) {
 	if m.calls.in == nil || to.Background() || m.requests.version > 1 {
 		to.Request, err = m.request.append(kind.AppendVersion(nil, m.requests.version), in, m.request.own())
@@ -124,9 +124,9 @@ func (m *method) pack(to *kind.Message, in unsafe.Pointer, value *sent) (err err
 	return nil
 }
 
-// hold returns an address for the request of a message. If the request is a plain value, hold copies
+// locate returns an address for the request of a message. If the request is a plain value, locate copies
 // it, and also returns a sent that shares the allocation of the copy.
-func hold[Q any](m *method, in Q) (unsafe.Pointer, *sent) {
+func locate[Q any](m *method, in Q) (unsafe.Pointer, *sent) {
 	if m.request.message {
 		return place(m.request, in, nil), nil
 	}

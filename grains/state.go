@@ -214,11 +214,11 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	}
 	seen := h.face(t)
 	if in, a := m.handedRequest(request), m.handableReply(reply); in != nil && a != nil {
-		err = seen.attempt(func() error { return m.runHanded(s, seen, in, a) })
+		err = seen.try(func() error { return m.runHanded(s, seen, in, a) })
 	} else {
-		err = seen.attempt(func() error { return m.run(s, seen, request, reply) })
+		err = seen.try(func() error { return m.run(s, seen, request, reply) })
 	}
-	if err == kind.ErrMiss { //nolint:errorlint // attempt returns it bare
+	if err == kind.ErrMiss { //nolint:errorlint // try returns it bare
 		return false, s.runAgain(t, request, m.write, m.encoded)
 	}
 	if err != nil || !m.write {
@@ -292,7 +292,7 @@ func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed b
 		return false, err
 	}
 	seen := h.face(t)
-	err = seen.attempt(func() error { return deleteGrain(s, seen, q, a) })
+	err = seen.try(func() error { return deleteGrain(s, seen, q, a) })
 	if errors.Is(err, kind.ErrMiss) {
 		s.Undo()
 		return false, h.newState().runAgain(t, q, true, deleteGrain)
@@ -384,7 +384,7 @@ func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (c
 		return false, err
 	}
 	seen := h.face(t)
-	err = seen.attempt(func() error { return handle(s, seen, q, nil) })
+	err = seen.try(func() error { return handle(s, seen, q, nil) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
 		return false, s.runAgain(t, q, true, handle)
 	}

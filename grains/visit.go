@@ -75,7 +75,7 @@ func (s *state) visitEntries(t *kind.Turn, v *kind.Visit, a *answer) error {
 		t.end()
 	}
 	seen, own := h.face(t), new(answer) // a handler that hangs must not keep the reply
-	err := seen.attempt(func() error {
+	err := seen.try(func() error {
 		rewrite(seen, q, own)
 		return nil
 	})

@@ -12,7 +12,7 @@ import (
 // Timing of retries.
 const (
 	minPause = 20 * time.Millisecond
-	// maxPause is the longest pause between attempts. It is well below 5 s, because after a shard
+	// maxPause is the longest pause between tries. It is well below 5 s, because after a shard
 	// moves, a waiter must repeat its request within 5 s to keep its position in the queue.
 	maxPause = time.Second
 	// cleanupTimeout bounds the time spent releasing a lock that an abandoned Acquire call may
@@ -122,7 +122,7 @@ func shouldRetry(err error) bool {
 	return ok && (e.Retryable() || e.Reason == failure.OutcomeUnknown)
 }
 
-// pause waits before the next attempt. It returns false if the caller's wait has expired or would
+// pause waits before the next try. It returns false if the caller's wait has expired or would
 // expire during the pause.
 func (w *waiting) pause(ctx context.Context, err error) bool {
 	d := min(minPause<<min(w.tries, 6), maxPause)

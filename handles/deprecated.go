@@ -94,8 +94,8 @@ type Direct interface {
 type Director interface{ Direct() Direct }
 
 // Doubt is for the engine; programs do not need it. It changes the failures of a retry to
-// OUTCOME_UNKNOWN, because an earlier attempt may have been applied. If the callback returns true
-// for a failure, that failure is the stored result of the first attempt and is left unchanged.
+// OUTCOME_UNKNOWN, because an earlier try may have been applied. If the callback returns true
+// for a failure, that failure is the stored result of the first try and is left unchanged.
 //
 // Deprecated: the engine sends a separate operation for each key.
 func Doubt(failures []*quernv1.AddManyFailure, kept func(failure.Reason) bool) {

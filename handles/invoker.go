@@ -113,7 +113,7 @@ type Passage struct {
 	Hops uint32
 	// Routed indicates that the operation has already been routed, so its result is final.
 	Routed bool
-	// MaybeApplied indicates that an earlier attempt got no reply and may have been applied.
+	// MaybeApplied indicates that an earlier try got no reply and may have been applied.
 	MaybeApplied bool
 }
 

@@ -128,7 +128,7 @@ func (l *Lease) Leave(ctx context.Context, d time.Duration) error {
 	return l.lock.Renew(ctx, l.token, d)
 }
 
-// settle records the result of a release attempt and returns the error for the caller.
+// settle records the result of a call of Release and returns the error for the caller.
 func (l *Lease) settle(err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,7 +139,7 @@ func (l *Lease) settle(err error) error {
 		before := l.mu.released || l.mu.maybeReleased
 		l.mu.released = true
 		if before {
-			return nil // an earlier attempt, whose reply was lost, released the lock
+			return nil // an earlier try, whose reply was lost, released the lock
 		}
 	case failure.OutcomeOf(err) == failure.Unknown:
 		l.mu.maybeReleased = true
@@ -163,12 +163,12 @@ type renewal struct {
 	err     error
 }
 
-// keep renews the lease until ctx is done or the lease is lost. Each attempt runs in its own
-// goroutine, so that an attempt that hangs cannot delay reporting the loss.
+// keep renews the lease until ctx is done or the lease is lost. Each try runs in its own
+// goroutine, so that a try that hangs cannot delay reporting the loss.
 func (l *Lease) keep(ctx context.Context, started, trusted time.Time) {
 	defer close(l.ended)
-	var attempts sync.WaitGroup
-	defer attempts.Wait()
+	var renewals sync.WaitGroup
+	defer renewals.Wait()
 	defer l.stop()
 
 	end := time.NewTimer(time.Until(trusted))
@@ -185,7 +185,7 @@ func (l *Lease) keep(ctx context.Context, started, trusted time.Time) {
 			l.end(l.expiredError(last))
 			return
 		case <-next.C:
-			attempts.Go(func() { results <- l.renew(ctx, trusted) })
+			renewals.Go(func() { results <- l.renew(ctx, trusted) })
 		case r := <-results:
 			switch last = r.err; {
 			case r.err == nil:
@@ -203,7 +203,7 @@ func (l *Lease) keep(ctx context.Context, started, trusted time.Time) {
 }
 
 // expiredError returns the error for a lease that could not be renewed in time. The argument is
-// the error of the last attempt, if any.
+// the error of the last try, if any.
 func (l *Lease) expiredError(last error) error {
 	if last == nil {
 		return failure.New(failure.OutcomeUnknown, "the lease (TTL %v) was not renewed in time: the node did not respond", l.ttl)
@@ -234,7 +234,7 @@ func (l *Lease) renew(ctx context.Context, trusted time.Time) renewal {
 }
 
 // pause returns how long to wait after a failed renewal. It honors the node's RetryAfter, within
-// bounds that leave time for further attempts.
+// bounds that leave time for further tries.
 func (l *Lease) pause(err error) time.Duration {
 	d := min(l.ttl/30, maxPause)
 	if e, ok := errors.AsType[*failure.Error](err); ok {

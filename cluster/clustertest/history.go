@@ -23,9 +23,9 @@ const (
 // History makes a few nodes issue random calls, which the seed determines. Some calls are based on
 // a current read of the locks, and others on an outdated read. Meanwhile, an operator ends
 // sessions, deletes keys, and saves and restores snapshots. History returns a description of each
-// step and of the table after that step. The descriptions do not depend on the server's own IDs
+// call and of the table after that call. The descriptions do not depend on the server's own IDs
 // and indexes, so two servers that behave alike produce the same history.
-func History(tb testing.TB, server Server, seed uint64, steps int) []string {
+func History(tb testing.TB, server Server, seed uint64, calls int) []string {
 	tb.Helper()
 	h := &history{
 		TB: tb, server: server, draw: rand.New(rand.NewPCG(seed, 0)),
@@ -42,8 +42,8 @@ func History(tb testing.TB, server Server, seed uint64, steps int) []string {
 	}
 	h.restore = server.Save(tb)
 	h.readTable()
-	for range steps {
-		h.log = append(h.log, h.step()+"  "+h.readTable())
+	for range calls {
+		h.log = append(h.log, h.act()+"  "+h.readTable())
 	}
 	return h.log
 }
@@ -83,8 +83,8 @@ func (h *history) join(n *historian) {
 	h.sessions[session] = fmt.Sprintf("%s.%d", n.self.Name, n.joined)
 }
 
-// step makes one call and describes its result. A node that has lost its session joins again.
-func (h *history) step() string {
+// act makes one call and describes its result. A node that has lost its session joins again.
+func (h *history) act() string {
 	n := h.nodes[h.draw.IntN(len(h.nodes))]
 	said := h.call(n, h.sessions[n.session])
 	if strings.HasSuffix(said, sessionLost) {

@@ -23,7 +23,7 @@ import (
 
 const (
 	// defaultTimeout bounds a call whose context has no deadline. Without this timeout, a Consul
-	// agent would hold a request for up to 7 s while there is no leader.
+	// agent would delay a request for up to 7 s while there is no leader.
 	defaultTimeout = 5 * time.Second
 	// idleConns is the number of connections to keep open: enough for two watches and a few
 	// concurrent calls.

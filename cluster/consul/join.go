@@ -151,7 +151,7 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		Name: id, TTL: cluster.SessionTTL.String(), LockDelay: lockDelay, Behavior: api.SessionBehaviorRelease,
 		NodeChecks: []string{agentCheck}, ServiceChecks: []api.ServiceCheck{{ID: checkID(id), Namespace: a.scope.namespace}},
 	}
-	var at []string // the agents at which the member was registered before the last attempt
+	var at []string // the agents at which the member was registered before the last try
 	for wait := joinFirst; ; wait = min(2*wait, joinLast) {
 		session, _, err := a.api.Session().Create(entry, write(ctx))
 		if err == nil {
@@ -167,7 +167,7 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ended, err))
 		}
 		// Marking the check as passing makes the agent sync the check to the servers, and keeps
-		// the check from expiring between attempts.
+		// the check from expiring between tries.
 		if err := a.passCheck(ctx, id); err != nil {
 			return "", err
 		}

@@ -12,16 +12,16 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// establishAttempts limits the attempts of Establish, in case the cluster record disappears right
+// establishTries limits the tries of Establish, in case the cluster record disappears right
 // after being written.
-const establishAttempts = 3
+const establishTries = 3
 
 // Establish implements cluster.Registry.
 func (a *Authority) Establish(ctx context.Context, want cluster.Record) (cluster.Record, error) {
 	const what = "establish the cluster"
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
-	for range establishAttempts {
+	for range establishTries {
 		found, err := a.readRecord(ctx)
 		if err != nil {
 			return cluster.Record{}, classify(what, needsKeys, err)

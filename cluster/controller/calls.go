@@ -19,9 +19,9 @@ const (
 	lockBatch  = 32
 	renewBatch = 64
 	raiseBatch = 128
-	// attemptTimeout bounds one call to the authority, and raiseTimeout one call to the store.
-	attemptTimeout = 5 * time.Second
-	raiseTimeout   = 5 * time.Second
+	// callTimeout bounds one call to the authority, and raiseTimeout one call to the store.
+	callTimeout  = 5 * time.Second
+	raiseTimeout = 5 * time.Second
 	// peerTimeout bounds the queries to peers before an epoch is raised.
 	peerTimeout = 500 * time.Millisecond
 	// leaveTimeout bounds the call that deregisters this node.
@@ -40,7 +40,7 @@ const (
 	callKinds
 )
 
-// callLimits limits the concurrent calls of each kind. Further requests wait for a later round. At
+// callLimits limits the concurrent calls of each kind. Further requests wait for a later cycle. At
 // most one request per shard and kind is waiting.
 var callLimits = [callKinds]int{creating: 2, acquiring: 4, releasing: 4, raising: 4, renewing: 64}
 
@@ -133,7 +133,7 @@ func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask 
 // lockTimeout returns the timeout for calls that concern locks. A lease is measured from the start
 // of the call, so a response that arrives after this timeout would grant a lease that has already
 // expired.
-func (c *core) lockTimeout() time.Duration { return min(c.delay()*9/10, attemptTimeout) }
+func (c *core) lockTimeout() time.Duration { return min(c.delay()*9/10, callTimeout) }
 
 func (c *core) sendWrites(ctx context.Context, k callKind) {
 	waiting := c.pending.writes[k]

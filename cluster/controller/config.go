@@ -177,7 +177,7 @@ type Peers interface {
 }
 
 // Offer announces that a shard's owner will release the shard. An Offer is also sent to report the
-// later steps of the move.
+// later stages of the move.
 type Offer struct {
 	Shard uint32
 	// Epoch is the owner's epoch.

@@ -5,7 +5,7 @@
 // # Structure
 //
 //	table ──┐                               ┌─► calls to the authority, batched by kind
-//	members ┼─► event queue ─► loop ─► round┼─► Raise in the store
+//	members ┼─► event queue ─► loop ─► cycle┼─► Raise in the store
 //	session ┘       ▲            │          ├─► Serve, Extend, Stop in the runtime
 //	                └── results ─┘          └─► View
 //
@@ -128,7 +128,7 @@
 //	receiver              │                          └─► acquire it ──► serve ──► notify all
 //	                      └─────► raise the epoch ─────────────────────┘
 //
-// The owner notifies the receiver of each step. The watches on the authority deliver the same
+// The owner notifies the receiver of each stage. The watches on the authority deliver the same
 // information, but later.
 //
 // # States of a node

@@ -25,11 +25,11 @@ func establish(ctx context.Context, a cluster.Authority, want cluster.Record, j 
 	want.Base = cluster.BaseEpoch(clock.TimeOfDay(time.Now()), want.Base)
 	said := ""
 	for again := (backoff{}); ; {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		try, cancel := context.WithTimeout(ctx, callTimeout)
 		var record cluster.Record
-		err := replaceRecord(attempt, a, want, log)
+		err := replaceRecord(try, a, want, log)
 		if err == nil {
-			record, err = a.Establish(attempt, want)
+			record, err = a.Establish(try, want)
 		}
 		cancel()
 		asked(err)

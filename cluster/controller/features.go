@@ -86,7 +86,7 @@ func allHave(nodes []cluster.Member, features cluster.Features) error {
 // featureState tracks this node's writes of features. The features that are known to be recorded
 // are in core.record, and are never removed from there.
 type featureState struct {
-	// wanted holds the features that UseFeature has requested since the last round.
+	// wanted holds the features that UseFeature has requested since the last cycle.
 	wanted  cluster.Features
 	writing bool
 	// retryAt is the end of the pause after a write, or 0 if there is no pause.
@@ -145,7 +145,7 @@ func writeLevel(err error) slog.Level {
 // members again, because the view may be stale. The write is a compare-and-set on the record's
 // index, so any node may perform the write on the leader's behalf.
 func (ctl *Controller) putFeatures(ctx context.Context, leader cluster.Session, next cluster.Record, added cluster.Features) error {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if added != "" {
 		members, err := ctl.cfg.Authority.Members(ctx, cluster.Watch{})

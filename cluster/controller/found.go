@@ -38,7 +38,7 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 		_ = a.Withdraw(ctx, f.session) // if the withdrawal fails, the registration expires by itself
 	}()
 	for again := (backoff{}); ; {
-		there, err := f.step(ctx)
+		there, err := f.await(ctx)
 		switch {
 		case there:
 			return f.join(ctx)
@@ -82,9 +82,9 @@ func (f *founding) noteReason(why string) bool {
 	return true
 }
 
-// step waits for the table to change, and reports whether the cluster record exists.
-func (f *founding) step(ctx context.Context) (there bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, standEvery+attemptTimeout)
+// await waits for the table to change, and reports whether the cluster record exists.
+func (f *founding) await(ctx context.Context) (there bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, standEvery+callTimeout)
 	defer cancel()
 	t, err := f.a.Table(ctx, cluster.Watch{Index: f.index, Wait: standEvery})
 	if err != nil {

@@ -25,7 +25,7 @@ type core struct {
 	table     cluster.Table
 	members   cluster.Members
 	haveTable bool // whether a table has been read
-	// tableApplied is set if a table has been applied in the current round.
+	// tableApplied is set if a table has been applied in the current cycle.
 	tableApplied bool
 	// passing maps the members whose health checks are passing to their names.
 	passing map[cluster.Incarnation]string
@@ -53,7 +53,7 @@ type core struct {
 	routes      []Route
 
 	// stopCounts and confirmCounts count, by reason, the shards that have been stopped or have
-	// switched to confirmed mode since the last round.
+	// switched to confirmed mode since the last cycle.
 	stopCounts, confirmCounts [lease.GivenUp]int
 
 	pending   pendingCalls
@@ -98,7 +98,7 @@ func (c *core) now() time.Duration { return c.ctl.cfg.Clock() }
 // delay returns the cluster's lock-delay.
 func (c *core) delay() time.Duration { return c.ctl.record.LockDelay }
 
-// loop handles events in rounds. It never waits for the authority, the store or a peer.
+// loop handles events in cycles. It never waits for the authority, the store or a peer.
 func (ctl *Controller) loop(ctx context.Context, c *core) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -113,13 +113,13 @@ func (ctl *Controller) loop(ctx context.Context, c *core) {
 		for _, event := range ctl.events.take() {
 			event(c)
 		}
-		c.round(ctx)
-		timer.Reset(max(c.nextRound()-c.now(), time.Millisecond))
+		c.cycle(ctx)
+		timer.Reset(max(c.nextCycle()-c.now(), time.Millisecond))
 	}
 }
 
-// round does the work that is due after a batch of events.
-func (c *core) round(ctx context.Context) {
+// cycle does the work that is due after a batch of events.
+func (c *core) cycle(ctx context.Context) {
 	if now := c.now(); now >= c.m.Wake() {
 		c.do(c.m.Clock(now))
 	}
@@ -144,13 +144,13 @@ func (c *core) round(ctx context.Context) {
 	}
 }
 
-// nextRound returns the time at which the next round is due if no event arrives.
-func (c *core) nextRound() time.Duration {
+// nextCycle returns the time at which the next cycle is due if no event arrives.
+func (c *core) nextCycle() time.Duration {
 	return min(c.m.Wake(), c.status.announceAt, c.placement.due(), c.moves.due(), c.staleAt(), cmp.Or(c.features.retryAt, never))
 }
 
 // do carries out the decisions of the lease machine. It calls the runtime immediately, and queues
-// all other requests until the end of the round.
+// all other requests until the end of the cycle.
 func (c *core) do(decisions []lease.Decision) {
 	for _, d := range decisions {
 		switch d := d.(type) {

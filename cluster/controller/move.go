@@ -31,7 +31,7 @@ const (
 	offerTimeout     = time.Second
 	placementTimeout = 300 * time.Millisecond
 	// drainTime is how long a drain may take before it is aborted. The pause before the next
-	// attempt doubles from setbackPause to maxSetbackPause. After maxSetbacks aborted drains, a
+	// try doubles from setbackPause to maxSetbackPause. After maxSetbacks aborted drains, a
 	// leaving node releases the shard whether or not the shard is drained.
 	drainTime       = 500 * time.Millisecond
 	setbackPause    = time.Second

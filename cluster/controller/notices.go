@@ -29,7 +29,7 @@ type notices struct {
 	offers []Offer
 }
 
-// notify queues a notice about the progress of a move. The notice is sent at the end of the round.
+// notify queues a notice about the progress of a move. The notice is sent at the end of the cycle.
 func (m *moves) notify(of givenUp) {
 	n := m.notices[of.to.Incarnation]
 	if n == nil {

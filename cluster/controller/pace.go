@@ -116,7 +116,7 @@ func (ctl *Controller) maxReadPause() time.Duration {
 func (ctl *Controller) readPause() time.Duration { return ctl.jitter.between(0, ctl.maxReadPause()) }
 
 // campaignPause returns the pause between two attempts to become the leader. In a large cluster,
-// the attempts of all nodes are spread evenly, so some node tries soon after the lock is available.
+// the tries of all nodes are spread evenly, so some node tries soon after the lock is available.
 func (ctl *Controller) campaignPause() time.Duration {
 	if !ctl.large() {
 		return campaignEvery
@@ -131,9 +131,9 @@ type joinBackoff struct {
 	overloaded time.Duration // the upper limit of the last pause after a timeout
 }
 
-// after pauses after an attempt has failed with err. It returns false if ctx has ended.
+// after pauses after a try has failed with err. It returns false if ctx has ended.
 //
-// If the attempt timed out although the authority answers other calls, the agent is overloaded. The
+// If the try timed out although the authority answers other calls, the agent is overloaded. The
 // agent still makes the health check pass, and later lets it expire. Both steps are writes that
 // delay the health checks of all other members, so in a large cluster the pause grows much longer.
 func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) bool {
@@ -153,5 +153,5 @@ func (ctl *Controller) keepAliveTimeout(last time.Duration, expired bool) time.D
 	if !expired {
 		return least
 	}
-	return max(least, min(2*last, ctl.stretch(least), attemptTimeout))
+	return max(least, min(2*last, ctl.stretch(least), callTimeout))
 }

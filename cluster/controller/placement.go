@@ -64,8 +64,8 @@ type placementState struct {
 	serversAt time.Duration
 
 	// authorityBackAt is when this node last established or regained contact with the authority.
-	// Members whose health checks are not passing keep their shards until holdUntil.
-	authorityBackAt, holdUntil time.Duration
+	// Members whose health checks are not passing keep their shards until keepUntil.
+	authorityBackAt, keepUntil time.Duration
 	missing                    missingMembers
 	// sessionless holds the members that have a passing health check but no session, with the time
 	// at which the missing session was first noticed.
@@ -78,7 +78,7 @@ type placementState struct {
 	outdated uint64
 
 	// raising is set while this node writes a higher protocol version into the cluster record. The
-	// next attempt does not start before raiseAt.
+	// next try does not start before raiseAt.
 	raising bool
 	raiseAt time.Duration
 }
@@ -129,9 +129,9 @@ func (p *placementState) adopt(c *core, r *placement.Record) {
 // due returns the time at which work is next due if no event arrives.
 func (p *placementState) due() time.Duration {
 	due := earliest(p.campaignAt, p.establishAt, p.missing.probeAt)
-	// While a call is in flight, the call's result triggers the next round.
+	// While a call is in flight, the call's result triggers the next cycle.
 	if p.leader && !p.writing {
-		due = earliest(due, p.writeAt, p.holdUntil, p.serversAt)
+		due = earliest(due, p.writeAt, p.keepUntil, p.serversAt)
 	}
 	return due
 }
@@ -182,7 +182,7 @@ func (c *core) lead(ctx context.Context) {
 		p.missing.scheduleProbe(now) // the leader probes more often than the other nodes
 	}
 	if !p.leader {
-		p.writeAt, p.holdUntil = 0, 0
+		p.writeAt, p.keepUntil = 0, 0
 		p.sessionless, p.recompute = nil, true
 	}
 	switch {
@@ -222,7 +222,7 @@ func (c *core) establish(ctx context.Context) {
 	want.Base = cluster.BaseEpoch(clock.TimeOfDay(time.Now()), max(want.Base, ctl.epochs.highest()))
 	ctl.cfg.Logger.WarnContext(ctx, "Consul has lost the cluster's record; writing it again", slog.Any("epoch", want.Base))
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		_, err := ctl.cfg.Authority.Establish(ctx, want)
 		cancel()
 		ctl.noteCall("establish", err)
@@ -252,7 +252,7 @@ func (c *core) raiseProtocol(ctx context.Context) {
 	}
 	p.raising, next.Protocol = true, least
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		err := ctl.cfg.Authority.PutRecord(ctx, session, next)
 		cancel()
 		ctl.noteCall("record", err)
@@ -271,7 +271,7 @@ func (c *core) campaign(ctx context.Context) {
 	ctl, session := c.ctl, c.session
 	c.placement.campaigning = true
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		leads, err := ctl.cfg.Authority.Lead(ctx, session)
 		cancel()
 		ctl.noteCall("lead", err)
@@ -293,8 +293,8 @@ func (c *core) campaign(ctx context.Context) {
 // current placement.
 func (c *core) computePlacement(ctx context.Context) {
 	p, now := &c.placement, c.now()
-	if p.holdUntil != 0 && now >= p.holdUntil {
-		p.holdUntil, p.recompute = 0, true
+	if p.keepUntil != 0 && now >= p.keepUntil {
+		p.keepUntil, p.recompute = 0, true
 	}
 	if servers := c.ctl.cfg.Servers; servers != nil && now >= p.serversAt {
 		p.serversAt, p.recompute = now+serversEvery, p.recompute || !slices.Equal(servers(), p.servers)
@@ -334,8 +334,8 @@ func (c *core) askSessions(ctx context.Context) {
 	ctl := c.ctl
 	c.placement.writing = true
 	ctl.running.Go(func() {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		alive, err := ctl.cfg.Authority.Sessions(attempt)
+		try, cancel := context.WithTimeout(ctx, callTimeout)
+		alive, err := ctl.cfg.Authority.Sessions(try)
 		cancel()
 		ctl.noteCall("sessions", err)
 		ctl.events.post(func(c *core) { c.placeShards(ctx, alive, err) })
@@ -426,14 +426,14 @@ func (c *core) candidates() []placement.Member {
 			members = append(members, of)
 		}
 	}
-	p.holdUntil = 0
+	p.keepUntil = 0
 	until := c.missingUntil()
 	early := c.now() < until
 	c.eachMissing(func(name string, _ uint32) {
 		if (early || p.missing.serves(name)) && !p.missing.dead(name) {
 			members = append(members, placement.Member{Name: name, Cordoned: true})
 			if early {
-				p.holdUntil = until
+				p.keepUntil = until
 			}
 		}
 	})
@@ -452,7 +452,7 @@ func (c *core) writePlacement(ctx context.Context, next *placement.Record, value
 	ctl, session, index := c.ctl, c.session, c.placement.index
 	c.placement.writing = true
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		wrote, err := ctl.cfg.Authority.PutPlacement(ctx, session, index, value)
 		cancel()
 		ctl.noteCall("place", err)

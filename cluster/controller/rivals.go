@@ -133,7 +133,7 @@ func (r *rivals) probe(ctx context.Context, m cluster.Member) error {
 
 // lacksSession reports whether the authority says that the member has no session.
 func (r *rivals) lacksSession(ctx context.Context, m cluster.Member) bool {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	alive, err := r.ctl.cfg.Authority.Sessions(ctx)
 	r.ctl.noteCall("sessions", err)

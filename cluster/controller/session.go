@@ -78,9 +78,9 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 			if ctl.expelled.Load() {
 				return cluster.ErrRecord
 			}
-			attempt, cancel := context.WithTimeout(ctx, timeout)
-			err := ctl.cfg.Authority.KeepAlive(attempt, session)
-			timeout = ctl.keepAliveTimeout(timeout, attempt.Err() != nil && !errors.Is(err, cluster.ErrOnlyChecked))
+			try, cancel := context.WithTimeout(ctx, timeout)
+			err := ctl.cfg.Authority.KeepAlive(try, session)
+			timeout = ctl.keepAliveTimeout(timeout, try.Err() != nil && !errors.Is(err, cluster.ErrOnlyChecked))
 			cancel()
 			ctl.noteCall("keep_alive", err)
 			if errors.Is(err, cluster.ErrSessionLost) {
@@ -92,7 +92,7 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 
 // join registers this node and passes its new session to the loop.
 func (ctl *Controller) join(ctx context.Context) (cluster.Session, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	self := ctl.self()
 	session, err := ctl.cfg.Authority.Join(ctx, self, ctl.record.LockDelay)

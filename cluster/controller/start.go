@@ -101,7 +101,7 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (cluster.Session, error) {
 	ctl.state.Store(first)
 	others := rivals{ctl: ctl, known: make(map[cluster.Incarnation]*rival)}
-	for attempt := 0; ; attempt++ {
+	for retries := 0; ; retries++ {
 		if err := others.await(ctx); err != nil {
 			return "", err
 		}
@@ -119,7 +119,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		err = ctl.cfg.Authority.Leave(ctx, session)
 		ctl.noteCall("leave", err)
 		ctl.events.post(func(c *core) { c.sessionLost(session) })
-		if attempt == maxJoinRetries || ctx.Err() != nil {
+		if retries == maxJoinRetries || ctx.Err() != nil {
 			return "", errors.Join(others.takenError(other), err, ctx.Err())
 		}
 		sleep(ctx, ctl.jitter.between(0, ctl.cfg.CheckTTL/2), nil)

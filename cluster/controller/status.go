@@ -106,7 +106,7 @@ func (c *core) putOrder(ctx context.Context) {
 	c.status.putDue, c.status.putting = false, true
 	ctl, o := c.ctl, c.status.order
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		err := ctl.cfg.Authority.PutOrder(ctx, ctl.cfg.Member.Name, o)
 		cancel()
 		ctl.noteCall("order", err)
@@ -120,7 +120,7 @@ func (c *core) putOrder(ctx context.Context) {
 // cordonedAtStart reads whether this node is cordoned, before the node joins. If the read fails,
 // the next table provides the order.
 func (ctl *Controller) cordonedAtStart(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	t, err := ctl.cfg.Authority.Table(ctx, cluster.Watch{})
 	ctl.noteCall("table", err)
@@ -164,7 +164,7 @@ func (c *core) announce(ctx context.Context) {
 	m.announcing, m.announceAt = true, never
 	ctl, session := c.ctl, c.session
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		err := ctl.cfg.Authority.Announce(ctx, session, state)
 		cancel()
 		ctl.noteCall("announce", err)

@@ -43,8 +43,8 @@ func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session)
 		}
 	})
 	for again := (backoff{}); ; {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		err := ctl.cfg.Authority.Leave(attempt, session)
+		try, cancel := context.WithTimeout(ctx, callTimeout)
+		err := ctl.cfg.Authority.Leave(try, session)
 		cancel()
 		ctl.noteCall("leave", err)
 		if err == nil || !again.wait(ctx, ctl.jitter) {

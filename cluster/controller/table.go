@@ -96,7 +96,7 @@ func (w *tableWatch) deliver(ctx context.Context, needsFocus bool) {
 	takeSignal(ctl.focusUpdated)
 	ctl.events.post(func(c *core) { c.readTable(r) })
 	if needsFocus {
-		sleep(ctx, attemptTimeout, ctl.focusUpdated)
+		sleep(ctx, callTimeout, ctl.focusUpdated)
 		w.blocks = !takeSignal(ctl.rereadTableNow)
 	}
 }
@@ -108,10 +108,10 @@ func (w *tableWatch) await(ctx context.Context, call string, wait time.Duration,
 	if w.blocks {
 		watch.Index = w.last.Index
 	}
-	attempt, cancel := context.WithTimeout(ctx, wait+wait/16+attemptTimeout)
+	try, cancel := context.WithTimeout(ctx, wait+wait/16+callTimeout)
 	defer cancel()
-	stop := w.ctl.cancelOn(attempt, cancel, w.ctl.rereadTableNow)
-	err = read(attempt, watch)
+	stop := w.ctl.cancelOn(try, cancel, w.ctl.rereadTableNow)
+	err = read(try, watch)
 	if cut = stop() && ctx.Err() == nil; err == nil || !cut {
 		w.ctl.noteCall(call, err)
 	}
@@ -175,7 +175,7 @@ func (w *tableWatch) untilWhole(limit time.Duration) time.Duration {
 // has decreased since the last reading.
 func (w *tableWatch) readWhole(ctx context.Context, fell bool) error {
 	w.fell = w.fell || fell
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	t, err := w.ctl.cfg.Authority.Table(ctx, cluster.Watch{})
 	w.ctl.noteCall("table", err)
@@ -199,9 +199,9 @@ func (w *tableWatch) haveWhole(t cluster.Table) {
 // If there is a sign that the authority has lost data, readExcerpt reads the whole table instead.
 func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uint32) error {
 	ctl := w.ctl
-	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+	try, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	t, err := ctl.cfg.Authority.Excerpt(attempt, shards)
+	t, err := ctl.cfg.Authority.Excerpt(try, shards)
 	ctl.noteCall("excerpt", err)
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uin
 	}
 	if t.Index < index {
 		// The excerpt would look the same if a snapshot had been restored since the index was read.
-		now, err := ctl.cfg.Authority.TableIndex(attempt, cluster.Watch{})
+		now, err := ctl.cfg.Authority.TableIndex(try, cluster.Watch{})
 		ctl.noteCall("table_index", err)
 		if err != nil {
 			return err

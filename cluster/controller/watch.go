@@ -158,7 +158,7 @@ func (ctl *Controller) watchMembers(ctx context.Context) {
 		again backoff
 	)
 	for ctx.Err() == nil {
-		read, cancel := context.WithTimeout(ctx, maxWait+maxWait/16+attemptTimeout)
+		read, cancel := context.WithTimeout(ctx, maxWait+maxWait/16+callTimeout)
 		stop := ctl.cancelOn(read, cancel, ctl.rereadMembersNow)
 		m, err := ctl.cfg.Authority.Members(read, cluster.Watch{Index: index, Wait: maxWait})
 		cut := stop()

@@ -100,8 +100,8 @@ func (m *Machine) acquire(s *state) {
 		s.pending = m.nextSerial()
 		m.decide(Acquire{
 			Shard: s.shard, Index: s.lock.Index, Session: m.session,
-			Value:   Value{Epoch: m.epochFor(s, s.lock.Value), Owner: m.cfg.Incarnation},
-			attempt: s.pending, start: m.now, found: s.lock.Value, known: s.highest, since: s.observedAt,
+			Value:  Value{Epoch: m.epochFor(s, s.lock.Value), Owner: m.cfg.Incarnation},
+			serial: s.pending, start: m.now, found: s.lock.Value, known: s.highest, since: s.observedAt,
 		})
 	}
 }
@@ -114,7 +114,7 @@ func (m *Machine) nextEpoch(s *state) uint64 { return 1 + max(s.highest, m.base,
 func (m *Machine) Acquired(at time.Duration, a Acquire, outcome Outcome, index uint64) []Decision {
 	return m.on(at, a.Shard, func(s *state) {
 		switch {
-		case !s.takeAnswer(a.attempt):
+		case !s.takeAnswer(a.serial):
 		case outcome != Done:
 			s.retryAt = m.now + m.cfg.Retry
 		default:

@@ -3,7 +3,7 @@ package lease
 import "time"
 
 // The receiver of a shard does not have to wait for reads from the authority, because the owner
-// notifies the receiver of each step. Once the owner has given up the shard, the receiver raises
+// notifies the receiver of each stage. Once the owner has given up the shard, the receiver raises
 // the epoch in the store, concurrently with the release and acquisition of the lock. Raising the
 // epoch early is safe even if the move fails: the previous owner has nothing left to commit, and
 // any other node that acquires the lock finds the raised epoch in the store.
@@ -14,7 +14,7 @@ type ahead struct {
 	// no longer be used.
 	handoff string
 	epoch   uint64
-	attempt uint64
+	serial  uint64
 	raised  bool
 }
 
@@ -26,8 +26,8 @@ func (m *Machine) GivenUp(at time.Duration, o Offer) []Decision {
 			return
 		}
 		s.highest, s.memoryEpoch = o.Epoch, 0
-		s.ahead = ahead{handoff: o.Handoff, epoch: m.nextEpoch(s), attempt: m.nextSerial()}
-		m.decide(Raise{Shard: s.shard, Epoch: s.ahead.epoch, attempt: s.ahead.attempt})
+		s.ahead = ahead{handoff: o.Handoff, epoch: m.nextEpoch(s), serial: m.nextSerial()}
+		m.decide(Raise{Shard: s.shard, Epoch: s.ahead.epoch, serial: s.ahead.serial})
 	})
 }
 
@@ -56,7 +56,7 @@ func (m *Machine) epochFor(s *state, v Value) uint64 {
 
 // raisedAhead handles the outcome of an early raise that completes before the lock is held.
 func (s *state) raisedAhead(r Raise, outcome Outcome, storeEpoch uint64) {
-	if r.attempt != s.ahead.attempt {
+	if r.serial != s.ahead.serial {
 		return
 	}
 	if s.ahead.raised = outcome == Done; !s.ahead.raised {
@@ -74,7 +74,7 @@ func (s *state) takeAhead() {
 	case s.ahead.raised:
 		s.held.raised = true
 	default:
-		s.pending = s.ahead.attempt
+		s.pending = s.ahead.serial
 	}
 	s.ahead.handoff = ""
 }

@@ -75,7 +75,7 @@ func (m *Machine) updateLock(s *state) {
 	s.pending = m.nextSerial()
 	m.decide(Rewrite{
 		Shard: s.shard, Index: h.index, Session: m.session,
-		Value: Value{Epoch: h.epoch, Owner: m.cfg.Incarnation}, attempt: s.pending, known: h.known,
+		Value: Value{Epoch: h.epoch, Owner: m.cfg.Incarnation}, serial: s.pending, known: h.known,
 	})
 }
 

@@ -8,7 +8,7 @@ func (m *Machine) rewrite(s *state) {
 	s.pending, h.rewriteValid = m.nextSerial(), true
 	m.decide(Rewrite{
 		Shard: s.shard, Index: h.index, Session: m.session,
-		Value: Value{Epoch: m.nextEpoch(s), Owner: m.cfg.Incarnation}, attempt: s.pending,
+		Value: Value{Epoch: m.nextEpoch(s), Owner: m.cfg.Incarnation}, serial: s.pending,
 		known: s.highest,
 	})
 }
@@ -20,7 +20,7 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 	return m.on(at, r.Shard, func(s *state) {
 		h := s.held
 		switch {
-		case !s.takeAnswer(r.attempt) || h == nil:
+		case !s.takeAnswer(r.serial) || h == nil:
 		case h.serving:
 			m.lockUpdated(s, r, outcome, index)
 		case outcome != Done:
@@ -40,7 +40,7 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 // remain current if the store still has the epoch under which those states were last served.
 func (m *Machine) raise(s *state) {
 	s.pending = m.nextSerial()
-	m.decide(Raise{Shard: s.shard, Epoch: s.held.epoch, From: s.memoryEpoch, attempt: s.pending})
+	m.decide(Raise{Shard: s.shard, Epoch: s.held.epoch, From: s.memoryEpoch, serial: s.pending})
 }
 
 // Raised handles the outcome of a raise. If the raise was refused, storeEpoch is the conflicting
@@ -48,7 +48,7 @@ func (m *Machine) raise(s *state) {
 // unknown.
 func (m *Machine) Raised(at time.Duration, r Raise, outcome Outcome, storeEpoch uint64) []Decision {
 	return m.on(at, r.Shard, func(s *state) {
-		if !s.takeAnswer(r.attempt) {
+		if !s.takeAnswer(r.serial) {
 			s.raisedAhead(r, outcome, storeEpoch)
 			return
 		}

@@ -89,8 +89,8 @@ type Acquire struct {
 	Session string
 	Value   Value
 
-	attempt uint64
-	start   time.Duration
+	serial uint64
+	start  time.Duration
 	// The field "found" is the value that the lock had when the lock was read, and the field
 	// "since" is when that value was first read. The field "known" is the highest epoch that was
 	// known when the request was made. That epoch is saved here because a read that shows this
@@ -128,8 +128,8 @@ type Rewrite struct {
 	Session string
 	Value   Value
 
-	attempt uint64
-	known   uint64
+	serial uint64
+	known  uint64
 }
 
 // Raise requests a new epoch in the store. Pass the outcome to [Machine.Raised]. A shard that is
@@ -144,7 +144,7 @@ type Raise struct {
 	// From, if not zero, is the epoch that the store must currently have.
 	From uint64
 
-	attempt uint64
+	serial uint64
 }
 
 // Serve says that the shard may be served under Epoch until the time in the field Until.
@@ -210,7 +210,7 @@ type Release struct {
 	Session string
 	Value   Value
 
-	attempt uint64
+	serial uint64
 }
 
 func (Create) decision()  {}

@@ -28,11 +28,11 @@ func (m *Machine) release(s *state, c Clean) {
 
 func (m *Machine) unlock(s *state, index uint64, v Value) {
 	s.pending = m.nextSerial()
-	m.decide(Release{Shard: s.shard, Index: index, Session: m.session, Value: v, attempt: s.pending})
+	m.decide(Release{Shard: s.shard, Index: index, Session: m.session, Value: v, serial: s.pending})
 }
 
 // Released handles the completion of a release, whatever its outcome. If the next read shows that
 // the lock is still held, the machine releases the lock again, without naming a receiver.
 func (m *Machine) Released(at time.Duration, r Release) []Decision {
-	return m.on(at, r.Shard, func(s *state) { s.takeAnswer(r.attempt) })
+	return m.on(at, r.Shard, func(s *state) { s.takeAnswer(r.serial) })
 }

@@ -181,8 +181,8 @@ func (m *Machine) due(s *state) time.Duration {
 
 // takeAnswer reports whether the argument identifies the request in progress. If so, takeAnswer
 // marks that request as complete.
-func (s *state) takeAnswer(attempt uint64) bool {
-	if s.pending == 0 || s.pending != attempt {
+func (s *state) takeAnswer(serial uint64) bool {
+	if s.pending == 0 || s.pending != serial {
 		return false
 	}
 	s.pending = 0

@@ -77,7 +77,7 @@ func (p *plan) apply(t *tally, columns []int) {
 	for shard, owner := range p.owners {
 		switch {
 		case owner == nobody || p.cordoned[owner]:
-		case t.held(rows[owner], columns[shard]) > 0:
+		case t.placed(rows[owner], columns[shard]) > 0:
 			t.add(rows[owner], columns[shard], -1)
 		default:
 			p.take(shard)
@@ -89,7 +89,7 @@ func (p *plan) apply(t *tally, columns []int) {
 			continue
 		}
 		server := columns[shard]
-		for t.held(next[server], server) == 0 {
+		for t.placed(next[server], server) == 0 {
 			next[server]++
 		}
 		t.add(next[server], server, -1)

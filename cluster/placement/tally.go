@@ -41,12 +41,12 @@ func (t *tally) clone() *tally {
 	return &tally{t.limit, slices.Clone(t.has), t.had, slices.Clone(t.spare), slices.Clone(t.room), slices.Clone(t.used)}
 }
 
-// held returns the number of shards that a member has on a server.
-func (t *tally) held(member, server int) int { return t.has[member*len(t.spare)+server] }
+// placed returns the number of shards that a member has on a server.
+func (t *tally) placed(member, server int) int { return t.has[member*len(t.spare)+server] }
 
 // gained returns how many of those shards the member did not have in the previous record.
 func (t *tally) gained(member, server int) int {
-	return max(0, t.held(member, server)-t.had[member*len(t.spare)+server])
+	return max(0, t.placed(member, server)-t.had[member*len(t.spare)+server])
 }
 
 // add gives a member n more shards on a server. n may be negative.
@@ -59,8 +59,8 @@ func (t *tally) add(member, server, n int) {
 
 // drop takes away all shards that a member has on a server.
 func (t *tally) drop(member, server int) {
-	t.spare[server] += t.held(member, server)
-	t.add(member, server, -t.held(member, server))
+	t.spare[server] += t.placed(member, server)
+	t.add(member, server, -t.placed(member, server))
 }
 
 // settle gives every member its number of shards, within the limit on servers, and reports whether
@@ -71,7 +71,7 @@ func (t *tally) settle() bool {
 			t.drop(member, t.leastUsed(member))
 		}
 	}
-	// Each round either leaves less room to fill, or leaves as much and reduces the sum of t.used.
+	// Each iteration either leaves less room to fill, or leaves as much and reduces the sum of t.used.
 	for slices.Max(t.room) > 0 {
 		if s := t.search(anyServer); s.found() {
 			t.shift(s)
@@ -87,8 +87,8 @@ func (t *tally) settle() bool {
 func (t *tally) leastUsed(member int) int {
 	best := anyServer
 	for server := range t.spare {
-		n := t.held(member, server)
-		if n > 0 && (best == anyServer || cmp.Or(n-t.held(member, best), t.spare[server]-t.spare[best]) < 0) {
+		n := t.placed(member, server)
+		if n > 0 && (best == anyServer || cmp.Or(n-t.placed(member, best), t.spare[server]-t.spare[best]) < 0) {
 			best = server
 		}
 	}
@@ -132,7 +132,7 @@ func (t *tally) search(only int) *search {
 		visited[server] = true
 		for member := range t.room {
 			cost := s.servers[server].cost
-			if t.held(member, server) == 0 {
+			if t.placed(member, server) == 0 {
 				if cost += serverCost; only != anyServer || t.used[member] == t.limit {
 					continue
 				}
@@ -166,7 +166,7 @@ func (t *tally) reach(s *search, member int, l link) {
 		return
 	}
 	for server := range t.spare {
-		if t.held(member, server) == 0 {
+		if t.placed(member, server) == 0 {
 			continue
 		}
 		cost := l.cost
@@ -194,7 +194,7 @@ func (t *tally) shift(s *search) {
 		if from == nobody {
 			n = min(n, t.spare[server])
 		} else {
-			n = min(n, cmp.Or(t.gained(from, server), t.held(from, server)))
+			n = min(n, cmp.Or(t.gained(from, server), t.placed(from, server)))
 		}
 		chain, to = append(chain, step{from, server, to}), from
 	}
@@ -216,13 +216,13 @@ func (t *tally) vacate(failed *search) bool {
 	var cells []cell
 	for member, l := range failed.members {
 		for server := range t.spare {
-			if l.cost == unreached && t.held(member, server) > 0 {
+			if l.cost == unreached && t.placed(member, server) > 0 {
 				cells = append(cells, cell{member, server})
 			}
 		}
 	}
 	slices.SortStableFunc(cells, func(a, b cell) int {
-		return cmp.Or(min(t.room[b.member], 1)-min(t.room[a.member], 1), t.held(a.member, a.server)-t.held(b.member, b.server))
+		return cmp.Or(min(t.room[b.member], 1)-min(t.room[a.member], 1), t.placed(a.member, a.server)-t.placed(b.member, b.server))
 	})
 	for _, c := range cells {
 		trial := t.clone()

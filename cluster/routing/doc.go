@@ -43,8 +43,8 @@
 // When the stream to an owner breaks, operations that had not been written to the stream are
 // routed again. Operations that had been written may have been applied. Such an operation is sent
 // again if it is a read, is part of a session, or has an idempotency key. Any other operation that
-// had been written fails with OUTCOME_UNKNOWN. If the second attempt is rejected, the first
-// attempt may still have been applied, so the second attempt's error also becomes OUTCOME_UNKNOWN.
+// had been written fails with OUTCOME_UNKNOWN. If the second try is rejected, the first
+// try may still have been applied, so the second try's error also becomes OUTCOME_UNKNOWN.
 // Only a refusal that the shard has recorded as the operation's result is returned unchanged.
 //
 // An operation is queued only on the first node that receives it. A node that receives a forwarded
@@ -68,7 +68,7 @@
 // # Metrics
 //
 //   - quern_routing_forwarded_total counts the operations sent to another node, once per
-//     attempt.
+//     try.
 //   - quern_routing_repeated_total counts the operations that were sent again although they
 //     may have been applied.
 //   - quern_routing_queued_total counts the operations that had to wait for an owner, and

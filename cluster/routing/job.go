@@ -46,9 +46,9 @@ type job struct {
 	opened  func(id string, epoch uint64, err error)
 	closed  func(epoch uint64, err error)
 
-	// maybeApplied is true if an earlier attempt may have been applied.
+	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
-	attempts     uint32
+	tries        uint32
 	retryUntil   time.Time // zero until the job first enters the retry queue
 	dequeuedAt   time.Time // when the job last left the retry queue
 	bytes        int       // estimated size, counted against queue limits
@@ -112,7 +112,7 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 	return j
 }
 
-// maybeApplied reports whether an earlier attempt at an operation may have been applied.
+// maybeApplied reports whether an earlier try at an operation may have been applied.
 func maybeApplied(op *handles.Operation) bool { return op.Passage != nil && op.Passage.MaybeApplied }
 
 // finish completes the job. The caller must not use the job afterwards.
@@ -162,7 +162,7 @@ func (j *job) repeatable() bool {
 }
 
 // localError returns the error with which this node should fail the job. It returns
-// OUTCOME_UNKNOWN if an earlier attempt may have been applied, and err otherwise.
+// OUTCOME_UNKNOWN if an earlier try may have been applied, and err otherwise.
 func (j *job) localError(err *failure.Error) *failure.Error {
 	if !j.maybeApplied || j.kind != jobOperation || !j.op.Method.Write || err.Outcome() == failure.Unknown {
 		return err
@@ -180,15 +180,15 @@ func (j *job) ownerError(err *failure.Error) *failure.Error {
 }
 
 // noteRefusal records that a node refused the job because that node does not serve the shard, and
-// sets the time of the next attempt.
+// sets the time of the next try.
 func (j *job) noteRefusal(r *Router, who string, err error) {
 	j.refusedBy, j.refusedEpoch = who, r.table.at(j.shard).owner.Epoch
 	if who == r.self {
 		j.refusedEpoch, _ = r.local.Serving(j.shard)
 	}
 	j.renewRetryTime(time.Now())
-	j.attempts++
-	pause := min(minRetryDelay<<min(j.attempts-1, 8), maxRetryDelay)
+	j.tries++
+	pause := min(minRetryDelay<<min(j.tries-1, 8), maxRetryDelay)
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxRetryDelay))
 	}
@@ -199,7 +199,7 @@ func (j *job) noteRefusal(r *Router, who string, err error) {
 // queue for more than retryTimeReset.
 func (j *job) renewRetryTime(now time.Time) {
 	if !j.dequeuedAt.IsZero() && now.Sub(j.dequeuedAt) > retryTimeReset {
-		j.retryUntil, j.attempts = time.Time{}, 0
+		j.retryUntil, j.tries = time.Time{}, 0
 	}
 	j.dequeuedAt = time.Time{}
 }

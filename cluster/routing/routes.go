@@ -15,7 +15,7 @@ import (
 )
 
 // While the view is stale, the router polls askAtOnce other nodes every askEvery, with a timeout of
-// askTimeout. Each node passes on the owners that it has learned, so the number of rounds until all
+// askTimeout. Each node passes on the owners that it has learned, so the number of cycles until all
 // nodes know an owner grows only with the logarithm of the number of nodes.
 const (
 	askAtOnce  = 3

@@ -44,7 +44,7 @@ var (
 )
 
 // LogIn checks a password and returns the token of a new session. The first login under a name sets
-// the password. The handler is slow, so that hashing does not hold up other grains.
+// the password. The handler is slow, so that hashing does not delay other grains.
 func (u *User) LogIn(_ *grains.SlowTurn, password string) (token string, _ error) {
 	if u.Salt == "" {
 		if len(password) < minPassword {

@@ -92,13 +92,13 @@ var accounts = grains.New("Account",
 
 // pay makes a transfer at most once, however often it is called with the same id.
 // If it returns nil, the money was sent. If it returns a refusal, nothing was sent.
-// PURGED means that an earlier attempt has run, and that its result was erased.
-// After any other error, an earlier attempt may have succeeded, so keep the id
+// PURGED means that an earlier try has run, and that its result was erased.
+// After any other error, an earlier try may have succeeded, so keep the id
 // and call it again later.
 func pay(ctx context.Context, cluster handles.Invoker, id, from string, p Payment) error {
 	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
-		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-		_, err := Transfer.IdempotencyKey(id).Call(attempt, cluster, from, p)
+		try, cancel := context.WithTimeout(ctx, 10*time.Second)
+		_, err := Transfer.IdempotencyKey(id).Call(try, cluster, from, p)
 		cancel()
 		if !worthRetrying(err) {
 			return err

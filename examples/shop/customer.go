@@ -54,7 +54,7 @@ var customers = grains.New("Customer",
 	grains.OnTask(Erase, disownOrders, (*Customer).erase))
 
 // LogIn checks the password, and returns the token of a new session. The first login opens the account.
-// The handler is slow, so that hashing does not hold up other grains.
+// The handler is slow, so that hashing does not delay other grains.
 func (c *Customer) LogIn(_ *grains.SlowTurn, in Login) (string, error) {
 	if c.Salt == "" {
 		*c = Customer{Email: in.Email, Salt: rand.Text(), Cents: welcomeGift}

@@ -41,16 +41,16 @@ type Control struct {
 	done       chan struct{}
 	restricted restrictions
 
-	following sync.Mutex // guards Control.file and Control.warned, because Hold may be called while the file is polled
+	following sync.Mutex // guards Control.file and Control.warned, because Suspend may be called while the file is polled
 	file      file
 	warned    time.Time
 	// waits, if set, is a function that returns false once a suspension of the policy may end; see
-	// HoldWhile.
+	// SuspendWhile.
 	waits atomic.Pointer[func() bool]
 
-	mu      sync.Mutex // guards the fields below
-	lasting map[*Lasting]struct{}
-	held    bool // see Hold
+	mu        sync.Mutex // guards the fields below
+	lasting   map[*Lasting]struct{}
+	suspended bool // see Suspend
 }
 
 // state is a policy as it applies at a point in time. A state is immutable.
@@ -118,7 +118,7 @@ func (c *Control) poll(now time.Time) {
 	c.following.Lock()
 	defer c.following.Unlock()
 	if released {
-		c.hold(false)
+		c.suspend(false)
 	}
 	policy, err := c.file.poll()
 	if policy != nil && !policy.statesEnforce && c.Policy().Enforce {
@@ -214,7 +214,7 @@ const unenforced = "access not enforced"
 func (c *Control) adopt(p *Policy, now time.Time) {
 	before := c.state.Load()
 	c.mu.Lock()
-	c.state.Store(&state{policy: p, enforce: p.Enforce && !c.held, since: now})
+	c.state.Store(&state{policy: p, enforce: p.Enforce && !c.suspended, since: now})
 	c.mu.Unlock()
 	if before != nil && before.policy != p {
 		for _, u := range before.policy.users {
@@ -255,29 +255,29 @@ func (c *Control) warn(now time.Time) {
 // Enforced reports whether a request is rejected if its caller lacks a required right.
 func (c *Control) Enforced() bool { return c != nil && c.state.Load().enforce }
 
-// Hold suspends or resumes enforcement of the policy. Enforcement is suspended while some members
+// Suspend suspends or resumes enforcement of the policy. Enforcement is suspended while some members
 // of the cluster cannot enforce a policy. During a suspension, requests that would be rejected are
 // allowed and logged.
-func (c *Control) Hold(on bool) {
+func (c *Control) Suspend(on bool) {
 	c.following.Lock()
 	defer c.following.Unlock()
-	c.hold(on)
+	c.suspend(on)
 }
 
-// hold implements Hold. The caller must hold c.following.
-func (c *Control) hold(on bool) {
+// suspend implements Suspend. The caller must hold c.following.
+func (c *Control) suspend(on bool) {
 	c.mu.Lock()
-	changed := c.held != on
-	c.held = on
+	changed := c.suspended != on
+	c.suspended = on
 	c.mu.Unlock()
 	if changed {
 		c.adopt(c.Policy(), time.Now())
 	}
 }
 
-// HoldWhile makes the Control call the given function several times per second from now on, and
+// SuspendWhile makes the Control call the given function several times per second from now on, and
 // resume enforcement when it returns false. A later result of true does not suspend enforcement again.
-func (c *Control) HoldWhile(waits func() bool) { c.waits.Store(&waits) }
+func (c *Control) SuspendWhile(waits func() bool) { c.waits.Store(&waits) }
 
 // Check returns nil if a caller may make a request, and otherwise the error to send to the caller.
 // n describes the rights that the request's method requires. The argument request may be nil if

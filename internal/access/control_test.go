@@ -79,7 +79,7 @@ func TestUsersAreUnprivilegedOnlyUnderEnforcement(t *testing.T) {
 	c, _, _ := opened(t, good)
 	shop, ops, nobody := with("one"), with("", "ops.example"), new(Caller)
 	for _, held := range []bool{false, true, false} {
-		c.Hold(held)
+		c.Suspend(held)
 		for who, want := range map[*Caller]bool{shop: !held, nobody: !held, ops: false} {
 			if got := c.User(who); got.Unprivileged != want || got.IsAnonymous() != (who == nobody) {
 				t.Errorf("with held=%v: got %+v, want Unprivileged=%v", held, got, want)
@@ -204,7 +204,7 @@ func TestInvalidFileStaysReported(t *testing.T) {
 	later(c, start)
 	later(c, start.AddDate(1, 0, 0))
 	expect("after a user has expired", 1)
-	c.Hold(true)
+	c.Suspend(true)
 	expect("after Hold", 1)
 	replace(t, path, good)
 	later(c, start)
@@ -401,9 +401,9 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// TestHoldWhileTheFileIsFollowed calls the methods Hold and poll concurrently, because both
+// TestSuspendWhileTheFileIsFollowed calls the methods Suspend and poll concurrently, because both
 // methods can replace the policy. The test relies on the race detector.
-func TestHoldWhileTheFileIsFollowed(t *testing.T) {
+func TestSuspendWhileTheFileIsFollowed(t *testing.T) {
 	t.Parallel()
 	c, _, _ := opened(t, good)
 	var following sync.WaitGroup
@@ -413,7 +413,7 @@ func TestHoldWhileTheFileIsFollowed(t *testing.T) {
 		}
 	})
 	for i := range 101 {
-		c.Hold(i%2 == 0)
+		c.Suspend(i%2 == 0)
 	}
 	following.Wait()
 	if c.Enforced() {
@@ -426,8 +426,8 @@ func TestHoldDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	c, _, _ := opened(t, good)
 	waits := true
-	c.Hold(true)
-	c.HoldWhile(func() bool { return waits })
+	c.Suspend(true)
+	c.SuspendWhile(func() bool { return waits })
 	for i, step := range []struct{ waits, enforced bool }{{true, false}, {false, true}, {true, true}} {
 		waits = step.waits
 		later(c, start)

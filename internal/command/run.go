@@ -63,7 +63,7 @@ type app struct {
 	anonymous      bool       // the command has called a node without a token
 	out            *output
 	parsers        map[string]*kong.Kong // nil outside of a transaction
-	retried        atomic.Pointer[error] // the error of the last attempt that was retried
+	retried        atomic.Pointer[error] // the error of the last try that was retried
 }
 
 // connection is a network client.

@@ -11,7 +11,7 @@ func (p *Publisher) Delete() error {
 	switch n := p.subscribers.Len(); {
 	case n == 0: // as in Publish
 		return p.feed.Need(0)
-	case n <= stepSubscribers:
+	case n <= portionSubscribers:
 		return p.unsubscribeAll()
 	}
 	progress, err := p.readProgress()

@@ -112,7 +112,7 @@ func (p *Publisher) Subscribed(to Subscriber) (bool, error) {
 // Confirm records that a subscriber has processed all entries up to seq, unless seq is [Hold].
 func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 	if seq == Hold {
-		return p.hold(from)
+		return p.pause(from)
 	}
 	key, s, err := p.find(from)
 	if err != nil || s == nil || seq <= s.GetConfirmed() {
@@ -133,9 +133,9 @@ func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 	return p.sweepAgain(progress)
 }
 
-// hold makes a subscriber wait as if its window were full. The first sweep that has another entry or a
-// deletion for it sends the checkpoint that ends the wait; see step.lagDoubles.
-func (p *Publisher) hold(of Subscriber) error {
+// pause makes a subscriber wait as if its window were full. The first sweep that has another entry or a
+// deletion for it sends the checkpoint that ends the wait; see portion.lagDoubles.
+func (p *Publisher) pause(of Subscriber) error {
 	key, s, err := p.find(of)
 	if err != nil || s == nil || s.GetBehind() {
 		return err

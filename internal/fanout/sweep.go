@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// One turn visits at most stepSubscribers subscribers, and stops once its envelopes weigh
-	// stepBytes. Together with a window of entries, those subscribers are few enough for the turn to
+	// One turn visits at most portionSubscribers subscribers, and stops once its envelopes weigh
+	// portionBytes. Together with a window of entries, those subscribers are few enough for the turn to
 	// run on the shard.
-	stepSubscribers = 700
-	stepBytes       = 512 << 10
+	portionSubscribers = 700
+	portionBytes       = 512 << 10
 	// windowBytes shortens the window for large entries. It also limits the entries that one
 	// subscriber is sent at a time.
 	windowBytes = 1 << 20
@@ -29,8 +29,8 @@ const (
 // subscribers that need the entry wait.
 type Converter func(seq uint64, record []byte, values bool) (request []byte, err error)
 
-// step is the part of a sweep that runs in one turn.
-type step struct {
+// portion is the part of a sweep that runs in one turn.
+type portion struct {
 	*Publisher
 
 	convert  Converter
@@ -96,19 +96,19 @@ func (p *Publisher) Publish(job Job, version uint32, convert Converter) ([]kind.
 		sweep.Lowest = p.feed.Last()
 		sweep.Again = false
 	}
-	st := &step{
+	part := &portion{
 		Publisher: p, convert: convert, version: version, sweep: sweep,
 		requests: make(map[requestKey][]byte), failed: make(map[requestKey]bool), open: make(map[batch]*storev1.FeedEnvelope),
 	}
-	if err := st.run(); err != nil {
+	if err := part.run(); err != nil {
 		return nil, err
 	}
 	if p.subscribers.Len() > 0 {
-		if err := st.save(); err != nil {
+		if err := part.save(); err != nil {
 			return nil, err
 		}
 	}
-	return st.envelopes(), nil
+	return part.envelopes(), nil
 }
 
 func (p *Publisher) needsSweep(sweep *storev1.SubscriptionProgress) bool {
@@ -116,26 +116,26 @@ func (p *Publisher) needsSweep(sweep *storev1.SubscriptionProgress) bool {
 }
 
 // run visits the next subscribers, and sets the key at which the sweep continues.
-func (st *step) run() error {
+func (part *portion) run() error {
 	var s storev1.Subscription
-	from, direction := st.sweep.GetNext(), kind.AtOrAbove
+	from, direction := part.sweep.GetNext(), kind.AtOrAbove
 	for n := 0; ; n++ {
-		key, record, ok, err := st.subscribers.Seek(from, direction)
+		key, record, ok, err := part.subscribers.Seek(from, direction)
 		if err != nil {
 			return err
 		}
-		if !ok || n == stepSubscribers || st.weight >= stepBytes {
-			st.sweep.Next = nil
+		if !ok || n == portionSubscribers || part.weight >= portionBytes {
+			part.sweep.Next = nil
 			if ok {
-				st.sweep.Next = bytes.Clone(key)
+				part.sweep.Next = bytes.Clone(key)
 			}
 			return nil
 		}
 		s.Reset()
 		if err := decode(record, &s); err != nil {
-			return st.unreadable(err)
+			return part.unreadable(err)
 		}
-		if err := st.visit(key, &s); err != nil {
+		if err := part.visit(key, &s); err != nil {
 			return err
 		}
 		from, direction = key, kind.Above
@@ -143,10 +143,10 @@ func (st *step) run() error {
 }
 
 // save stores the progress of the sweep.
-func (st *step) save() error {
-	sweep := st.sweep
+func (part *portion) save() error {
+	sweep := part.sweep
 	if len(sweep.GetNext()) == 0 {
-		if err := st.feed.Need(sweep.GetLowest() + 1); err != nil {
+		if err := part.feed.Need(sweep.GetLowest() + 1); err != nil {
 			return err
 		}
 		sweep.Sent = sweep.GetTarget()
@@ -156,39 +156,39 @@ func (st *step) save() error {
 			sweep.DeletedAfter = nil
 		}
 	}
-	if st.needsSweep(sweep) || len(sweep.GetNext()) > 0 {
-		st.entries.Publishing().MarkDue(st.name)
+	if part.needsSweep(sweep) || len(sweep.GetNext()) > 0 {
+		part.entries.Publishing().MarkDue(part.name)
 	}
-	return put(st.progress, progressKey, sweep)
+	return put(part.progress, progressKey, sweep)
 }
 
 // visit sends a subscriber the entries that it has yet to receive, as far as its window allows.
-func (st *step) visit(key []byte, s *storev1.Subscription) error {
+func (part *portion) visit(key []byte, s *storev1.Subscription) error {
 	to, stagger, err := parseKey(key)
 	if err != nil {
-		return st.unreadable(err)
+		return part.unreadable(err)
 	}
-	deleted := applyDeletion(s, st.sweep)
-	from := position(s, st.sweep.GetSent())
-	if last := st.feed.Last(); last > from && last-from > st.settings.Lag {
-		return st.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, st.settings.Lag))
+	deleted := applyDeletion(s, part.sweep)
+	from := position(s, part.sweep.GetSent())
+	if last := part.feed.Last(); last > from && last-from > part.settings.Lag {
+		return part.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, part.settings.Lag))
 	}
-	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, st.settings.Shards), from: from}
+	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, part.settings.Shards), from: from}
 	if waiting(s) {
-		st.sweep.Lowest = min(st.sweep.GetLowest(), from)
+		part.sweep.Lowest = min(part.sweep.GetLowest(), from)
 		b.to, b.checkpoint = from, from
-		st.add(b, to.Key, deleted || st.lagDoubles(from))
+		part.add(b, to.Key, deleted || part.lagDoubles(from))
 		if deleted {
-			return put(st.subscribers, key, s)
+			return put(part.subscribers, key, s)
 		}
 		return nil
 	}
-	window, err := st.fill(&b, s)
+	window, err := part.fill(&b, s)
 	switch {
 	case errors.Is(err, errMissing) && b.to == from:
-		return st.end(key, to, from+1, err.Error())
+		return part.end(key, to, from+1, err.Error())
 	case errors.Is(err, errUnconverted) && b.to == from && s.GetBehind() && !deleted:
-		st.sweep.Lowest = min(st.sweep.GetLowest(), from)
+		part.sweep.Lowest = min(part.sweep.GetLowest(), from)
 		return nil
 	case errors.Is(err, errMissing), errors.Is(err, errUnconverted): // the subscriber gets the earlier entries, and falls behind
 	case err != nil:
@@ -198,52 +198,52 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	changed := s.GetBehind() || deleted
 	if gaps := s.GetGaps(); len(gaps) > 0 && b.to >= gaps[0].GetAfter() {
 		if gaps[0].GetThrough() == 0 {
-			st.add(b, to.Key, false)
-			return st.remove(key)
+			part.add(b, to.Key, false)
+			return part.remove(key)
 		}
 		b.checkpoint, s.Gaps, changed = gaps[0].GetThrough(), gaps[1:], true
 	}
-	st.sweep.Lowest = min(st.sweep.GetLowest(), b.checkpoint)
-	if s.Behind, s.Sent = b.checkpoint != max(st.sweep.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
+	part.sweep.Lowest = min(part.sweep.GetLowest(), b.checkpoint)
+	if s.Behind, s.Sent = b.checkpoint != max(part.sweep.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
 		s.Sent, changed = b.checkpoint, true
 	}
 	// The subscribers get their regular checkpoints after different entries, so that their receipts
 	// do not all arrive at once.
 	period := max(window/2, 1)
-	st.add(b, to.Key, changed || (b.from+stagger)/period != (b.to+stagger)/period)
+	part.add(b, to.Key, changed || (b.from+stagger)/period != (b.to+stagger)/period)
 	if !changed {
 		return nil
 	}
-	return put(st.subscribers, key, s)
+	return put(part.subscribers, key, s)
 }
 
 // lagDoubles reports whether the sweep takes the lag of a subscriber with the given position past a
 // power of two. The subscriber's last checkpoint is then sent again, because a partial import or an
 // operator may have removed that checkpoint or its receipt.
-func (st *step) lagDoubles(position uint64) bool {
-	before, after := max(st.sweep.GetSent(), position)-position, max(st.sweep.GetTarget(), position)-position
+func (part *portion) lagDoubles(position uint64) bool {
+	before, after := max(part.sweep.GetSent(), position)-position, max(part.sweep.GetTarget(), position)-position
 	return bits.Len64(before) != bits.Len64(after)
 }
 
 // fill sets b.to to the last entry that a subscriber can be sent now. It returns the smallest window
 // that applies to those entries. If the error is errMissing or errUnconverted, both results are
 // valid, and the error is about the entry after b.to.
-func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
-	end, size := st.sweep.GetTarget(), 0
+func (part *portion) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
+	end, size := part.sweep.GetTarget(), 0
 	if gaps := s.GetGaps(); len(gaps) > 0 {
 		end = min(end, gaps[0].GetAfter())
 	}
-	smallest = st.settings.Window
+	smallest = part.settings.Window
 	for b.to = b.from; b.to < end; b.to++ {
 		unconfirmed := b.to - min(s.GetConfirmed(), b.to)
-		if unconfirmed >= st.settings.Window {
+		if unconfirmed >= part.settings.Window {
 			break
 		}
-		request, err := st.request(requestKey{b.form, b.to + 1})
+		request, err := part.request(requestKey{b.form, b.to + 1})
 		if err != nil {
 			return smallest, err
 		}
-		window := min(max(uint64(windowBytes/len(request)), 1), st.settings.Window)
+		window := min(max(uint64(windowBytes/len(request)), 1), part.settings.Window)
 		if size += len(request); unconfirmed >= window || (size > windowBytes && b.to > b.from) {
 			break
 		}
@@ -254,61 +254,61 @@ func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err er
 
 // request returns the request of a MethodEntry message. Each entry is read and converted only once
 // per turn and form.
-func (st *step) request(of requestKey) ([]byte, error) {
-	if request, ok := st.requests[of]; ok {
+func (part *portion) request(of requestKey) ([]byte, error) {
+	if request, ok := part.requests[of]; ok {
 		return request, nil
 	}
-	if st.failed[of] {
+	if part.failed[of] {
 		return nil, errUnconverted
 	}
-	record, ok, err := st.feed.Read(of.seq)
+	record, ok, err := part.feed.Read(of.seq)
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
 		return nil, errMissing
 	}
-	inner, err := st.toRequest(st.convert, of.seq, record, of.values)
+	inner, err := part.toRequest(part.convert, of.seq, record, of.values)
 	if err != nil { // the retry reports the cause
-		st.failed[of] = true
-		st.retryLater(of.seq, of.values)
+		part.failed[of] = true
+		part.retryLater(of.seq, of.values)
 		return nil, errUnconverted
 	}
-	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner, Version: st.version, Values: of.values})
-	st.requests[of] = request
-	st.weight += len(request)
+	request := Encode(&storev1.FeedMessage{Feed: part.name, Method: of.method, Seq: of.seq, Request: inner, Version: part.version, Values: of.values})
+	part.requests[of] = request
+	part.weight += len(request)
 	return request, nil
 }
 
 // add adds a subscriber to the envelope of its batch.
-func (st *step) add(b batch, key string, checked bool) {
+func (part *portion) add(b batch, key string, checked bool) {
 	if b.from == b.to && !checked {
 		return
 	}
-	e := st.open[b]
+	e := part.open[b]
 	if e == nil {
 		e = new(storev1.FeedEnvelope)
 		for seq := b.from + 1; seq <= b.to; seq++ {
-			e.Entries = append(e.Entries, st.requests[requestKey{b.form, seq}])
+			e.Entries = append(e.Entries, part.requests[requestKey{b.form, seq}])
 		}
-		st.open[b], st.batches = e, append(st.batches, b)
+		part.open[b], part.batches = e, append(part.batches, b)
 	}
 	if checked {
 		e.Checked = append(e.Checked, uint32(len(e.GetKeys())))
 	}
 	e.Keys = append(e.Keys, key)
 	for _, request := range e.GetEntries() {
-		st.weight += len(request) + deliveryBytes
+		part.weight += len(request) + deliveryBytes
 	}
 }
 
 // envelopes returns the messages of the turn.
-func (st *step) envelopes() []kind.Message {
-	messages := make([]kind.Message, len(st.batches))
-	for i, b := range st.batches {
-		e := st.open[b]
+func (part *portion) envelopes() []kind.Message {
+	messages := make([]kind.Message, len(part.batches))
+	for i, b := range part.batches {
+		e := part.open[b]
 		if len(e.GetChecked()) > 0 {
-			e.Checkpoint = Encode(&storev1.FeedMessage{Feed: st.name, Method: b.method, Seq: b.checkpoint})
+			e.Checkpoint = Encode(&storev1.FeedMessage{Feed: part.name, Method: b.method, Seq: b.checkpoint})
 		}
 		request, _ := e.MarshalVT() // generated code cannot fail for these fields
 		messages[i] = kind.Message{Kind: b.kind, Key: e.GetKeys()[0], Method: MethodEnvelope, Request: request}

@@ -166,7 +166,7 @@ type Restricter interface {
 }
 
 // Replayer is a Kind that can convert a stored reply, because a retry may ask for a different
-// encoding than the first attempt did.
+// encoding than the first try did.
 type Replayer interface {
 	Kind
 	// ReplyVersion returns the current version of the command's reply type.

@@ -183,7 +183,7 @@ func (t *Turn) Warn(what, reason string) {
 
 // Parked is returned by Apply, in place of an error, if the command has no reply yet. Unlike a
 // refusal, Parked does not undo the turn. The changes are committed as usual, so a waiter's
-// position in a queue is durable. The shard holds the call under the waiter's name until a later
+// position in a queue is durable. The shard keeps the call under the waiter's name until a later
 // turn wakes the call. The shard then runs the command again with [Turn.Resumed] true, and the
 // command either replies or parks again.
 //

@@ -15,7 +15,7 @@ type Use struct {
 	set    *Set
 	grain  Grain
 	resets uint64   // Set.resets when the run began
-	held   []*value // guarded by Set.mu
+	used   []*value // guarded by Set.mu
 	// Get sets the field "asked" before it reads the field "ended", and End does the opposite. So
 	// at least one of two concurrent calls notices the other.
 	asked, ended atomic.Bool
@@ -72,10 +72,10 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 		s.release(v)
 		return nil, err
 	}
-	if slices.Contains(u.held, v) {
+	if slices.Contains(u.used, v) {
 		s.release(v) // a run counts as one user
 	} else {
-		u.held = append(u.held, v)
+		u.used = append(u.used, v)
 	}
 	return v.content, nil
 }
@@ -93,7 +93,7 @@ func (u *Use) Discard(d *Definition) {
 	s := u.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	u.held = slices.DeleteFunc(u.held, func(v *value) bool {
+	u.used = slices.DeleteFunc(u.used, func(v *value) bool {
 		if v.definition != d {
 			return false
 		}
@@ -111,8 +111,8 @@ func (u *Use) End() {
 	}
 	u.set.mu.Lock()
 	defer u.set.mu.Unlock()
-	for _, v := range u.held {
+	for _, v := range u.used {
 		u.set.release(v)
 	}
-	u.held = nil
+	u.used = nil
 }

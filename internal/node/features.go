@@ -34,7 +34,7 @@ func releaseFeatures() cluster.Features {
 //
 // UseFeature fails with STATE_TOO_NEW while any node lacks the feature. Otherwise the first call
 // starts recording the feature in Consul. Until that is done, UseFeature fails with MOVING, so that
-// the router holds the operation and tries it again. After recordingTimeout it fails with
+// the router keeps the operation and tries it again. After recordingTimeout it fails with
 // STORE_UNAVAILABLE instead. A standalone node records nothing, and may use every feature that it
 // has.
 func (n *Node) UseFeature(name string) error {

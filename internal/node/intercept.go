@@ -176,7 +176,7 @@ func (i *interception) verdict(returned error) error {
 const maxRefusalBytes = 512
 
 // refusal converts an interceptor's own error. The result never has a reason that a shard stores for
-// retries, such as REFUSED. A client would take such a reason as proof that no earlier attempt of its
+// retries, such as REFUSED. A client would take such a reason as proof that no earlier try of its
 // call was applied.
 func refusal(err error) *failure.Error {
 	text := err.Error()

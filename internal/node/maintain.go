@@ -21,7 +21,7 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 )
 
-// maintenance is one step that each node takes for its own shards or its own disk.
+// maintenance is one command that each node carries out for its own shards or its own disk.
 type maintenance = quernv1.PeerServiceMaintainRequest
 
 // Purge implements MaintenanceService.Purge.
@@ -69,8 +69,8 @@ func (n *Node) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceC
 	if err != nil {
 		return nil, err
 	}
-	step := &maintenance{Step: &quernv1.PeerServiceMaintainRequest_Compact{Compact: true}}
-	if _, err := n.maintainHere(ctx, step); err != nil {
+	command := &maintenance{Step: &quernv1.PeerServiceMaintainRequest_Compact{Compact: true}}
+	if _, err := n.maintainHere(ctx, command); err != nil {
 		return nil, err
 	}
 	out.Nodes = []string{n.cfg.Node}
@@ -80,7 +80,7 @@ func (n *Node) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceC
 		if at < 0 {
 			break
 		}
-		if _, err := n.member.router.Maintain(ctx, members[at].Name, members[at].Addr, step); err != nil {
+		if _, err := n.member.router.Maintain(ctx, members[at].Name, members[at].Addr, command); err != nil {
 			return nil, err
 		}
 		out.Nodes = append(out.Nodes, members[at].Name)
@@ -113,24 +113,24 @@ func (n *Node) allNodesRun() error {
 	return nil
 }
 
-// maintainShards has the owner of each shard take a step.
-func (n *Node) maintainShards(ctx context.Context, step *maintenance) error {
-	return n.onAllShards(ctx, func() ([]uint32, error) { return n.maintainHere(ctx, step) }, func(to cluster.Member) ([]uint32, error) {
-		return n.member.router.Maintain(ctx, to.Name, to.Addr, step)
+// maintainShards has the owner of each shard carry out a command.
+func (n *Node) maintainShards(ctx context.Context, command *maintenance) error {
+	return n.onAllShards(ctx, func() ([]uint32, error) { return n.maintainHere(ctx, command) }, func(to cluster.Member) ([]uint32, error) {
+		return n.member.router.Maintain(ctx, to.Name, to.Addr, command)
 	})
 }
 
-// maintainHere takes a step on this node, and returns the shards for which it has.
+// maintainHere carries out a command on this node, and returns the shards for which it has.
 func (n *Node) maintainHere(ctx context.Context, in *maintenance) (shards []uint32, err error) {
-	switch step := in.GetStep().(type) {
+	switch command := in.GetStep().(type) {
 	case *quernv1.PeerServiceMaintainRequest_EraseSessionsAfterMs:
-		return n.runtime.EraseSessionResults(ctx, time.Duration(step.EraseSessionsAfterMs)*time.Millisecond)
+		return n.runtime.EraseSessionResults(ctx, time.Duration(command.EraseSessionsAfterMs)*time.Millisecond)
 	case *quernv1.PeerServiceMaintainRequest_Compact:
 		return nil, n.compactHere(ctx)
 	case *quernv1.PeerServiceMaintainRequest_Migrate:
-		return n.runtime.Migrate(ctx, step.Migrate)
+		return n.runtime.Migrate(ctx, command.Migrate)
 	case *quernv1.PeerServiceMaintainRequest_EndStreams:
-		n.handlers.EndStreams(step.EndStreams)
+		n.handlers.EndStreams(command.EndStreams)
 		return nil, nil
 	default:
 		return nil, failure.New(failure.UnknownMethod, "node %s does not know this step of maintenance: upgrade it", n.cfg.Node)

@@ -157,7 +157,7 @@ func (m *member) start(ctx context.Context) error {
 		if n.cfg.Secure && protocol < accessProtocol {
 			return fmt.Errorf("%w: cluster %s has nodes without an access file, so access rules are not enforced yet: start without --secure (Config.Secure)", ErrConfig, n.cfg.Cluster)
 		}
-		n.access.Hold(protocol < accessProtocol)
+		n.access.Suspend(protocol < accessProtocol)
 	}
 	var failing func() error
 	if m.replica != nil {
@@ -187,7 +187,7 @@ func (m *member) start(ctx context.Context) error {
 		return fmt.Errorf("quern: join the cluster %s: %w", n.cfg.Cluster, err)
 	}
 	if n.access != nil {
-		n.access.HoldWhile(func() bool { return m.seen().Record.Protocol < accessProtocol })
+		n.access.SuspendWhile(func() bool { return m.seen().Record.Protocol < accessProtocol })
 	}
 	m.router.Start()
 	if m.replica != nil {

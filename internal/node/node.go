@@ -135,7 +135,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	cfg := n.cfg
 	// Check that the listeners can be opened before creating a store. Creating the store fixes the
-	// number of shards, so if the start failed afterwards, the next attempt could no longer choose
+	// number of shards, so if the start failed afterwards, the next try could no longer choose
 	// that number.
 	canListen := func() error {
 		return server.CanListen(ctx, server.Config{Listen: cfg.Listen, HTTP: cfg.HTTP, Bind: n.env.Bind})

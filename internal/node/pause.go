@@ -54,7 +54,7 @@ func (n *Node) onAllShards(ctx context.Context, here func() ([]uint32, error), t
 	}
 }
 
-// onAllNodes is one round of onAllShards.
+// onAllNodes is one pass of onAllShards.
 func (n *Node) onAllNodes(here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) (shards []uint32, err error) {
 	if n.member == nil {
 		return here()

@@ -29,9 +29,9 @@ func (n *Node) EndStreams(ctx context.Context, user string) error {
 	// A client that hangs up must not keep the other nodes from hearing of its logout.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endStreamsTimeout)
 	defer cancel()
-	step := &maintenance{Step: &quernv1.PeerServiceMaintainRequest_EndStreams{EndStreams: user}}
+	command := &maintenance{Step: &quernv1.PeerServiceMaintainRequest_EndStreams{EndStreams: user}}
 	answers := askOthers(n.member, func(to cluster.Member) error {
-		_, err := n.member.router.Maintain(ctx, to.Name, to.Addr, step)
+		_, err := n.member.router.Maintain(ctx, to.Name, to.Addr, command)
 		if err != nil {
 			return failure.Wrap(err, failure.Unreachable, "node %s has not confirmed the end of the user's streams: %v", to.Name, err)
 		}

@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// attempts is how often a request is sent before it fails.
-	attempts = 5
+	// tries is how often a request is sent before it fails.
+	tries = 5
 	// longestMessage limits the text of an error, which may be a proxy's whole error page.
 	longestMessage = 400
 )
@@ -61,7 +61,7 @@ func Open(at Location, dial DialFunc) (*Bucket, error) {
 		lookup = minio.BucketLookupDNS
 	}
 	b.client, err = minio.NewCore(at.endpoint.Host, &minio.Options{
-		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, MaxRetries: attempts,
+		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, MaxRetries: tries,
 		Transport: pathTransport{b, keys}, BucketLookup: lookup,
 	})
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // A grain may have far more entries and stored results than fit in memory. The import therefore
-// sends them to the node in pieces while it reads the file. It holds back the grain's other data,
+// sends them to the node in pieces while it reads the file. It withholds the grain's other data,
 // such as the state, until it has read the key's last line. The node hides the entries until that
 // data arrives, and then replaces the grain in one turn.
 

@@ -104,16 +104,16 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 }
 
 // A key that fails with MOVING, as while the cluster enables a feature, is written again for up to
-// movingAttempts times movingPause.
+// movingTries times movingPause.
 const (
-	movingAttempts = 200
-	movingPause    = 50 * time.Millisecond
+	movingTries = 200
+	movingPause = 50 * time.Millisecond
 )
 
 // writeBatches writes batches concurrently.
 func (i *Importer) writeBatches(ctx context.Context, all []*importBatch) error {
-	for attempt := 1; ; attempt++ {
-		again, err := i.writeOnce(ctx, all, attempt < movingAttempts)
+	for try := 1; ; try++ {
+		again, err := i.writeOnce(ctx, all, try < movingTries)
 		if err != nil || len(again) == 0 {
 			return err
 		}

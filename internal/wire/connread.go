@@ -28,7 +28,7 @@ type reader struct {
 	last       int     // size of the previous record, used to predict the size of the next record
 
 	tryRead func(fd uintptr, p []byte) (int, error)
-	// reader.try holds the method value reader.attempt, bound once to avoid allocations. The
+	// reader.try holds the method value reader.readNow, bound once to avoid allocations. The
 	// fields n and err are the result of the last call to that method.
 	try func(fd uintptr) bool
 	n   int
@@ -113,7 +113,7 @@ func (r *reader) drop() {
 	}
 }
 
-func (r *reader) hold() {
+func (r *reader) borrow() {
 	if r.buf == nil {
 		r.buf = getBuffer(min(r.last, untimedChunk))
 	}

@@ -13,12 +13,12 @@ import (
 func (r *reader) read() error {
 	r.n, r.err = 0, nil
 	if r.raw == nil {
-		r.hold()
+		r.borrow()
 		r.n, r.err = r.conn.Read((*r.buf)[r.end:])
 		return r.err
 	}
 	if r.try == nil {
-		r.try = r.attempt
+		r.try = r.readNow
 	}
 	if err := r.raw.Read(r.try); err != nil { // the connection is closed or its deadline has passed
 		return err
@@ -26,10 +26,10 @@ func (r *reader) read() error {
 	return r.err
 }
 
-// attempt tries a non-blocking read. If no data is available, attempt returns false, and releases
+// readNow tries a non-blocking read. If no data is available, readNow returns false, and releases
 // the buffer if the buffer is empty.
-func (r *reader) attempt(fd uintptr) bool {
-	r.hold()
+func (r *reader) readNow(fd uintptr) bool {
+	r.borrow()
 	r.n, r.err = r.tryRead(fd, (*r.buf)[r.end:])
 	if r.err == syscall.EAGAIN { //nolint:errorlint // the system call returns it unwrapped
 		if r.n, r.err = 0, nil; r.begin == r.end {

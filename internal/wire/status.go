@@ -170,9 +170,9 @@ func Fallback(code uint32, outcomeUnknown bool) failure.Reason {
 }
 
 // Recorded reports whether r is a reason with which a kind refuses an operation. The shard records
-// such a refusal under the operation's sequence number or idempotency key, so every attempt of the
-// operation gets the same refusal. Any other failure applies to only one attempt, and an earlier
-// attempt may still arrive and be applied.
+// such a refusal under the operation's sequence number or idempotency key, so every try of the
+// operation gets the same refusal. Any other failure applies to only one try, and an earlier
+// try may still arrive and be applied.
 func Recorded(r failure.Reason) bool {
 	switch r {
 	case failure.Limit, failure.Overflow, failure.ConditionFailed, failure.NotHolder, failure.InvalidField, failure.InvalidKey,

@@ -23,7 +23,7 @@ const (
 	mirrorMemory = 8 << 20
 	// mirrorBatch is a mirror's MaxBatchBytes, which leaves room for a page and the largest record.
 	mirrorBatch = 4 * defaultMaxBatch
-	// mirrorTimeout limits each step of an update. Without it, the backup would wait forever for a disk
+	// mirrorTimeout limits each read and write of an update. Without it, the backup would wait forever for a disk
 	// that keeps failing, and no other node would take the backups over.
 	mirrorTimeout = 2 * time.Minute
 )
@@ -72,7 +72,7 @@ func mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, err
 	if s.info.ClusterID != o.ClusterID {
 		err = errOtherStore
 	} else if err = from.Cut(ctx, s.match); err == nil {
-		err = mirrorStep(ctx, func(ctx context.Context) (err error) {
+		err = withMirrorTimeout(ctx, func(ctx context.Context) (err error) {
 			n, err = s.Snapshot(ctx)
 			return err
 		})
@@ -85,7 +85,7 @@ func mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, err
 	return n, nil
 }
 
-func mirrorStep(ctx context.Context, f func(context.Context) error) error {
+func withMirrorTimeout(ctx context.Context, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, mirrorTimeout)
 	defer cancel()
 	if err := f(ctx); err != nil {
@@ -97,7 +97,7 @@ func mirrorStep(ctx context.Context, f func(context.Context) error) error {
 // match makes a shard equal to f, except that the shard's epoch cannot decrease.
 func (s *Store) match(ctx context.Context, f storage.Frozen) error {
 	var rows []storage.Raised
-	err := mirrorStep(ctx, func(ctx context.Context) (err error) {
+	err := withMirrorTimeout(ctx, func(ctx context.Context) (err error) {
 		rows, err = s.Raise(ctx, []storage.Raise{{Shard: f.Shard, Epoch: max(f.Epoch, 1)}})
 		return err
 	})
@@ -109,12 +109,12 @@ func (s *Store) match(ctx context.Context, f storage.Frozen) error {
 	err = storage.InPages(f.Scan, mirrorPage, func(page []storage.Record) error {
 		start := from
 		from = append(bytes.Clone(page[len(page)-1].Key), 0)
-		return mirrorStep(ctx, func(ctx context.Context) error { return m.matchRange(ctx, start, from, page) })
+		return withMirrorTimeout(ctx, func(ctx context.Context) error { return m.matchRange(ctx, start, from, page) })
 	})
 	if err != nil {
 		return err
 	}
-	return mirrorStep(ctx, func(ctx context.Context) error {
+	return withMirrorTimeout(ctx, func(ctx context.Context) error {
 		if err := m.matchRange(ctx, from, nil, nil); err != nil || (len(m.batch.Records) == 0 && rows[0].Time == f.Time) {
 			return err
 		}

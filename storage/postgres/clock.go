@@ -21,7 +21,7 @@ func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	if s.server.Load() != nil {
 		from = s.probes // a node without shards on this server needs no other connection
 	}
-	err := s.attemptOn(ctx, from, func(ctx context.Context, conn *pgx.Conn) error {
+	err := s.runOnceOn(ctx, from, func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT clock_timestamp()`).Scan(&at)
 	})
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // refusedTLS is the driver's error text for a server that does not offer TLS.
 const refusedTLS = "server refused TLS connection"
 
-// A connectError is a failed connection, reduced to the attempts that explain the failure.
+// A connectError is a failed connection, reduced to the tries that explain the failure.
 type connectError struct {
 	full   *pgconn.ConnectError
 	causes []error
@@ -32,13 +32,13 @@ func (e *connectError) Unwrap() []error { return append(slices.Clip(e.causes), e
 
 // condense turns the driver's error for a failed connection into a connectError, and returns any other
 // error unchanged. With sslmode=prefer or allow, the driver tries each address with and without TLS, and
-// reports both attempts. One of them usually repeats the other, or fails for a reason that does not matter.
+// reports both tries. One of them usually repeats the other, or fails for a reason that does not matter.
 func condense(err error) error {
 	full, ok := err.(*pgconn.ConnectError) //nolint:errorlint // the text of a wrapper would be lost
 	if !ok {
 		return err
 	}
-	attempts, ok := errors.AsType[interface {
+	failures, ok := errors.AsType[interface {
 		error
 		Unwrap() []error
 	}](full)
@@ -46,28 +46,28 @@ func condense(err error) error {
 		return err
 	}
 	e := &connectError{full: full}
-	for _, attempt := range attempts.Unwrap() {
+	for _, failed := range failures.Unwrap() {
 		outweighs := func(other error) bool {
-			return addressOf(other) == addressOf(attempt) && weight(other) > weight(attempt)
+			return addressOf(other) == addressOf(failed) && weight(other) > weight(failed)
 		}
-		repeats := func(cause error) bool { return cause.Error() == attempt.Error() }
-		if !slices.ContainsFunc(attempts.Unwrap(), outweighs) && !slices.ContainsFunc(e.causes, repeats) {
-			e.causes = append(e.causes, attempt)
+		repeats := func(cause error) bool { return cause.Error() == failed.Error() }
+		if !slices.ContainsFunc(failures.Unwrap(), outweighs) && !slices.ContainsFunc(e.causes, repeats) {
+			e.causes = append(e.causes, failed)
 		}
 	}
 	return e
 }
 
-// addressOf returns the address with which the driver starts the error of an attempt.
-func addressOf(attempt error) string {
-	address, _, _ := strings.Cut(attempt.Error(), ": ")
+// addressOf returns the address with which the driver starts the error of a try.
+func addressOf(failed error) string {
+	address, _, _ := strings.Cut(failed.Error(), ": ")
 	return address
 }
 
-// weight ranks the attempts at one address by how well they explain the failure.
-func weight(attempt error) int {
-	switch code := sqlState(attempt); {
-	case strings.Contains(attempt.Error(), refusedTLS):
+// weight ranks the tries at one address by how well they explain the failure.
+func weight(failed error) int {
+	switch code := sqlState(failed); {
+	case strings.Contains(failed.Error(), refusedTLS):
 		return 0
 	case code == "", code == codeBadAuthorization: // these failures can depend on the use of TLS
 		return 1

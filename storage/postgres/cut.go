@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// A cut is attempted at most cutAttempts times. The time for which it may hold commits starts at
-	// holdLimit and doubles after every second attempt, and so stays below the commits' LockTimeout.
-	cutAttempts = 6
+	// A cut is tried at most cutTries times. The time for which it may pause commits starts at
+	// pauseLimit and doubles after every second try, and so stays below the commits' LockTimeout.
+	cutTries = 6
 	// snapshotIdle is how long a server keeps the snapshot of a process that has stopped reading.
 	snapshotIdle = 5 * time.Minute
 )
@@ -36,13 +36,13 @@ func (s *Store) Cut(ctx context.Context, read func(context.Context, storage.Froz
 	})
 }
 
-// Cut implements [storage.Cutter]. If the store has several servers, Cut holds the commits of all processes
+// Cut implements [storage.Cutter]. If the store has several servers, Cut pauses the commits of all processes
 // while it takes a snapshot on each server. It returns ErrServer if a server that has shards is down.
 func (s *Spread) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
-	return readCut(ctx, read, s.attemptCut)
+	return readCut(ctx, read, s.tryCut)
 }
 
-func (s *Spread) attemptCut(ctx context.Context, limit time.Duration) (c cut, err error) {
+func (s *Spread) tryCut(ctx context.Context, limit time.Duration) (c cut, err error) {
 	w, err := s.refresh(ctx)
 	if err != nil {
 		return nil, err
@@ -63,16 +63,16 @@ func (s *Spread) attemptCut(ctx context.Context, limit time.Duration) (c cut, er
 	return c, c.take(ctx, s.info.Shards, w.several(), limit)
 }
 
-// readCut calls attempt until it returns a cut, and then reads the cut's shards.
-func readCut(ctx context.Context, read func(context.Context, storage.Frozen) error, attempt func(context.Context, time.Duration) (cut, error)) error {
+// readCut calls try until it returns a cut, and then reads the cut's shards.
+func readCut(ctx context.Context, read func(context.Context, storage.Frozen) error, try func(context.Context, time.Duration) (cut, error)) error {
 	for n := 0; ; n++ {
-		limit := holdLimit << (n / 2)
-		c, err := attempt(ctx, limit)
+		limit := pauseLimit << (n / 2)
+		c, err := try(ctx, limit)
 		if err == nil {
 			return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
 		}
 		c.close(ctx)
-		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutAttempts || !wake.After(limit, ctx.Done()) {
+		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutTries || !wake.After(limit, ctx.Done()) {
 			return err
 		}
 	}
@@ -116,7 +116,7 @@ func (c cut) close(ctx context.Context) {
 }
 
 // take starts the snapshots, and decides from which of them each shard is read. If the store has several
-// servers, take holds their commits for at most the given time.
+// servers, take pauses their commits for at most the given time.
 func (c cut) take(ctx context.Context, shards uint32, several bool, limit time.Duration) error {
 	if err := c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.begin(ctx) }); err != nil {
 		return err

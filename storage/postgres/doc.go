@@ -173,9 +173,9 @@
 //
 // The owner of a shard moves the shard to its planned home while serving it:
 //
-//	source  start a generation, which fences earlier attempts
+//	source  start a generation, which fences earlier tries
 //	target  record the generation; delete any old copy; copy all records, then the changed keys
-//	        (the shard's commits are held from here)
+//	        (the shard's commits are paused from here)
 //	target  copy the last changed keys
 //	source  delete the shard's row and record the next home; this transaction decides
 //	target  create the shard's row, which any process does that finds this step undone
@@ -207,7 +207,7 @@
 //     to each server, and closes the others after a minute without use. A beat uses one of those.
 //     It opens 4 in advance before its first shard moves to a server, and when the store gets
 //     its second server, so that calls do not wait for them.
-//   - An attempt takes at most Options.Timeout (10 s), and retries extend a call by at most
+//   - A try takes at most Options.Timeout (10 s), and retries extend a call by at most
 //     Options.Patience (5 s).
 //   - A key is limited to 2,600 bytes, so that it fits in an index entry, and a value to
 //     MaxValueBytes. Statements are split at 8 MiB.

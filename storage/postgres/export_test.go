@@ -65,8 +65,8 @@ func Setting(ctx context.Context, s *Store, name string) (value string, err erro
 // Still returns o for a Spread that moves shards only when Move or Settle is called, and that checks an
 // only server only when it is used. If step is not nil, it is called between the steps of a move and of
 // Add, and its error ends them as a crash would.
-func Still(o Options, step func(name string) error) Options {
-	o.hooks.still, o.hooks.step = true, step
+func Still(o Options, stage func(name string) error) Options {
+	o.hooks.still, o.hooks.stage = true, stage
 	return o
 }
 

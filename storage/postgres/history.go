@@ -191,7 +191,7 @@ func (s *Store) watch(ctx context.Context) {
 			continue // Store.failed logs an outage
 		}
 		if v.good() {
-			s.noteBeat(ctx, s.attempt(ctx, s.checked(s.noteSynchronous)))
+			s.noteBeat(ctx, s.runOnce(ctx, s.checked(s.noteSynchronous)))
 			s.sweep(ctx)
 		} else if !logged {
 			s.options.Logger.ErrorContext(ctx, "cannot use the PostgreSQL server", slog.Any("err", s.objection(v)))

@@ -66,7 +66,7 @@ func (v *server) review(ctx context.Context, accept bool) error {
 		return nil
 	}
 	// The lock is requested at every review, because the connection may have been replaced.
-	return store.attemptOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
+	return store.runOnceOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
 		others, err := store.readPeers(ctx, conn)
 		if err != nil || !others.unequipped || differ(timelineOf(conn), found.timeline) {
 			return err

@@ -153,7 +153,7 @@ func (s *Store) writeRow(ctx context.Context, conn *pgx.Conn, table string, old,
 // beat increases the server's beat, and records the given beats of other servers. It returns the new beat
 // if that was acknowledged, and otherwise 0.
 func (s *Store) beat(ctx context.Context, seen map[string]int64) (beat int64) {
-	err := s.attempt(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
+	err := s.runOnce(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
 		v := s.history.verdict.Load()
 		if s.inMemory(v.table) || !s.admitted(conn) || v.table != s.rowTable() {
 			return nil

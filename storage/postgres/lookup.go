@@ -27,7 +27,7 @@ const (
 	// maxBatchRecords limits the number of records that the lookups of one round trip may request.
 	maxBatchRecords = 1024
 	// sharedTimeout limits a round trip that several lookups share, because one slow lookup must
-	// not hold up the other lookups.
+	// not delay the other lookups.
 	sharedTimeout = time.Second
 )
 
@@ -303,7 +303,7 @@ func (s *Store) queueKeys(b *pgx.Batch, group []*lookup) {
 	var shards []int32
 	var keys [][]byte
 	for _, l := range group {
-		l.values = nil // discard the results of a failed attempt
+		l.values = nil // discard the results of a failed try
 		for i, key := range l.keys {
 			refs, shards, keys = append(refs, keyRef{l, i}), append(shards, int32(l.shard)), append(keys, notNil(key))
 		}
@@ -333,7 +333,7 @@ func (s *Store) queuePage(b *pgx.Batch, l *lookup) {
 	if len(l.span.to) > 0 {
 		query, args = queries.bounded, append(args, l.span.to)
 	}
-	l.page = nil // discard the results of a failed attempt
+	l.page = nil // discard the results of a failed try
 	b.Queue(query, args...).Query(func(rows pgx.Rows) error {
 		var r record
 		_, err := pgx.ForEachRow(rows, []any{&r.key, &r.value}, func() error {

@@ -34,7 +34,7 @@ const (
 	// before it aborts the transaction of a client that has disappeared.
 	idleInTransaction = 3 * time.Second
 	connectTimeout    = 5 * time.Second
-	// The delay between attempts starts at retryPause and doubles up to retryPauseMax.
+	// The delay between tries starts at retryPause and doubles up to retryPauseMax.
 	retryPause    = 5 * time.Millisecond
 	retryPauseMax = 250 * time.Millisecond
 )
@@ -82,7 +82,7 @@ type Options struct {
 	// Patience is how long a call keeps retrying while the server is unavailable. The default is 5
 	// s.
 	Patience time.Duration
-	// Timeout limits each attempt. A commit that was sent but not confirmed within this time is
+	// Timeout limits each try. A commit that was sent but not confirmed within this time is
 	// Unclear. The default is 10 s.
 	Timeout time.Duration
 	// LockTimeout is how long a commit waits for the rows of its shards before skipping the shards
@@ -119,9 +119,9 @@ type hooks struct {
 	// reading, if not nil, is called before each read round trip, with the number of callers that
 	// share the round trip.
 	reading func(callers int)
-	// step, if not nil, is called between the steps of a move and of adding a server. An error ends
+	// stage, if not nil, is called between the stages of a move and of adding a server. An error ends
 	// the work as a crash would.
-	step func(name string) error
+	stage func(name string) error
 	// cutLag, if not nil, is called before each round trip of a cut, with the name of the server.
 	cutLag func(server string)
 	// still keeps a Spread from moving shards and from watching its only server by itself.

@@ -96,7 +96,7 @@ func (s *Store) warm(ctx context.Context, p *pgxpool.Pool, n int32, delay time.D
 	if n == 0 || !wake.After(delay, ctx.Done()) {
 		return
 	}
-	_ = s.attemptOn(ctx, p, s.checked(func(ctx context.Context, _ *pgx.Conn) error {
+	_ = s.runOnceOn(ctx, p, s.checked(func(ctx context.Context, _ *pgx.Conn) error {
 		s.warm(ctx, p, n-1, delay)
 		return nil
 	}))

@@ -53,19 +53,19 @@ func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 // query to the next.
 func apart(ctx context.Context, conn, other *pgx.Conn) (bool, error) {
 	var first [2]int
-	for round := range 4 {
-		if round == 3 {
+	for pass := range 4 {
+		if pass == 3 {
 			if _, err := other.Exec(ctx, "begin"); err != nil {
 				return false, err
 			}
 		}
 		for turn := range 2 {
-			i := (turn + round) % 2 // vary the order, since strict alternation could match the pooler's rotation
+			i := (turn + pass) % 2 // vary the order, since strict alternation could match the pooler's rotation
 			pid, err := process(ctx, []*pgx.Conn{other, conn}[i])
 			if err != nil {
 				return false, err
 			}
-			if round == 0 {
+			if pass == 0 {
 				first[i] = pid
 			}
 			if pid != first[i] || pid == first[1-i] {

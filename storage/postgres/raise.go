@@ -85,7 +85,7 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 			if s.server.Load() == nil {
 				return nil, s.noRow(q.Shard)
 			}
-			raised[i].Err = s.noRow(q.Shard) // the shard may have moved, which must not hold up the others
+			raised[i].Err = s.noRow(q.Shard) // the shard may have moved, which must not delay the others
 			continue
 		}
 		if err := s.checkClaim(q.Shard, r.epoch, q.From, timeline); err != nil {

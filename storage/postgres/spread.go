@@ -25,7 +25,7 @@ type Spread struct {
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
 	claims  []claim       // indexed by shard
-	replan  chan struct{} // makes Spread.run take its next step now
+	replan  chan struct{} // makes Spread.run continue now
 	// The context quit ends the mover and the goroutines that watch the servers.
 	quit    context.Context // it lasts as long as the store
 	cancel  context.CancelFunc
@@ -305,12 +305,12 @@ func (s *Spread) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// step calls the hook with which tests interrupt the store's work.
-func (s *Spread) step(name string) error {
-	if s.options.hooks.step == nil {
+// stage calls the hook with which tests interrupt the store's work.
+func (s *Spread) stage(name string) error {
+	if s.options.hooks.stage == nil {
 		return nil
 	}
-	if err := s.options.hooks.step(name); err != nil {
+	if err := s.options.hooks.stage(name); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil

@@ -120,13 +120,13 @@ func (s *Spread) prepare(ctx context.Context, o Options, name string, allow func
 	if err := s.convert(ctx); err != nil {
 		return err
 	}
-	if err := s.step("converted"); err != nil {
+	if err := s.stage("converted"); err != nil {
 		return err
 	}
 	if err := enlist(nil); err != nil {
 		return err
 	}
-	return s.step("enlisted")
+	return s.stage("enlisted")
 }
 
 // instance identifies the running PostgreSQL instance behind a connection. It returns "" for a

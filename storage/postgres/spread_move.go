@@ -17,29 +17,29 @@ import (
 const (
 	// A transaction of a move writes or deletes at most copyRecords records, or about pageBytes.
 	copyRecords = 2048
-	// A move copies the changed keys in at most catchUpRounds rounds before it holds the shard's
-	// commits. It stops earlier after a round of at most fewKeys keys.
-	catchUpRounds = 8
+	// A move copies the changed keys in at most catchUpPasses passes before it pauses the shard's
+	// commits. It stops earlier after a pass of at most fewKeys keys.
+	catchUpPasses = 8
 	fewKeys       = 256
-	// holdLimit is how long a move may hold the shard's commits before it gives up. So that a slow
+	// pauseLimit is how long a move may pause the shard's commits before it gives up. So that a slow
 	// server cannot prevent a move forever, the limit doubles after every setbacksPerDoubling such
-	// attempts, at most maxDoublings times.
-	holdLimit           = 300 * time.Millisecond
+	// tries, at most maxDoublings times.
+	pauseLimit          = 300 * time.Millisecond
 	setbacksPerDoubling = 3
 	maxDoublings        = 4
 )
 
 var (
 	// errOvertaken means that a move was abandoned because the shard's epoch, home or plan has changed.
-	errOvertaken = errors.New("postgres: the shard's owner, home or plan has changed")
-	errHeldLong  = errors.New("postgres: the move held the shard's commits for too long")
+	errOvertaken  = errors.New("postgres: the shard's owner, home or plan has changed")
+	errPausedLong = errors.New("postgres: the move held the shard's commits for too long")
 )
 
 // A mover moves this process's shards to their planned homes, one at a time, and deletes their
 // obsolete copies. Only the owner can move a shard, because only the owner knows which keys change.
 type mover struct {
 	spread *Spread
-	// setbacks counts, for each shard, the consecutive moves that exceeded the limit for holding commits.
+	// setbacks counts, for each shard, the consecutive moves that exceeded the limit for pausing commits.
 	setbacks []int
 }
 
@@ -72,22 +72,22 @@ func (m *mover) visitAll(ctx context.Context) {
 func (m *mover) run(ctx context.Context, mv *move, planned bool) {
 	var err error
 	if planned {
-		err = mv.run(ctx, holdLimit<<min(m.setbacks[mv.shard]/setbacksPerDoubling, maxDoublings))
+		err = mv.run(ctx, pauseLimit<<min(m.setbacks[mv.shard]/setbacksPerDoubling, maxDoublings))
 	} else {
 		err = mv.sweep(ctx)
 	}
 	log := mv.target.log.With(slog.Any("shard", mv.shard), slog.String("from", mv.source.name))
 	switch {
-	case errors.Is(err, errHeldLong):
+	case errors.Is(err, errPausedLong):
 		m.setbacks[mv.shard]++
 		fallthrough
 	case err != nil && ctx.Err() == nil && !errors.Is(err, errOvertaken):
 		log.WarnContext(ctx, "moving a shard to another PostgreSQL server failed; it will be retried", slog.Any("err", err))
 	case err == nil && planned:
 		m.setbacks[mv.shard] = 0
-		log.InfoContext(ctx, "moved a shard to another PostgreSQL server", slog.Duration("held", mv.held))
+		log.InfoContext(ctx, "moved a shard to another PostgreSQL server", slog.Duration("held", mv.paused))
 	}
-	wake.After(mv.held, ctx.Done()) // the source's other shards have waited too, and now catch up
+	wake.After(mv.paused, ctx.Done()) // the source's other shards have waited too, and now catch up
 }
 
 // A move copies a shard from its home to another server, and makes that server the home.
@@ -96,12 +96,12 @@ type move struct {
 	shard          uint32
 	epoch          uint64
 	source, target *server
-	// generation identifies this attempt. Starting another attempt fences this one on both servers.
+	// generation identifies this try. Starting another try fences this one on both servers.
 	generation int64
-	held       time.Duration // how long the shard's commits were held
+	paused     time.Duration // how long the shard's commits were paused
 }
 
-// run makes the move, and holds the shard's commits for at most the given time.
+// run makes the move, and pauses the shard's commits for at most the given time.
 func (m *move) run(ctx context.Context, limit time.Duration) error {
 	s, p := m.spread, &m.spread.places[m.shard]
 	if !p.settledIn(m.epoch) {
@@ -118,10 +118,10 @@ func (m *move) run(ctx context.Context, limit time.Duration) error {
 	if err := m.copyAll(ctx); err != nil {
 		return err
 	}
-	if err := s.step("copied"); err != nil {
+	if err := s.stage("copied"); err != nil {
 		return err
 	}
-	for range catchUpRounds {
+	for range catchUpPasses {
 		keys := p.takeChanged()
 		if err := m.copyKeys(ctx, keys); err != nil {
 			return err
@@ -130,13 +130,13 @@ func (m *move) run(ctx context.Context, limit time.Duration) error {
 			break
 		}
 	}
-	if err := s.step("caught up"); err != nil {
+	if err := s.stage("caught up"); err != nil {
 		return err
 	}
 	if err := m.switchOver(ctx, limit); err != nil {
 		return err
 	}
-	if err := s.step("arrived"); err != nil {
+	if err := s.stage("arrived"); err != nil {
 		return err
 	}
 	return m.discard(ctx, m.source, m.generation+1)
@@ -163,7 +163,7 @@ func (m *move) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := m.spread.step("begun"); err != nil {
+	if err := m.spread.stage("begun"); err != nil {
 		return err
 	}
 	const claim = `UPDATE $homes SET generation = $2, home = $3, copy = true, epoch = $4
@@ -318,17 +318,17 @@ func (m *move) copyKeys(ctx context.Context, all [][]byte) error {
 	return nil
 }
 
-// switchOver holds the shard's commits, copies the last changes, and changes the home. If it fails, the
+// switchOver pauses the shard's commits, copies the last changes, and changes the home. If it fails, the
 // home is either the source or the target, and the next call that needs the shard finds out which.
 func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) {
 	p := &m.spread.places[m.shard]
 	p.gate.Lock()
 	defer p.gate.Unlock()
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, errHeldLong)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errPausedLong)
 	defer cancel()
 	defer func(began time.Time) {
-		if m.held = time.Since(began); err != nil && errors.Is(context.Cause(ctx), errHeldLong) {
-			err = fmt.Errorf("%w: limit %v", errHeldLong, limit)
+		if m.paused = time.Since(began); err != nil && errors.Is(context.Cause(ctx), errPausedLong) {
+			err = fmt.Errorf("%w: limit %v", errPausedLong, limit)
 		}
 	}(time.Now())
 	if !p.settledIn(m.epoch) {
@@ -344,7 +344,7 @@ func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) 
 	if err != nil {
 		return err
 	}
-	if err := m.spread.step("left"); err != nil {
+	if err := m.spread.stage("left"); err != nil {
 		return err
 	}
 	defer p.learn(left.Generation, m.target)

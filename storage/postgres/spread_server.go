@@ -22,9 +22,9 @@ const (
 	probeEvery      = time.Second
 	probeAfterError = 50 * time.Millisecond
 	probeWhileDown  = 250 * time.Millisecond
-	// A server is down if it fails probeAttempts attempts, or does not respond within probeTimeout.
-	probeAttempts = 3
-	probeTimeout  = 3 * time.Second
+	// A server is down if it fails probeTries tries, or does not respond within probeTimeout.
+	probeTries   = 3
+	probeTimeout = 3 * time.Second
 )
 
 // A server is this process's connection to one server of a Spread. While the server is down, calls
@@ -94,7 +94,7 @@ func (v *server) takeOver(only *server) {
 // call runs f, and cancels it if the server goes down. It returns ErrServer if the server is down.
 func (v *server) call(ctx context.Context, f func(ctx context.Context, store *Store) error) error {
 	if store := v.store.Load(); store != nil && store.server.Load() == nil {
-		return f(ctx, store) // no other server's shards could be held up
+		return f(ctx, store) // no other server's shards could be delayed
 	}
 	select {
 	case <-v.probed:
@@ -156,7 +156,7 @@ func (v *server) report(reason error) (changed bool) {
 	return wasDown != (reason != nil)
 }
 
-// suspect brings the next probe forward if an attempt has failed for a reason that may be the server's.
+// suspect brings the next probe forward if a try has failed for a reason that may be the server's.
 func (v *server) suspect(err error) {
 	if err == nil || isRowError(err) || refused(err) || errors.Is(err, errOvertaken) {
 		return
@@ -283,8 +283,8 @@ func (v *server) examine(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, v.spread.options.hooks.probeTimeout)
 	defer cancel()
 	store := v.store.Load()
-	for range probeAttempts {
-		err = store.attemptOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
+	for range probeTries {
+		err = store.runOnceOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
 			found, err := store.admit(ctx, conn, false)
 			if err != nil {
 				return err

@@ -209,7 +209,7 @@ func (s *Store) doUnchecked(ctx context.Context, f func(ctx context.Context, con
 func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	deadline := time.Now().Add(s.options.Patience)
 	for wait := retryPause; ; wait = min(2*wait, retryPauseMax) {
-		err := s.attempt(ctx, f)
+		err := s.runOnce(ctx, f)
 		if err == nil {
 			if s.open.Swap(1) == 0 {
 				s.options.Logger.InfoContext(ctx, "the PostgreSQL server is responding", slog.String("server", s.where()))
@@ -241,9 +241,9 @@ func (s *Store) failed(ctx context.Context, err error) error {
 	return err
 }
 
-// attempt runs f once. A connection that breaks is discarded.
-func (s *Store) attempt(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
-	return s.attemptOn(ctx, &s.pool, f)
+// runOnce runs f once. A connection that breaks is discarded.
+func (s *Store) runOnce(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
+	return s.runOnceOn(ctx, &s.pool, f)
 }
 
 // A connSource is a pool of connections.
@@ -251,8 +251,8 @@ type connSource interface {
 	Acquire(ctx context.Context) (*pgxpool.Conn, error)
 }
 
-// attemptOn is like Store.attempt with a connection from the given pool.
-func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
+// runOnceOn is like Store.runOnce with a connection from the given pool.
+func (s *Store) runOnceOn(caller context.Context, from connSource, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
 	if v := s.server.Load(); v != nil {
 		defer func() { v.suspect(err) }()
 	}

@@ -94,7 +94,7 @@ func (s *Store) sweep(ctx context.Context) {
 	const remove = `DELETE FROM $commits WHERE ctid = ANY(ARRAY(SELECT c.ctid FROM generate_series(0, $1::integer - 1) n, LATERAL (
 	SELECT ctid FROM $commits WHERE shard = n AND time < coalesce((SELECT time FROM $shards WHERE shard = n), 9223372036854775807) LIMIT $2) c LIMIT $2))`
 	var more bool
-	err := s.attempt(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
+	err := s.runOnce(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
 		if _, err := conn.Exec(ctx, s.expand(update)); err != nil {
 			return err
 		}

@@ -91,7 +91,7 @@ type dirDisk struct {
 	log   *entryLog
 
 	// The mutex applying must be held to modify the state or to replace db. The flag named
-	// "installing" is set while a snapshot is being installed, including between attempts.
+	// "installing" is set while a snapshot is being installed, including between tries.
 	applying   sync.Mutex
 	installing bool
 	// asking is a semaphore that is held while a goroutine waits for an image or a backup snapshot. The

@@ -19,7 +19,7 @@
 // sync per commit. A replica that is waiting for an entry is notified as soon as the entry is
 // committed; the other replicas find out with the next append or heartbeat.
 //
-// Under load, the leader appends the proposals of several replicas together; see rounds.go.
+// Under load, the leader appends the proposals of several replicas together; see bundles.go.
 //
 // Every replica checks the epochs when it applies an entry, in log order. The verdict depends only
 // on the preceding entries, so all replicas reach the same verdict, and the proposing replica

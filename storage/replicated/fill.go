@@ -17,7 +17,7 @@ import (
 
 const (
 	// The delay after a failed transfer doubles from minFillPause to maxFillPause, because each
-	// attempt costs the leader a checkpoint.
+	// try costs the leader a checkpoint.
 	minFillPause, maxFillPause = 500 * time.Millisecond, 16 * time.Second
 	// durableTimeout is how long a replica may take to make a snapshot durable after receiving the
 	// whole snapshot.
@@ -45,7 +45,7 @@ func (t *transport) fill(m *raftpb.Message) {
 			status = raft.SnapshotFailure
 			t.log.Info("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
 		}
-		wake.After(t.nextFillPause(to, err), t.group.quit) // sleeping here delays the next attempt, because raft waits for ReportSnapshot
+		wake.After(t.nextFillPause(to, err), t.group.quit) // sleeping here delays the next try, because raft waits for ReportSnapshot
 		t.mu.Lock()
 		delete(t.filling, to)
 		t.mu.Unlock()

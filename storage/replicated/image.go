@@ -60,8 +60,8 @@ func (d *dirDisk) Image() (image, error) {
 
 // Hold implements disk.
 func (d *dirDisk) Hold(index uint64) (release func()) {
-	d.log.hold(index)
-	return func() { d.log.release(index) }
+	d.log.pin(index)
+	return func() { d.log.unpin(index) }
 }
 
 // askImage starts a checkpoint of all applied entries and requests a view of the result.
@@ -72,7 +72,7 @@ func (d *dirDisk) askImage() (*dirImage, states.Snapshot, error) {
 		return nil, states.Snapshot{}, err
 	}
 	i := &dirImage{d: d, db: d.acquire(), meta: metadata(d.applied, d.members)}
-	d.log.hold(d.applied.index)
+	d.log.pin(d.applied.index)
 	view, taken := i.db.AskView(d.applied.index)
 	i.view = view
 	return i, taken, nil
@@ -131,7 +131,7 @@ func (i *dirImage) next() error {
 func (i *dirImage) Close() (err error) {
 	i.close.Do(func() {
 		err = i.view.Close()
-		i.d.log.release(i.meta.GetIndex())
+		i.d.log.unpin(i.meta.GetIndex())
 		i.db.Release()
 	})
 	return err

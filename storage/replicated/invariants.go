@@ -21,7 +21,7 @@ func require(satisfied bool, field string) {
 // checkInvariants must be called after a flush.
 func (c *core) checkInvariants() {
 	require(c.early == nil || c.applied < c.changing, "core.early")
-	require(len(c.rounds.held) == 0 || c.leader == c.self, "rounds.held")
+	require(len(c.bundles.admitted) == 0 || c.leader == c.self, "bundles.admitted")
 
 	ps, bytes := &c.proposals, 0
 	for _, p := range slices.Concat(ps.waiting, ps.sent) {

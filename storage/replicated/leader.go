@@ -37,7 +37,7 @@ func (c *core) lead(term, leader uint64) {
 		c.admissions = admissions{}
 		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another election
 	}
-	c.rounds.reset()
+	c.bundles.reset()
 	c.heard, c.since = map[uint64]int{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
 	c.room.full.Store(false)

@@ -74,8 +74,8 @@ type entryLog struct {
 	recentSize int64
 	// Invariant: no save replaces an entry up to applied, because those entries are committed.
 	applied uint64
-	// held lists the indexes of open snapshots; the entries after those indexes are kept.
-	held []uint64
+	// pinned lists the indexes of open snapshots; the entries after those indexes are kept.
+	pinned []uint64
 }
 
 // logFile is one file of the log. Its field named "last" identifies the entry that precedes the
@@ -391,23 +391,23 @@ func (l *entryLog) renew() error {
 	return nil
 }
 
-// hold keeps the entries after index until release is called, unless the log grows beyond the size
-// heldFactor * keepBytes.
-func (l *entryLog) hold(index uint64) {
+// pin keeps the entries after index until unpin is called, unless the log grows beyond the size
+// pinnedFactor * keepBytes.
+func (l *entryLog) pin(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.held = append(l.held, index)
+	l.pinned = append(l.pinned, index)
 }
 
-func (l *entryLog) release(index uint64) {
+func (l *entryLog) unpin(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if i := slices.Index(l.held, index); i >= 0 {
-		l.held = slices.Delete(l.held, i, i+1)
+	if i := slices.Index(l.pinned, index); i >= 0 {
+		l.pinned = slices.Delete(l.pinned, i, i+1)
 	}
 }
 
-const heldFactor = 4
+const pinnedFactor = 4
 
 // drop deletes the oldest files until the log's size is within the limit in the argument "keep".
 // The method deletes only files whose entries are durable in the state database. The argument
@@ -428,8 +428,8 @@ func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	for _, f := range l.files {
 		total += f.size
 	}
-	if total <= heldFactor*l.o.keepBytes && keep > 0 {
-		flushed = min(flushed, slices.Min(append(l.held, flushed)))
+	if total <= pinnedFactor*l.o.keepBytes && keep > 0 {
+		flushed = min(flushed, slices.Min(append(l.pinned, flushed)))
 	}
 	n := 0
 	for ; n+1 < len(l.files) && l.files[n+1].last.index <= flushed && total > keep; n++ {

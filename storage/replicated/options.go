@@ -36,23 +36,23 @@ type Options struct {
 	LostAfter time.Duration
 	// Limits are the sizes of buffers, files and windows.
 	Limits Limits
-	// Before is an optional hook that is called before each step of work on the disk. No lock is
+	// Before is an optional hook that is called before each stage of work on the disk. No lock is
 	// held, so a simulation may block in the hook to model a slow machine.
-	Before func(Step)
+	Before func(Stage)
 
 	// now returns the time of day. Tests replace it.
 	now func() time.Time
 }
 
-// Step is one kind of disk work that a replica does; see Options.Before.
-type Step string
+// Stage is one kind of disk work that a replica does; see Options.Before.
+type Stage string
 
-// The steps that Options.Before is called for.
+// The stages that Options.Before is called for.
 const (
-	StepSave    Step = "write the log"
-	StepInstall Step = "install an image"
-	StepApply   Step = "apply entries"
-	StepChange  Step = "change the members"
+	StageSave    Stage = "write the log"
+	StageInstall Stage = "install an image"
+	StageApply   Stage = "apply entries"
+	StageChange  Stage = "change the members"
 )
 
 func (o Options) withDefaults() Options {

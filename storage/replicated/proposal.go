@@ -13,7 +13,7 @@ import (
 type proposal struct {
 	number  uint64
 	data    []byte
-	busy    bool // see rounds
+	busy    bool // see bundles
 	state   atomic.Int32
 	done    chan struct{} // closed once outcome or err is set
 	outcome outcome

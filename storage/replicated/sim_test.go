@@ -280,7 +280,7 @@ func (s *sim) deliver(loss int) {
 func (s *sim) work(m *simMember) {
 	c := m.core
 	switch {
-	case c.rounds.waiting && s.rng.IntN(4) == 0:
+	case c.bundles.waiting && s.rng.IntN(4) == 0:
 		c.endWait()
 		s.flush(m)
 	case m.saving != nil && s.rng.IntN(2) == 0:

@@ -115,7 +115,7 @@ func (s *Service) Start(ctx context.Context) {
 		for {
 			select {
 			case <-next.C:
-				next.Reset(s.step(ctx, store))
+				next.Reset(s.cycle(ctx, store))
 			case <-ctx.Done():
 				return
 			}
@@ -123,9 +123,9 @@ func (s *Service) Start(ctx context.Context) {
 	}()
 }
 
-// step writes a backup if one is due and it is this node's turn. It returns the time until the next
-// step.
-func (s *Service) step(ctx context.Context, store backedUp) time.Duration {
+// cycle writes a backup if one is due and it is this node's turn. It returns the time until the next
+// cycle.
+func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 	every, chosen := s.cfg.Every, s.chosen
 	s.chosen = false
 	if err := cmp.Or(s.readTarget(ctx), ctx.Err()); err != nil {
@@ -162,7 +162,7 @@ func (s *Service) step(ctx context.Context, store backedUp) time.Duration {
 	return MinEvery / 4
 }
 
-// pause returns the time between two steps while a backup is due. It doubles with each failure.
+// pause returns the time between two cycles while a backup is due. It doubles with each failure.
 func (s *Service) pause() time.Duration {
 	every := cmp.Or(s.cfg.Every, idleCheck)
 	doublings := min(max(s.Status().GetFailures(), 1)-1, 4)

@@ -36,7 +36,7 @@ const (
 	listedRanges                        = 100
 )
 
-// Survey holds the answers of all nodes to one round of queries.
+// Survey holds the answers of all nodes to one query each.
 type Survey struct {
 	Asker    string // the node that has made the queries
 	Status   *quernv1.ClusterServiceStatusResponse

@@ -31,8 +31,8 @@ func (r *Replica) Start(ctx context.Context) error {
 func (r *Replica) fill(ctx context.Context, starting bool) error {
 	for {
 		s := r.store.Load()
-		attempt, cancel := context.WithTimeout(ctx, fillCheckInterval)
-		err := s.Ready(attempt)
+		try, cancel := context.WithTimeout(ctx, fillCheckInterval)
+		err := s.Ready(try)
 		cancel()
 		switch why := s.Failing(); {
 		case err == nil:

@@ -39,8 +39,8 @@ func (r *Replica) checkOwner(ctx context.Context, id replicaID) error {
 func (r *Replica) awaitEnd(ctx context.Context, owner string) error {
 	var seen time.Time
 	for {
-		attempt, cancel := context.WithTimeout(ctx, consulTimeout)
-		members, err := r.cfg.Registry.Members(attempt, cluster.Watch{})
+		try, cancel := context.WithTimeout(ctx, consulTimeout)
+		members, err := r.cfg.Registry.Members(try, cluster.Watch{})
 		cancel()
 		switch {
 		case err != nil:

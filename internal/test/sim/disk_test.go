@@ -95,7 +95,7 @@ func (d *disk) saveTime() time.Duration {
 	return d.syncTime/2 + time.Duration(d.dice.Int64N(int64(d.syncTime))+d.slowBy.Load())
 }
 
-// hiccup returns a random delay for the store step that the plan has chosen to be slow. The
+// hiccup returns a random delay for the store stage that the plan has chosen to be slow. The
 // delay is usually zero.
 func (d *disk) hiccup() time.Duration {
 	d.mu.Lock()

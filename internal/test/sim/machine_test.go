@@ -236,19 +236,19 @@ func (p *process) restart() {
 	}
 }
 
-// This hook runs before each step of the replicated store. The hook delays the step to simulate
+// This hook runs before each stage of the replicated store. The hook delays the stage to simulate
 // disk latency, disk faults and pauses.
-func (p *process) before(step replicated.Step) {
-	if step == replicated.StepSave {
+func (p *process) before(stage replicated.Stage) {
+	if stage == replicated.StageSave {
 		pass(p.disk.saveTime())
 	}
-	if step == p.world.slowStep && p.world.storming.Load() {
+	if stage == p.world.slowStage && p.world.storming.Load() {
 		if d := p.disk.hiccup(); d > 0 {
-			p.log.Info("a step hangs", "step", step, "for", d)
+			p.log.Info("a stage hangs", "stage", stage, "for", d)
 			pass(d)
 		}
 	}
-	for !p.dead.Load() && (p.paused.Load() > 0 || step == replicated.StepApply && p.disk.applyStalls.Load() > 0) {
+	for !p.dead.Load() && (p.paused.Load() > 0 || stage == replicated.StageApply && p.disk.applyStalls.Load() > 0) {
 		pass(10 * time.Millisecond)
 	}
 }

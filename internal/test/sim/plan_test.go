@@ -66,7 +66,7 @@ type settings struct {
 	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
 	replica    replicated.Limits
 	lostAfter  time.Duration
-	slowStep   replicated.Step // a rare step that sometimes hangs while faults are injected, or empty
+	slowStage  replicated.Stage // a rare stage that sometimes hangs while faults are injected, or empty
 	latency    time.Duration
 	syncTime   time.Duration
 	thinkTime  time.Duration // a worker's longest pause between two operations
@@ -200,7 +200,7 @@ func drawSettings(d dice) settings {
 			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0, 0),
 		},
 		lostAfter:  oneOf(d, 3*time.Second, 0, 0),
-		slowStep:   oneOf(d, "", replicated.StepInstall, replicated.StepChange),
+		slowStage:  oneOf(d, "", replicated.StageInstall, replicated.StageChange),
 		latency:    oneOf(d, ms/5, ms, 5*ms),
 		syncTime:   oneOf(d, ms/2, 2*ms, 10*ms),
 		thinkTime:  oneOf(d, 200*ms, 500*ms, 1000*ms),
@@ -269,8 +269,8 @@ func (p plan) String() string {
 		fmt.Fprintf(&b, "standalone %+v\n", *p.standalone)
 	}
 	fmt.Fprintf(&b, "servers %d, lasting outage %+v, new number of shards %d\n", p.lanes, p.lastingOutage, p.newShards)
-	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
-		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
+	fmt.Fprintf(&b, "latency %v, sync %v, slow stage %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
+		p.latency, p.syncTime, p.slowStage, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}

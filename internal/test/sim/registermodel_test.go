@@ -111,7 +111,8 @@ func (g groupState) apply(c change) (groupState, bool) {
 		if refused {
 			return g, c.unknown
 		}
-		if !after.access(a, blind) {
+		var possible bool
+		if after, possible = after.access(a, blind); !possible {
 			return g, false
 		}
 	}
@@ -152,7 +153,7 @@ func compare(a int64, is handles.Comparison, b int64) bool {
 
 // access applies an access, and reports whether it can have had its result. If blind is true, the
 // caller has not seen the result.
-func (g *groupState) access(a access, blind bool) (possible bool) {
+func (g groupState) access(a access, blind bool) (_ groupState, possible bool) {
 	switch a.verb {
 	case counterGet, counterSet, counterAdd, counterSwap:
 		g.counters[a.key], possible = accessCounter(g.counters[a.key], a, blind)
@@ -161,7 +162,7 @@ func (g *groupState) access(a access, blind bool) (possible bool) {
 	default:
 		g.lock, possible = accessLock(g.lock, a, blind)
 	}
-	return possible
+	return g, possible
 }
 
 func accessCounter(value int64, a access, blind bool) (int64, bool) {

@@ -19,7 +19,7 @@ import (
 type readyReader struct {
 	raw  syscall.RawConn
 	read func(fd uintptr, p []byte) (int, error) // a non-blocking read
-	step func(fd uintptr) bool                   // the attempt method, bound once to avoid an allocation per read
+	try  func(fd uintptr) bool                   // the readNow method, bound once to avoid an allocation per read
 
 	// The following fields are the arguments and results of the current read.
 	size int
@@ -35,12 +35,12 @@ func newReadyReader(c *net.TCPConn, read func(fd uintptr, p []byte) (int, error)
 		return nil, fmt.Errorf("server: read from %s: %w", c.RemoteAddr(), err)
 	}
 	r := &readyReader{raw: raw, read: read}
-	r.step = r.attempt
+	r.try = r.readNow
 	return r, nil
 }
 
-// attempt tries a non-blocking read. It returns false if no data is available yet.
-func (r *readyReader) attempt(fd uintptr) bool {
+// readNow tries a non-blocking read. It returns false if no data is available yet.
+func (r *readyReader) readNow(fd uintptr) bool {
 	r.buf = r.pool.Get(r.size)
 	if r.n, r.err = r.read(fd, *r.buf); r.err != nil {
 		r.drop()
@@ -86,7 +86,7 @@ func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) 
 func (r *readyReader) wait(size int, pool mem.BufferPool) (*[]byte, int, error) {
 	r.size, r.pool = size, pool
 	r.n, r.err = 0, nil
-	if err := r.raw.Read(r.step); err != nil { // the connection is closed or its deadline has passed
+	if err := r.raw.Read(r.try); err != nil { // the connection is closed or its deadline has passed
 		r.drop()
 		r.err = err
 	}

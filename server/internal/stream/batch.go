@@ -14,7 +14,7 @@ import (
 // batch is a batch in progress on a stream. The backend runs the commands and reports them as
 // they finish. The batch is answered with one reply when its last command has finished. If that
 // takes long, the commands that have finished get a partial reply, so that a slow shard does not
-// hold back the others. Commands that the backend leaves continue as single operations.
+// delay the others. Commands that the backend leaves continue as single operations.
 type batch struct {
 	op.Commands
 

@@ -15,10 +15,10 @@ import (
 
 const (
 	// After a job has taken longer than longJob plus its allowance, workers run the stream's jobs for hostPause
-	// times as long. So slow handlers use all processors, and hold up the stream for only a small part of the time.
+	// times as long. So slow handlers use all processors, and delay the stream for only a small part of the time.
 	longJob   = 500 * time.Microsecond
 	hostPause = 20
-	// hostCheck is the interval at which the readers are checked. A job holds up its stream for at most
+	// hostCheck is the interval at which the readers are checked. A job delays its stream for at most
 	// twice as long.
 	hostCheck = 5 * time.Millisecond
 )

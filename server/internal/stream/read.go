@@ -104,11 +104,11 @@ func (s *stream) openSession(shard uint32) {
 
 // yield lets other goroutines run from time to time. The argument is the number of operations
 // processed since the last call.
-func (s *stream) yield(steps int) {
-	if s.steps += steps; s.steps < streamBurst {
+func (s *stream) yield(operations int) {
+	if s.unyielded += operations; s.unyielded < streamBurst {
 		return
 	}
-	s.steps = 0
+	s.unyielded = 0
 	now := time.Now()
 	if s.service.streams.Load() == 1 && now.Sub(s.turn) <= streamTurn {
 		return
@@ -127,7 +127,7 @@ func (s *stream) yieldAfter(after time.Duration) {
 	}
 	runtime.Gosched()
 	s.worked = 0
-	s.steps = 0
+	s.unyielded = 0
 	s.turn = time.Now()
 }
 

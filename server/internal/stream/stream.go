@@ -31,7 +31,7 @@ const (
 	// yielding, because each yield costs a wake-up.
 	streamBurst = 64
 	streamTurn  = 100 * time.Microsecond
-	// streamCork limits how long replies are held back while a frame is processed. A client that
+	// streamCork limits how long replies are delayed while a frame is processed. A client that
 	// receives nothing for a second or more assumes that the node is dead.
 	streamCork = 50 * time.Millisecond
 	// batchCork replaces streamCork while batches are run. batchCork is shorter, so that a
@@ -62,7 +62,7 @@ type stream struct {
 	streamInfo
 	fromNode     bool          // the client may act as a node
 	now          time.Time     // when the current frame was read
-	steps        int           // operations since the reader last yielded
+	unyielded    int           // operations since the reader last yielded
 	turn         time.Time     // when the reader last yielded
 	worked       time.Duration // time spent on frames since yieldAfter last yielded
 	flushed      time.Time     // when replies last had a chance to be sent

@@ -31,7 +31,7 @@ func (o *outgoing) take(b []byte) []byte {
 	return b
 }
 
-// cork holds replies back while the operations of a frame run, so that the replies are sent
+// cork delays replies while the operations of a frame run, so that the replies are sent
 // together. After cork(false), the caller must flush.
 func (s *stream) cork(on bool) {
 	s.mu.Lock()

@@ -181,7 +181,7 @@ type viewStream struct {
 // serve runs the view, and starts it again after each temporary failure.
 func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, conn string) {
 	for {
-		why, ok := errors.AsType[*failure.Error](s.attempt(ctx, rt, e, conn))
+		why, ok := errors.AsType[*failure.Error](s.serveOnce(ctx, rt, e, conn))
 		if !ok || ctx.Err() != nil {
 			return
 		}
@@ -203,7 +203,7 @@ func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, c
 	}
 }
 
-func (s *viewStream) attempt(ctx context.Context, rt *Routes, e *admit.Endpoint, conn string) error {
+func (s *viewStream) serveOnce(ctx context.Context, rt *Routes, e *admit.Endpoint, conn string) error {
 	at, err := url.ParseRequestURI(s.Path)
 	if err != nil || !isOwnKind(at.Path) {
 		return e.Refuse(ctx, failure.New(failure.InvalidField, "the path %.200q is not of the form /Kind/name?key=KEY", s.Path))

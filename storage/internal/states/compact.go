@@ -66,12 +66,12 @@ func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
 // if Pebble has moved it there without rewriting it, or while a View was open.
 func (d *DB) compact(ctx context.Context) error {
 	var newest pebble.SeqNum
-	for round := 0; ; round++ {
+	for pass := 0; ; pass++ {
 		levels, err := d.pebble.SSTables(pebble.WithProperties())
 		if err != nil {
 			return err
 		}
-		if round == 0 {
+		if pass == 0 {
 			for _, t := range slices.Concat(levels...) {
 				newest = max(newest, t.LargestSeqNum)
 			}
@@ -84,7 +84,7 @@ func (d *DB) compact(ctx context.Context) error {
 		switch above := slices.Concat(levels[:len(levels)-1]...); {
 		case !slices.ContainsFunc(above, old) && !slices.ContainsFunc(bottom, stale):
 			return nil
-		case round > 1 && d.views.Load() > 0:
+		case pass > 1 && d.views.Load() > 0:
 			err = pause(ctx)
 		default:
 			err = d.compactRanges(ctx, bottom, stale)

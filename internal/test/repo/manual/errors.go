@@ -42,7 +42,7 @@ var reasons = []reasonText{
 	{failure.NotHolder, "The owner or token does not hold the lock, or no longer holds it.", "Stop the protected work and acquire the lock again."},
 	{failure.FencedToken, "The key has been written with a newer token of the lock, or a canceled or superseded attempt of a task wrote to its own grain.", "Stop the work, because another owner or another attempt has taken it over."},
 	{failure.IDReused, "The idempotency key was already used for a different request, or by another user.", "Use a separate idempotency key for each request. If another user has made this same write, do not repeat it under a new key."},
-	{failure.SessionExpired, "The node no longer knows the client's session or the results in it.", "Open a new session, as the Go client does automatically. The outcome of earlier attempts is unknown."},
+	{failure.SessionExpired, "The node no longer knows the client's session or the results in it.", "Open a new session, as the Go client does automatically. The outcome of earlier tries is unknown."},
 	{failure.CrossShard, "A transaction has a condition on a lock outside its home shard.", "Use the lock's key as the transaction's key, or use a guard."},
 	{failure.HandlerFailed, "Your handler returned an error or panicked.", "Fix the handler. The message and the node's log give the cause."},
 	{failure.Deadlock, "The call would wait for a grain or a lock that is itself waiting for the call.", "Change one of the handlers to use `Send` instead."},

@@ -226,21 +226,21 @@ func (w *Witness) holders(ops []Op, v *Verdict) {
 			released[valueOf{op.Key, uint64(op.Value)}] = op.Sent
 		}
 	}
-	type hold struct{ from, until, token int64 }
-	holds := make(map[uint32][]hold)
+	type tenure struct{ from, until, token int64 }
+	tenures := make(map[uint32][]tenure)
 	for i := range ops {
 		op := &ops[i]
 		if op.Kind != Grant || op.Outcome != Done {
 			continue
 		}
-		h := hold{op.End, op.Sent + int64(w.TTL), op.Value}
+		h := tenure{op.End, op.Sent + int64(w.TTL), op.Value}
 		if at, ok := released[valueOf{op.Key, uint64(op.Value)}]; ok {
 			h.until = min(h.until, at)
 		}
-		holds[op.Key] = append(holds[op.Key], h)
+		tenures[op.Key] = append(tenures[op.Key], h)
 	}
-	for key, of := range holds {
-		slices.SortFunc(of, func(a, b hold) int { return cmp.Compare(a.from, b.from) })
+	for key, of := range tenures {
+		slices.SortFunc(of, func(a, b tenure) int { return cmp.Compare(a.from, b.from) })
 		for i := 1; i < len(of); i++ {
 			if of[i].from < of[i-1].until {
 				v.add("two holders", "lock %d: tokens %d and %d were held at the same time", key, of[i-1].token, of[i].token)

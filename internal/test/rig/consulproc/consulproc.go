@@ -26,9 +26,9 @@ import (
 )
 
 const (
-	// Start makes at most this many attempts. Start retries if another process takes one of the
+	// Start makes at most this many tries. Start retries if another process takes one of the
 	// chosen ports before the agent binds that port.
-	attempts = 3
+	tries = 3
 	// stopTimeout is how long Stop waits before it kills the agent.
 	stopTimeout = 10 * time.Second
 	// keepLog limits how many bytes of the agent's output are kept.
@@ -109,7 +109,7 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	for attempt := 1; ; attempt++ {
+	for try := 1; ; try++ {
 		p, err := start(o, major > 1 || minor >= 14)
 		if err != nil {
 			return nil, err
@@ -118,7 +118,7 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 			return p, nil
 		}
 		p.Kill()
-		if attempt == attempts || !strings.Contains(err.Error(), "address already in use") {
+		if try == tries || !strings.Contains(err.Error(), "address already in use") {
 			return nil, err
 		}
 	}

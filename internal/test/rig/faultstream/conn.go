@@ -121,7 +121,7 @@ func (c *conn) carry(up bool, b []byte) time.Duration {
 	if c.net.calm.Load() {
 		return 0
 	}
-	for _, s := range c.plan.steps {
+	for _, s := range c.plan.faults {
 		if s.up == up && s.after == n {
 			c.act(s)
 		}
@@ -129,8 +129,8 @@ func (c *conn) carry(up bool, b []byte) time.Duration {
 	return delay
 }
 
-// act injects the fault of one step.
-func (c *conn) act(s step) {
+// act injects one fault.
+func (c *conn) act(s fault) {
 	c.net.note("%s: %s", c.name, s)
 	towards := c.down
 	if s.up {
@@ -146,7 +146,7 @@ func (c *conn) act(s step) {
 	case actHalfClose:
 		c.up.end(io.EOF)
 	case actStall:
-		towards.hold(s.lasts)
+		towards.stall(s.lasts)
 	case actReplay:
 		c.net.replayLater(c, s.lasts)
 	}

@@ -71,31 +71,31 @@ func request(id uint64) []byte {
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		steps []step
-		tail  time.Duration
+		faults []fault
+		tail   time.Duration
 		// The first field holds the replies that the client receives, and the second describes how
 		// the stream ends. The third holds the operations that the server eventually receives.
 		got, end, seen string
 	}{
 		"nothing":               {got: "1 2 3 4 5", end: "silence", seen: "[[1 2 3 4 5]]"},
-		"cut up":                {[]step{{actCut, true, 3, 0}}, 0, "1 2", "cut", "[[1 2]]"},
-		"cut down":              {[]step{{actCut, false, 3, 0}}, 0, "1 2", "cut", "[[1 2 3]]"},
-		"late cut":              {[]step{{actLate, true, 3, time.Minute}}, 0, "1 2", "cut", "[[1 2]]"},
-		"late cut, and a stall": {[]step{{actStall, true, 2, time.Hour}, {actLate, true, 3, time.Minute}}, 0, "1", "cut", "[[1 2]]"},
-		"mute up":               {[]step{{actMute, true, 3, 0}}, 0, "1 2", "silence", "[[1 2]]"},
-		"mute down":             {[]step{{actMute, false, 3, 0}}, 0, "1 2", "silence", "[[1 2 3 4 5]]"},
-		"mute, late cut":        {[]step{{actMute, true, 3, 0}}, time.Minute, "1 2", "silence", "[[1 2 3 4 5]]"},
-		"half-close":            {[]step{{actHalfClose, true, 4, 0}}, 0, "1 2 3", "EOF", "[[1 2 3]]"},
-		"stall":                 {[]step{{actStall, true, 2, time.Minute}}, 0, "1 2 3 4 5", "silence", "[[1 2 3 4 5]]"},
-		"replay":                {[]step{{actReplay, false, 5, time.Hour}}, 0, "1 2 3 4 5", "silence", "[[1 2 3 4 5] again]"},
-		"replay of what is cut": {[]step{{actReplay, false, 1, time.Hour}, {actCut, false, 3, 0}}, 0, "1 2", "cut", "[[1 2 3] again]"},
+		"cut up":                {[]fault{{actCut, true, 3, 0}}, 0, "1 2", "cut", "[[1 2]]"},
+		"cut down":              {[]fault{{actCut, false, 3, 0}}, 0, "1 2", "cut", "[[1 2 3]]"},
+		"late cut":              {[]fault{{actLate, true, 3, time.Minute}}, 0, "1 2", "cut", "[[1 2]]"},
+		"late cut, and a stall": {[]fault{{actStall, true, 2, time.Hour}, {actLate, true, 3, time.Minute}}, 0, "1", "cut", "[[1 2]]"},
+		"mute up":               {[]fault{{actMute, true, 3, 0}}, 0, "1 2", "silence", "[[1 2]]"},
+		"mute down":             {[]fault{{actMute, false, 3, 0}}, 0, "1 2", "silence", "[[1 2 3 4 5]]"},
+		"mute, late cut":        {[]fault{{actMute, true, 3, 0}}, time.Minute, "1 2", "silence", "[[1 2 3 4 5]]"},
+		"half-close":            {[]fault{{actHalfClose, true, 4, 0}}, 0, "1 2 3", "EOF", "[[1 2 3]]"},
+		"stall":                 {[]fault{{actStall, true, 2, time.Minute}}, 0, "1 2 3 4 5", "silence", "[[1 2 3 4 5]]"},
+		"replay":                {[]fault{{actReplay, false, 5, time.Hour}}, 0, "1 2 3 4 5", "silence", "[[1 2 3 4 5] again]"},
+		"replay of what is cut": {[]fault{{actReplay, false, 1, time.Hour}, {actCut, false, 3, 0}}, 0, "1 2", "cut", "[[1 2 3] again]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				n, e := New(1, Faults{Within: 1}), new(echo)
 				n.Serve(e.serve)
-				got, end := drive(t, n, &plan{steps: test.steps, room: 16, tail: test.tail})
+				got, end := drive(t, n, &plan{faults: test.faults, room: 16, tail: test.tail})
 				if got != test.got || end != test.end {
 					t.Errorf("the client got %q, then %s; want %q, then %s\n%s", got, end, test.got, test.end, n.Schedule())
 				}

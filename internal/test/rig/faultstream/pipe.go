@@ -56,16 +56,16 @@ func (p *pipe) end(err error) {
 // leave makes recv fail without notifying the sender.
 func (p *pipe) leave() { p.change(func() { p.left, p.queue = true, nil }) }
 
-// silence holds back all packets that are sent from now on.
+// silence withholds all packets that are sent from now on.
 func (p *pipe) silence() { p.change(func() { p.mute = true }) }
 
-// hold delays new packets until d has passed.
-func (p *pipe) hold(d time.Duration) {
+// stall delays new packets until d has passed.
+func (p *pipe) stall(d time.Duration) {
 	p.change(func() { p.last = later(p.last, time.Now().Add(d)) })
 }
 
 // release delays the packets in flight until d has passed, and then ends the pipe. Packets
-// that were held back by pipe.silence are delivered too.
+// that were withheld by pipe.silence are delivered too.
 func (p *pipe) release(d time.Duration) {
 	p.change(func() {
 		due := time.Now().Add(d)

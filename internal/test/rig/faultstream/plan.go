@@ -39,15 +39,15 @@ const (
 	actReplay    action = "replay"
 )
 
-// A step is a fault that occurs after a number of frames in one direction.
-type step struct {
+// A fault occurs after a number of frames in one direction.
+type fault struct {
 	act   action
 	up    bool // selects the client-to-server direction, both for counting frames and for a mute or stall
 	after int
 	lasts time.Duration
 }
 
-func (s step) String() string {
+func (s fault) String() string {
 	direction := "down"
 	if s.up {
 		direction = "up"
@@ -57,8 +57,8 @@ func (s step) String() string {
 
 // A plan holds the faults of one stream.
 type plan struct {
-	steps []step
-	room  int
+	faults []fault
+	room   int
 	// The stream takes this long to open. A stream that is refused, or that gets no greeting from
 	// the server, never becomes usable.
 	open      time.Duration
@@ -77,7 +77,7 @@ func (p *plan) String() string {
 	if p.ungreeted {
 		parts = append(parts, "ungreeted")
 	}
-	for _, s := range p.steps {
+	for _, s := range p.faults {
 		parts = append(parts, s.String())
 	}
 	return strings.Join(parts, "; ")
@@ -89,7 +89,7 @@ func (f Faults) newPlan(r *rand.Rand) *plan {
 	add := func(chance float64, act action, longest time.Duration) {
 		if r.Float64() < chance {
 			after := 1 + r.IntN(1+r.IntN(f.Within)) // biased toward early frames
-			p.steps = append(p.steps, step{act, r.IntN(2) == 0, after, upTo(r, longest)})
+			p.faults = append(p.faults, fault{act, r.IntN(2) == 0, after, upTo(r, longest)})
 		}
 	}
 	add(f.Cut, actCut, 0)

@@ -21,7 +21,7 @@ type Host struct {
 // Host starts a process on the machine with this IP address.
 func (n *Network) Host(ip string) *Host { return &Host{network: n, ip: ip} }
 
-// Pause holds back everything that the process sends and receives until the returned function is
+// Pause withholds everything that the process sends and receives until the returned function is
 // called. The process's machine still accepts connections and keeps them alive.
 func (h *Host) Pause() (resume func()) {
 	h.network.change(func() { h.pauses++ })
@@ -47,7 +47,7 @@ func (h *Host) Kill() {
 	})
 }
 
-// paused reports whether the process's traffic is held back. The caller holds the network's
+// paused reports whether the process's traffic is withheld. The caller holds the network's
 // mutex.
 func (h *Host) paused() bool { return h.pauses > 0 && !h.ended }
 

@@ -59,7 +59,7 @@ func (n *Network) change(f func()) {
 	}
 }
 
-// Cut holds back everything that one machine sends to another until the returned function is
+// Cut withholds everything that one machine sends to another until the returned function is
 // called. New connections hang in both directions. If breaks is true, existing connections between
 // the two machines break after [KeepAlive].
 func (n *Network) Cut(from, to string, breaks bool) (heal func()) {

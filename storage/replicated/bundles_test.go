@@ -75,8 +75,8 @@ func TestBusyReplicasShareTheirSyncs(t *testing.T) {
 	})
 }
 
-// TestRoundsWaitOnlyUnderLoad alternates commits between two replicas, so each wait would be in vain.
-func TestRoundsWaitOnlyUnderLoad(t *testing.T) {
+// TestBundlesWaitOnlyUnderLoad alternates commits between two replicas, so each wait would be in vain.
+func TestBundlesWaitOnlyUnderLoad(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ shards, delayed int }{"quiet": {busyShards - 1, 0}, "busy": {busyShards, 20}} {
 		t.Run(name, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestRoundsWaitOnlyUnderLoad(t *testing.T) {
 				delayed := 0
 				for n := range 1000 {
 					took := g.timeCommit([]int{leader, follower}[n%2], c.shards)
-					if took > roundSync+roundWait {
+					if took > roundSync+bundleWait {
 						t.Fatalf("commit %d took %v", n, took)
 					}
 					if took > roundSync {

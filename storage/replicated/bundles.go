@@ -14,42 +14,42 @@ import (
 const (
 	// busyShards is the number of shards at which a commit counts as busy.
 	busyShards = 3
-	// roundWait is the longest time that a proposal waits for the proposals of other replicas.
-	roundWait = 3 * time.Millisecond
-	// roundBytes is the size at which a round waits for nothing, because its sync matters little.
-	roundBytes = 64 << 10
-	// roundTicks is the number of ticks after which a replica is not expected to return any more.
-	roundTicks = 2
+	// bundleWait is the longest time that a proposal waits for the proposals of other replicas.
+	bundleWait = 3 * time.Millisecond
+	// bundleBytes is the size at which a bundle waits for nothing, because its sync matters little.
+	bundleBytes = 64 << 10
+	// bundleTicks is the number of ticks after which a replica is not expected to return any more.
+	bundleTicks = 2
 )
 
-// rounds is the leader's state for appending the proposals of several replicas in one step, which is
-// called a round. Those proposals share one message to each follower, and one sync on each disk.
+// bundles is the leader's state for appending the proposals of several replicas together, as a
+// bundle. Those proposals share one message to each follower, and one sync on each disk.
 //
 // A replica whose commit was busy will probably propose again as soon as that commit is applied, so the
-// next round waits for it. Without busy commits, nothing waits. To the proposers, a wait is the same as
+// next bundle waits for it. Without busy commits, nothing waits. To the proposers, a wait is the same as
 // a delay in the network.
-type rounds struct {
-	// held has the admitted proposals of other replicas, in order, and bytes is their size.
+type bundles struct {
+	// admitted has the proposals of other replicas, in order, and bytes is their size.
 	//
 	// Invariant: empty unless this replica leads the term in which they were admitted. Their senders
 	// repeat them in a later term, so appending them then would apply them twice.
-	held  []*raftpb.Entry
-	bytes int
-	// senders lists the replicas that have a proposal for the next round, and busy those of them whose
+	admitted []*raftpb.Entry
+	bytes    int
+	// senders lists the replicas that have a proposal for the next bundle, and busy those of them whose
 	// proposal is busy.
 	senders, busy []uint64
-	// awaited lists the replicas that were busy in the last round, and have not proposed since.
+	// awaited lists the replicas that were busy in the last bundle, and have not proposed since.
 	awaited []uint64
 	backoff map[uint64]*linger.Backoff
 	// waiting is set while proposals wait for an awaited replica. The owner of the core must call
-	// core.endWait if the round with this number is still waiting after roundWait.
+	// core.endWait if the bundle with this number is still waiting after bundleWait.
 	waiting bool
 	number  uint64
-	began   int // the core's age at the last round
+	began   int // the core's age when the last bundle was appended
 }
 
-// arrived records that a replica has a proposal for the next round.
-func (r *rounds) arrived(member uint64, busy bool) {
+// arrived records that a replica has a proposal for the next bundle.
+func (r *bundles) arrived(member uint64, busy bool) {
 	if i := slices.Index(r.awaited, member); i >= 0 {
 		r.awaited = slices.Delete(r.awaited, i, i+1)
 		r.backoff[member].Returned()
@@ -62,9 +62,9 @@ func (r *rounds) arrived(member uint64, busy bool) {
 	}
 }
 
-// hold admits the proposals in a message for the next round.
-func (c *core) hold(m *raftpb.Message) error {
-	r := &c.rounds
+// admit accepts the proposals in a message for the next bundle.
+func (c *core) admit(m *raftpb.Message) error {
+	r := &c.bundles
 	if r.bytes >= maxUncommittedBytes { // the sender will resend its proposals
 		return nil
 	}
@@ -73,7 +73,7 @@ func (c *core) hold(m *raftpb.Message) error {
 		c.owed[m.GetFrom()] = math.MaxUint64
 		return err
 	}
-	r.held = append(r.held, entries...)
+	r.admitted = append(r.admitted, entries...)
 	for _, e := range entries {
 		r.bytes += len(e.GetData())
 	}
@@ -83,29 +83,29 @@ func (c *core) hold(m *raftpb.Message) error {
 
 // endWait stops waiting for the replicas that have not returned.
 func (c *core) endWait() {
-	r := &c.rounds
+	r := &c.bundles
 	for _, member := range r.awaited {
 		r.backoff[member].TimedOut()
 	}
 	r.awaited = r.awaited[:0]
 }
 
-// appendRound passes the held proposals and the leader's own to raft, unless they must wait.
-func (c *core) appendRound() {
-	r := &c.rounds
-	if c.age-r.began >= roundTicks {
+// appendBundle passes the admitted proposals and the leader's own to raft, unless they must wait.
+func (c *core) appendBundle() {
+	r := &c.bundles
+	if c.age-r.began >= bundleTicks {
 		c.endWait()
 	}
 	size := r.bytes
 	for _, p := range c.proposals.waiting {
 		size += len(p.data)
 	}
-	r.waiting = size > 0 && size < roundBytes && len(r.awaited) > 0
+	r.waiting = size > 0 && size < bundleBytes && len(r.awaited) > 0
 	if size == 0 || r.waiting {
 		return
 	}
 	own := c.proposals.take()
-	entries := slices.Clip(r.held)
+	entries := slices.Clip(r.admitted)
 	for _, p := range own {
 		entries = append(entries, &raftpb.Entry{Data: p.data})
 	}
@@ -125,8 +125,8 @@ func (c *core) appendRound() {
 	r.begin(c.age)
 }
 
-// begin forgets the proposals of a round that has begun, and decides whom the next round waits for.
-func (r *rounds) begin(age int) {
+// begin forgets the proposals of a bundle that was appended, and decides whom the next bundle waits for.
+func (r *bundles) begin(age int) {
 	r.awaited = r.awaited[:0]
 	for _, member := range r.busy {
 		if r.backoff[member] == nil {
@@ -136,33 +136,33 @@ func (r *rounds) begin(age int) {
 			r.awaited = append(r.awaited, member)
 		}
 	}
-	r.held, r.bytes = nil, 0
+	r.admitted, r.bytes = nil, 0
 	r.senders, r.busy = r.senders[:0], r.busy[:0]
 	r.number++
 	r.began = age
 }
 
-// reset drops the held proposals, because the term or the leader has changed. Their senders repeat them.
-func (r *rounds) reset() {
-	*r = rounds{number: r.number + 1, backoff: map[uint64]*linger.Backoff{}}
+// reset drops the admitted proposals, because the term or the leader has changed. Their senders repeat them.
+func (r *bundles) reset() {
+	*r = bundles{number: r.number + 1, backoff: map[uint64]*linger.Backoff{}}
 }
 
-// roundTimer limits how long a round waits. It belongs to the goroutine that owns the core.
-type roundTimer struct {
+// bundleTimer limits how long a bundle waits. It belongs to the goroutine that owns the core.
+type bundleTimer struct {
 	timer *time.Timer
-	// expired is the timer's channel while the round with the given number waits, and otherwise nil.
+	// expired is the timer's channel while the bundle with the given number waits, and otherwise nil.
 	expired <-chan time.Time
 	number  uint64
 }
 
 // follow starts or stops the timer, after the core has been flushed.
-func (t *roundTimer) follow(r *rounds) {
+func (t *bundleTimer) follow(r *bundles) {
 	switch {
 	case r.waiting && (t.expired == nil || t.number != r.number):
 		if t.timer == nil {
-			t.timer = time.NewTimer(roundWait)
+			t.timer = time.NewTimer(bundleWait)
 		}
-		t.timer.Reset(roundWait)
+		t.timer.Reset(bundleWait)
 		t.expired, t.number = t.timer.C, r.number
 	case !r.waiting && t.expired != nil:
 		t.timer.Stop()
