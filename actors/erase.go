@@ -13,8 +13,9 @@ import (
 )
 
 // EraseSessionResults erases the results that the sessions of this node's shards keep, unless their clients
-// settle them within the grace period. A result does not name its grain, so a purge cannot erase it. The
-// method returns the shards in which it has finished.
+// settle them within the grace period. A result does not name its grain, so a purge cannot erase it. For the
+// same reason, the method deletes the messages that the outboxes have delivered but still store. It returns
+// the shards in which it has finished.
 func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) (shards []uint32, err error) {
 	found, err := r.SessionsWithResults(ctx, r.Serving)
 	if err != nil {
@@ -32,6 +33,9 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 	}
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		failed := r.shards[id].eraseSessions(ctx, found[id])
+		if failed == nil {
+			failed = r.shards[id].deleteDelivered(ctx)
+		}
 		if failed == nil {
 			shards = append(shards, id)
 		} else if !errors.Is(failed, failure.OutcomeUnknown) { // the caller repeats the shard
@@ -63,4 +67,24 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 		}
 	}
 	return nil
+}
+
+// deleteDelivered waits until the store has no record of a message that the shard's outbox has delivered.
+func (s *shard) deleteDelivered(ctx context.Context) error {
+	w := NewWaiter(1)
+	s.submitWork(0, "", deletingDelivered{}, w.For(0))
+	w.Wait(ctx)
+	_, err := w.Answer(0)
+	return err
+}
+
+// deletingDelivered is the work that commits the outbox's deletions, which an idle shard never does by itself.
+type deletingDelivered struct{}
+
+func (deletingDelivered) needs() needs { return 0 }
+
+func (deletingDelivered) turn(s *shard, _ *grain, c *call) {
+	c.epoch = s.ownership.epoch()
+	c.wrote = true
+	s.gate.answer(nil, flagsOf(s.outbox.HurryDeletions()), c, nil)
 }

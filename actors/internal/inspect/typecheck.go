@@ -119,7 +119,7 @@ func (c *typeCheck) add(conflict error, onlyWarn bool) {
 
 // checkMissing looks for the data of kinds that the program does not have.
 func (c *typeCheck) checkMissing(ctx context.Context) {
-	all := []source{sourceStates, sourceDecisions, sourceHeads, sourceResults, sourceTransactions, sourceMail, sourceOutbox}
+	all := sourcesExcept(sourceEntries)
 	predates := !slices.ContainsFunc(c.program, func(k shape.Kind) bool { return !c.history.Predates(k) })
 	for _, name := range c.history.Missing(c.program) {
 		if !c.mayHave(ctx, name, all, func(*storedValue) bool { return true }) {

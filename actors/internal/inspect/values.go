@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -12,32 +13,44 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
-	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
 // This file finds the values of a user-defined kind in the store. The type check and the count of versions
-// both read through it, so a new place for values must be added only here.
+// both read through it. Exports and purges work on whole grains instead, and migrations on states and entries;
+// TestEveryPlaceOfAValueIsKnown checks exports and purges against the same places.
 
-// A source is a range of records that can hold values. The cursors of counts contain these numbers.
+// A source is a range of records that can contain values. The cursors of counts contain these numbers.
 type source uint8
 
 const (
 	sourceStates source = iota
 	sourceEntries
 	sourceResults
-	sourceTransactions // the results of transactions, which hold the replies of their calls
+	sourceTransactions // the results of transactions, which contain the replies of their calls
 	sourceMail
 	sourceOutbox
 	sourceDecisions // the entries and messages in the holds of committed transactions
 	sourceHeads     // the first entries of each collection, without a scan of all entries
 )
+
+// allSources lists the sources, in the order of a count. Together they read the tables that have
+// the trait record.HasValues.
+var allSources = []source{
+	sourceDecisions, sourceStates, sourceHeads, sourceEntries, sourceResults, sourceTransactions, sourceMail, sourceOutbox,
+}
+
+// sourcesExcept returns all sources but one. sourceHeads and sourceEntries are alternatives.
+func sourcesExcept(omitted source) []source {
+	return slices.DeleteFunc(slices.Clone(allSources), func(src source) bool { return src == omitted })
+}
 
 // sourcesOf returns the sources that show whether a place has values. A value only moves from one of them to
 // a later one, except for a message.
@@ -113,7 +126,7 @@ type valueReader struct {
 	yield func(storedValue)
 	// wantsEntries selects the collections whose entries sourceHeads has. It may be nil.
 	wantsEntries func(collection string) bool
-	// heads holds the collections of the grain whose record of heads has the key headsKey.
+	// heads has the collections of the grain whose record of heads has the key headsKey.
 	heads    []record.Head
 	headsKey []byte
 }
@@ -292,39 +305,22 @@ func (rd *valueReader) readTransaction(value []byte) {
 // readDecisions yields the entries and messages of the transactions that a shard has committed. They have
 // happened, although their holds may not have ended.
 func (rd *valueReader) readDecisions(ctx context.Context, value []byte) error {
-	var all storev1.Decisions
-	if err := proto.Unmarshal(value, &all); err != nil {
-		return err
-	}
-	for _, decision := range all.GetDecisions() {
-		for _, of := range decision.GetHolds() {
-			shard := keyspace.Shard(of.GetKey(), rd.from.shards)
-			stored, err := rd.from.readRecord(ctx, shard, record.AppendStateKey(nil, of.GetKind(), of.GetKey()))
-			if err != nil {
-				return err
-			}
-			e, _, err := record.CutEnvelope(stored)
-			var hold storev1.Hold
-			if err := cmp.Or(err, proto.Unmarshal(e.Hold, &hold)); err != nil {
-				return err
-			}
-			if hold.GetNumber() == of.GetNumber() {
-				rd.readEffects(of, hold.GetEffects())
-			}
-		}
-	}
-	return nil
+	read := func(shard uint32, key []byte) ([]byte, error) { return rd.from.readRecord(ctx, shard, key) }
+	return rd.from.scanner.EachCommittedHold(value, read, func(h scan.CommittedHold) error {
+		rd.readEffects(h)
+		return nil
+	})
 }
 
-func (rd *valueReader) readEffects(of *storev1.DecidedHold, e *storev1.Effects) {
-	for _, change := range e.GetCollections().GetChanges() {
+func (rd *valueReader) readEffects(h scan.CommittedHold) {
+	for _, change := range h.Effects.GetCollections().GetChanges() {
 		for _, entry := range change.GetEntries() {
-			if rd.is(of.GetKind()) && !entry.GetDeleted() {
-				rd.yieldEntry(change.GetName(), of.GetKey(), entry.GetKey(), entry.GetValue())
+			if rd.is(h.Kind) && !entry.GetDeleted() {
+				rd.yieldEntry(change.GetName(), h.Key, entry.GetKey(), entry.GetValue())
 			}
 		}
 	}
-	for _, m := range e.GetMessages() {
+	for _, m := range h.Effects.GetMessages() {
 		if m.GetCancel() || fanout.IsMethod(m.GetMethod()) || !rd.is(m.GetKind()) {
 			continue
 		}

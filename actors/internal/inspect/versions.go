@@ -15,7 +15,7 @@ import (
 
 // countedSources lists the sources of a count, which reads one source in all shards before it reads the next.
 // Its cursor is a source, a shard, and the next key without the source's prefix.
-var countedSources = []source{sourceDecisions, sourceStates, sourceEntries, sourceResults, sourceTransactions, sourceMail, sourceOutbox}
+var countedSources = sourcesExcept(sourceHeads)
 
 const (
 	// A page of a count reads about countedRecords records. Each scan costs as much as scanCost records.

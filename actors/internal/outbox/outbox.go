@@ -82,7 +82,10 @@ type Outbox[M any] struct {
 	// Invariant: empty unless a commit is in flight.
 	committing []*Queue[M]
 	ready      []*Queue[M] // the queues that may have messages to send
-	settled    [][]byte    // the keys of delivered messages, which the next commit deletes
+	// settled has the keys of delivered messages, which the next commit deletes. settledCommitting has those
+	// that the commit in flight deletes.
+	settled, settledCommitting [][]byte
+	hurried                    bool // settled is a reason for a commit
 	// dropped lists the messages that the next commit deletes for an operator, and droppedCommitting lists
 	// those of the commit in flight. They stay in their queues until the deletion is durable.
 	// Invariant: the outbox is paused while either list has an element.
@@ -211,10 +214,23 @@ func (o *Outbox[M]) remove(q *Queue[M], i, j int) {
 	q.encoded -= min(q.encoded, j) - min(q.encoded, i)
 }
 
-// Changed reports whether the outbox needs a commit. The deletion of delivered messages needs none,
+// Changed reports whether the outbox needs a commit. The deletion of delivered messages usually needs none,
 // because the receiver skips those messages if they are sent again.
 func (o *Outbox[M]) Changed() bool {
-	return len(o.changed) > 0 || len(o.origins.dirty) > 0 || o.pause.pending&Dirty != 0
+	return len(o.changed) > 0 || len(o.origins.dirty) > 0 || o.pause.pending&Dirty != 0 || o.hurried
+}
+
+// HurryDeletions makes the deletion of the messages that have been delivered a reason for a commit. It returns
+// the commits that contain such deletions.
+func (o *Outbox[M]) HurryDeletions() (pending Pending) {
+	if len(o.settled) > 0 {
+		o.hurried = true
+		pending |= Dirty
+	}
+	if len(o.settledCommitting) > 0 {
+		pending |= Committing
+	}
+	return pending
 }
 
 // Encode adds the changes since the last commit to the commit that is starting. If it fails, the shard must
@@ -223,7 +239,9 @@ func (o *Outbox[M]) Encode(b *commit.Buffer) error {
 	for _, key := range o.settled {
 		b.Records = append(b.Records, storage.Record{Key: key, Delete: true})
 	}
+	o.settledCommitting = o.settled
 	o.settled = nil
+	o.hurried = false
 	for _, q := range o.changed {
 		q.isChanged = false
 		if q.encoded == len(q.entries) { // they have been delivered, and a commit without records gets no verdict
@@ -273,6 +291,7 @@ func (o *Outbox[M]) Committed() (resumed bool) {
 		o.remove(d.queue, at, at+1)
 	}
 	o.droppedCommitting = nil
+	o.settledCommitting = nil
 	o.origins.committed()
 	return o.pause.committed()
 }
@@ -293,6 +312,9 @@ func (o *Outbox[M]) Rollback() {
 	o.committing = o.committing[:0]
 	o.dropped = nil
 	o.droppedCommitting = nil
+	o.settled = append(o.settledCommitting, o.settled...)
+	o.settledCommitting = nil
+	o.hurried = false
 	o.origins.rollback()
 	o.pause.rollback()
 }

@@ -57,6 +57,32 @@ func TestRollbackRemovesTheMessagesThatAreNotDurable(t *testing.T) {
 	})
 }
 
+func TestDeletionsOutlastARollback(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newShard(t, durable)
+		s.add(1, "a")
+		s.commit()
+		s.expect("after the commit", "a")
+		s.finish(0, nil)
+		s.startCommit()
+		if got := s.box.HurryDeletions(); got != outbox.Committing {
+			t.Errorf("during the commit, the deletions are %b", got)
+		}
+		s.rollback()
+		if got := s.box.HurryDeletions(); got != outbox.Dirty || !s.box.Changed() {
+			t.Errorf("after the rollback, the deletions are %b, and Changed is %t", got, s.box.Changed())
+		}
+		s.commit()
+		if got := s.box.HurryDeletions(); got != 0 {
+			t.Errorf("after the next commit, the deletions are %b", got)
+		}
+		s = s.restart()
+		s.Run()
+		s.expect("in the next activation", "")
+	})
+}
+
 func TestStoreThatIsNotDurable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

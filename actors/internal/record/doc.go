@@ -24,6 +24,8 @@
 //	'y' shard                       the highest message number accepted from that shard
 //	'z'                             the time at which the grains were paused
 //
+// A new table also needs its [Traits], by which exports and the type check find it.
+//
 // Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number,
 // a ticket or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer
 // names the table of the record that the timer is for: 's', 'o' or 'm'; see also [PurgeDue]. The value of an entry in

@@ -41,5 +41,6 @@
 // transit when the export began therefore appears exactly once, either as a waiting message or
 // through its effect on the state. A message that is sent or becomes due between two pages can
 // appear on both pages or on neither. Pausing the grains does not prevent that, because calls still
-// send messages.
+// send messages. The messages of a transaction that has committed count as in transit, so the first page
+// waits for the holds that contain them.
 package scan

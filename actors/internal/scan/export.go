@@ -47,6 +47,9 @@ func (p *exporter) page(ctx context.Context) (err error) {
 		return p.nextPart(ctx)
 	}
 	if p.q.GetAfter() == "" {
+		if err := p.awaitHeldMessages(ctx); err != nil {
+			return err
+		}
 		p.name, err = p.first(ctx)
 	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && p.asksFor(name) {
 		p.name, p.after = name, after

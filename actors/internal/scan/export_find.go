@@ -40,7 +40,7 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 	err := s.eachShard(func(shard uint32) error {
 		names := make(map[string]struct{})
 		found[shard] = names
-		for _, table := range []byte{record.TableState, record.TableDedup, record.TableGuard, record.TableMail, record.TableHeads} {
+		for _, table := range record.Tables(record.NamesGrain, 0) {
 			for from := []byte{table}; from != nil; {
 				next := []byte(nil)
 				err := s.Records.Scan(ctx, shard, from, []byte{table + 1}, func(key, _ []byte) bool {
@@ -109,10 +109,12 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 
 // tables returns the tables, other than the states, that can have records of the kind.
 func (p *exporter) tables() []byte {
-	if p.sends() {
-		return []byte{record.TableGuard, record.TableDedup, record.TableMail, record.TableHeads}
+	var without record.Traits
+	if !p.sends() {
+		without = record.UserKindsOnly
 	}
-	return []byte{record.TableGuard, record.TableDedup}
+	isState := func(table byte) bool { return table == record.TableState }
+	return slices.DeleteFunc(record.Tables(record.NamesGrain, without), isState)
 }
 
 // incomingKeys returns the keys after the previous page that have a message in transit.

@@ -2,7 +2,9 @@ package scan
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -58,10 +61,75 @@ func (s *Scanner) readUnheld(ctx context.Context, shard uint32, name, key string
 	if err := s.awaitHolds(ctx, name, held); err != nil {
 		return nil, false, err
 	}
-	if e := h.effects; len(e.GetMessages()) > 0 || len(e.GetGuards()) > 0 || e.GetCollections() != nil {
+	if !changesOnlyTheState(h.effects) {
 		return nil, false, failure.Wrap(h.refused, failure.Overloaded, "%s/%s has changes of a transaction that cannot be stored yet: %v", name, key, h.refused).After(time.Second)
 	}
 	return h.record, h.refused == nil, nil
+}
+
+// changesOnlyTheState reports whether the record of a grain's state can show all of some effects, which may be nil.
+func changesOnlyTheState(e *storev1.Effects) bool {
+	shown := &storev1.Effects{Changed: e.GetChanged(), State: e.GetState(), Listing: e.GetListing()}
+	return shown.SizeVT() == e.SizeVT()
+}
+
+// CommittedHold is a hold whose transaction has committed.
+type CommittedHold struct {
+	Shard     uint32
+	Kind, Key string
+	Effects   *storev1.Effects
+	record    []byte // of the grain's state
+}
+
+// EachCommittedHold passes to visit the holds that a record of decisions names, unless they have ended. The
+// function read returns a record, or nil.
+func (s *Scanner) EachCommittedHold(decisions []byte, read func(shard uint32, key []byte) ([]byte, error), visit func(CommittedHold) error) error {
+	var all storev1.Decisions
+	if err := proto.Unmarshal(decisions, &all); err != nil {
+		return err
+	}
+	for _, decision := range all.GetDecisions() {
+		for _, of := range decision.GetHolds() {
+			shard := keyspace.Shard(of.GetKey(), uint32(s.Shards))
+			stored, err := read(shard, record.AppendStateKey(nil, of.GetKind(), of.GetKey()))
+			if err != nil {
+				return err
+			}
+			e, _, err := record.CutEnvelope(stored)
+			var hold storev1.Hold
+			if err := cmp.Or(err, proto.Unmarshal(e.Hold, &hold)); err != nil {
+				return err
+			}
+			if hold.GetNumber() != of.GetNumber() {
+				continue
+			}
+			err = visit(CommittedHold{Shard: shard, Kind: of.GetKind(), Key: of.GetKey(), Effects: hold.GetEffects(), record: stored})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// awaitHeldMessages waits for the committed holds that have messages for the exported kinds. It is not enough
+// to wait for a hold when its grain is exported, because the recipients may have been exported by then.
+func (p *exporter) awaitHeldMessages(ctx context.Context) error {
+	s := p.s
+	read := func(shard uint32, key []byte) ([]byte, error) { return s.readRecord(ctx, shard, key) }
+	exported := func(m *storev1.SentMessage) bool { return !m.GetCancel() && p.asksFor(s.storedName(m.GetKind())) }
+	return s.eachShard(func(home uint32) error {
+		decisions, err := read(home, []byte{record.TableDecisions})
+		if err != nil {
+			return err
+		}
+		return s.EachCommittedHold(decisions, read, func(h CommittedHold) (err error) {
+			if slices.ContainsFunc(h.Effects.GetMessages(), exported) {
+				_, _, err = s.readUnheld(ctx, h.Shard, h.Kind, h.Key, h.record)
+			}
+			return err
+		})
+	})
 }
 
 // awaitHolds returns once the given holds of a kind have ended or have a known outcome, and sets their records.
