@@ -59,10 +59,10 @@ type hold struct {
 const (
 	// askAfter is the age at which a hold asks for its outcome, and the interval of later questions.
 	askAfter = 200 * time.Millisecond
-	// An attempt that has other holds waits attemptPatience for a grain. Other calls wait callPatience,
+	// A try that has other holds waits tryPatience for a grain. Other calls wait callPatience,
 	// which exceeds the time in which a lost node is replaced.
-	attemptPatience = time.Second
-	callPatience    = 10 * time.Second
+	tryPatience  = time.Second
+	callPatience = 10 * time.Second
 )
 
 // mayBeHeld reports whether the records of a kind may have an envelope, and therefore a hold. A lock may
@@ -120,8 +120,8 @@ func (hs *holds) dropped(g *grain) {
 	}
 }
 
-// attemptOf returns the attempt that holds a grain.
-func (*holds) attemptOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
+// tryOf returns the try that holds a grain.
+func (*holds) tryOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
 
 // cancels reports whether a grain has a hold that may cancel one of its tasks.
 func (*holds) cancels(g *grain) bool {
@@ -232,7 +232,7 @@ func (hs *holds) describe(g *grain) *kind.Hold {
 	if g == nil || !g.is(held) {
 		return nil
 	}
-	s, home := hs.shard, hs.attemptOf(g).GetHome()
+	s, home := hs.shard, hs.tryOf(g).GetHome()
 	return &kind.Hold{
 		Kind: s.rt.catalog.CurrentName(g.kind.kind.Name()), Key: g.key,
 		Home: home, Shard: keyspace.Shard(home, uint32(len(s.rt.shards))),

@@ -32,7 +32,7 @@ type holdCall struct {
 func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*call, error) {
 	out, ok := op.Reply.(*quernv1.HoldResponse)
 	if !ok || in.GetStep() == nil || op.Session.ID != "" {
-		return nil, failure.New(failure.InvalidField, "the step of the transaction is malformed")
+		return nil, failure.New(failure.InvalidField, "the request about a hold is malformed")
 	}
 	if in.GetOutcome() == nil && in.GetErase() == nil {
 		if index = r.catalog.Index(in.GetKind()); index < 0 {
@@ -135,7 +135,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		return
 	}
 	if g.is(held | busy) {
-		patience := attemptPatience
+		patience := tryPatience
 		if in.GetAlone() {
 			patience = callPatience
 		}
@@ -163,7 +163,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 // mayAwait reports whether a Prepare may wait for a held grain. One that has arrived twice would wait for
 // itself.
 func (hs *holds) mayAwait(g *grain, in *quernv1.HoldPrepare) bool {
-	holder := hs.attemptOf(g)
+	holder := hs.tryOf(g)
 	if in.GetAlone() {
 		return holder.GetNumber() != in.GetAttempt().GetNumber() || holder.GetHome() != in.GetAttempt().GetHome()
 	}

@@ -100,7 +100,7 @@ func (r *Runtime) LosePower() {
 		s.box.post(func() {
 			s.waits.failParked(errPowerLost)
 			s.waits.failSlow(errPowerLost)
-			s.transactions.endAttempts(func(c *call) { c.complete(errPowerLost) })
+			s.transactions.endTries(func(c *call) { c.complete(errPowerLost) })
 			s.ownership.reload(errPowerLost)
 			s.interruptedAttempts.lose()
 		})

@@ -10,9 +10,10 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// A Composer is a kind whose commands consist of steps on other grains. This file admits such a call, once
-// the grains of its shard are resident, and runs the steps of a Gatherer, which are independent. The steps
-// of any other Composer are a transaction; see transactions_turn.go.
+// A Composer is a kind whose commands consist of operations on other grains, each of which a Step describes.
+// This file admits such a call, once the grains of its shard are resident. It also runs the operations of a
+// Gatherer, which are independent. Those of any other Composer are the steps of a transaction; see
+// transactions_turn.go.
 
 // grainOf returns the grain that transactions.admit last found for a step, or nil if no grain was
 // found.
@@ -21,7 +22,7 @@ func grainOf(st *Step) *grain {
 	return g
 }
 
-// transactions is the part that runs calls on several grains: transactions, independent steps and
+// transactions is the part that runs calls on several grains: transactions, independent operations and
 // imports. It stores nothing itself: its changes are committed with the grains, or as decisions.
 type transactions struct {
 	part
@@ -33,12 +34,12 @@ type transactions struct {
 	// alone is the grain of the independent operation whose handler is running.
 	// Invariant: alone is nil between turns.
 	alone *grain
-	// attempts holds the running attempts, by their numbers.
-	attempts map[uint64]*transaction
+	// tries has the running tries, by their numbers.
+	tries map[uint64]*transaction
 	// loadWaiters contains the calls that need the stored decisions.
 	// Invariant: empty once those are loaded.
 	loadWaiters waitQueue
-	// stateChunks holds the chunks received so far of each state that is imported in several
+	// stateChunks has the chunks received so far of each state that is imported in several
 	// chunks.
 	stateChunks map[*grain][]byte
 }
@@ -167,7 +168,7 @@ func (tx *transactions) admit(c *call) {
 	clear(tx.items)
 }
 
-// awaitsHold reports whether a call with independent steps has to wait, because one of its grains is held.
+// awaitsHold reports whether a call with independent operations has to wait, because one of its grains is held.
 func (tx *transactions) awaitsHold(c *call) bool {
 	at := slices.IndexFunc(tx.items, func(g *grain) bool { return g.is(held) })
 	if at >= 0 {
@@ -188,7 +189,7 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 	on.extras().loadWaiters.add(&tx.shard.waiting, c)
 }
 
-// eachTurn runs the turn of a call whose steps succeed or fail independently.
+// eachTurn runs the turn of a call whose operations succeed or fail independently.
 func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	s := tx.shard
 	c.epoch, c.wrote = s.ownership.epoch(), true
@@ -266,8 +267,8 @@ func (tx *transactions) stepFlags(c *call) (flags grainFlags) {
 	return flags
 }
 
-// skipUnreadable removes from q the calls that consist of independent steps. It resumes
-// those calls, which then skip their steps on the grain g, whose record cannot be decoded.
+// skipUnreadable removes from q the calls that consist of independent operations. It resumes
+// those calls, which then skip their operations on the grain g, whose record cannot be decoded.
 func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 	s := tx.shard
 	independent := q.extract(func(c *call) bool { return c.steps != nil && s.rt.kinds.gathers(c.kindIndex) })

@@ -57,15 +57,15 @@ func (tx *transactions) awaitDecisions(c *call) bool {
 	return true
 }
 
-// decide ends a transaction's attempt with a decision, which joins the next commit.
+// decide ends a transaction's try with a decision, which joins the next commit.
 func (tx *transactions) decide(t *transaction) {
 	s := tx.shard
-	d := &storev1.Decision{Attempt: t.attempt}
-	d.Holds = t.endAttempt()
+	d := &storev1.Decision{Attempt: t.try}
+	d.Holds = t.endTry()
 	s.gate.charge(s.decisions.Decide(d))
 }
 
-// outcomeTurn answers a question about a hold. While its attempt is running, there is no outcome yet.
+// outcomeTurn answers a question about a hold. While its try is running, there is no outcome yet.
 func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quernv1.HoldResponse) {
 	s := tx.shard
 	if s.ownership.epoch() < asked.GetAttempt()>>epochs.Shift { // a former owner, which has not noticed that yet
@@ -75,19 +75,19 @@ func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quern
 	if tx.awaitDecisions(c) {
 		return
 	}
-	if tx.attempts[asked.GetAttempt()] == nil {
+	if tx.tries[asked.GetAttempt()] == nil {
 		out.Status = s.decisions.Outcome(asked)
 	}
 	s.ownership.reply(c, nil)
 }
 
-// busy reports whether an attempt is running.
-func (tx *transactions) busy() bool { return len(tx.attempts) > 0 }
+// busy reports whether a try is running.
+func (tx *transactions) busy() bool { return len(tx.tries) > 0 }
 
-// reset passes the calls to the next activation, in which they start new attempts.
+// reset passes the calls to the next activation, in which they start new tries.
 func (tx *transactions) reset() {
 	o := &tx.shard.ownership
 	tx.running = nil
-	tx.endAttempts(o.deferCall)
+	tx.endTries(o.deferCall)
 	o.deferAll(&tx.loadWaiters)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // An import brings keys from another store, with one command for many keys of a shard. Each key is
-// an independent step. The kind decides whether the imported state replaces the existing state
+// an independent operation. The kind decides whether the imported state replaces the existing state
 // ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
 // some of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
 // merged with the data that the grain already has. Repeating an import therefore changes nothing.

@@ -57,12 +57,12 @@ func (tx *transactions) awaitPurges(c *call) {
 		}
 	}
 	t.abort()
-	tx.beginAttempt(t)
-	attempt := t.leave()
+	tx.beginTry(t)
+	try := t.leave()
 	s.activation.inBackground(time.Duration(t.deadline)-time.Since(clockOrigin), func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
 		return func() {
-			if t.attempt == attempt {
+			if t.try == try {
 				tx.purgesEnded(c, ops)
 			}
 		}

@@ -2,7 +2,7 @@
 //
 // A transaction has happened once its decision is durable. Only then does the home finish the holds that the
 // decision lists. It forgets the decision when all of them have confirmed that durably. Only commits are
-// recorded: an attempt that has ended without a decision has aborted. A decision passes these stages:
+// recorded: a try that has ended without a decision has aborted. A decision passes these stages:
 //
 //	new ──Encode──► committing ──Committed──► durable ◄──a hold fails── finishing ──► forgotten
 //	 │                  │                        └──────Finish is sent─────►┘
@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	// maxBytes is the size of the open decisions at which a shard starts no attempt.
+	// maxBytes is the size of the open decisions at which a shard starts no try.
 	maxBytes = 1 << 20
 	// RetryDelay is the pause after a failure. It is also how long a forgotten decision stays in the store
 	// if nothing else is committed.
@@ -155,8 +155,8 @@ func (s *Set) Decide(d *storev1.Decision) (bytes int) {
 	return len(added.encoded)
 }
 
-// Outcome returns the outcome of the holds that a question names, whose attempt must have ended. An
-// attempt can decide only in the activation that began it, so a hold that is not listed never commits. The
+// Outcome returns the outcome of the holds that a question names, whose try must have ended. A
+// try can decide only in the activation that began it, so a hold that is not listed never commits. The
 // status is unspecified while the decision is not durable.
 func (s *Set) Outcome(asked *storev1.Decision) quernv1.HoldStatus {
 	isAsked := func(h *storev1.DecidedHold) bool {

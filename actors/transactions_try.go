@@ -20,20 +20,21 @@ import (
 )
 
 // The home of a transaction is the shard of its key. The grains of other shards take part through holds
-// (holds.go), which the home collects in an attempt before its deciding turn. An attempt lives in one
-// activation. If it ends without a decision, its holds are aborted.
+// (holds.go), which the home collects in a try before its deciding turn. A try lives in one
+// activation. If it ends without a decision, its holds are aborted. The stored and wire formats call a try an
+// Attempt.
 //
 // Conflicts are resolved by age, with the rule "wait-die" (Rosenkrantz, Stearns and Lewis, "System Level
-// Concurrency Control for Distributed Database Systems", TODS 1978). An attempt waits for a held grain only
-// if it is older than the holder, or has asked for no other hold. Otherwise it ends, and the next attempt
+// Concurrency Control for Distributed Database Systems", TODS 1978). A try waits for a held grain only
+// if it is older than the holder, or has asked for no other hold. Otherwise it ends, and the next try
 // keeps its age and first waits for that grain alone.
 
 const (
-	// transactionLimit is the time after which a transaction starts no further attempt.
+	// transactionLimit is the time after which a transaction starts no further try.
 	transactionLimit = 30 * time.Second
-	// An attempt that has ended for another reason than a conflict is followed by a random pause of up to
-	// firstAttemptPause, which doubles up to attemptPatience.
-	firstAttemptPause = 50 * time.Millisecond
+	// A try that has ended for another reason than a conflict is followed by a random pause of up to
+	// firstTryPause, which doubles up to tryPatience.
+	firstTryPause = 50 * time.Millisecond
 	// maxSetbacks is how often a transaction finds a grain of its home taken, before it asks for a hold on
 	// that grain. A hold costs two commits, but nobody can take it away.
 	maxSetbacks = 8
@@ -48,14 +49,14 @@ type transaction struct {
 	// The fields below are set by the first turn.
 	id       string // identifies the calls
 	call     *call
-	home     *transactions // of the activation in which the last attempt began
+	home     *transactions // of the activation in which the last try began
 	began    int64         // the transaction's age, by the shard's clock
 	deadline int64         // see moment
-	// attempt is the number of the running attempt, or 0. away is set while the call is in no list,
-	// because the attempt waits for replies or pauses.
-	attempt uint64
-	away    bool
-	// first is the party that the next attempt asks before the others, or nil.
+	// try is the number of the running try, or 0. away is set while the call is in no list,
+	// because the try waits for replies or pauses.
+	try  uint64
+	away bool
+	// first is the party that the next try asks before the others, or nil.
 	first    *party
 	setbacks int
 	pause    time.Duration
@@ -73,7 +74,7 @@ type party struct {
 	steps     []uint32
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
-	// hold is the number of the running attempt's hold, or 0, and results are those of its operations.
+	// hold is the number of the running try's hold, or 0, and results are those of its operations.
 	hold    uint64
 	results []*quernv1.TransactionResult
 }
@@ -88,7 +89,7 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 		st := &steps[i]
 		at := slices.IndexFunc(t.parties, func(p party) bool { return p.kindIndex == st.KindIndex && p.key == st.Key })
 		if at < 0 {
-			// A test with a simulated clock has one shard, and must reach the steps of the protocol anyway.
+			// A test with a simulated clock has one shard, and must reach the stages of the protocol anyway.
 			away := keyspace.Shard(st.Key, shards) != home || (r.cfg.Now != nil && t.calls)
 			at = len(t.parties)
 			t.parties = append(t.parties, party{kindIndex: st.KindIndex, key: st.Key, prepares: away && r.mayPrepare(command, st.KindIndex)})
@@ -101,7 +102,7 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 // prepares reports whether the grain of a step takes part through a hold. t may be nil.
 func (t *transaction) prepares(step int) bool { return t != nil && t.parties[t.partyOf[step]].prepares }
 
-// unasked returns the parties whose holds the attempt should ask for next.
+// unasked returns the parties whose holds the try should ask for next.
 func (t *transaction) unasked() (parties []*party) {
 	if p := t.first; p != nil && p.hold == 0 {
 		return []*party{p}
@@ -119,10 +120,10 @@ func (t *transaction) holdsAny() bool {
 }
 
 func (t *transaction) describe() *storev1.Attempt {
-	return &storev1.Attempt{Home: t.call.key, Number: t.attempt, BeganMs: t.began}
+	return &storev1.Attempt{Home: t.call.key, Number: t.try, BeganMs: t.began}
 }
 
-// older reports whether an attempt may wait for another. The order is total.
+// older reports whether a try may wait for another. The order is total.
 func (r *Runtime) older(a, b *storev1.Attempt) bool {
 	shards := uint32(len(r.shards))
 	return cmp.Or(
@@ -148,9 +149,9 @@ func (tx *transactions) blocked(c *call) bool {
 		t.first = p
 		t.setbacks = 0
 		s.box.ready.push(c)
-	case t.holdsAny() && g.is(held) && s.rt.older(t.describe(), s.holds.attemptOf(g)):
-		if !s.holds.wait(g, c, attemptPatience) {
-			tx.pauseAttempts(c, p)
+	case t.holdsAny() && g.is(held) && s.rt.older(t.describe(), s.holds.tryOf(g)):
+		if !s.holds.wait(g, c, tryPatience) {
+			tx.pauseTries(c, p)
 		}
 	default:
 		t.abort()
@@ -165,26 +166,27 @@ func (r *Runtime) mayPrepare(command proto.Message, kindIndex int) bool {
 	return ok && mayBeHeld(r.kinds[kindIndex].kind, r.kinds[kindIndex].userCode)
 }
 
-// beginAttempt gives a transaction that has no attempt a new one.
-func (tx *transactions) beginAttempt(t *transaction) {
-	if t.attempt != 0 {
+// beginTry gives a transaction that has no try a new one.
+func (tx *transactions) beginTry(t *transaction) {
+	if t.try != 0 {
 		return
 	}
-	if tx.attempts == nil {
-		tx.attempts = make(map[uint64]*transaction)
+	if tx.tries == nil {
+		tx.tries = make(map[uint64]*transaction)
 	}
-	t.home, t.attempt = tx, tx.shard.numbers.next()
-	tx.attempts[t.attempt] = t
+	t.home = tx
+	t.try = tx.shard.numbers.next()
+	tx.tries[t.try] = t
 }
 
-// leave notes that the call is in no list until an event of the running attempt, and returns that attempt.
-func (t *transaction) leave() (attempt uint64) {
+// leave notes that the call is in no list until an event of the running try, and returns that try.
+func (t *transaction) leave() (try uint64) {
 	c := t.call
 	t.away = true
 	c.admitted = true
 	c.waitUntil = 0
 	c.client = nil
-	return t.attempt
+	return t.try
 }
 
 // prepare asks some parties for holds. The call gets its next turn when they have all replied.
@@ -193,11 +195,11 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 	if tx.awaitDecisions(c) {
 		return
 	}
-	if err := tx.refuseAttempt(t); err != nil {
+	if err := tx.refuseTry(t); err != nil {
 		c.complete(err)
 		return
 	}
-	tx.beginAttempt(t)
+	tx.beginTry(t)
 	alone := len(parties) == 1 && !t.holdsAny()
 	ops := make([]*handles.Operation, len(parties))
 	for i, p := range parties {
@@ -206,34 +208,35 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 			c.complete(failure.Wrap(err, failure.InvalidField, "cannot encode the transaction: %v", err))
 			return
 		}
-		step := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone}
+		request := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone}
 		if s.rt.kinds[p.kindIndex].userCode {
-			step.Receipt = c.receipt()
+			request.Receipt = c.receipt()
 		}
 		o, in := holdOperation(s.rt.kinds[p.kindIndex].kind.Name(), p.key)
-		o.Info, in.Step = c.info, &quernv1.HoldRequest_Prepare{Prepare: step}
+		o.Info = c.info
+		in.Step = &quernv1.HoldRequest_Prepare{Prepare: request}
 		ops[i] = o
 	}
 	timeout := time.Duration(t.deadline) - time.Since(clockOrigin)
 	if !alone { // the other grains must not stay held while one of them has no owner
-		timeout = min(timeout, 2*attemptPatience+4*t.pause)
+		timeout = min(timeout, 2*tryPatience+4*t.pause)
 	}
-	attempt := t.leave()
+	try := t.leave()
 	s.activation.inBackground(timeout, func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
-		return func() { tx.prepared(t, attempt, parties, ops) }
+		return func() { tx.prepared(t, try, parties, ops) }
 	})
 }
 
-// refuseAttempt returns an error if the transaction may not ask for holds.
-func (tx *transactions) refuseAttempt(t *transaction) error {
+// refuseTry returns an error if the transaction may not ask for holds.
+func (tx *transactions) refuseTry(t *transaction) error {
 	s := tx.shard
 	switch {
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		return errStopping
 	case int64(time.Since(clockOrigin)) >= t.deadline:
 		return failure.New(failure.Overloaded, "the transaction could not get its grains in time; nothing was done").After(time.Second)
-	case t.attempt == 0 && s.decisions.Full():
+	case t.try == 0 && s.decisions.Full():
 		s.counts.overloaded.Add(1)
 		return failure.New(failure.Overloaded, "too many transactions of this shard are waiting for other shards to finish them").After(time.Second)
 	default:
@@ -262,7 +265,7 @@ type holdExchange struct {
 	reply   quernv1.HoldResponse
 }
 
-// holdOperation returns an operation for a grain, and its request, whose step the caller must set.
+// holdOperation returns an operation for a grain, and its request, whose field Step the caller must set.
 func holdOperation(kind, key string) (*handles.Operation, *quernv1.HoldRequest) {
 	x := new(holdExchange)
 	x.request.Kind, x.request.Key = kind, key
@@ -306,9 +309,9 @@ func (r *Runtime) sendHolds(ctx context.Context, ops []*handles.Operation) {
 }
 
 // prepared handles the replies of some parties.
-func (tx *transactions) prepared(t *transaction, attempt uint64, parties []*party, ops []*handles.Operation) {
+func (tx *transactions) prepared(t *transaction, try uint64, parties []*party, ops []*handles.Operation) {
 	s := tx.shard
-	if t.attempt != attempt { // the call has failed; its holds ask for their outcome
+	if t.try != try { // the call has failed; its holds ask for their outcome
 		return
 	}
 	c := t.call
@@ -336,7 +339,7 @@ func (tx *transactions) prepared(t *transaction, attempt uint64, parties []*part
 	case failed != nil:
 		c.complete(failed)
 	case hindered:
-		tx.pauseAttempts(c, t.first)
+		tx.pauseTries(c, t.first)
 	default:
 		if t.first != nil {
 			s.counts.retried.Add(1)
@@ -364,30 +367,30 @@ func hinders(err error) bool {
 	return failure.OutcomeOf(err) == failure.Unknown && !errors.Is(err, failure.Internal)
 }
 
-// pauseAttempts ends the attempt, and gives the call another turn after a pause. The pause lets a slow
-// handler get a grain that the attempt held while it waited for that handler.
-func (tx *transactions) pauseAttempts(c *call, awaited *party) {
+// pauseTries ends the try, and gives the call another turn after a pause. The pause lets a slow
+// handler get a grain that the try held while it waited for that handler.
+func (tx *transactions) pauseTries(c *call, awaited *party) {
 	s, t := tx.shard, c.txn
 	t.abort()
 	s.counts.retried.Add(1)
-	t.pause = min(max(2*t.pause, firstAttemptPause), attemptPatience)
+	t.pause = min(max(2*t.pause, firstTryPause), tryPatience)
 	if int64(time.Since(clockOrigin)+t.pause) >= t.deadline {
 		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", s.rt.kinds[awaited.kindIndex].kind.Name(), awaited.key).After(time.Second))
 		return
 	}
-	tx.beginAttempt(t)
-	attempt := t.leave()
+	tx.beginTry(t)
+	try := t.leave()
 	s.activation.postAfter(t.pause/2+rand.N(t.pause/2), func() {
-		if t.attempt == attempt {
+		if t.try == try {
 			t.away = false
 			s.box.ready.push(c)
 		}
 	})
 }
 
-// endAttempt ends the running attempt, and returns its holds.
-func (t *transaction) endAttempt() (holds []*storev1.DecidedHold) {
-	if t.attempt == 0 {
+// endTry ends the running try, and returns its holds.
+func (t *transaction) endTry() (holds []*storev1.DecidedHold) {
+	if t.try == 0 {
 		return nil
 	}
 	for i := range t.parties {
@@ -396,15 +399,16 @@ func (t *transaction) endAttempt() (holds []*storev1.DecidedHold) {
 			p.hold, p.results = 0, nil
 		}
 	}
-	delete(t.home.attempts, t.attempt)
-	t.attempt, t.away = 0, false
+	delete(t.home.tries, t.try)
+	t.try = 0
+	t.away = false
 	return holds
 }
 
-// abort ends the running attempt, if there is one, without a decision. It does not wait for the holds to
+// abort ends the running try, if there is one, without a decision. It does not wait for the holds to
 // end, because a hold that is not told asks.
 func (t *transaction) abort() {
-	holds := t.endAttempt()
+	holds := t.endTry()
 	if len(holds) == 0 || t.home.shard.rt.life.stopping.Load() {
 		return
 	}
@@ -416,9 +420,9 @@ func (t *transaction) abort() {
 	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
 }
 
-// endAttempts aborts all attempts, and passes the calls that are in no list to a function.
-func (tx *transactions) endAttempts(away func(*call)) {
-	for _, t := range tx.attempts {
+// endTries aborts all tries, and passes the calls that are in no list to a function.
+func (tx *transactions) endTries(away func(*call)) {
+	for _, t := range tx.tries {
 		wasAway := t.away
 		t.abort()
 		if wasAway {
@@ -428,4 +432,4 @@ func (tx *transactions) endAttempts(away func(*call)) {
 }
 
 // stop fails the calls that wait for other shards, because the node is stopping.
-func (tx *transactions) stop() { tx.endAttempts(func(c *call) { c.complete(errStopping) }) }
+func (tx *transactions) stop() { tx.endTries(func(c *call) { c.complete(errStopping) }) }
