@@ -248,7 +248,7 @@
 // to confirm the epoch. From there on, it follows the rules of all calls.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many
-// grains. Such a request is one call with independent steps ([Gatherer]) and one result.
+// grains. Such a request is one call with independent operations ([Gatherer]) and one result.
 //
 // # Watches
 //
