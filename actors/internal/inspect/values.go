@@ -176,16 +176,39 @@ func (rd *valueReader) read(ctx context.Context, shard uint32, src source, store
 		}
 	case sourceTransactions:
 		rd.readTransaction(stored.Value)
-	case sourceMail, sourceOutbox:
-		msg := new(storev1.MessageRecord)
-		if record.DecodeMessage(stored.Value, msg) == nil {
-			rd.readMessage(msg)
-		}
+	case sourceMail:
+		rd.readStoredMessage(stored.Value)
+	case sourceOutbox:
+		return rd.readOutgoing(ctx, shard, stored)
 	case sourceDecisions:
 		return rd.readDecisions(ctx, stored.Value)
 	case sourceHeads:
 		return rd.readHeads(ctx, shard, string(key), stored.Value)
 	}
+	return nil
+}
+
+func (rd *valueReader) readStoredMessage(value []byte) {
+	msg := new(storev1.MessageRecord)
+	if record.DecodeMessage(value, msg) == nil {
+		rd.readMessage(msg)
+	}
+}
+
+// readOutgoing yields the values of a message in an outbox, unless its recipient's shard has taken it. The record
+// of such a message stays until the sender's next commit, which an idle shard never makes.
+func (rd *valueReader) readOutgoing(ctx context.Context, shard uint32, stored storage.Record) error {
+	if to, number, ok := record.ParseOutboxKey(stored.Key); ok {
+		key := record.AppendTakenKey(nil, shard)
+		value, err := rd.from.readRecord(ctx, to, key)
+		if err != nil {
+			return err
+		}
+		if _, highest, ok := record.ParseTaken(key, value); ok && number <= highest {
+			return nil
+		}
+	}
+	rd.readStoredMessage(stored.Value)
 	return nil
 }
 
