@@ -83,6 +83,8 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 		if err := p.s.readStates(ctx, shard, p.name, q, &chunks[shard][0]); err != nil {
 			return err
 		}
+		// A hold may have the grain's only entries or messages, which no other table shows yet.
+		chunks[shard] = append(chunks[shard], chunkOf(chunks[shard][0].stillHeld))
 		// Read the other tables after the states, so that no record that was committed with one of
 		// those states is missed.
 		for _, table := range p.tables() {

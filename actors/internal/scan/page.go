@@ -38,6 +38,10 @@ type entry struct {
 
 // chunk holds the records that one table of one shard contributes to a page, in key order.
 type chunk struct {
+	// stillHeld has the keys whose holds the store has refused to end. The chunk has their new states, but the
+	// store lacks the other effects of their transactions.
+	stillHeld []string
+
 	// more is true if the keys were found in a table other than the state table.
 	more      bool
 	keys      string // concatenated
@@ -85,6 +89,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	p.states = p.states[:0]
 	p.ends = slices.Grow(p.ends[:0], most)
 	p.truncated = false
+	p.stillHeld = nil
 	var held []*heldKey
 	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
 		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {
@@ -109,7 +114,11 @@ func (p *chunk) replaceStates(held []*heldKey) {
 	for i := range ends {
 		e := p.at(i)
 		if len(held) > 0 && held[0].key == e.key {
-			e.state, held = record.WithoutEnvelope(held[0].record), held[1:]
+			if held[0].refused != nil {
+				p.stillHeld = append(p.stillHeld, e.key)
+			}
+			e.state = record.WithoutEnvelope(held[0].record)
+			held = held[1:]
 		}
 		states = append(states, e.state...)
 		ends[i].state = uint32(len(states))
