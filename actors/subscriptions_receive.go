@@ -154,7 +154,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 				ib := grains[i].ownInbox()
 				s.mail.keep(grains[i], ib, msg)
 				if n == 0 && sb.stuck(ib) && msg.isEntry() {
-					sb.addReceipt(msg).Seq = fanout.Hold
+					sb.addReceipt(msg).Seq = fanout.Pause
 				}
 			case owned:
 				s.mail.deliver(msg, nil)

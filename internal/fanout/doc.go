@@ -34,7 +34,7 @@
 // still needed.
 //
 // The windows of many subscriptions would not fit into one inbox. A failing subscriber with a backlog
-// therefore answers each envelope with a [Hold] receipt, which makes it fall behind at once.
+// therefore answers each envelope with a [Pause] receipt, which makes it fall behind at once.
 //
 // # Entries that cannot be converted
 //

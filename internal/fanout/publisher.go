@@ -19,9 +19,9 @@ const (
 	MaxGaps = 100
 	// KeptEnds is the number of entries that FEED.ended keeps.
 	KeptEnds = 1000
-	// Hold is the sequence number in a receipt that asks for no more entries until the subscriber has
+	// Pause is the sequence number in a receipt that asks for no more entries until the subscriber has
 	// processed those that it has been sent. Version 0.3.0 ignores such a receipt.
-	Hold = 0
+	Pause = 0
 )
 
 // Publisher manages the subscriptions to one feed during one run of a handler. Its errors are like
@@ -109,9 +109,9 @@ func (p *Publisher) Subscribed(to Subscriber) (bool, error) {
 	return s != nil && openGap(s) == nil, err
 }
 
-// Confirm records that a subscriber has processed all entries up to seq, unless seq is [Hold].
+// Confirm records that a subscriber has processed all entries up to seq, unless seq is [Pause].
 func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
-	if seq == Hold {
+	if seq == Pause {
 		return p.pause(from)
 	}
 	key, s, err := p.find(from)
