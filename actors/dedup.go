@@ -61,14 +61,14 @@ type dedupTable struct {
 }
 
 // dedupEntry is the state of one idempotency key in memory. The entry stays in its table for as
-// long as it has a holder: a call with that key, a commit that is not durable yet, or the read of a
+// long as it has a user: a call with that key, a commit that is not durable yet, or the read of a
 // page. Every change of the key goes through its entry, so an entry whose field "known" is set is
 // never stale.
 type dedupEntry struct {
 	table  *dedupTable
 	id     string
 	record []byte // nil if the key has neither a result nor a binding
-	holds  int32
+	users  int32
 	// known is false until the key's record has been read from the store. requested is set while
 	// that read is pending, so that only one read is requested at a time.
 	known, requested bool
@@ -105,27 +105,27 @@ func (t *dedupTable) prefetch() {
 	prefetch.Lines(prefetch.Pointer(unsafe.Pointer(&t.entries)), prefetch.Pointer(unsafe.Pointer(&t.changed)))
 }
 
-// newEntry adds an entry for a key that has no entry. The caller must take a hold on the new entry.
+// newEntry adds an entry for a key that has no entry. The caller must count itself as a user.
 func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
 	e := &dedupEntry{table: t, id: id, known: known}
 	t.entries.Add(e)
 	return e
 }
 
-// release drops one hold on an entry, and removes the entry if no hold remains.
+// release ends one use of an entry, and removes the entry if no user remains.
 func (e *dedupEntry) release() {
 	t := e.table
-	if e.holds > 1 {
-		e.holds--
+	if e.users > 1 {
+		e.users--
 		return
 	}
-	if p := t.scan; p != nil && p.reading && t.part.holdForPage(p, e) {
+	if p := t.scan; p != nil && p.reading && t.part.keepForPage(p, e) {
 		return
 	}
 	t.entries.Delete(e)
 }
 
-// releaseResults drops the call's holds on entries.
+// releaseResults ends the call's uses of entries.
 func (c *call) releaseResults() {
 	for _, e := range c.results {
 		e.release()
@@ -281,7 +281,7 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 		p.note(e.id, at, len(encoded))
 	}
 	e.record = encoded
-	e.holds++
+	e.users++
 	t.changed = append(t.changed, e)
 	t.timers.want(at + d.retention())
 	s.gate.markDirty(t.grain)
@@ -346,7 +346,7 @@ func (d *dedup) acceptsCommand(g *grain, id string) bool {
 func (d *dedup) keepNew(g *grain, id string, r *record.Result) error {
 	r.At = d.shard.now()
 	e := g.dedup().newEntry(id, true)
-	e.holds++
+	e.users++
 	defer e.release()
 	return d.keep(e, r)
 }

@@ -16,7 +16,7 @@ type lookup struct {
 }
 
 // needsLookup reports whether a call must wait until the record of an idempotency key has been
-// read, and queues the read if necessary. The call holds the key's entry until the call completes,
+// read, and queues the read if necessary. The call uses the key's entry until the call completes,
 // so the key is looked up only once, however many turns the call takes.
 func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	t := d.table(g)
@@ -29,7 +29,7 @@ func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 		e = t.newEntry(id, t.surelyNew(id))
 	}
 	if n := len(c.results); n == 0 || c.results[n-1] != e {
-		e.holds++
+		e.users++
 		c.results = append(c.results, e)
 	}
 	if !e.known && !e.requested {

@@ -30,7 +30,7 @@ func (d *dedup) keepReceipt(g *grain, home string, of *quernv1.HoldReceipt) {
 		e = t.newEntry(id, true)
 	}
 	e.known = true
-	e.holds++
+	e.users++
 	defer e.release()
 	at := d.shard.now() + transactionLimit.Milliseconds() + d.retention()/scansPerRetention
 	_ = d.keep(e, &record.Result{At: at, KeptFor: of.GetKeptFor(), Refusal: receipt.Refusal()}) // its strings have been validated

@@ -28,9 +28,9 @@ type resultScan struct {
 	removeUntil int64
 	// queued is set while the scan waits for a page, and keeps the grain resident.
 	// reading is set while that page is being read, unless the scan has abandoned the page.
-	// held lists the entries that stay in the table only because of the read.
+	// kept lists the entries that stay in the table only because of the read.
 	queued, reading bool
-	held            []*dedupEntry
+	kept            []*dedupEntry
 }
 
 // note adds a surviving record to the scan's filter and tally.
@@ -44,7 +44,7 @@ func (p *resultScan) note(id string, at int64, bytes int) {
 type pageQueue struct {
 	waiting    []*dedupTable
 	inProgress bool
-	heldBytes  int // the size of the entries that were released during the read in progress
+	keptBytes  int // the size of the entries that were released during the read in progress
 }
 
 const (
@@ -101,20 +101,20 @@ func (d *dedup) newFilter(t *dedupTable) *filter.Filter {
 	return filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)
 }
 
-// holdForPage keeps an entry in memory until the current read finishes, because the page may
+// keepForPage keeps an entry in memory until the current read finishes, because the page may
 // contain an older record for the same key. If the read is so slow that too many entries have
-// accumulated, holdForPage returns false. The scan then abandons the page and reads it again
+// accumulated, keepForPage returns false. The scan then abandons the page and reads it again
 // later.
-func (d *dedup) holdForPage(p *resultScan, e *dedupEntry) bool {
-	if d.pages.heldBytes += entryBytes + len(e.id) + len(e.record); d.pages.heldBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
-		p.held = append(p.held, e)
+func (d *dedup) keepForPage(p *resultScan, e *dedupEntry) bool {
+	if d.pages.keptBytes += entryBytes + len(e.id) + len(e.record); d.pages.keptBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
+		p.kept = append(p.kept, e)
 		return true
 	}
 	p.reading = false
-	for _, other := range p.held {
+	for _, other := range p.kept {
 		other.release()
 	}
-	p.held = nil
+	p.kept = nil
 	return false
 }
 
@@ -174,7 +174,7 @@ func (d *dedup) startPages() {
 		s.rt.inquire(ctx, pages)
 		s.rt.eraseAtHomes(ctx, pages)
 		return func() {
-			q.inProgress, q.heldBytes = false, 0
+			q.inProgress, q.keptBytes = false, 0
 			for i := range pages {
 				d.pageArrived(&pages[i])
 			}
@@ -224,10 +224,10 @@ func (page *resultPage) describe(id string, value []byte) pagedResult {
 // pageArrived continues a scan with the page that it has waited for.
 func (d *dedup) pageArrived(page *resultPage) {
 	s, t := d.shard, page.table
-	p, held, usable := t.scan, t.scan.held, page.read && t.scan.reading
+	p, kept, usable := t.scan, t.scan.kept, page.read && t.scan.reading
 	p.queued = false
 	p.reading = false
-	p.held = nil
+	p.kept = nil
 	t.grain.extra.pins--
 	switch {
 	case t.grain.is(dropped):
@@ -243,7 +243,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 	default:
 		d.applyPage(t, page)
 	}
-	for _, e := range held {
+	for _, e := range kept {
 		e.release()
 	}
 	s.residents.measure(t.grain)

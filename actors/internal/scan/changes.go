@@ -238,11 +238,11 @@ func interleave(shards []shardChanges, limit int) (hits []*hit) {
 		}
 	}
 	rand.Shuffle(len(active), func(i, j int) { active[i], active[j] = active[j], active[i] })
-	for round := 0; len(active) > 0 && len(hits) < limit; round++ {
+	for rank := 0; len(active) > 0 && len(hits) < limit; rank++ {
 		for _, of := range active {
-			hits = append(hits, &of.hits[round])
+			hits = append(hits, &of.hits[rank])
 		}
-		active = slices.DeleteFunc(active, func(of *shardChanges) bool { return len(of.hits) == round+1 })
+		active = slices.DeleteFunc(active, func(of *shardChanges) bool { return len(of.hits) == rank+1 })
 	}
 	return hits[:min(len(hits), limit)]
 }

@@ -23,7 +23,7 @@
 // An export also finds keys that have kept results, fencing tokens, messages or the sequence number
 // of a feed, but no state. The store has no snapshots, so the export reads a key's results, its
 // messages and the heads of its collections twice, before and after reading the state. The export
-// tries again if the two reads disagree. The export gives up after a few attempts, and then marks
+// tries again if the two reads disagree. The export gives up after a few tries, and then marks
 // the key as changed.
 //
 // A large key takes several pages, whose cursor carries the heads that belong to the exported state.

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// maxAttempts limits how many times the export reads a key that keeps changing.
-	maxAttempts = 8
+	// maxTries limits how many times the export reads a key that keeps changing.
+	maxTries = 8
 	// A key's results are exported together with its state unless they exceed wholeAnswers or
 	// wholeAnswerBytes. Earlier releases cannot import a key in parts, but their grains never
 	// exceed these limits.
@@ -37,7 +37,7 @@ type related struct {
 	manyAnswers bool
 }
 
-// readKey tries up to maxAttempts times to read a key as it was at one point in time. If the key
+// readKey tries up to maxTries times to read a key as it was at one point in time. If the key
 // is too large for one record, r becomes its first part, and readKey returns a cursor for the
 // rest.
 func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *partCursor, err error) {
@@ -47,7 +47,7 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 	if err != nil {
 		return nil, err
 	}
-	for attempt := 1; ; attempt++ {
+	for try := 1; ; try++ {
 		if len(before.answers) > 0 || before.manyAnswers {
 			if err := p.awaitPurge(ctx, shard, key); err != nil {
 				return nil, err
@@ -63,14 +63,14 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 			return nil, err
 		}
 		c.Changed = c.Changed || !sameRecords(before.mail, after.mail)
-		// New results cause another attempt, but do not mark the key as changed; see doc.go.
-		retry := attempt < maxAttempts && (c.Changed || !sameRecords(before.answers, after.answers))
+		// New results cause another try, but do not mark the key as changed; see doc.go.
+		retry := try < maxTries && (c.Changed || !sameRecords(before.answers, after.answers))
 		if !retry {
 			if r.More, err = p.readEntries(ctx, shard, r, c); err != nil {
 				return nil, err
 			}
 		}
-		if retry || (c.Changed && attempt < maxAttempts) {
+		if retry || (c.Changed && try < maxTries) {
 			before = after
 			continue
 		}

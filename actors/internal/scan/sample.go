@@ -50,7 +50,7 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if err != nil { // another attempt would hang too
+	if err != nil { // another try would hang too
 		s.Log.ErrorContext(ctx, "cannot compare all of a sample of grains with their indexes", slog.String("kind", k.Name()), slog.Any("err", err))
 	}
 	for _, index := range k.Indexes() {
