@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/fencing"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -73,14 +74,14 @@ func (e *effects) writes() bool {
 // guard checks the fencing token under which a handler is about to run. Like any other effect, the token
 // is recorded only if the handler succeeds. The grain's guards must be loaded.
 func (e *effects) guard(s *shard, g *grain, guard *handles.Guard) error {
-	current := guardTable{marks: e.marks} // an earlier step may have had a guard
+	current := e.marks // an earlier step may have had a guard
 	if e.marks == nil {
-		current.marks = g.guards().marks
+		current = g.guards().marks
 	}
-	if err := s.guards.check(&current, guard); err != nil {
+	if err := s.guards.check(current, guard); err != nil {
 		return err
 	}
-	if marks := s.guards.with(&current, guard); marks != nil {
+	if marks := fencing.With(current, guard, s.now()); marks != nil {
 		e.marks = marks
 	}
 	return nil

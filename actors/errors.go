@@ -32,8 +32,6 @@ var (
 	errParkFull     = failure.New(failure.Overloaded, "too many waiting operations on this node; try again later").After(time.Second)
 	errNoSession    = failure.New(failure.SessionExpired, "unknown session: it has expired or was closed; open a new one")
 	errSettled      = failure.New(failure.SessionExpired, "the client has already reported this operation as finished, so its result is no longer stored")
-	errGuardsFull   = failure.New(failure.Overloaded,
-		"too many locks have guarded this key in the last 7 days: limit 16; guard it with fewer locks").After(time.Minute)
 )
 
 // isNoAnswer reports whether err is a failure of the runtime rather than a result of the handler.

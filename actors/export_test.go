@@ -173,7 +173,7 @@ func (r *Runtime) WatchersAt(shard uint32) (watchers, topics int) {
 }
 
 // GuardLimit is how many locks a grain remembers.
-const GuardLimit = guardLimit
+const GuardLimit = record.MaxMarks
 
 // CleanAt reports whether a shard has no dirty grains and no commit in flight.
 func (r *Runtime) CleanAt(shard uint32) bool {

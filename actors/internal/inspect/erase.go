@@ -19,7 +19,9 @@ const deletionPoll = 100 * time.Millisecond
 
 // SessionsWithResults returns, for each selected shard, the highest numbers of each stored session that has
 // results to erase.
-func (ins *Inspector) SessionsWithResults(ctx context.Context, selects func(shard uint32) bool) (map[uint32]map[string]session.Numbers, error) {
+func (ins *Inspector) SessionsWithResults(
+	ctx context.Context, selects func(shard uint32) bool,
+) (map[uint32]map[string]session.Numbers, error) {
 	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
@@ -46,7 +48,8 @@ func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[strin
 	err := ins.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		var ses session.Session
 		if err := ses.Decode(value); err != nil {
-			broken = failure.New(failure.Internal, "a session in shard %d cannot be decoded, so its results cannot be erased: %v", shard, err)
+			broken = failure.New(failure.Internal,
+				"a session in shard %d cannot be decoded, so its results cannot be erased: %v", shard, err)
 			return false
 		}
 		if ses.Erase(ses.Highest()) {
@@ -63,7 +66,9 @@ func (ins *Inspector) AwaitSweeps(ctx context.Context) error {
 	for shard := range ins.shards {
 		for _, prefix := range [][]byte{record.PurgeMarks(), {record.TableGarbage}} {
 			if err := ins.awaitDeletion(ctx, shard, prefix); err != nil {
-				return failure.Wrap(err, failure.StoreUnavailable, "shard %d may still have deleted data to remove; check that a node with the program serves it: %v", shard, err)
+				return failure.Wrap(err, failure.StoreUnavailable,
+					"shard %d may still have deleted data to remove; check that a node with the program serves it: %v",
+					shard, err)
 			}
 		}
 	}

@@ -28,7 +28,9 @@ const (
 )
 
 // FindGrains implements KeyService.Find.
-func (ins *Inspector) FindGrains(ctx context.Context, in *quernv1.KeyServiceFindRequest) (*quernv1.KeyServiceFindResponse, error) {
+func (ins *Inspector) FindGrains(
+	ctx context.Context, in *quernv1.KeyServiceFindRequest,
+) (*quernv1.KeyServiceFindResponse, error) {
 	k, err := ins.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err
@@ -60,7 +62,9 @@ func (ins *Inspector) FindGrains(ctx context.Context, in *quernv1.KeyServiceFind
 }
 
 // ListChanges implements KeyService.Changes.
-func (ins *Inspector) ListChanges(ctx context.Context, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
+func (ins *Inspector) ListChanges(
+	ctx context.Context, in *quernv1.KeyServiceChangesRequest,
+) (*quernv1.KeyServiceChangesResponse, error) {
 	k, err := ins.queriedKind(ctx, in)
 	if err != nil {
 		return nil, err

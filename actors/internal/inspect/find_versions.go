@@ -23,10 +23,12 @@ func (ins *Inspector) checkReadable(ctx context.Context, k kind.Indexer, in quer
 	case len(readable) == 0:
 		return ins.checkUnstated(ctx, k, in.GetKind())
 	case version < slices.Max(readable):
-		return failure.New(failure.StateTooNew, "the caller has version %d of the state of %s, but this node has version %d; retry after the node is upgraded",
+		return failure.New(failure.StateTooNew,
+			"the caller has version %d of the state of %s, but this node has version %d; retry after the node is upgraded",
 			slices.Max(readable), in.GetKind(), version).After(time.Second)
 	default:
-		return failure.New(failure.InvalidField, "this node has version %d of the state of %s, but the caller has version %d; upgrade the caller",
+		return failure.New(failure.InvalidField,
+			"this node has version %d of the state of %s, but the caller has version %d; upgrade the caller",
 			version, in.GetKind(), slices.Max(readable))
 	}
 }
@@ -43,15 +45,19 @@ func (ins *Inspector) checkUnstated(ctx context.Context, k kind.Indexer, name st
 		}
 		first := firstVersion(types.history, k)
 		if known.Swap(first) == 0 && version <= first {
-			ins.log.WarnContext(ctx, "a program queries a kind that has upgrades, and does not state which version it reads", slog.String("kind", name),
-				problem.Recent("Build the program with this release of Quern. Declare the kind in it, or give its state type the method QuernVersion."))
+			ins.log.WarnContext(ctx, "a program queries a kind that has upgrades, and does not state which version it reads",
+				slog.String("kind", name),
+				problem.Recent("Build the program with this release of Quern. "+
+					"Declare the kind in it, or give its state type the method QuernVersion."))
 		}
 	}
 	if version <= known.Load() {
 		return nil
 	}
-	return failure.New(failure.InvalidField, "this node has version %d of the state of %s, and the caller does not state which version it reads; "+
-		"build the caller with this release of Quern, and declare the kind in it or give its state type the method QuernVersion; over gRPC, set state_versions", version, name)
+	return failure.New(failure.InvalidField,
+		"this node has version %d of the state of %s, and the caller does not state which version it reads; "+
+			"build the caller with this release of Quern, and declare the kind in it "+
+			"or give its state type the method QuernVersion; over gRPC, set state_versions", version, name)
 }
 
 // firstVersion returns the last version of a kind's state that release 0.4.0 has recorded, or else the first

@@ -28,7 +28,9 @@ func (ins *Inspector) Outcome(ctx context.Context, kind, key, id string) (*quern
 	}
 	var stored []byte
 	at := append(record.AppendDedupPrefix(nil, k.Name(), key), id...)
-	err = ins.scanner.Records.Read(reads, keyspace.Shard(key, ins.shards), [][]byte{at}, func(_ int, value []byte) { stored = bytes.Clone(value) })
+	err = ins.scanner.Records.Read(reads, keyspace.Shard(key, ins.shards), [][]byte{at}, func(_ int, value []byte) {
+		stored = bytes.Clone(value)
+	})
 	if err != nil {
 		return nil, scanError(ctx, err)
 	}

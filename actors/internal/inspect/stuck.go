@@ -43,13 +43,17 @@ func trouble(msg *storev1.MessageRecord) (status, why string) {
 // ListStuck returns a page of stuck messages. in.Limit must be positive. The function "locate" is
 // called at most once, and returns the inboxes that all nodes have named. ListStuck fails with
 // UNKNOWN_KIND, INVALID_FIELD or STORE_UNAVAILABLE.
-func (ins *Inspector) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest, locate func() []*quernv1.StuckInboxes) (*quernv1.MessageServiceListResponse, error) {
+func (ins *Inspector) ListStuck(
+	ctx context.Context, in *quernv1.MessageServiceListRequest, locate func() []*quernv1.StuckInboxes,
+) (*quernv1.MessageServiceListResponse, error) {
 	return ins.listMessages(ctx, in, locate, record.Stuck)
 }
 
 // ListFailed is like ListStuck, but includes the messages that have failed only once or twice. It reads all
 // pending messages. A test needs it because no retry happens while the test's time stands still.
-func (ins *Inspector) ListFailed(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+func (ins *Inspector) ListFailed(
+	ctx context.Context, in *quernv1.MessageServiceListRequest,
+) (*quernv1.MessageServiceListResponse, error) {
 	failed := func(msg *storev1.MessageRecord) bool { return record.Stuck(msg) || msg.GetFailure() != "" }
 	return ins.listMessages(ctx, in, func() []*quernv1.StuckInboxes { return nil }, failed)
 }
@@ -199,7 +203,8 @@ func (ins *Inspector) describeStuck(at stuckMessage) *quernv1.StuckMessage {
 		Ref:    &quernv1.MessageRef{Kind: ins.kinds.CurrentName(at.kind), Key: at.key, Id: record.MessageID(msg)},
 		Status: status, Error: strings.ToValidUTF8(why, "\uFFFD"), Failures: msg.GetFailures(),
 		From: msg.GetFromKind() + "/" + msg.GetFromKey(), To: msg.GetKind() + "/" + msg.GetKey(),
-		Method: record.Handler(msg), Request: string(DescribeRequest(ins.kinds, msg)), SentAtMs: msg.GetSentAtMs(), NextAtMs: msg.GetNextAtMs(),
+		Method: record.Handler(msg), Request: string(DescribeRequest(ins.kinds, msg)),
+		SentAtMs: msg.GetSentAtMs(), NextAtMs: msg.GetNextAtMs(),
 		Task: msg.GetTask() != nil, Schedule: msg.GetRepeat().GetSchedule(),
 	}
 }

@@ -78,7 +78,9 @@ func (ins *Inspector) searchShards(ctx context.Context, search func(context.Cont
 
 // eachRecord passes the records of a range to a function, until it returns an error. The function may read
 // from the store. first is the number of records in the first scan.
-func (ins *Inspector) eachRecord(ctx context.Context, shard uint32, keys record.Range, first int, visit func(storage.Record) error) error {
+func (ins *Inspector) eachRecord(
+	ctx context.Context, shard uint32, keys record.Range, first int, visit func(storage.Record) error,
+) error {
 	for limit := first; keys.From != nil; limit = min(4*limit, scannedRecords) {
 		page, next, err := ins.readPage(ctx, shard, keys, limit)
 		for i := 0; i < len(page) && err == nil; i++ {

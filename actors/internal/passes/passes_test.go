@@ -113,8 +113,8 @@ func TestPassResumesAfterARollback(t *testing.T) {
 		f.visit = func(string, *kind.Visit, *quernv1.GrainReply) error { return failure.New(failure.Overloaded, "full") }
 		f.retry()
 		f.wantVisits(keys(0, 3)...)
-		if f.built() || f.node.Stuck() != "" {
-			t.Fatalf("got the marker %v", f.stored())
+		if len(f.stored().GetIndexes()) != 1 || f.built() || f.node.Stuck() != "" {
+			t.Fatalf("got the marker %v, want an incomplete index without a failure", f.stored())
 		}
 		f.visit = nil
 		f.retry()
@@ -135,9 +135,9 @@ func TestFailingGrainKeepsTheIndexIncomplete(t *testing.T) {
 		}
 		f.settle()
 		f.wantVisits(append(keys(0, 4), "k0001")...)
-		for _, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
-			if got := f.retry(); got != want*time.Second {
-				t.Fatalf("got a pause of %v, want %v", got, want*time.Second)
+		for _, want := range []float64{1, 2, 4, 8, 16, 32, 60, 60} {
+			if got := f.retry(); got.Seconds() != want {
+				t.Fatalf("got a pause of %v, want %v s", got, want)
 			}
 			f.wantVisits("k0001")
 		}

@@ -1,0 +1,98 @@
+// Package fencing has the rules by which a grain remembers the highest fencing token of each lock.
+//
+// The functions never modify a slice of marks, so a turn can be undone by keeping the old slice. Times are in
+// Unix milliseconds.
+package fencing
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+const (
+	// limit is the number of locks that a grain remembers. A further lock replaces the least recently used one,
+	// unless even that one was used within the period kept.
+	limit = record.MaxMarks
+	kept  = int64(7 * 24 * time.Hour / time.Millisecond)
+	// granularity is that of a mark's time of use, so that most writes with the same token do not rewrite the
+	// record.
+	granularity = int64(time.Hour / time.Millisecond)
+)
+
+var errFull = failure.New(failure.Overloaded,
+	"too many locks have guarded this key in the last 7 days: limit 16; guard it with fewer locks").After(time.Minute)
+
+// Check returns FENCED_TOKEN if a guard's token is lower than its lock's highest token, and OVERLOADED if there
+// is no room for a new lock.
+func Check(marks []record.Mark, guard *handles.Guard, now int64) error {
+	i := find(marks, guard.Lock)
+	switch {
+	case i >= 0 && guard.Token < marks[i].Token:
+		return failure.New(failure.FencedToken, "stale fencing token for lock %q: the key was written with token %d, got %d",
+			guard.Lock, marks[i].Token, guard.Token)
+	case i < 0 && len(marks) >= limit && now-marks[oldest(marks)].Used < kept:
+		return errFull
+	default:
+		return nil
+	}
+}
+
+// With returns the marks after a guard that Check has accepted, or nil if they are unchanged.
+func With(marks []record.Mark, guard *handles.Guard, now int64) []record.Mark {
+	i := find(marks, guard.Lock)
+	mark := record.Mark{Lock: guard.Lock, Token: guard.Token, Used: now / granularity * granularity}
+	if i >= 0 && marks[i] == mark {
+		return nil
+	}
+	marks = append(make([]record.Mark, 0, len(marks)+1), marks...)
+	switch {
+	case i >= 0:
+		marks[i] = mark
+	case len(marks) < limit:
+		marks = append(marks, mark)
+	default:
+		marks[oldest(marks)] = mark
+	}
+	return marks
+}
+
+// Merge returns the marks after an import, with the highest token of each lock. It skips invalid marks, and
+// keeps the most recently used ones if there are too many.
+func Merge(marks []record.Mark, imported []*storev1.GuardMark, now int64) []record.Mark {
+	merged := slices.Clone(marks)
+	for _, m := range imported {
+		mark := record.Mark{Lock: m.GetLock(), Token: m.GetToken(), Used: min(m.GetUsedAtMs(), now/granularity*granularity)}
+		if mark.Lock == "" || mark.Token == 0 || mark.Used < 0 {
+			continue
+		}
+		i := find(merged, mark.Lock)
+		if i < 0 {
+			merged = append(merged, mark)
+		} else if merged[i].Token < mark.Token {
+			merged[i] = mark
+		}
+	}
+	slices.SortStableFunc(merged, func(a, b record.Mark) int { return cmp.Compare(b.Used, a.Used) })
+	return merged[:min(len(merged), limit)]
+}
+
+// find returns the index of a lock's mark, or -1 if there is none.
+func find(marks []record.Mark, lock string) int {
+	return slices.IndexFunc(marks, func(m record.Mark) bool { return m.Lock == lock })
+}
+
+// oldest returns the index of the least recently used mark.
+func oldest(marks []record.Mark) (index int) {
+	for i := range marks {
+		if marks[i].Used < marks[index].Used {
+			index = i
+		}
+	}
+	return index
+}
