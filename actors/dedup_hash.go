@@ -17,7 +17,7 @@ func (r *Runtime) hash(op *Operation, index int, steps []Step) (kind.Hash, error
 		return hasher.Hash(op.Command)
 	}
 	if slices.ContainsFunc(steps, isCall) {
-		return r.hashSteps(steps)
+		return r.kinds.hashSteps(steps)
 	}
 	return hashRequest(op.Method, op.Command)
 }

@@ -57,7 +57,7 @@ func (r *Runtime) stepsOf(of Composer, op *Operation) ([]Step, error) {
 	if err != nil {
 		return nil, err
 	}
-	return steps, r.refuseSteps(op.Info, steps)
+	return steps, r.kinds.refuseSteps(op.Info, steps)
 }
 
 // compose splits the command of a Composer into steps, and validates the steps.

@@ -18,13 +18,13 @@ func isCall(st Step) bool { return st.Call != nil }
 
 // refuseSteps returns an error if a client names an internal method. A stored result is returned without a
 // turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text.
-func (r *Runtime) refuseSteps(by *callinfo.Info, steps []Step) error {
+func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 	for i := range steps {
 		st := &steps[i]
-		if st.Call == nil || by.FromGrain() || r.kinds[st.KindIndex].restricter == nil {
+		if st.Call == nil || by.FromGrain() || t[st.KindIndex].restricter == nil {
 			continue
 		}
-		restricter := r.kinds[st.KindIndex].restricter
+		restricter := t[st.KindIndex].restricter
 		if err := restricter.RefuseClient(st.Command); err != nil {
 			return blame(steps, i, err)
 		}
@@ -41,11 +41,11 @@ func (r *Runtime) refuseSteps(by *callinfo.Info, steps []Step) error {
 
 // hashSteps returns the hash of a transaction that has calls. It does not depend on how their requests are
 // encoded.
-func (r *Runtime) hashSteps(steps []Step) (kind.Hash, error) {
+func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 	var released, exact []byte
 	for i := range steps {
 		st := &steps[i]
-		one, err := r.hashStep(st)
+		one, err := t.hashStep(st)
 		if err != nil {
 			return kind.Hash{}, blame(steps, i, err)
 		}
@@ -57,8 +57,8 @@ func (r *Runtime) hashSteps(steps []Step) (kind.Hash, error) {
 	return kind.Hash{Released: binary.BigEndian.Uint64(first[:]), Exact: binary.BigEndian.Uint64(second[:])}, nil
 }
 
-func (r *Runtime) hashStep(st *Step) (kind.Hash, error) {
-	if hasher := r.kinds[st.KindIndex].hasher; hasher != nil && st.Call != nil {
+func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
+	if hasher := t[st.KindIndex].hasher; hasher != nil && st.Call != nil {
 		return hasher.Hash(st.Command)
 	}
 	return hashRequest(string(proto.MessageName(st.Command)), st.Command)
