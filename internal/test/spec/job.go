@@ -118,6 +118,10 @@ func (w *world) callFrom(j job) job {
 	}
 
 	reply := w.invoke(in)
+	// If a fault loses the reply, the job repeats the call.
+	if w.faulty && w.either() {
+		return j
+	}
 	j.seen = append(slices.Clone(j.seen), string(reply))
 	j.replays = j.replays || (reply == Refused && a.isReplayed())
 	j.next++
