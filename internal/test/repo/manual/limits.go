@@ -13,7 +13,7 @@ var bounds = []struct {
 	beyond           string
 }{
 	{"key", "keyspace", "MaxKeyBytes", size, "`INVALID_KEY`"},
-	{"idempotency key", "actors", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
+	{"idempotency key", "actors/internal/record", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
 	{"metadata of a call", "internal/callinfo", "MaxMetaBytes", size, "`LIMIT`"},
 	{"entries in the metadata of a call", "internal/callinfo", "MaxMetaEntries", count, "`LIMIT`"},
 	{"name of a user", "internal/callinfo", "MaxUserBytes", size, "`LIMIT`"},
@@ -48,7 +48,7 @@ var bounds = []struct {
 	{"lease or wait time of a lock", "grains", "MaxLease", duration, "`INVALID_FIELD`"},
 	{"holders per lock", "grains", "MaxLockHolders", count, "the next owner waits"},
 	{"waiters per lock", "grains", "MaxLockWaiters", count, "`OVERLOADED`"},
-	{"locks that guard a key within 7 days", "actors", "guardLimit", count, "`OVERLOADED`"},
+	{"locks that guard a key within 7 days", "actors/internal/record", "MaxMarks", count, "`OVERLOADED`"},
 	{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
 	{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
 	{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
