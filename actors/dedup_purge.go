@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
@@ -50,6 +51,8 @@ func (d *dedup) marksCommitted() {
 
 // beginPurge makes the scan start at the first result.
 func (d *dedup) beginPurge(t *dedupTable) {
+	// An operator needs this line to repeat the purge after a restore, even if a handler has purged.
+	d.shard.rt.log.Info("purged a grain", slog.String("kind", t.grain.kind.kind.Name()), slog.String("key", t.grain.key))
 	t.purge = purging
 	if p := t.scan; p != nil {
 		p.cursor, p.reading = "", false

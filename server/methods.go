@@ -6,8 +6,10 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -123,6 +125,9 @@ type unaryFunc[Q, R any] = func(ctx context.Context, c *core, e *admit.Endpoint,
 
 // unary returns the binding for a method with one request and one reply.
 func unary[Q, R any, PQ stream.Message[Q]](m *handles.Method, call unaryFunc[Q, R]) binding {
+	if audit := access.AuditOf(m.Procedure); audit != nil {
+		call = audited[Q, R, PQ](audit, call)
+	}
 	return binding{
 		method: m,
 		grpc: func(c *core, e *admit.Endpoint, into *grpc.ServiceDesc) {
@@ -131,6 +136,18 @@ func unary[Q, R any, PQ stream.Message[Q]](m *handles.Method, call unaryFunc[Q, 
 		http: func(c *core, into *web.Routes) {
 			web.Unary(into, m, func(ctx context.Context, e *admit.Endpoint, in *Q) (*R, error) { return call(ctx, c, e, in) })
 		},
+	}
+}
+
+// audited returns a function that runs a call and adds it to the audit trail.
+func audited[Q, R any, PQ stream.Message[Q]](audit *access.Audit, call unaryFunc[Q, R]) unaryFunc[Q, R] {
+	return func(ctx context.Context, c *core, e *admit.Endpoint, in *Q) (out *R, err error) {
+		e.Audited(ctx, audit, PQ(in), func(e *admit.Endpoint) proto.Message {
+			out, err = call(ctx, c, e, in)
+			reply, _ := any(out).(proto.Message)
+			return reply
+		})
+		return out, err
 	}
 }
 

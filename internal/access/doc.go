@@ -19,4 +19,9 @@
 // changes; see [Control.Follow].
 //
 // A node without an access file has a nil *Control, which allows everything.
+//
+// # The audit trail
+//
+// [AuditOf] tells whether the calls of a method are logged, and which fields a line has. The audit
+// trail does not depend on an access file.
 package access

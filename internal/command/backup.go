@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,8 @@ func (k *backupCommand) Run(ctx context.Context, a *app) error {
 			return cli.Usagef("--data %s: a destination directory for the backup is required", k.Data)
 		}
 		b, err := quern.BackupData(ctx, k.Data, k.Dir, func(done, total int64) { line.amount("backup", done, total, "B") })
+		line.clear()
+		a.audit(ctx, "backup", k.Data, cmp.Or(b.Path, k.Dir), err)
 		if err != nil {
 			return interrupted(ctx, err)
 		}

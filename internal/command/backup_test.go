@@ -46,6 +46,9 @@ func TestBackupAndRestore(t *testing.T) {
 		{"restore NONE --data RESTORED", 1, "no backup"},
 		{"restore BACKUPS --dry-run", 0, "is intact"},
 		{"restore BACKUPS --data DATA", 1, "not empty"},
+		{"restore BACKUPS --data DATA", 1, "msg=audit command=restore user="},
+		{"restore BACKUPS --store postgres://u:secret@127.0.0.1:1/d", 1, "to=postgres://u:xxxxx@127.0.0.1:1/d"},
+		{"backup OUT --data DATA", 0, " result=ok from="},
 		{"restore BACKUPS --data RESTORED", 0, "quern grain resume"},
 		{"restore BACKUPS --data RESTORED", 1, "not empty"},
 	} {

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -70,15 +71,20 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 		}
 	}
 	var b quern.Backup
+	to := k.Data
 	if k.postgres() {
+		to = k.Store
 		b, err = quern.RestorePostgres(ctx, k.Backup, k.Store, others, o)
 	} else {
 		b, err = quern.RestoreData(ctx, k.Backup, k.Data, o)
 	}
+	line.clear()
+	if !k.DryRun {
+		a.audit(ctx, "restore", cmp.Or(b.Path, k.Backup), to, err)
+	}
 	if err != nil {
 		return interrupted(ctx, err)
 	}
-	line.clear()
 	made := b.MadeAt.Local()
 	if b.Replica {
 		fmt.Fprintln(a.stderr, "quern: the last writes may be missing: this node may not have received them before the other nodes were lost")
@@ -125,6 +131,7 @@ func (k *restoreCommand) others() (map[string]string, error) {
 // prepare checks a restored PostgreSQL store and prepares the store for use by nodes.
 func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 	n, err := quern.RestoredPostgres(ctx, k.Store)
+	a.audit(ctx, "restore", k.Store, k.Store, err)
 	if err != nil {
 		return err
 	}

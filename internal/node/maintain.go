@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -39,7 +38,6 @@ func (n *Node) Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditReque
 	if err := n.invokeAsOperator(ctx, &quernv1.GrainCommand{Kind: in.GetKind(), Key: in.GetKey(), Method: kind.MethodEdit, Request: request}); err != nil {
 		return nil, err
 	}
-	n.cfg.Logger.InfoContext(ctx, "an operator has edited a state", slog.String("kind", in.GetKind()), slog.String("key", in.GetKey()), slog.String("user", callinfo.From(ctx).UserName()))
 	return new(quernv1.MaintenanceServiceEditResponse), nil
 }
 

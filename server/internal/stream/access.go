@@ -19,6 +19,8 @@ type streamAccess struct {
 	who      *access.Caller // nil if there is no access file
 	fromPeer bool           // the client is a node, which has authorized its own clients
 	denied   int            // number of denied requests in the current frame
+	// checksCommands is set if there is an access file, or if the client has registered an audited method.
+	checksCommands bool
 	// opening lists the shards for which the current frame requests sessions. The sessions are
 	// opened after the frame has been read, because the client's token may come later in the
 	// frame.
@@ -31,6 +33,7 @@ type streamAccess struct {
 // beginAccess identifies the caller that opened the stream.
 func (s *stream) beginAccess() {
 	if s.service.control.Access != nil {
+		s.checksCommands = true
 		s.who = new(access.Caller)
 		s.who.Show(admit.CredentialOf(s.frames.Context()))
 	} else {
@@ -80,8 +83,9 @@ func (s *stream) openLate() {
 
 // checkCommand authorizes a command of a batch. A command that is denied gets its error. If only the
 // decoder of single operations accepts the command, the command is left to run as such an operation.
+// So is the command of an audited method, because batches log nothing.
 func (s *stream) checkCommand(spec *Method, cmd *op.Command) {
-	if s.fromPeer || s.mayRun(spec, cmd.Request) {
+	if spec.audit == nil && (s.who == nil || s.fromPeer || s.mayRun(spec, cmd.Request)) {
 		return
 	}
 	request := spec.newRequest()
@@ -91,6 +95,9 @@ func (s *stream) checkCommand(spec *Method, cmd *op.Command) {
 	}
 	cmd.Err = s.check(spec.need, request)
 	cmd.Left = cmd.Err == nil
+	if cmd.Err != nil {
+		s.auditRefused(spec, cmd, request)
+	}
 }
 
 // mayRun reports whether the client may run an encoded request, as a batch would decode it.

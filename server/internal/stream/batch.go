@@ -183,7 +183,7 @@ func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 		_ = s.shardState(cmd.Shard) // allocates the shard's state
 		if spec == nil {
 			cmd.Err, numbered = errNoMethod(uint32(from.Method)), b.wide
-		} else if cmd.Method = spec.method; s.who != nil {
+		} else if cmd.Method = spec.method; s.checksCommands {
 			s.checkCommand(spec, cmd)
 		}
 		if cmd.Err == nil && invalid != nil {

@@ -134,6 +134,7 @@ func (b *batch) operation(place uint32) *operation {
 // adopt fills in the operation from a command, which has already been authorized.
 func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	o.passage.MaybeApplied = cmd.MaybeApplied
+	o.op.Info = cmd.Info
 	shard, refused := o.decode(cmd.Request)
 	switch {
 	case refused != nil:
@@ -146,7 +147,7 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	o.passage.Request = nil // the operation may outlive the batch
 	to := &o.op
 	to.Origin, to.Placed = handles.Origin{Shard: shard}, true
-	to.Info, o.deadline = cmd.Info, b.Deadline
+	o.deadline = b.Deadline
 	if cmd.Session != nil {
 		o.setSession(cmd.Session, handles.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
 	}

@@ -26,6 +26,7 @@ import (
 type Method struct {
 	method  *handles.Method
 	need    *access.Need
+	audit   *access.Audit // nil if the calls are not logged
 	metrics *admit.Metrics
 	large   bool      // the method's replies can be large
 	calls   sync.Pool // holds *operation values
@@ -70,6 +71,7 @@ type Message[M any] interface {
 // NewMethod returns the Method for m, with request type Q and reply type R.
 func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *metrics.Set) *Method {
 	spec := &Method{method: m, need: access.NeedOf(m.Procedure), metrics: admit.NewMetrics(set, "stream", m)}
+	spec.audit = access.AuditOf(m.Procedure)
 	if m == op.Hold { // see operation.decode
 		spec.need = access.Forwarded
 	}
@@ -182,6 +184,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 		return refused
 	}
 	if refused = o.stream.check(o.spec.need, o.op.Request); refused != nil {
+		o.op.Info = o.stream.user() // for the audit trail
 		return refused
 	}
 	if o.op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
@@ -272,6 +275,9 @@ func (o *operation) answer(err error) {
 		e = s.failure(err)
 		succeeded.Fail(e.Reason)
 		succeeded = nil
+	}
+	if o.spec.audit != nil {
+		o.audit(e)
 	}
 	s.mu.Lock()
 	poll := o.waits && o.spec.method == handles.GrainPoll

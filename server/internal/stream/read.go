@@ -23,6 +23,7 @@ func (s *stream) Method(ref uint32, procedure string) error {
 	m := s.service.cfg.Methods[procedure]
 	s.methods[ref] = m
 	s.mayWait = s.mayWait || (m != nil && m.method.Waits)
+	s.checksCommands = s.checksCommands || (m != nil && m.audit != nil)
 	return nil
 }
 
