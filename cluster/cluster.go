@@ -5,7 +5,7 @@ type State string
 
 // The states of a node.
 const (
-	// Joining means that the node has started but does not own any shards yet.
+	// Joining means that the node cannot own shards yet, or no longer can.
 	Joining State = "joining"
 	// Ready means that the node owns and serves shards.
 	Ready State = "ready"

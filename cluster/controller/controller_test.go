@@ -119,8 +119,32 @@ func TestSkew(t *testing.T) {
 		if n := b.count(); n != 0 {
 			t.Errorf("it serves %d shards", n)
 		}
+		w.settle(10*time.Second, a)
 		b.setSkew(0)
 		w.settle(10*time.Second, a, b)
+	})
+}
+
+// TestSkewOfACordonedNode checks that a node gives up the shards that it cannot acquire, even if an
+// operator has told it to keep its shards.
+func TestSkewOfACordonedNode(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		a, b := w.start("a"), w.start("b")
+		w.settle(10*time.Second, a, b)
+		if err := b.client.PutOrder(w.Context(), "b", cluster.Order{Cordoned: true}); err != nil {
+			t.Fatal(err)
+		}
+		b.setSkew(10 * time.Second)
+		w.run(15 * time.Second)
+		w.settle(0, a, b)
+		w.consul.EndSession(w.session(b))
+		w.settle(20*time.Second, a)
+		b.setSkew(0)
+		w.run(5 * time.Second)
+		if state := b.controller.View().Self.State; state != cluster.Cordoned {
+			t.Errorf("the node is %s", state)
+		}
 	})
 }
 

@@ -141,6 +141,7 @@
 // under the node's name. The node reads the order before joining, and then with every table.
 //
 // A node whose clock is off by more than [MaxSkew] keeps its shards but accepts no new ones. If
+// it loses a shard, it announces that it is joining, so that all its shards go to other nodes. If
 // the cluster record is incompatible with the node, for example because it has a different
 // lock-delay, the node owns no shards until the record is compatible again.
 //

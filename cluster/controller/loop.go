@@ -131,6 +131,7 @@ func (c *core) cycle(ctx context.Context) {
 	c.recordFeatures(ctx)
 	c.expireOffers()
 	c.applyPlacement()
+	c.stepAside()
 	c.answerOffers()
 	c.moveShards(ctx)
 	c.finishLeave()

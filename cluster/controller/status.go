@@ -44,19 +44,48 @@ type nodeStatus struct {
 	// The field "incompatible" is set if the cluster record is incompatible with this node. The
 	// field "filling" is set while this node's replica of the store is catching up.
 	incompatible, filling bool
+	// aside is set if this node gives up its placement; see core.stepAside.
+	aside bool
 }
+
+// unfit reports whether something keeps this node from acquiring shards.
+func (m *nodeStatus) unfit() bool { return m.skewed || m.unmeasured || m.incompatible || m.filling }
 
 // state returns the state to announce. A node with too much or unknown clock skew, an incompatible
 // cluster record or an incomplete replica must not get new shards, so such a node announces that it is
 // cordoned or still joining.
 func (m *nodeStatus) state() cluster.State {
 	switch {
-	case m.requested != cluster.Ready || (!m.skewed && !m.unmeasured && !m.incompatible && !m.filling):
+	case m.aside && m.unfit() && m.requested != cluster.Draining:
+		return cluster.Joining
+	case m.requested != cluster.Ready || !m.unfit():
 		return m.requested
 	case m.announced == cluster.Joining:
 		return cluster.Joining
 	default:
 		return cluster.Cordoned
+	}
+}
+
+// stepAside gives up this node's placement if that has a shard which the node neither serves nor may
+// acquire. The leader leaves a cordoned node its shards, so the node announces that it is joining. It
+// stays as it is if no other node could take the shards, because it may still serve some of them.
+func (c *core) stepAside() {
+	m := &c.status
+	if !m.unfit() {
+		m.aside = false
+		return
+	}
+	if m.aside || m.state() != cluster.Cordoned || !c.othersReady() {
+		return
+	}
+	for shard, wanted := range c.want {
+		if !wanted && c.placement.known.Node(uint32(shard)) == c.ctl.cfg.Member.Name {
+			m.aside = true
+			m.announceAt = 0
+			c.setState()
+			return
+		}
 	}
 }
 
