@@ -3,12 +3,11 @@ package actors
 import (
 	"sync/atomic"
 	"time"
-
-	"github.com/quern-io/quern/internal/clock"
 )
 
 // shardClock is a shard's own clock. The clock starts at the time of the last commit or at the wall
-// clock time, whichever is later, and then follows the monotonic clock.
+// clock time, whichever is later, and then follows the monotonic clock. The sweeper corrects it; see
+// Runtime.followTimeOfDay.
 type shardClock struct {
 	cached int64 // the last result of shard.now; never decreases
 	asked  bool  // the field cached has been updated in the current batch
@@ -18,25 +17,25 @@ type shardClock struct {
 	// origin is the shard's time at clockOrigin, in Unix milliseconds. For a simulated clock, it is the
 	// difference from that clock.
 	origin atomic.Int64
+	// floor is the time when the origin was last lowered. It keeps the result of seen from decreasing.
+	floor atomic.Int64
 }
 
-// start sets the clock, given the time of the last commit. A clock that is already running never
-// goes backward.
-func (k *shardClock) start(last int64) {
-	now := time.Now()
-	if k.simulated != nil {
-		now = k.simulated()
-	}
-	passed := now.Sub(clockOrigin)
+// start sets the clock, given the time of the last commit and Runtime.trueOrigin. A clock that is
+// already running never goes backward.
+func (k *shardClock) start(last, trueOrigin int64) {
 	if k.runs {
-		last = max(last, k.at(passed))
+		last = max(last, k.seen())
 	}
-	reading := passed.Milliseconds()
+	reading := time.Since(clockOrigin).Milliseconds()
 	if k.simulated != nil {
-		reading = now.UnixMilli()
+		reading = k.simulated().UnixMilli()
+		trueOrigin = 0
 	}
-	k.origin.Store(max(last, clock.TimeOfDay(now).UnixMilli()) - reading)
-	k.runs, k.asked = true, false
+	k.origin.Store(max(last-reading, trueOrigin))
+	k.cached = max(k.cached, last)
+	k.runs = true
+	k.asked = false
 }
 
 // clockOrigin is the reference point for all monotonic times in this process. Such times are
@@ -44,7 +43,7 @@ func (k *shardClock) start(last int64) {
 var clockOrigin = time.Now()
 
 // seen returns the shard's current time without caching it. Any goroutine may call it.
-func (k *shardClock) seen() int64 { return k.at(time.Since(clockOrigin)) }
+func (k *shardClock) seen() int64 { return max(k.at(time.Since(clockOrigin)), k.floor.Load()) }
 
 // reached reports whether the shard's time has reached the given time; 0 means never. Any goroutine may
 // call it.

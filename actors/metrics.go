@@ -101,6 +101,7 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubles.Counts(); return float64(failing) })
 	set.NewGauge(metricPrefix+"held_grains", func() float64 { return float64(r.heldGrains()) })
 	set.NewGauge(metricPrefix+"oldest_hold_seconds", func() float64 { return r.OldestHold().Seconds })
+	set.NewGauge(metricPrefix+"clock_ahead_seconds", func() float64 { return r.ClockLead().Seconds() })
 	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
 	set.NewGauge(metricPrefix+"followers", func() float64 { return float64(r.polls.Stats().Waiting) })
 	set.NewGauge(metricPrefix+"follower_reads_total", func() float64 { return float64(r.polls.Stats().Reads) })

@@ -201,7 +201,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s := o.shard
 	o.durableEpoch.Store(epoch)
 	o.enter(serving)
-	s.clock.start(lastTime)
+	s.clock.start(lastTime, s.rt.trueOrigin())
 	s.numbers.enter(epoch)
 	s.beginActivation()
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))

@@ -120,6 +120,9 @@ type Config struct {
 	// simulate time set this field; nil means the system clock. The deadlines of calls and the
 	// watchdog for handlers always use the system clock, as contexts do.
 	Now func() time.Time
+	// TimeOfDay is what the shards' clocks follow unless Now is set. It may jump in either direction. Nil
+	// means the system clock.
+	TimeOfDay func() time.Time
 
 	// sweepEvery overrides the constant of the same name in tests that simulate days of waiting.
 	sweepEvery time.Duration
@@ -203,6 +206,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.Clock == nil {
 		c.Clock = clock.SinceBoot
+	}
+	if c.TimeOfDay == nil {
+		c.TimeOfDay = time.Now
 	}
 	if c.UseFeature == nil {
 		c.UseFeature = func(string) error { return nil }
@@ -448,6 +454,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		}
 		now := time.Now()
 		r.sweeper.ticks.Add(1)
+		r.followTimeOfDay()
 		if r.cfg.Witness != nil && now.Sub(checked) >= checkEvery {
 			checked = now
 			r.confirmIdle()

@@ -307,6 +307,10 @@ func (ts *tasks) checkTrust(a *attempt, now int64) {
 }
 
 func (ts *tasks) checkDeadline(a *attempt, now int64) {
+	remaining := a.context.until - time.Since(clockOrigin)
+	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
+		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
+	}
 	if now >= a.deadline && !a.context.expired.Load() {
 		a.context.expire()
 		a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)

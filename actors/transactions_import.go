@@ -170,7 +170,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		return false
 	}
 	now, current := time.UnixMilli(s.now()), s.ownership.epoch()
-	if err := epochs.CheckExport(q.GetEpoch(), s.rt.HighestEpoch(), now); err != nil {
+	if err := epochs.CheckExport(q, s.rt.HighestEpoch(), now); err != nil {
 		c.complete(err)
 		return true
 	}

@@ -174,6 +174,16 @@ groups:
           summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
           description: The node keeps its shards but accepts no new ones. Correct its clock or the database server's clock.
 
+      - alert: QuernStoredTimeAhead
+        expr: quern_shard_clock_ahead_seconds > 10
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the time of grains on {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead of its clock"
+          description: >-
+            If the node's clock is behind, correct it. Otherwise a clock was ahead earlier, and reminders run early.
+            "quern help clocks" describes the way back.
+
       - alert: QuernCertificateEnds
         # For a short-lived certificate, the alert fires only in the last quarter of its lifetime.
         expr: >-

@@ -35,6 +35,7 @@ func scanItem(request proto.Message, i int) (right, bool) {
 type importRequest interface {
 	GetKind() string
 	GetKeys() []*quernv1.KeyRecord
+	GetAllowFutureEpoch() bool
 }
 
 // importItem returns five rights for each imported key. The first four are write rights: one for the
@@ -108,13 +109,14 @@ func (c *Control) Restrict(kinds []string, intercepts bool) {
 	c.restricted = restrictions{kinds, intercepts || len(kinds) > 0}
 }
 
-// Restricts reports whether an import needs the right to operate because of Restrict.
+// Restricts reports whether an import needs the right to operate because of Restrict, or because it
+// lifts the limit on epochs.
 func (c *Control) Restricts(request proto.Message) bool {
 	q, ok := request.(importRequest)
 	if c == nil || !ok {
 		return false
 	}
-	return slices.Contains(c.restricted.kinds, q.GetKind()) ||
+	return q.GetAllowFutureEpoch() || slices.Contains(c.restricted.kinds, q.GetKind()) ||
 		(c.restricted.messages && slices.ContainsFunc(q.GetKeys(), func(r *quernv1.KeyRecord) bool { return len(r.GetMessages()) > 0 }))
 }
 

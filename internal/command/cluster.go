@@ -51,6 +51,8 @@ type statusNode struct {
 	Received *statusReceived `json:"received,omitempty"`
 	// Replica is the state of the node's replica, if the store is replicated.
 	Replica string `json:"replica,omitempty"`
+	// Leader is true if that replica is the Raft leader.
+	Leader bool `json:"leader,omitempty"`
 	// AccessUnknown is true if the node has an access file but did not respond.
 	AccessUnknown bool `json:"access_unknown,omitempty"`
 }
@@ -98,7 +100,7 @@ func statusOf(s *quernv1.ClusterServiceStatusResponse) statusResult {
 	for _, n := range s.GetNodes() {
 		r.Nodes = append(r.Nodes, statusNode{
 			n.GetNode(), n.GetAddr(), n.GetState(), n.GetShards(), n.GetKinds(), n.GetAccess(), n.GetAccessEnforced(), n.GetShardsPaused(),
-			movesOf(n), receivedOf(n), n.GetReplica(), n.GetAccessUnknown(),
+			movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(),
 		})
 	}
 	return r
@@ -142,6 +144,9 @@ func (a *app) printStatus(s statusResult) {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%d", n.Node, n.Addr, n.State, n.Shards)
 		if replicas {
 			fmt.Fprintf(t, "\t%s", n.Replica)
+		}
+		if n.Leader {
+			fmt.Fprint(t, " (leader)")
 		}
 		fmt.Fprintln(t)
 	}

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/keyfile"
+	engine "github.com/quern-io/quern/internal/node"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -107,6 +109,42 @@ func TestImportRefusesEpochs(t *testing.T) {
 	}
 	if after := epochOf(t, n); after != before {
 		t.Errorf("the epoch moved from %d to %d", before, after)
+	}
+}
+
+// TestWayBackFromAWrongClock takes the documented steps for a store that has run with its clock a year ahead.
+func TestWayBackFromAWrongClock(t *testing.T) {
+	t.Parallel()
+	ctx, data := t.Context(), t.TempDir()
+	nextYear := func() time.Time { return time.Now().AddDate(1, 0, 0) }
+	wrong, err := engine.OpenIn(ctx, engine.Config{DataDir: data, Shards: 2}, engine.Environment{TimeOfDay: nextYear})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = handles.NewCounter(wrong, "c").IdempotencyKey("first").Add(ctx, 5)
+	if err := errors.Join(err, wrong.Close(ctx)); err != nil {
+		t.Fatal(err)
+	}
+
+	old := openPurses(t, quern.Config{DataDir: data})
+	if said := command(t, 1, old, "top", "--check"); !strings.Contains(said, "ahead of the node's clock") {
+		t.Errorf("top says %s", said)
+	}
+	last := newToken(t, old)
+	file := exportFile(t, old)
+	fresh := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
+	command(t, 1, fresh, "import", file)
+	command(t, 1, fresh, "import", "--allow-future-epoch", emptyExport(t, 1<<32-2))
+	command(t, 0, fresh, "import", "--allow-future-epoch", file)
+
+	if lead := fresh.Metrics().GetOrCreateGauge("quern_shard_clock_ahead_seconds", nil).Get(); lead > 10 {
+		t.Errorf("the new store is %.0f s ahead", lead)
+	}
+	if n, err := fresh.Counter("c").IdempotencyKey("first").Add(ctx, 5); n != 5 || err != nil {
+		t.Errorf("the retry returned %d, %v", n, err)
+	}
+	if next := newToken(t, fresh); next <= last {
+		t.Errorf("token %d follows %d", next, last)
 	}
 }
 

@@ -24,6 +24,7 @@ type importCommand struct {
 	Cut       bool   `help:"Accept a truncated file, and import the keys that it contains."`
 	Unknown   bool   `name:"allow-unknown-fields" help:"Import a state or an entry even if a field looks misspelled, is null although its type is not nullable, or is missing although it has a stored value. By default, such data is rejected."`
 	Changed   bool   `name:"allow-changed" help:"Accept grains whose collections changed while they were exported, although their entries may not agree with each other or with the state."`
+	Future    bool   `name:"allow-future-epoch" help:"Accept the export of a store that has run with its clock more than 100 days ahead. Requires the right to operate."`
 	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, or - for stdin. It may be compressed with gzip."`
 }
 
@@ -80,6 +81,7 @@ func (k *importCommand) load(ctx context.Context, a *app, c connection, in *os.F
 		Truncated:     transfer.Permission{Given: k.Cut, Name: "--cut"},
 		UnknownFields: transfer.Permission{Given: k.Unknown, Name: "--allow-unknown-fields"},
 		Changed:       transfer.Permission{Given: k.Changed, Name: "--allow-changed"},
+		FutureEpoch:   k.Future,
 		Progress:      shown.amount,
 		Warn:          warn,
 		Paused: func() {

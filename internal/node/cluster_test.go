@@ -37,6 +37,7 @@ type members struct {
 	consul   *clustertest.FakeConsul
 	network  *memnet.Network
 	disks    [6]vfs.FS     // indexed by node number
+	clocks   [6]wrongClock // indexed by node number
 	shared   storage.Store // if set, the store of the nodes that start from now on
 	kinds    []*grains.Kind
 	provider trace.TracerProvider
@@ -81,6 +82,7 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 	}, node.Environment{
 		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
 		Replica:   smallReplica,
+		TimeOfDay: w.clocks[number].now,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {

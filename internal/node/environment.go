@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
@@ -30,6 +31,8 @@ type Environment struct {
 	SinceBoot func() time.Duration
 	// Now is the clock for grains.
 	Now func() time.Time
+	// TimeOfDay is the machine's clock, which may be wrong. Grains follow it unless Now is set.
+	TimeOfDay func() time.Time
 	// Seed, if not zero, determines the random pauses between requests to the authority.
 	Seed uint64
 	// Mail holds the limits for messages between grains.
@@ -61,6 +64,9 @@ type Authority interface {
 func (e Environment) withDefaults() Environment {
 	if e.FS == nil {
 		e.FS = vfs.Default
+	}
+	if e.TimeOfDay == nil {
+		e.TimeOfDay = func() time.Time { return clock.TimeOfDay(time.Now()) }
 	}
 	if e.Features == "" {
 		e.Features = releaseFeatures()

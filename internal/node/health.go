@@ -71,7 +71,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		Activity: out, Store: n.storeFacts(), Certificates: n.certs.Expiries(),
 		AccessFileRefused: n.access.FileRefused(), AccessRemaining: n.access.Remaining(),
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
-		Logged: n.problems.Current(),
+		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 	}
 	if n.member != nil {
 		facts.View = n.member.seen()

@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -48,6 +47,8 @@ type member struct {
 	authority Authority
 	router    *routing.Router
 	replica   *replica.Replica // nil unless the store is replicated
+	// skew measures how far this node's clock is ahead of the store's. It is nil if the store has no clock.
+	skew func(context.Context) (time.Duration, error)
 	// controller is nil until the listeners are open, because the controller announces the
 	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
@@ -115,6 +116,11 @@ func (m *member) openMemory(ctx context.Context) (storage.Store, error) {
 
 // configure connects the runtime to the cluster.
 func (m *member) configure(cfg *actors.Config) {
+	if store, ok := m.node.store.(timeSource); ok {
+		checked := &checkedClock{machine: m.node.env.TimeOfDay, store: store}
+		cfg.TimeOfDay = checked.now
+		m.skew = checked.measure
+	}
 	cfg.Carrier = m
 	cfg.Witness = m.witness()
 	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
@@ -177,7 +183,7 @@ func (m *member) start(ctx context.Context) error {
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(),
-		Skew: m.skew(), Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {
 		return err
@@ -218,26 +224,6 @@ func (m *member) closeIfReplaced(ctx context.Context, ctl *controller.Controller
 	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
 	_ = m.node.server.Stop(ctx) // Node.stop gets the same error
-}
-
-// skew returns a function that measures how far this node's clock is ahead of the store's clock.
-// skew returns nil if the store has no clock.
-func (m *member) skew() func(context.Context) (time.Duration, error) {
-	store, ok := m.node.store.(interface {
-		Clock(ctx context.Context) (time.Time, error)
-	})
-	if !ok {
-		return nil
-	}
-	return func(ctx context.Context) (time.Duration, error) {
-		before := time.Now()
-		there, err := store.Clock(ctx)
-		if err != nil {
-			return 0, err
-		}
-		took := time.Since(before)
-		return clock.TimeOfDay(before).Add(took / 2).Sub(there), nil
-	}
 }
 
 // protocolNow returns the cluster's protocol version. The version never decreases, so a node whose

@@ -31,6 +31,8 @@ func (m *member) describe(nodes []*quernv1.ClusterNode, ask describer) {
 		}
 		all.Go(func() {
 			if reported, err := ask(to.GetNode(), to.GetAddr()); err == nil {
+				to.Shards = min(to.GetShards(), reported.GetShards()) // a lock does not prove that its shard is served
+				to.LeadsStore = reported.GetLeadsStore()
 				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
 				to.Access = reported.GetAccess()
 				to.AccessEnforced = reported.GetAccessEnforced()
@@ -89,15 +91,18 @@ func (m *member) statusFrom(ask describer) *quernv1.ClusterServiceStatusResponse
 		}
 		if member.Incarnation == m.node.incarnation {
 			m.node.describeSelf(c)
+			c.Shards = min(c.GetShards(), uint32(len(m.node.servedShards())))
 		} else {
 			c.AccessUnknown = member.Protocol >= accessProtocol // cleared when the node responds
-		}
-		if member.Passing {
-			out.ShardsOwned += c.GetShards()
 		}
 		out.Nodes = append(out.Nodes, c)
 	}
 	m.describe(out.GetNodes(), ask)
+	for _, n := range out.GetNodes() {
+		if n.GetState() != wire.StateUnreachable {
+			out.ShardsOwned += n.GetShards()
+		}
+	}
 	m.replica.DescribeCluster(out)
 	return out
 }

@@ -181,7 +181,7 @@ func (n *Node) start(ctx context.Context) error {
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
 		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, FollowerLimit: n.cfg.MaxFollowers,
 		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,
-		Now: n.env.Now, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
+		Now: n.env.Now, TimeOfDay: n.env.TimeOfDay, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
 	}
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -15,7 +14,7 @@ func (n *Node) claim(ctx context.Context) error {
 	if err := n.runtime.ReadEpochs(ctx); err != nil {
 		return err
 	}
-	epoch := 1 + cluster.BaseEpoch(clock.TimeOfDay(time.Now()), 0) // raised further if the store has a higher epoch
+	epoch := 1 + cluster.BaseEpoch(n.env.TimeOfDay(), 0) // raised further if the store has a higher epoch
 	claims := make([]actors.Claim, n.info.Shards)
 	for i := range claims {
 		claims[i] = actors.Claim{Shard: uint32(i), Epoch: epoch}

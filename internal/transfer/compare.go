@@ -162,7 +162,8 @@ func checkRest(record *quernv1.KeyRecord) error {
 // requires higher epochs even if the import changes no key, because the other store may have
 // issued fencing tokens for locks that are now free.
 func (i *Importer) compareEpoch(ctx context.Context) error {
-	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
+	q := &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch, AllowFutureEpoch: i.FutureEpoch}
+	a, err := i.CompareKeys(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -175,6 +176,7 @@ func (i *Importer) compareEpoch(ctx context.Context) error {
 // askToCompare sends a batch to the node, and returns the first failure of a key as an error.
 func (i *Importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.TransferServiceCompareResponse, error) {
 	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
+	q.AllowFutureEpoch = i.FutureEpoch
 	compare := i.CompareKeys
 	if b.bytes > chunkBytes || kind.HasUploadedValue(b.keys[0]) { // such a key is the only one in its batch
 		compare = i.compareInChunks

@@ -84,6 +84,8 @@ type Importer struct {
 	Truncated     Permission // to import the keys of an incomplete file
 	UnknownFields Permission // to import data whose fields look misspelled
 	Changed       Permission // to import grains that changed during their export
+	// FutureEpoch accepts a file whose epoch is far ahead of the clock.
+	FutureEpoch bool
 
 	Progress Progress
 	Warn     func(message string)

@@ -99,6 +99,7 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 	q := &quernv1.TransferServiceImportRequest{Key: key, Kind: b.kind, Keys: b.keys, Overwrite: i.Overwrite.Given}
 	if b.head.Epoch > 0 && !i.keepEpochs {
 		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
+		q.AllowFutureEpoch = i.FutureEpoch
 	}
 	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }

@@ -36,6 +36,8 @@ const (
 	importLead = day
 	// leadSlack is how far beyond maxLead an epoch can get through restarts and clock skew alone.
 	leadSlack = day / 2
+	// lastImported is the highest epoch that any import accepts. It leaves room for restarts and restores.
+	lastImported = math.MaxUint32 - 10*maxLead
 )
 
 // clockEpoch returns the epoch that corresponds to a time.
@@ -67,15 +69,22 @@ func Beyond(epoch uint64, at, now time.Time) uint64 {
 type Origin interface {
 	GetEpoch() uint64
 	GetAtMs() int64
+	GetAllowFutureEpoch() bool
 }
 
 // CheckExport rejects an epoch that would take this store above the ceiling. highest is the
-// highest epoch that the store already has.
-func CheckExport(epoch, highest uint64, now time.Time) *failure.Error {
-	if limit := max(ceiling(now), highest); epoch > limit {
+// highest epoch that the store already has. An operator can lift the ceiling for the export of a store
+// that has run with a wrong clock, because the fencing tokens of that store must not be issued again.
+func CheckExport(q Origin, highest uint64, now time.Time) *failure.Error {
+	epoch := q.GetEpoch()
+	limit := max(ceiling(now), highest)
+	if q.GetAllowFutureEpoch() {
+		limit = max(limit, lastImported)
+	}
+	if epoch > limit {
 		return failure.New(failure.InvalidField,
 			"the export's epoch %d is more than %d days ahead of this node's clock (the highest epoch allowed is %d); "+
-				"check the file and the clocks of both clusters",
+				"check the file and the clocks of both clusters, and see \"quern help clocks\"",
 			epoch, maxLead/day, limit)
 	}
 	return nil

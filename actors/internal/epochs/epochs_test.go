@@ -43,7 +43,7 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 				}
 				now = now.Add(ReviveDelay)
 			case 3:
-				if err := CheckExport(from.epoch, *store, now); err != nil {
+				if err := CheckExport(&quernv1.TransferServiceImportRequest{Epoch: from.epoch}, *store, now); err != nil {
 					t.Fatalf("seed %d, step %d: %v", seed, step, err)
 				}
 				q, before := &quernv1.TransferServiceImportRequest{Epoch: from.epoch, AtMs: from.at.UnixMilli()}, *store

@@ -86,7 +86,7 @@ func (ins *Inspector) CompareKeys(ctx context.Context, q *quernv1.TransferServic
 	}
 	now := clock.TimeOfDay(time.Now())
 	highest := ins.node.HighestEpoch()
-	if err := epochs.CheckExport(q.GetEpoch(), highest, now); err != nil {
+	if err := epochs.CheckExport(q, highest, now); err != nil {
 		return nil, err
 	}
 	ctx, err = ins.prepareScan(ctx)

@@ -93,7 +93,9 @@ func (s *Service) compareWhole(ctx context.Context, in *quernv1.TransferServiceC
 	}
 	chunk := in.GetKeys()[0]
 	state := s.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), chunk.GetState(), chunk.GetMore())
-	whole := &quernv1.TransferServiceCompareRequest{Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs()}
+	whole := &quernv1.TransferServiceCompareRequest{
+		Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs(), AllowFutureEpoch: in.GetAllowFutureEpoch(),
+	}
 	if state != nil && !chunk.GetMore() {
 		whole.Keys = []*quernv1.KeyRecord{kind.WithUpload(chunk, state)}
 	}

@@ -27,7 +27,8 @@ const (
 	lowDiskSpace   = 2e9 // bytes
 	slowCommit     = 0.1 // p99 commit latency in seconds
 	manyEvictions  = 1000
-	longHold       = 20.0 // seconds; more than a takeover
+	longLead       = 2 * controller.MaxSkew // a shard can get that far ahead by moving between two nodes
+	longHold       = 20.0                   // seconds; more than a takeover
 	soon           = 7 * 24 * time.Hour
 	failuresSecond = 1.0
 )
@@ -50,7 +51,8 @@ type Facts struct {
 	PausedShards int
 	Runaways     []actors.Runaway
 	OldestHold   kind.Hold
-	StuckPass    string // see actors.Runtime.StuckPass
+	StuckPass    string        // see actors.Runtime.StuckPass
+	ClockLead    time.Duration // see actors.Runtime.ClockLead
 	Logged       []problem.Problem
 
 	Certificates      []certs.Expiry
@@ -106,6 +108,12 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			found.add(true, "QuernConsulAway", `Bring Consul back, or check that it has a leader with "consul operator raft list-peers".`,
 				"Consul is unreachable: the shards of a failed node cannot be taken over")
 		}
+	}
+	if f.ClockLead > longLead {
+		found.add(true, "QuernStoredTimeAhead",
+			`If the node's clock is behind, correct it. Otherwise a clock was ahead earlier: wait for ten times the lead, or `+
+				`export the keys and import them into a new store with --allow-future-epoch. See "quern help clocks".`,
+			"the time of grains is %v ahead of the node's clock: reminders run early", f.ClockLead.Round(time.Second))
 	}
 	if f.PausedShards > 0 {
 		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", f.PausedShards)

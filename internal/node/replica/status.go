@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 // These are the states of a node's replica, as the CLI displays them.
@@ -32,6 +33,12 @@ func (r *Replica) state() string {
 	}
 }
 
+// leads reports whether this replica is the Raft leader.
+func (r *Replica) leads() bool {
+	s := r.store.Load()
+	return slices.ContainsFunc(s.Members(), func(m replicated.Member) bool { return m.Leads && m.ID == s.Member() })
+}
+
 func (r *Replica) gauges() map[string]func() float64 {
 	return map[string]func() float64{
 		"quern_store_open": func() float64 {
@@ -39,6 +46,12 @@ func (r *Replica) gauges() map[string]func() float64 {
 				return 0
 			}
 			return 1
+		},
+		"quern_store_leader": func() float64 {
+			if r.leads() {
+				return 1
+			}
+			return 0
 		},
 		"quern_store_free_bytes":    r.store.Room,
 		"quern_store_replicas_away": func() float64 { return float64(r.OthersAway()) },
@@ -77,6 +90,7 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 		return
 	}
 	to.Replica = r.state()
+	to.LeadsStore = r.leads()
 	s := r.store.Load()
 	for _, m := range s.Members() {
 		if m.ID == s.Member() && m.Votes && to.GetReplica() == replicaCopy {

@@ -283,6 +283,8 @@ type ClusterNode struct {
 	Release string `protobuf:"bytes,20,opt,name=release,proto3" json:"release,omitempty"`
 	// The free space on the disk of the node's data directory. Unset if it is unknown.
 	DiskFreeBytes *uint64 `protobuf:"varint,21,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`
+	// The node's replica is the Raft leader of the replicated store.
+	LeadsStore    bool `protobuf:"varint,22,opt,name=leads_store,json=leadsStore,proto3" json:"leads_store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +464,13 @@ func (x *ClusterNode) GetDiskFreeBytes() uint64 {
 		return *x.DiskFreeBytes
 	}
 	return 0
+}
+
+func (x *ClusterNode) GetLeadsStore() bool {
+	if x != nil {
+		return x.LeadsStore
+	}
+	return false
 }
 
 // BackupStatus describes a node's backup target (--backup-dir) and its schedule.
@@ -1105,7 +1114,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xfa\x05\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9b\x06\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1129,7 +1138,9 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x0eaccess_unknown\x18\x12 \x01(\bR\raccessUnknown\x120\n" +
 	"\abackups\x18\x13 \x01(\v2\x16.quern.v1.BackupStatusR\abackups\x12\x18\n" +
 	"\arelease\x18\x14 \x01(\tR\arelease\x12+\n" +
-	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01B\x12\n" +
+	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x1f\n" +
+	"\vleads_store\x18\x16 \x01(\bR\n" +
+	"leadsStoreB\x12\n" +
 	"\x10_disk_free_bytes\"\xd3\x01\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +

@@ -700,10 +700,12 @@ type TransferServiceCompareRequest struct {
 	// id, which the caller chooses. Each request has one key, whose state is the part that begins
 	// at upload_offset. The key has `more` set in every request but the last, and only the last
 	// request performs the comparison.
-	UploadId      string `protobuf:"bytes,5,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
-	UploadOffset  uint32 `protobuf:"varint,6,opt,name=upload_offset,json=uploadOffset,proto3" json:"upload_offset,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UploadId     string `protobuf:"bytes,5,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	UploadOffset uint32 `protobuf:"varint,6,opt,name=upload_offset,json=uploadOffset,proto3" json:"upload_offset,omitempty"`
+	// As in TransferServiceImportRequest.
+	AllowFutureEpoch bool `protobuf:"varint,7,opt,name=allow_future_epoch,json=allowFutureEpoch,proto3" json:"allow_future_epoch,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TransferServiceCompareRequest) Reset() {
@@ -776,6 +778,13 @@ func (x *TransferServiceCompareRequest) GetUploadOffset() uint32 {
 		return x.UploadOffset
 	}
 	return 0
+}
+
+func (x *TransferServiceCompareRequest) GetAllowFutureEpoch() bool {
+	if x != nil {
+		return x.AllowFutureEpoch
+	}
+	return false
 }
 
 type TransferServiceCompareResponse struct {
@@ -948,10 +957,13 @@ type TransferServiceImportRequest struct {
 	// time at which they had that epoch, in Unix milliseconds. The shard raises its own epoch
 	// above this one before it writes anything, so that versions and fencing tokens never
 	// decrease. An epoch that is more than 100 days ahead of the clock is rejected.
-	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	AtMs          int64  `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	AtMs  int64  `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	// Accepts an epoch that is further ahead, from a store whose clock was wrong. It needs the right
+	// to operate.
+	AllowFutureEpoch bool `protobuf:"varint,7,opt,name=allow_future_epoch,json=allowFutureEpoch,proto3" json:"allow_future_epoch,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TransferServiceImportRequest) Reset() {
@@ -1024,6 +1036,13 @@ func (x *TransferServiceImportRequest) GetAtMs() int64 {
 		return x.AtMs
 	}
 	return 0
+}
+
+func (x *TransferServiceImportRequest) GetAllowFutureEpoch() bool {
+	if x != nil {
+		return x.AllowFutureEpoch
+	}
+	return false
 }
 
 type TransferServiceImportResponse struct {
@@ -1138,14 +1157,15 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\x12\x1d\n" +
 	"\n" +
 	"store_copy\x18\n" +
-	" \x01(\tR\tstoreCopy\"\xc9\x01\n" +
+	" \x01(\tR\tstoreCopy\"\xf7\x01\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x13\n" +
 	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\x12\x1b\n" +
 	"\tupload_id\x18\x05 \x01(\tR\buploadId\x12#\n" +
-	"\rupload_offset\x18\x06 \x01(\rR\fuploadOffset\"\x94\x02\n" +
+	"\rupload_offset\x18\x06 \x01(\rR\fuploadOffset\x12,\n" +
+	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\"\x94\x02\n" +
 	"\x1eTransferServiceCompareResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x19\n" +
@@ -1156,14 +1176,15 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\fUnknownField\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
-	"\asuspect\x18\x03 \x01(\bR\asuspect\"\xb6\x01\n" +
+	"\asuspect\x18\x03 \x01(\bR\asuspect\"\xe4\x01\n" +
 	"\x1cTransferServiceImportRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x03 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x1c\n" +
 	"\toverwrite\x18\x04 \x01(\bR\toverwrite\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x13\n" +
-	"\x05at_ms\x18\x06 \x01(\x03R\x04atMs\"\x87\x01\n" +
+	"\x05at_ms\x18\x06 \x01(\x03R\x04atMs\x12,\n" +
+	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\"\x87\x01\n" +
 	"\x1dTransferServiceImportResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures*\x9f\x01\n" +

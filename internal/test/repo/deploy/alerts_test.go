@@ -29,6 +29,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	engine "github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
@@ -140,6 +141,22 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 	return node, access
 }
 
+// openAhead opens a node whose store has been written while the clock was a day ahead.
+func openAhead(t *testing.T) *quern.Node {
+	t.Helper()
+	cfg := quern.Config{DataDir: t.TempDir(), Shards: 1}
+	tomorrow := func() time.Time { return time.Now().Add(24 * time.Hour) }
+	wrong, err := engine.OpenIn(t.Context(), engine.Config{DataDir: cfg.DataDir, Shards: 1}, engine.Environment{TimeOfDay: tomorrow})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = handles.NewCounter(wrong, "k").Add(t.Context(), 1)
+	if err := errors.Join(err, wrong.Close(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	return open(t, cfg)
+}
+
 // A member is a single-node cluster and its services.
 type member struct {
 	node     *quern.Node
@@ -201,7 +218,7 @@ func TestAlertsFire(t *testing.T) {
 	gone := open(t, quern.Config{Store: quern.StoreMemory, Shards: 8})
 	forgetful := open(t, quern.Config{Store: quern.StoreMemory, Consul: m.consul.Addr(), Cluster: "forgetful", Shards: 8})
 	var nodes []string
-	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openReplicas(t, m.consul.Addr())} {
+	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openAhead(t), openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}
 	if err := gone.Close(t.Context()); err != nil {

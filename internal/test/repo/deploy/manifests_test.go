@@ -24,6 +24,13 @@ func TestUnitRestartsAfterAPanic(t *testing.T) {
 	}
 }
 
+func TestUnitWaitsForTheClock(t *testing.T) {
+	t.Parallel()
+	if !regexp.MustCompile(`(?m)^After=.*\btime-sync\.target\b`).MatchString(read(t, "../../../../deploy/quern.service")) {
+		t.Error("the unit does not wait for time-sync.target")
+	}
+}
+
 // TestStatefulSet checks the settings that a cluster needs for its first start and for rolling
 // updates. The settings must allow for the fact that no node is ready until a majority is running.
 func TestStatefulSet(t *testing.T) {

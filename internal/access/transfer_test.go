@@ -1,0 +1,16 @@
+package access
+
+import (
+	"testing"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+func TestFutureEpochsAreForOperators(t *testing.T) {
+	t.Parallel()
+	for _, future := range []bool{false, true} {
+		if got := new(Control).Restricts(&quernv1.TransferServiceImportRequest{AllowFutureEpoch: future}); got != future {
+			t.Errorf("with a future epoch %t, the import is restricted: %t", future, got)
+		}
+	}
+}
