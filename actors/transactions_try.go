@@ -79,6 +79,10 @@ type party struct {
 	results []*quernv1.TransactionResult
 }
 
+// holdsAll reports whether transactions hold even the grains of their home. A test world, which has one shard and a
+// simulated clock, could not otherwise reach the stages of the protocol.
+func (r *Runtime) holdsAll() bool { return r.cfg.Now != nil && len(r.shards) == 1 }
+
 // newTransaction groups steps by their grains. key is the transaction's own.
 func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step) *transaction {
 	t := &transaction{partyOf: make([]uint8, len(steps)), calls: slices.ContainsFunc(steps, isCall)}
@@ -89,8 +93,7 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 		st := &steps[i]
 		at := slices.IndexFunc(t.parties, func(p party) bool { return p.kindIndex == st.KindIndex && p.key == st.Key })
 		if at < 0 {
-			// A test with a simulated clock has one shard, and must reach the stages of the protocol anyway.
-			away := keyspace.Shard(st.Key, shards) != home || (r.cfg.Now != nil && t.calls)
+			away := keyspace.Shard(st.Key, shards) != home || (r.holdsAll() && t.calls)
 			at = len(t.parties)
 			t.parties = append(t.parties, party{kindIndex: st.KindIndex, key: st.Key, prepares: away && r.mayPrepare(command, st.KindIndex)})
 		}

@@ -35,7 +35,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 			return
 		}
 		if parties := t.unasked(); len(parties) > 0 {
-			if s.rt.cfg.Now != nil { // in a test, the same transaction must always take the same commits
+			if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
 				parties = parties[:1]
 			}
 			tx.prepare(c, parties)
