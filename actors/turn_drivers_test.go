@@ -40,7 +40,6 @@ type sale struct {
 
 var (
 	tillSell  = grains.Write[sale, int]("Till", "Sell")
-	tillRelay = grains.Write[sale, int]("Till", "Relay")
 	tillSum   = grains.Read[sale, int]("Till", "Sum")
 	echoAdd   = grains.Write[*quernv1.Guard, *quernv1.Guard]("Echo", "Add")
 	tillSales = grains.NewTable[int, int]("Till", "sales")
@@ -73,10 +72,6 @@ func withTills(tb testing.TB) func(*actors.Config) {
 	kinds, err := grains.Engines([]*grains.Kind{grains.New("Till",
 		grains.OnWrite(tillSell, (*till).sell),
 		grains.OnRead(tillSum, func(s *till, _ *grains.View, _ sale) (int, error) { return s.Sum, nil }),
-		grains.OnWrite(tillRelay, func(_ *till, t *grains.Turn, in sale) (int, error) {
-			tillSell.Send(t, in.Key, in)
-			return 0, nil
-		}),
 		grains.OnIndex(tillBySum, func(s *till) []int { return []int{s.Sum} }),
 		grains.OnRefusal(tillSell, func(*till, *grains.Turn, grains.Refused[sale]) error { return nil }),
 	).Keeps(tillSales), grains.New("Echo",
@@ -262,32 +257,6 @@ func TestBatchesEqualSingleCalls(t *testing.T) {
 			})
 		}
 	}
-}
-
-// TestMessagesEqualSingleCalls checks that the same writes give the same states, whether they
-// arrive as messages or as calls. No handler panics, because only a message would be retried.
-func TestMessagesEqualSingleCalls(t *testing.T) {
-	t.Parallel()
-	seed := seeds.One(t)
-	drive := func(method grains.WriteMethod[sale, int]) (lines []string) {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, newFaultStore(), withTills(t))
-			random := rand.New(rand.NewPCG(seed, 0))
-			for range 200 {
-				in := randomSale(random, "{x}"+strconv.Itoa(random.IntN(4)), "", "", "refuse")
-				if _, err := method.Call(t.Context(), r, in.Key, in); err != nil && reasonOf(err) != failure.Refused {
-					t.Fatal(err)
-				}
-				pass(time.Millisecond)
-				sum, err := tillSum.Call(t.Context(), r, in.Key, in)
-				lines = append(lines, fmt.Sprint(in, sum, err))
-			}
-			pass(time.Minute)
-			lines = append(lines, recordLines(t, r, string(actors.StateKey("Till", "")), "")...)
-		})
-		return lines
-	}
-	wantSameLines(t, drive(tillRelay), drive(tillSell))
 }
 
 // asStep returns a transaction whose only step is a command, or nil if the command cannot be a step. Its

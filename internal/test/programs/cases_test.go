@@ -1,0 +1,65 @@
+package programs_test
+
+import (
+	"testing"
+
+	"github.com/quern-io/quern/internal/test/spec"
+)
+
+// TestCases runs the shrunken programs with which the engine has once disagreed with the model.
+func TestCases(t *testing.T) {
+	who := spec.Action{Op: spec.Who}
+	cases := map[string][]*command{
+		"a job's transaction has its grain as the caller": {
+			sendTo("a", spec.Write, starts(invokes(transactionOf("b", stepOn("c", spec.Read, who))))),
+			sendTo("a", spec.Slow, invokes(transactionOf("b", stepOn("c", spec.Internal, who)))),
+		},
+		"a delivered message does not count as stored": {
+			sendTo("b", spec.Write, spec.Action{Op: spec.Send, To: "c", Method: spec.Write, Script: scriptOf()}),
+			{verb: check},
+		},
+		"an export does not omit a grain that has only a hold": {{
+			verb:   hold,
+			calls:  []*spec.Call{transactionOf("c", stepOn("b", spec.Write, spec.Action{Op: spec.Put, Value: 5}))},
+			gate:   refuseEnds,
+			during: []*command{{verb: export}},
+		}},
+	}
+	for name, commands := range cases {
+		t.Run(name, func(t *testing.T) {
+			p := &program{setup: setup{nodes: 1, shards: 4}, commands: commands}
+			if _, err := run(t, p, silent); err != nil {
+				t.Errorf("%v\n\n%v", p, err)
+			}
+		})
+	}
+}
+
+// lastScript is the ID of the latest script of a case.
+var lastScript int
+
+func scriptOf(actions ...spec.Action) *spec.Script {
+	lastScript++
+	return &spec.Script{ID: lastScript, Actions: actions}
+}
+
+func stepOn(key string, m spec.Method, actions ...spec.Action) spec.Step {
+	return spec.Step{To: key, Method: m, Script: scriptOf(actions...)}
+}
+
+func callOf(s spec.Step) *spec.Call { return &spec.Call{Steps: []spec.Step{s}} }
+
+func transactionOf(home string, steps ...spec.Step) *spec.Call {
+	return &spec.Call{Home: home, Steps: steps}
+}
+
+func sendTo(key string, m spec.Method, actions ...spec.Action) *command {
+	return &command{verb: send, calls: []*spec.Call{callOf(stepOn(key, m, actions...))}}
+}
+
+func invokes(c *spec.Call) spec.Action { return spec.Action{Op: spec.Invoke, Call: c} }
+
+// starts starts a task with one attempt.
+func starts(actions ...spec.Action) spec.Action {
+	return spec.Action{Op: spec.Start, Attempts: 1, Script: scriptOf(actions...)}
+}

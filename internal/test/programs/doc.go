@@ -1,0 +1,23 @@
+// Package programs runs random programs on real nodes, and requires that they agree with package spec. It has only
+// tests.
+//
+// A program is a short list of calls, transactions, queries, jumps of the clock and disturbances. Its calls go to one
+// kind, whose handlers perform the script that they receive. So the same actions reach a grain on every path: as a
+// single call, in a batch, as a message or a reminder, from a task, in a slow handler, and in a transaction with the
+// grain at home or held. After each command, the test waits until the nodes are idle. It then shows the model every
+// reply, and all that reads, queries and a follower of changes can see.
+//
+// A program runs in a testing/synctest bubble, on one shard, on several, or on three nodes with a fake Consul. The
+// store is in memory, and outlives the nodes. It can fail at a chosen commit. It can also keep the holds of a
+// transaction open, by delaying the decision or by refusing to end them, while further commands run.
+//
+// A failure prints the seed, and the program after everything that the failure does not need has been removed:
+//
+//	QUERN_SEED=17 go test -tags=invariants -run=TestPrograms ./internal/test/programs
+//
+// With -programs.log, the nodes' logs are printed too. The seed determines the program, but not the order of
+// goroutines, so a failure may need several runs. With -v, the test prints how often each combination was reached.
+// With the tag long, it runs fresh seeds for -programs.time, and fails if a combination is missing.
+//
+// To add a feature, state its rules in package spec, perform it in kind_test.go, and let generate_test.go choose it.
+package programs

@@ -1,0 +1,176 @@
+package programs_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/pprof"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/test/spec"
+)
+
+var (
+	timeFlag     = flag.Duration("programs.time", 2*time.Minute, "with the tag long, how long to run fresh seeds")
+	logFlag      = flag.Bool("programs.log", false, "print the nodes' logs for the shrunken program")
+	failuresFlag = flag.Int("programs.failures", 1, "the number of failures after which to stop")
+)
+
+// fixedSeeds is the number of programs in the first tier.
+const fixedSeeds = 70
+
+// TestPrograms runs programs on all processors, and compares them with the model.
+func TestPrograms(t *testing.T) {
+	t.Setenv("GODEBUG", "tracebacklabels=1,"+os.Getenv("GODEBUG"))
+	// Each node allocates megabytes. With a small heap, the runtime would keep returning them to the system.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(int64(128+64*runtime.GOMAXPROCS(0)) << 20))
+	c := &campaign{t: t, began: time.Now(), reached: coverage{}}
+	next := make(chan uint64)
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			for seed := range next {
+				// If the engine panics, the label in the traceback tells the seed.
+				pprof.Do(t.Context(), pprof.Labels(seeds.Variable, fmt.Sprint(seed)), func(context.Context) { c.try(seed) })
+			}
+		})
+	}
+	timeIsUp := false
+	// The test fails only after this loop, because seeds.Each would blame the seed that it has yielded last.
+	for seed := range seeds.Each(t, tier.Size(fixedSeeds, 1<<30)) {
+		timeIsUp = tier.Long && time.Since(c.began) > *timeFlag
+		if timeIsUp || c.hasFailedEnough() {
+			break
+		}
+		next <- seed
+	}
+	close(next)
+	workers.Wait()
+
+	t.Logf("%d programs in %v, of which %d ended early because the model had too many orders to follow",
+		c.programs, time.Since(c.began).Round(time.Second), c.tooWide)
+	if testing.Verbose() && c.failed == 0 {
+		t.Log(c.reached)
+	}
+	if c.failed > 0 {
+		t.Errorf("%d programs disagree with the model; see above", c.failed)
+	}
+	if missing := c.reached.missing(); timeIsUp && missing != nil {
+		t.Errorf("no program has reached these combinations: %q", missing)
+	}
+	if c.tooWide > 1+c.programs/20 {
+		t.Errorf("%d of %d programs were not checked to their end", c.tooWide, c.programs)
+	}
+}
+
+// A campaign collects the results of programs.
+type campaign struct {
+	t     *testing.T
+	began time.Time
+
+	mu                        sync.Mutex // guards the fields below
+	programs, tooWide, failed int
+	reached                   coverage
+}
+
+var silent = slog.New(slog.DiscardHandler)
+
+func disagrees(err error) bool { return err != nil && !errors.Is(err, spec.ErrTooManyOrders) }
+
+func (c *campaign) hasFailedEnough() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.failed >= *failuresFlag
+}
+
+func (c *campaign) try(seed uint64) {
+	p := generate(seed)
+	reached, err := run(c.t, p, silent)
+
+	c.mu.Lock()
+	c.programs++
+	for combination, n := range reached {
+		c.reached[combination] += n
+	}
+	switch {
+	case disagrees(err):
+		c.failed++
+	case err != nil:
+		c.tooWide++
+	}
+	elapsed := time.Since(c.began).Round(time.Second / 10)
+	found := fmt.Sprintf("%s=%d, program %d of this run, after %v", seeds.Variable, seed, c.programs, elapsed)
+	c.mu.Unlock()
+
+	if disagrees(err) {
+		c.t.Log(found + ", " + c.explain(p, err))
+	}
+}
+
+// explain shrinks a program that has failed with the given error, and describes the result.
+func (c *campaign) explain(p *program, err error) string {
+	const (
+		samples  = 8
+		maxTries = 10
+		limit    = time.Minute
+	)
+	end, size := time.Now().Add(limit), len(p.commands)
+	var log logBuffer
+	failsOnce := func() bool {
+		var lines logBuffer
+		_, again := run(c.t, p, lines.logger())
+		if disagrees(again) {
+			err, log.lines = again, lines.lines
+		}
+		return disagrees(again)
+	}
+
+	// The order of goroutines differs between runs, so a rare failure gets several tries.
+	repeats := 0
+	for range samples {
+		if failsOnce() {
+			repeats++
+		}
+	}
+	tries := 1
+	if repeats < samples {
+		tries = min(maxTries, 2*samples/max(1, repeats))
+	}
+	shrink(p, func() bool {
+		for range tries {
+			if time.Now().Before(end) && failsOnce() {
+				return true
+			}
+		}
+		return false
+	})
+	return fmt.Sprintf("fails in %d of %d further runs. Of its %d commands, these are enough:\n\n%v\n\n%v\n%s",
+		repeats, samples, size, p, err, slices.Concat(log.lines...))
+}
+
+// A logBuffer keeps the log of a run if -programs.log is set.
+type logBuffer struct{ lines [][]byte }
+
+func (b *logBuffer) logger() *slog.Logger {
+	if !*logFlag {
+		return silent
+	}
+	return slog.New(slog.NewTextHandler(b, nil))
+}
+
+// Write is called by one handler, which serializes its calls.
+func (b *logBuffer) Write(line []byte) (int, error) {
+	b.lines = append(b.lines, slices.Clone(line))
+	return len(line), nil
+}
