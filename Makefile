@@ -92,6 +92,10 @@ test-long: services redis etcd chromium shells ## Run the long targets that have
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
 	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
 
+.PHONY: programs
+programs: ## Compare random programs with the model for SIMTIME, or run SEED=… (RACE=1)
+	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/programs -programs.time=$(SIMTIME)
+
 .PHONY: services
 services: consul postgres grpcio grpcurl prometheus seaweedfs typescript
 
