@@ -34,15 +34,15 @@ type sample struct {
 }
 
 // draw draws the call's pseudorandom number, and starts measuring the call if that number selects
-// the call as a sample.
-func (s *sample) draw(a *measurements) {
+// the call as a sample. It must stay small enough to be inlined.
+func (s *sample) draw(a *activity.Recorder) {
 	s.random += golden
 	if a.Sampler.Selects(s.random) {
 		s.begin(a)
 	}
 }
 
-func (s *sample) begin(a *measurements) {
+func (s *sample) begin(a *activity.Recorder) {
 	s.began = time.Since(clockOrigin)
 	s.represents = a.Sampler.Weight()
 }

@@ -160,7 +160,7 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 		c.command = op.Command
 		c.reply = op.Reply
 		c.info = op.Info
-		c.draw(&r.activity)
+		c.draw(&r.activity.Recorder)
 		return c, nil
 	}
 	return r.fillRare(op, index)
@@ -202,7 +202,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	}
 	c.idempotencyKey, c.keptFor = op.IdempotencyKey, op.KeptFor
 	c.guard, c.short = op.Guard, op.Short
-	c.draw(&r.activity)
+	c.draw(&r.activity.Recorder)
 	return c, nil
 }
 

@@ -28,8 +28,8 @@ func (sh *shapes) start() {
 
 // take reports whether the shard has the records, after taking them if no other shard has.
 func (sh *shapes) take() bool {
-	if records := sh.shard.rt.unrecorded.Take(); records != nil {
-		sh.records = records
+	if sh.records == nil {
+		sh.records = sh.shard.rt.unrecorded.Take()
 	}
 	return sh.records != nil
 }
