@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/results"
 )
 
 // A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
@@ -93,13 +94,13 @@ func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
 
 // erasePage erases the results in the range of a page. It returns false if the page must be read again,
 // because a lookup in progress could bring back an old result.
-func (d *dedup) erasePage(t *dedupTable, page *resultPage) bool {
+func (d *dedup) erasePage(t *dedupTable, page *results.Page) bool {
 	var inMemory []*dedupEntry
 	for e := range t.entries.All {
 		if !e.known {
 			return false
 		}
-		if e.record != nil && page.covers(e.id) {
+		if e.record != nil && page.Covers(e.id) {
 			inMemory = append(inMemory, e)
 		}
 	}
@@ -109,11 +110,11 @@ func (d *dedup) erasePage(t *dedupTable, page *resultPage) bool {
 			d.store(e, erased, at)
 		}
 	}
-	for _, r := range page.records {
-		if r.erased != nil && t.entries.Get(r.id) == nil && (!r.due || r.kept != nil) { // applyPage deletes the others
-			e := t.newEntry(r.id, true)
-			e.record = r.erased
-			d.store(e, r.erased, r.at)
+	for _, r := range page.Records {
+		if r.Erased != nil && t.entries.Get(r.ID) == nil && (!r.Due || r.Kept != nil) { // applyPage deletes the others
+			e := t.newEntry(r.ID, true)
+			e.record = r.Erased
+			d.store(e, r.Erased, r.At)
 		}
 	}
 	return true

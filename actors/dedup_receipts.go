@@ -3,7 +3,6 @@ package actors
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
@@ -36,18 +35,7 @@ func (d *dedup) keepReceipt(g *grain, home string, of *quernv1.HoldReceipt) {
 	_ = d.keep(e, &record.Result{At: at, KeptFor: of.GetKeptFor(), Refusal: receipt.Refusal()}) // its strings have been validated
 }
 
-// eraseAtHomes erases the results that the receipts of the pages name, and fails a page if one of them remains.
-func (r *Runtime) eraseAtHomes(ctx context.Context, pages []resultPage) {
-	for i := range pages {
-		page := &pages[i]
-		for receipts := range slices.Chunk(page.receipts, inquiriesAtOnce) {
-			if page.err == nil {
-				page.err = r.eraseResults(ctx, receipts)
-			}
-		}
-	}
-}
-
+// eraseResults erases the results that the receipts name, at their homes.
 func (r *Runtime) eraseResults(ctx context.Context, receipts []*record.Receipt) error {
 	ops := make([]*handles.Operation, len(receipts))
 	for i, receipt := range receipts {

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/results"
 )
 
 // resultScan is one scan of all kept results of a grain, in pages. It deletes the records that have
@@ -53,9 +54,6 @@ const (
 	// pagesQueued is the queue length at which lookups no longer start scans, and a backlog of
 	// due timers has to wait.
 	pagesQueued = 256
-	// pageBytes limits the size of the records in one read. A read may exceed the limit by one
-	// record.
-	pageBytes = 4 << 20
 	// entryBytes is the memory that an entry occupies, not counting its key and its record.
 	entryBytes = 128
 )
@@ -118,39 +116,6 @@ func (d *dedup) keepForPage(p *resultScan, e *dedupEntry) bool {
 	return false
 }
 
-// resultPage is the request for one page of a scan, and its result.
-type resultPage struct {
-	table  *dedupTable
-	from   string
-	until  int64 // the results up to this time are due for deletion
-	erases bool  // the grain has been purged
-	// The reader sets the fields below.
-	read    bool // false if the earlier pages had already reached the size limit of one read
-	records []pagedResult
-	next    string // the first idempotency key of the next page; empty if this is the last page
-	err     error
-	// receipts holds the receipts among the records, if the page erases.
-	receipts []*record.Receipt
-}
-
-// covers reports whether an idempotency key is in the page's range.
-func (page *resultPage) covers(id string) bool {
-	return id >= page.from && (id < page.next || page.next == "")
-}
-
-// pagedResult describes one record of a page.
-type pagedResult struct {
-	id    string
-	at    int64 // 0 if the record cannot be decoded; such a record is not deleted
-	bytes int
-	due   bool // the record is to be deleted
-	// kept is set if the result is due for deletion, but belongs to a message that may still
-	// be waiting.
-	kept *record.Result
-	// erased is the record after a purge, or nil if the record needs no change.
-	erased []byte
-}
-
 // startPages starts to read the queued pages. It waits while the next commit is large, so that
 // deletions leave room for calls.
 func (d *dedup) startPages() {
@@ -162,69 +127,39 @@ func (d *dedup) startPages() {
 	if len(q.waiting) == 0 || q.inProgress || s.gate.size() > commitBytes/8 {
 		return
 	}
-	pages := make([]resultPage, min(len(q.waiting), pagesAtOnce))
-	for i := range pages {
-		t := q.waiting[i]
+	tables := slices.Clone(q.waiting[:min(len(q.waiting), pagesAtOnce)])
+	pages := make([]results.Page, len(tables))
+	for i, t := range tables {
 		t.scan.reading = true
-		pages[i] = resultPage{table: t, from: t.scan.cursor, until: max(d.expiredUntil(), t.scan.removeUntil), erases: t.purge == purging}
+		pages[i] = results.Page{
+			Kind: t.grain.kind.kind.Name(), Key: t.grain.key, From: t.scan.cursor,
+			Until: max(d.expiredUntil(), t.scan.removeUntil), Erases: t.purge == purging,
+		}
 	}
-	q.waiting, q.inProgress = slices.Delete(q.waiting, 0, len(pages)), true
+	q.waiting = slices.Delete(q.waiting, 0, len(tables))
+	q.inProgress = true
+	reader := results.Reader{
+		Store: s.rt.store, Shard: s.id, Records: s.rt.cfg.Dedup.Page,
+		Invoker: s.rt.cfg.Invoker, EraseAtHomes: s.rt.eraseResults,
+	}
 	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
-		s.reader().readPages(ctx, pages, s.rt.cfg.Dedup.Page)
-		s.rt.inquire(ctx, pages)
-		s.rt.eraseAtHomes(ctx, pages)
+		reader.Read(ctx, pages)
 		return func() {
-			q.inProgress, q.keptBytes = false, 0
-			for i := range pages {
-				d.pageArrived(&pages[i])
+			q.inProgress = false
+			q.keptBytes = 0
+			for i, t := range tables {
+				d.pageArrived(t, &pages[i])
 			}
 		}
 	})
 }
 
-// readPages reads the requested pages from the store. It stops once they add up to the size of one
-// full page, which has the given number of records.
-func (r shardReader) readPages(ctx context.Context, pages []resultPage, records int) {
-	bytes := pageBytes
-	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
-		page := &pages[i]
-		g := page.table.grain
-		prefix := record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key)
-		page.read = true
-		page.err = r.store.Scan(ctx, r.shard, append(slices.Clip(prefix), page.from...), record.PrefixEnd(prefix), func(key, value []byte) bool {
-			id := string(key[len(prefix):])
-			if records == 0 || bytes <= 0 {
-				page.next = id
-				return false
-			}
-			records, bytes = records-1, bytes-len(value)
-			page.records = append(page.records, page.describe(id, value))
-			return true
-		})
-	}
-}
-
-func (page *resultPage) describe(id string, value []byte) pagedResult {
-	at, kept := record.ResultAge(value)
-	r := pagedResult{id: id, at: at, bytes: len(value), due: at != 0 && at <= page.until}
-	if page.erases {
-		r.erased = record.EraseResult(value)
-		if receipt := record.DecodeReceipt(id, value); receipt != nil {
-			page.receipts = append(page.receipts, receipt)
-		}
-	}
-	if r.due && kept {
-		if result, err := record.DecodeResult(value); err == nil {
-			r.kept = &result
-		}
-	}
-	return r
-}
-
 // pageArrived continues a scan with the page that it has waited for.
-func (d *dedup) pageArrived(page *resultPage) {
-	s, t := d.shard, page.table
-	p, kept, usable := t.scan, t.scan.kept, page.read && t.scan.reading
+func (d *dedup) pageArrived(t *dedupTable, page *results.Page) {
+	s := d.shard
+	p := t.scan
+	kept := p.kept
+	usable := page.Read && t.scan.reading
 	p.queued = false
 	p.reading = false
 	p.kept = nil
@@ -232,13 +167,13 @@ func (d *dedup) pageArrived(page *resultPage) {
 	switch {
 	case t.grain.is(dropped):
 		d.abandonScan(t)
-	case page.err != nil:
-		s.logFailedRead("cannot read the results of idempotency keys", page.err)
+	case page.Err != nil:
+		s.logFailedRead("cannot read the results of idempotency keys", page.Err)
 		d.abandonScan(t)
 		if t.purge == purging {
-			s.residents.failLoad(t.grain, host.Unreadable(page.err))
+			s.residents.failLoad(t.grain, host.Unreadable(page.Err))
 		}
-	case !usable || !s.ownership.is(serving) || (page.erases && !d.erasePage(t, page)):
+	case !usable || !s.ownership.is(serving) || (page.Erases && !d.erasePage(t, page)):
 		d.requestPage(t)
 	default:
 		d.applyPage(t, page)
@@ -260,50 +195,50 @@ func (d *dedup) abandonScan(t *dedupTable) {
 
 // applyPage deletes the page's records that are due for deletion. It adds all other records in the
 // page's range of keys to the scan's filter and tally.
-func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
+func (d *dedup) applyPage(t *dedupTable, page *results.Page) {
 	p := t.scan
-	for _, r := range page.records {
-		switch e := t.entries.Get(r.id); {
+	for _, r := range page.Records {
+		switch e := t.entries.Get(r.ID); {
 		case e != nil && e.known: // noted below
-		case e != nil || !r.due: // a lookup in progress may find the record, so keep the record
-			p.note(r.id, r.at, r.bytes)
-		case r.kept != nil:
+		case e != nil || !r.Due: // a lookup in progress may find the record, so keep the record
+			p.note(r.ID, r.At, r.Bytes)
+		case r.Kept != nil:
 			d.renew(t, &r)
 		default:
 			d.expire(t, &r)
 		}
 	}
 	for e := range t.entries.All {
-		if id := e.id; e.known && e.record != nil && page.covers(id) {
+		if id := e.id; e.known && e.record != nil && page.Covers(id) {
 			at, _ := record.ResultAge(e.record)
 			p.note(id, at, len(e.record))
 		}
 	}
-	if page.next == "" {
+	if page.Next == "" {
 		t.filter = p.filter
 		t.total = p.seen
 		t.scan = nil
 		d.replaceFired(t)
-		if page.erases {
+		if page.Erases {
 			d.endPurge(t)
 		}
 		return
 	}
-	p.cursor = page.next
+	p.cursor = page.Next
 	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), host.Earlier(t.total.oldest, p.seen.oldest)}
 	counting := !d.unlimited && !p.seen.reaches(d.shard.rt.cfg.Dedup.Loadable) // makeRoom needs the tally
-	if counting || page.erases || len(t.timers.fired) > 0 || p.removeUntil != 0 {
+	if counting || page.Erases || len(t.timers.fired) > 0 || p.removeUntil != 0 {
 		d.requestPage(t)
 	}
 }
 
 // expire makes the next commit delete a record.
-func (d *dedup) expire(t *dedupTable, r *pagedResult) {
+func (d *dedup) expire(t *dedupTable, r *results.Result) {
 	s := d.shard
 	if t.filter != nil { // otherwise the tally does not include the record
-		t.total.count, t.total.bytes = max(0, t.total.count-1), max(0, t.total.bytes-r.bytes)
+		t.total.count, t.total.bytes = max(0, t.total.count-1), max(0, t.total.bytes-r.Bytes)
 	}
-	t.expired = append(t.expired, r.id)
+	t.expired = append(t.expired, r.ID)
 	s.gate.markDirty(t.grain)
-	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.id))
+	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.ID))
 }

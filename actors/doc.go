@@ -52,8 +52,8 @@
 //	holds*.go         grains that the transactions of other shards have reserved
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
-//	guard*.go         fencing tokens
-//	collections*.go   tables and feeds, and the sweep of their deleted entries
+//	guard*.go         fencing tokens; internal/fencing has the rules
+//	collections*.go   tables and feeds; internal/sweep deletes their former entries
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
@@ -125,7 +125,8 @@
 //
 // State that refers to no call and no grain belongs in a package under internal, which sees its
 // activation as a host.Shard, and is tested on a fake one. Its type is a field of the same structs.
-// Package internal/decisions is a small example.
+// Package internal/decisions is a small example. Code that only reads the store belongs in
+// internal/inspect. The architecture test limits the lines of this package and the methods of Runtime.
 //
 // A part whose state is stored needs four methods. For each of these methods, the lifecycle has a
 // function that calls the method on all parts:
@@ -187,7 +188,7 @@
 // in the same commit as the state and kept for Config.Dedup.Retention. A call looks up its
 // idempotency key in the store, unless the grain's filter proves that the key is new
 // (dedup_lookup.go). A scan of the grain's records builds that filter and deletes the expired
-// results (dedup_scan.go, dedup_timers.go). If the handler of a message made the call, the result
+// results (dedup_scan.go, internal/results). If the handler of a message made the call, the result
 // is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
 // only while a member of the cluster runs an earlier release (dedup_limit.go). After a purge, the
 // scan erases the contents of the results (dedup_purge.go).
