@@ -179,7 +179,7 @@ func unscannable(err error) storage.Store {
 // busyCounter is a kind that makes every shard read its task queue.
 type busyCounter struct{ counter.Kind }
 
-func (busyCounter) HasTasks() bool        { return true }
+func (busyCounter) TaskNames() []string   { return []string{"Work"} }
 func (busyCounter) Task(string) kind.Task { return nil }
 
 // TestOutageIsNotLoggedByShards checks that shards log a failed read only if the store has not logged its cause.

@@ -42,7 +42,7 @@ func newKindInfo(k Kind) kindInfo {
 		info.keeps = len(keeper.Collections()) > 0
 	}
 	if tasker, ok := k.(kind.Tasker); ok {
-		info.tasks = tasker.HasTasks()
+		info.tasks = len(tasker.TaskNames()) > 0
 	}
 	info.plain = !info.parks && info.composer == nil
 	return info

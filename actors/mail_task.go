@@ -179,14 +179,17 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 	default:
 		s.counts.attemptsFailed.Add(1)
 		msg.Failures++
-		log := ml.taskLog(g, msg).With(slog.Any("failures", msg.GetFailures()), slog.Any("err", err))
+		log := func(why taskTrouble) *slog.Logger {
+			limited := s.rt.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why)
+			return limited.With(slog.Any("failures", msg.GetFailures()), slog.Any("err", err))
+		}
 		if limit := state.GetMaxAttempts(); limit != 0 && msg.GetFailures() >= limit {
-			log.Warn("task failed; it has no attempts left")
+			log(taskGaveUp).Warn("task failed; it has no attempts left")
 			ml.endTask(g, msg, nil, e)
 			return
 		}
 		delay := ml.taskRetryDelay(msg, e)
-		log.Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
+		log(taskFailed).Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
 	}

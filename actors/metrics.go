@@ -2,6 +2,7 @@ package actors
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"sync/atomic"
@@ -97,6 +98,10 @@ func (r *Runtime) register(set *metrics.Set) error {
 func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.Counts(); return float64(running) })
 	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.Counts(); return float64(waiting) })
+	for _, task := range r.taskSlots.Tasks() {
+		name := fmt.Sprintf("%stask_backlog_seconds{kind=%q,method=%q}", metricPrefix, task.Kind, task.Name)
+		set.NewGauge(name, func() float64 { return r.taskSlots.Backlog(task).For.Seconds() })
+	}
 	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.troubles.Counts(); return float64(refused) })
 	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubles.Counts(); return float64(failing) })
 	set.NewGauge(metricPrefix+"held_grains", func() float64 { return float64(r.heldGrains()) })

@@ -183,7 +183,7 @@ func (ts *tasks) forget(a *attempt) {
 		a.context.endWith(errTaskCanceled) // has no effect after tasks.interrupt
 		time.AfterFunc(slowGrace, a.abandon)
 	} else {
-		a.releaseSlot()
+		a.releaseSlot(false)
 	}
 	if len(ts.attempts) == 0 {
 		ts.next.Store(ts.queue.rescanAt)
@@ -325,7 +325,7 @@ func (ts *tasks) checkDeadline(a *attempt, now int64) {
 
 // busy reports whether Settle must wait for the tasks.
 func (ts *tasks) busy() bool {
-	if ts.queue.reading || (ts.queue.waiting && ts.shard.rt.taskSlots.Handing()) {
+	if ts.queue.reads > 0 || (ts.queue.awaitsSlot() && ts.shard.rt.taskSlots.Handing()) {
 		return true
 	}
 	now := time.Since(clockOrigin)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -25,6 +26,7 @@ type attempt struct {
 	timeout    time.Duration
 	run        kind.TaskRun
 	context    attemptContext
+	line       *slots.Line // the line for which the slot was taken
 	hasSlot    atomic.Bool
 
 	stage attemptStage
@@ -89,8 +91,8 @@ func (c *attemptContext) expire() {
 }
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
-func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
-	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex}
+func (ts *tasks) newAttempt(line *slots.Line, kindIndex int, key string, ticket uint64) *attempt {
+	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex, line: line}
 	a.run.Key, a.run.Ticket = key, ticket
 	a.context.tellsCause = true
 	a.hasSlot.Store(true)
@@ -204,13 +206,15 @@ func (a *attempt) Work() {
 		if !returned {
 			err = a.panicked(recover())
 		}
-		if e, ok := errors.AsType[*failure.Error](err); ok && returned && !endsTask(e) && a.overran() {
+		e, failed := errors.AsType[*failure.Error](err)
+		failed = failed && !endsTask(e)
+		if failed && returned && a.overran() {
 			err = a.timedOut(e.Message).After(e.RetryAfter)
 		}
 		a.context.span.End(err)
 		a.context.end()
 		a.run.Locals.End()
-		a.releaseSlot()
+		a.releaseSlot(failed)
 		a.activation.owner.rt.taskSlots.Leave()
 		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
 	}()
@@ -233,7 +237,7 @@ func (a *attempt) panicked(reason any) error {
 	}
 	s := a.activation.owner
 	s.counts.panics.Add(1)
-	s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+	s.rt.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskPanicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
 	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack", a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)))
 }
 
@@ -253,10 +257,10 @@ func (ts *tasks) report(a *attempt) {
 
 // releaseSlot gives up the attempt's slot, and reports whether the attempt still had it. Any
 // goroutine may call it.
-func (a *attempt) releaseSlot() bool {
+func (a *attempt) releaseSlot(failed bool) bool {
 	had := a.hasSlot.Swap(false)
 	if had {
-		a.activation.owner.rt.taskSlots.Release()
+		a.activation.owner.rt.taskSlots.Release(a.line, failed)
 	}
 	return had
 }
@@ -265,12 +269,13 @@ func (a *attempt) releaseSlot() bool {
 // returned. Any goroutine may call it.
 func (a *attempt) abandon() {
 	s := a.activation.owner
-	if !a.releaseSlot() {
+	if !a.releaseSlot(true) {
 		return
 	}
 	a.context.span.End(errAbandoned) // the function may never return, and a second End has no effect
 	if !s.rt.life.stopping.Load() {
 		s.counts.abandoned.Add(1)
-		s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
+		log := s.rt.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskAbandoned)
+		log.Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
 	}
 }

@@ -3,10 +3,12 @@ package actors
 import (
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/slots"
 )
 
 // Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
@@ -14,6 +16,10 @@ import (
 // Tickets increase, so the shard reads the queue in order, one page at a time. A waiting task
 // therefore needs no memory. A task that is not due yet, such as one that is waiting to be retried,
 // is not in the queue. It has a timer, like any reminder.
+//
+// The shard reads to the end of the queue even if no slot is free, and sorts the entries into lanes by
+// their labels, so that no task waits behind tasks of another name. A lane that is full only remembers
+// the range of the entries that it has skipped, and reads that range again when it has room.
 
 const (
 	// taskPage is the number of entries that a shard reads at a time.
@@ -25,14 +31,15 @@ const (
 
 // taskQueue is the part of the stored queue that a shard has in memory.
 type taskQueue struct {
-	page []record.QueuedTask
+	lanes []*taskLane // only those that are in use
 	// cursor is the highest ticket that has been read. The field "more" is set if the store may
 	// have waiting tasks beyond the cursor. The field "added" is set if the commit in flight adds a
 	// waiting task.
 	cursor      uint64
 	more, added bool
-	reading     bool
-	waiting     bool // the shard has asked for a slot and has not received it yet
+	reading     bool // the entries after the cursor are being read
+	reads       int  // the reads in progress, including those of the lanes
+	scan        int  // counts the rescans; a read that began before the latest one is obsolete
 	// rescanAt is when the shard reads the queue again from the start, by the shard's clock, or 0.
 	// rescanned is when the shard last did so, or 0, and rescanDelay is the latest delay.
 	rescanAt, rescanned, rescanDelay int64
@@ -40,14 +47,44 @@ type taskQueue struct {
 
 func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
 
-// enqueue is called when a task has received a ticket. It claims an attempt at once if a slot is
-// free and no earlier task of the shard is known to be waiting.
+// awaitsSlot reports whether a lane has asked for a slot and has not received it yet.
+func (q *taskQueue) awaitsSlot() bool {
+	return slices.ContainsFunc(q.lanes, func(l *taskLane) bool { return l.waiting })
+}
+
+// scanning reports whether the shard knows of entries that it has not tried to start yet.
+func (q *taskQueue) scanning() bool {
+	return q.more || q.reading || slices.ContainsFunc(q.lanes, (*taskLane).hasEntries)
+}
+
+// lane returns the lane of a line, or nil if that lane is not in use.
+func (q *taskQueue) lane(line *slots.Line) *taskLane {
+	for _, l := range q.lanes {
+		if l.line == line {
+			return l
+		}
+	}
+	return nil
+}
+
+// label returns the label of a task's entry in the queue.
+func (msg *message) label() record.TaskLabel {
+	return record.TaskLabel{Task: msg.handler(), Retry: msg.GetFailures() > 0}
+}
+
+// enqueue is called when a task has received a ticket. It claims an attempt at once if the task may have
+// a slot and no earlier task of its lane is known to be waiting.
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
-	if len(ts.queue.page) > 0 || !ts.mayStart() || !s.rt.taskSlots.Take(nil) {
+	kindIndex := s.rt.catalog.Index(g.kind.kind.Name())
+	line := s.rt.declaredTasks.line(kindIndex, msg.label())
+	if l := ts.queue.lane(line); l != nil && l.hasEntries() {
 		return
 	}
-	a := ts.newAttempt(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket())
+	if !ts.mayStart() || !s.rt.taskSlots.Take(line, nil) {
+		return
+	}
+	a := ts.newAttempt(line, kindIndex, g.key, msg.GetTask().GetTicket())
 	if ts.inGrace() { // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
 		return
@@ -75,7 +112,26 @@ func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 		f.Add(start, middle, false)
 		ts.queue.added = ts.queue.added || ts.attempts[ticket] == nil
 	}
+	ts.encodeLabel(f, g, msg, ticket)
 	msg.storedTicket = ticket
+}
+
+// encodeLabel adds to the commit the records that move a task's label to the given ticket, which may be 0.
+func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket uint64) {
+	rt, label := ts.shard.rt, msg.label()
+	if !rt.declaredTasks.needsLabel(rt.catalog.Index(g.kind.kind.Name()), label) {
+		return
+	}
+	if start := len(f.Arena); msg.storedTicket != 0 {
+		f.Arena = record.AppendTaskLabelKey(f.Arena, msg.storedTicket)
+		f.Add(start, len(f.Arena), true)
+	}
+	if start := len(f.Arena); ticket != 0 {
+		f.Arena = record.AppendTaskLabelKey(f.Arena, ticket)
+		middle := len(f.Arena)
+		f.Arena = label.Append(f.Arena)
+		f.Add(start, middle, false)
+	}
 }
 
 // advance starts waiting tasks for as long as slots are free. It is called at the end of a batch.
@@ -84,75 +140,86 @@ func (ts *tasks) advance() {
 	if len(ts.changed) > 0 && !s.rt.gated { // like replies, attempts do not wait for a store that is not durable
 		ts.apply(&ts.changed)
 	}
-	if (!q.more && len(q.page) == 0) || !ts.mayStart() {
+	if (!q.more && len(q.lanes) == 0) || !ts.mayStart() {
 		return
 	}
-	for !q.waiting && ts.skipToWaiting() {
-		if q.waiting = !s.rt.taskSlots.Take(s.activation); !q.waiting {
-			ts.startNext()
-		}
+	for _, l := range q.lanes {
+		l.advance()
 	}
-	if q.more && !q.reading && len(q.page) <= taskPage/2 {
-		ts.readPage()
+	q.lanes = slices.DeleteFunc(q.lanes, (*taskLane).unused)
+	if q.more && !q.reading {
+		q.more = false
+		ts.readPage(q.cursor, &q.reading, ts.distribute)
 	}
 }
 
-// GrantSlot delivers the slot that the activation has asked for. activation.post would lose the slot
-// if the activation had ended.
-func (a *activation) GrantSlot() {
-	s, ts := a.owner, &a.tasks
-	s.box.post(func() {
-		s.rt.taskSlots.Arrived()
-		ts.queue.waiting = false
-		if s.activation == a && ts.mayStart() && ts.skipToWaiting() {
-			ts.startNext()
-		} else {
-			s.rt.taskSlots.Release()
+// distribute passes the entries after the cursor to their lanes.
+func (ts *tasks) distribute(page []record.QueuedTask) {
+	q := &ts.queue
+	q.more = q.more || len(page) == taskPage
+	for _, entry := range page {
+		q.cursor = entry.Ticket
+		line := ts.lineOf(entry)
+		if line == nil {
+			continue
 		}
-	})
-}
-
-// skipToWaiting drops the first entries of the page if their tasks already have an attempt, or
-// belong to a kind that this node does not serve. It reports whether an entry remains.
-func (ts *tasks) skipToWaiting() bool {
-	for q := &ts.queue; len(q.page) > 0; q.page = q.page[1:] {
-		if first := q.page[0]; ts.attempts[first.Ticket] == nil && ts.shard.rt.catalog.Index(first.Kind) >= 0 {
-			return true
+		l := q.lane(line)
+		if l == nil {
+			l = &taskLane{activation: ts.shard.activation, line: line}
+			q.lanes = append(q.lanes, l)
 		}
+		l.add(entry)
 	}
-	ts.queue.page = nil
-	return false
 }
 
-// startNext gives a slot to the first entry of the page.
-func (ts *tasks) startNext() {
-	first := ts.queue.page[0]
-	ts.queue.page = ts.queue.page[1:]
-	ts.queueTurn(ts.newAttempt(ts.shard.rt.catalog.Index(first.Kind), first.Key, first.Ticket))
+// lineOf returns the line in which an entry waits. It returns nil if the task already has an attempt, or
+// belongs to a kind that this node does not serve.
+func (ts *tasks) lineOf(entry record.QueuedTask) *slots.Line {
+	rt := ts.shard.rt
+	kindIndex := rt.catalog.Index(entry.Kind)
+	if kindIndex < 0 || ts.attempts[entry.Ticket] != nil {
+		return nil
+	}
+	return rt.declaredTasks.line(kindIndex, entry.Label)
 }
 
-// readPage starts to read the entries after the cursor.
-func (ts *tasks) readPage() {
+// readPage starts to read the entries after a ticket, and sets *reading until that read has ended.
+func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.QueuedTask)) {
 	s, q := ts.shard, &ts.queue
-	q.reading, q.more = true, false
-	after := q.cursor
+	*reading = true
+	q.reads++
+	scan := q.scan
 	s.activation.readStore(func(ctx context.Context) func() {
-		page, err := s.reader().readTaskQueue(ctx, after)
+		page, strays, err := s.reader().readTaskQueue(ctx, after)
 		return func() {
-			switch q.reading = false; {
-			case err != nil:
+			*reading = false
+			q.reads--
+			if err != nil {
 				s.logFailedRead("cannot read the task queue; retrying", err)
+				q.forgetSkipped()
 				ts.rescan()
-			case len(page) > 0 && q.cursor == after: // a rescan may have reset the cursor
-				q.page = append(q.page, page...)
-				q.cursor = page[len(page)-1].Ticket
-				q.more = q.more || len(page) == taskPage
+				return
+			}
+			for _, ticket := range strays {
+				s.gate.deleteRecord(record.AppendTaskLabelKey(nil, ticket))
+			}
+			if q.scan == scan {
+				take(page)
 			}
 		}
 	})
 }
 
-func (r shardReader) readTaskQueue(ctx context.Context, after uint64) (page []record.QueuedTask, err error) {
+// forgetSkipped keeps the lanes from reading the store until the next rescan.
+func (q *taskQueue) forgetSkipped() {
+	for _, l := range q.lanes {
+		l.lastSkipped = 0
+	}
+}
+
+// readTaskQueue returns a page of the entries after a ticket, with their labels. It also returns the
+// tickets of the labels among them whose entries an earlier release has deleted.
+func (r shardReader) readTaskQueue(ctx context.Context, after uint64) (page []record.QueuedTask, strays []uint64, err error) {
 	err = r.scanRecords(ctx, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
 		if entry, ok := record.ParseQueuedTask(key, value); ok {
 			page = append(page, entry)
@@ -161,7 +228,27 @@ func (r shardReader) readTaskQueue(ctx context.Context, after uint64) (page []re
 		}
 		return len(page) < taskPage
 	})
-	return page, err
+	if err != nil || len(page) == 0 {
+		return nil, nil, err
+	}
+	from, to := record.AppendTaskLabelKey(nil, after+1), record.AppendTaskLabelKey(nil, page[len(page)-1].Ticket+1)
+	next := 0
+	err = r.scanRecords(ctx, from, to, func(key, value []byte) bool {
+		ticket, label, ok := record.ParseTaskLabel(key, value)
+		if !ok {
+			return true // the task still runs without its label
+		}
+		for page[next].Ticket < ticket {
+			next++
+		}
+		if page[next].Ticket == ticket {
+			page[next].Label = label
+		} else {
+			strays = append(strays, ticket)
+		}
+		return true
+	})
+	return page, strays, err
 }
 
 // rescan makes the shard read the queue from the start after a delay, because the cursor may have
@@ -184,10 +271,14 @@ func (ts *tasks) rescan() {
 func (ts *tasks) rescanIfDue(now int64) {
 	switch q := &ts.queue; {
 	case q.rescanAt == 0 || q.rescanAt > now:
-	case (q.more || q.reading || len(q.page) > 0) && now-q.rescanned < scanPatience:
+	case q.scanning() && now-q.rescanned < scanPatience:
 		q.rescanAt = now + taskRetry
 	default:
-		q.page = nil
+		for _, l := range q.lanes {
+			l.page = nil
+		}
+		q.forgetSkipped()
+		q.scan++
 		q.cursor = 0
 		q.more = true
 		q.rescanAt, q.rescanned = 0, now

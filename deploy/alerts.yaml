@@ -137,6 +137,16 @@ groups:
             "quern grain list --stuck" lists the messages and their errors. Then run "quern grain retry" or
             "quern grain drop".
 
+      - alert: QuernTasksWait
+        expr: quern_shard_task_backlog_seconds > 10
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "attempts of {{ $labels.kind }}/{{ $labels.method }} have been waiting on {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          description: >-
+            If its attempts hang or fail, repair the service that they call. If they are only numerous, raise
+            --task-limit. "quern top" tells whether they wait for slots or are retries.
+
       - alert: QuernGrainHeld
         expr: quern_shard_oldest_hold_seconds > 20
         labels: {severity: page}

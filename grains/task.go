@@ -308,8 +308,13 @@ func (m *machine) findTask(name string) *boundTask {
 	return nil
 }
 
-// HasTasks implements kind.Tasker.
-func (m *machine) HasTasks() bool { return len(m.tasks) > 0 }
+// TaskNames implements kind.Tasker.
+func (m *machine) TaskNames() (names []string) {
+	for _, task := range m.tasks {
+		names = append(names, task.name)
+	}
+	return names
+}
 
 // Task implements kind.Tasker.
 func (m *machine) Task(name string) kind.Task {

@@ -242,7 +242,7 @@ func (e *errands) wantNoRecords() {
 	e.t.Helper()
 	synctest.Wait()
 	err := e.store.Scan(e.t.Context(), 0, []byte("m"), []byte("u"), func(key, _ []byte) bool {
-		if key[0] == 'm' || key[0] == 'q' || key[0] == 't' && key[9] == 'm' {
+		if key[0] == 'm' || key[0] == 'p' || key[0] == 'q' || key[0] == 't' && key[9] == 'm' {
 			e.t.Errorf("the store still has the record %q", key)
 		}
 		return true

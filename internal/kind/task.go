@@ -24,8 +24,8 @@ const MaxTaskTimeout = 365 * 24 * time.Hour
 // Tasker is a Kind that may have tasks. Its methods may be called concurrently.
 type Tasker interface {
 	Kind
-	// HasTasks reports whether the kind has any task.
-	HasTasks() bool
+	// TaskNames returns the names of the kind's tasks.
+	TaskNames() []string
 	// Task returns the task with the given name, or nil if the kind has no such task.
 	Task(name string) Task
 }

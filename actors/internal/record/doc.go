@@ -17,6 +17,7 @@
 //	'j' name(kind)                  the marker of a kind
 //	'k' time kind                   a shape of a kind, as the JSON of a shape.Kind, or a build; see [BuildName]
 //	'l' time                        the end of a period that a restore or an import has undone
+//	'p' ticket                      the label of an entry in table 'q'; see [TaskLabel]
 //	'q' ticket                      a task that is waiting for a slot or running
 //	'r'                             a random text that is replaced if the shard loses commits
 //	'w' number                      a range of entries that waits for the sweep
@@ -29,7 +30,8 @@
 // Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number,
 // a ticket or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer
 // names the table of the record that the timer is for: 's', 'o' or 'm'; see also [PurgeDue]. The value of an entry in
-// table 'q' is name(kind), followed by the key of the task's grain.
+// table 'q' is name(kind), followed by the key of the task's grain. A label is a byte whose lowest bit
+// marks a retry, followed by the name of the task.
 //
 // The record of a grain's heads is the byte 1, followed by name(collection), name(key type), the
 // generation, the length, the last sequence number and the version of each collection. If a feed

@@ -37,6 +37,7 @@ var tables = []struct {
 	{TablePause, 0},
 	{TableShape, 0},
 	{TableTaken, 0},
+	{TableTaskLabel, 0},
 	{TableTaskQueue, 0},
 	{TableTimer, 0},
 }

@@ -2,13 +2,47 @@ package record
 
 import "encoding/binary"
 
-// TableTaskQueue is the first byte of the keys in a shard's task queue.
-const TableTaskQueue = 'q'
+// These are the first bytes of the keys in a shard's task queue, and of the labels of its entries.
+const (
+	TableTaskQueue = 'q'
+	TableTaskLabel = 'p'
+)
 
 // QueuedTask is an entry of the task queue. It names the grain whose inbox holds the task.
 type QueuedTask struct {
 	Ticket    uint64
 	Kind, Key string
+	Label     TaskLabel // zero if the entry has none
+}
+
+// TaskLabel tells which task an entry of the queue stands for, so that a shard can choose among the
+// entries without loading their grains. It affects only the order in which tasks start. Releases up to
+// 0.4.0 neither write nor delete labels.
+type TaskLabel struct {
+	Task  string
+	Retry bool // an earlier attempt has failed
+}
+
+// AppendTaskLabelKey appends the key of the label of a queue entry.
+func AppendTaskLabelKey(b []byte, ticket uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(b, TableTaskLabel), ticket)
+}
+
+// Append appends the value of a label.
+func (l TaskLabel) Append(b []byte) []byte {
+	flags := byte(0)
+	if l.Retry {
+		flags = 1
+	}
+	return append(append(b, flags), l.Task...)
+}
+
+// ParseTaskLabel parses a label. It returns false if key and value are not a label.
+func ParseTaskLabel(key, value []byte) (ticket uint64, _ TaskLabel, ok bool) {
+	if len(key) != 1+8 || key[0] != TableTaskLabel || len(value) == 0 {
+		return 0, TaskLabel{}, false
+	}
+	return binary.BigEndian.Uint64(key[1:]), TaskLabel{Task: string(value[1:]), Retry: value[0]&1 != 0}, true
 }
 
 // AppendTaskQueueKey appends the key of an entry of the task queue. The keys sort by their tickets.
@@ -28,5 +62,5 @@ func ParseQueuedTask(key, value []byte) (_ QueuedTask, ok bool) {
 	if !ok || len(key) != 1+8 || key[0] != TableTaskQueue {
 		return QueuedTask{}, false
 	}
-	return QueuedTask{binary.BigEndian.Uint64(key[1:]), string(kindName), string(keyName)}, true
+	return QueuedTask{Ticket: binary.BigEndian.Uint64(key[1:]), Kind: string(kindName), Key: string(keyName)}, true
 }

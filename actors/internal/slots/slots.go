@@ -1,10 +1,25 @@
-// Package slots limits the number of task attempts on a node, and gives the attempts goroutines.
-// The package is part of Quern's engine; programs do not import it.
+// Package slots divides a node's capacity for task attempts among the declared tasks, and gives the
+// attempts goroutines. The package is part of Quern's engine; programs do not import it.
+//
+// A slot is never taken back, so the rules must keep slots free for tasks that need them later:
+//
+//   - A task that has no slot may take any free one.
+//   - Otherwise, one free slot is set aside for each task that has none, and the task must have fewer than
+//     seven times as many slots as remain. One task therefore gets at most seven eighths of the slots, a
+//     second one seven eighths of the rest, and so on (Choudhury and Hahne, "Dynamic Queue Length
+//     Thresholds for Shared-Memory Packet Switches", 1998). The only task of a program gets all slots.
+//   - A slot that becomes free goes to the waiting task that has the fewest, so busy tasks converge on
+//     equal shares. The shards that wait for the same task receive one slot at a time, in turn.
+//
+// A retry, which is an attempt after a failed one, also needs a credit. A task earns retryRate credits per
+// second, and gets a credit back unless the retry fails. A service that is down therefore sees retryRate
+// retries per second, and a service that has recovered sees their concurrency grow by that much per second.
 package slots
 
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // Attempt is one run of a task's function.
@@ -13,58 +28,34 @@ type Attempt interface{ Work() }
 // Waiter is a shard that waits for a slot.
 type Waiter interface{ GrantSlot() }
 
-// Pool holds the slots of a node. An attempt holds a slot from its claim until its function returns or
-// is abandoned. Shards that are waiting receive one slot at a time, in turn, so a shard with many
-// waiting tasks cannot starve the other shards. The methods may be called concurrently.
+// Pool has the slots of a node. An attempt keeps a slot from its claim until its function returns or
+// is abandoned. The methods may be called concurrently, once all tasks have been declared.
 type Pool struct {
 	// Limit is the number of slots.
 	Limit int
 	// Go runs a function on another goroutine. It must not block.
 	Go func(func())
+	// Unpaced lets retries start without credits. A test that simulates time needs that.
+	Unpaced bool
+
+	tasks    []*Task
+	declared int // the number of tasks that have a name
 
 	mu      sync.Mutex
-	used    int
-	waiting []Waiter // oldest first; at most one for each activation of a shard
-	handed  int      // slots that are on their way to a shard
+	used    int         // Invariant: the sum of Task.used.
+	idle    int         // the number of declared tasks that have no slot
+	waiters int         // Invariant: the total length of the lines. No line that has a waiter is open.
+	arrived uint64      // counts the waiters that have joined a line
+	handed  int         // slots that are on their way to a shard
+	refill  *time.Timer // not nil while a retry waits for a credit
 	// functions counts the task functions that have not returned, including abandoned ones. If the
-	// channel idle is not nil, it is closed when that count reaches 0.
+	// channel returned is not nil, it is closed when that count reaches 0.
 	functions int
-	idle      chan struct{}
+	returned  chan struct{}
 	// ready holds the attempts that wait for a goroutine. spare is set if a goroutine has been started
 	// but has not taken an attempt yet. That is always the case while ready is not empty.
 	ready []Attempt
 	spare bool
-}
-
-// Take takes a slot, and reports whether one was free. If none was free and waiter is not nil,
-// the waiter is granted a slot later, on another goroutine. It must then call Arrived.
-func (p *Pool) Take(waiter Waiter) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.used < p.Limit {
-		p.used++
-		return true
-	}
-	if waiter != nil {
-		p.waiting = append(p.waiting, waiter)
-	}
-	return false
-}
-
-// Release passes a slot to the shard that has waited longest, or frees the slot.
-func (p *Pool) Release() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.waiting) == 0 {
-		p.used--
-		return
-	}
-	to := p.waiting[0]
-	p.waiting[0] = nil
-	p.waiting = p.waiting[1:]
-	p.handed++
-	// The caller may be in a turn, and must not run the turns of another shard.
-	p.Go(to.GrantSlot)
 }
 
 // Arrived records that a waiting shard has received its slot.
@@ -125,31 +116,30 @@ func (p *Pool) Leave() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.functions--
-	if p.functions == 0 && p.idle != nil {
-		close(p.idle)
-		p.idle = nil
+	if p.functions == 0 && p.returned != nil {
+		close(p.returned)
+		p.returned = nil
 	}
 }
 
-// Counts returns the number of task functions that are running, and the number of shards that are
-// waiting for a slot.
+// Counts returns the number of task functions that are running, and the number of waiters.
 func (p *Pool) Counts() (running, waiting int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.functions, len(p.waiting)
+	return p.functions, p.waiters
 }
 
 // Wait waits until all functions have returned or ctx is done, and returns the number of functions
 // that are still running. Only one goroutine may wait.
 func (p *Pool) Wait(ctx context.Context) (running int) {
-	idle := make(chan struct{})
+	returned := make(chan struct{})
 	p.mu.Lock()
-	p.idle = idle
+	p.returned = returned
 	running = p.functions
 	p.mu.Unlock()
 	if running > 0 {
 		select {
-		case <-idle:
+		case <-returned:
 		case <-ctx.Done():
 		}
 	}
