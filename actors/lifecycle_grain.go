@@ -32,6 +32,7 @@ func (s *shard) grainDropped(g *grain) {
 	g.collections().Close()
 	s.locals.evict(g)
 	s.holds.dropped(g)
+	s.mail.forgetBacklog(g)
 }
 
 // grainHeld follows the turn in which a transaction has reserved a grain. From then on, no cached reply

@@ -81,6 +81,7 @@ type sharedMail struct {
 	delay        *metrics.PrometheusHistogram // nil without metrics
 	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
 	notices      notices
+	backlogs     backlogs
 	dispatcher   dispatcher
 }
 
@@ -110,6 +111,7 @@ func (ml *mail) rollback() {
 // reset passes the calls that wait for the outbox to the next activation, and cancels any pending survey
 // of the inboxes; see mail_survey.go.
 func (ml *mail) reset() {
+	ml.shard.rt.mail.backlogs.removeShard(ml.shard.id)
 	ml.shard.ownership.deferAll(&ml.outboxWaiters)
 }
 
@@ -252,7 +254,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 		ml.markUnserved(g, msg)
 		return
 	}
-	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && ib.clogged(g, s.rt.cfg.Mail.Backlog) {
+	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.clogged(g, s.rt.cfg.Mail.Backlog)) {
 		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
 		return
 	}
@@ -280,6 +282,7 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	before := ib.weight()
 	ib.add(g, msg, s.now())
 	s.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)
 }
 
@@ -289,6 +292,7 @@ func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	before := ib.weight()
 	ib.remove(g, msg)
 	s.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
 	if msg.gone = true; msg.queued() {
 		s.tasks.cancel(g, msg)
 	}

@@ -30,6 +30,8 @@ type inbox struct {
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
 
+	reported reportedBacklog // the inbox's entry in sharedMail.backlogs
+
 	resting bool  // the inbox is listed in mail.resting
 	timer   int64 // the inbox's due time in the timer table; 0 if none is known
 	// timerUnsure is set if only a sweep has reported the timer. A commit may have deleted the
@@ -172,39 +174,35 @@ func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*m
 	return to
 }
 
-// weighedEntries is the number of an inbox's messages of subscriptions that count toward the
-// resident limit. If all of them counted, one subscriber could make its shard refuse every delivery.
-const weighedEntries = 2 * defaultWindow
-
-// Only weighedAgenda messages of an agenda count toward the resident limit, for the same reason. Each
-// further one counts as agendaOverhead bytes of the memory budget, in addition to its encoded size.
+// Only weighedMessages of an inbox's messages, and as many of its agenda, count toward the resident limit.
+// If all of them counted, a backlog at one grain would make its shard refuse to load any other. Each
+// further one counts as messageOverhead bytes of the memory budget, in addition to its encoded size.
 const (
-	weighedAgenda  = 16
-	agendaOverhead = 512
+	weighedMessages = 16
+	messageOverhead = 512
 )
 
 // weight returns how much the inbox counts toward the resident limit.
 func (ib *inbox) weight() int {
-	return len(ib.messages) - max(0, ib.fed-weighedEntries) + min(len(ib.agenda.slots), weighedAgenda)
+	return min(len(ib.messages), weighedMessages) + min(len(ib.agenda.slots), weighedMessages)
 }
 
 // memory returns how much the inbox counts toward the memory budget.
-func (ib *inbox) memory() int {
-	return ib.bytes + agendaOverhead*max(0, len(ib.agenda.slots)-weighedAgenda)
+func (ib *inbox) memory() int { return ib.bytes + messageOverhead*(ib.size()-ib.weight()) }
+
+// backlog returns the number and the size of the messages that count toward the limits of the inbox.
+func (ib *inbox) backlog() (n, bytes int) {
+	return len(ib.messages) - ib.fed, ib.bytes - ib.replyBytes - ib.fedBytes - ib.scheduled.bytes
 }
 
 // costly reports whether the inbox takes so long to load that only a lack of memory justifies
 // dropping it.
 func (ib *inbox) costly() bool { return ib.read && len(ib.agenda.slots) > mailLimit }
 
-// clogged reports whether the inbox is full, or has a large backlog behind a message whose handler
-// fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
-// messages simply wait.
+// clogged reports whether the inbox has a large backlog behind a message whose handler fails. A backlog
+// alone does not clog the inbox: if the handler succeeds or is still running, new messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
-	n, bytes := len(ib.messages)-ib.fed, ib.bytes-ib.replyBytes-ib.fedBytes-ib.scheduled.bytes
-	if n >= inboxMessages || bytes >= inboxBytes {
-		return true
-	}
+	n, bytes := ib.backlog()
 	n += len(ib.agenda.slots) - ib.scheduled.n // tasks and refused messages are part of a backlog
 	if (n < backlog && bytes < mailBytes) || g.is(busy|held) {
 		return false

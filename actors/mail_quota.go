@@ -76,6 +76,9 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	waiting := ib.own
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting.n += ib.away
+		if err := ml.refuseBacklogged(sent); err != nil {
+			return err
+		}
 	}
 	full := waiting.reachesMailLimit(of) && ml.overfills(g, t, ib, waiting, of)
 	switch {

@@ -69,6 +69,7 @@ func (ml *mail) forgetResting() {
 			continue
 		}
 		s.residents.charge(-ib.weight())
+		ml.forgetBacklog(g)
 		g.extra.inbox = nil
 		g.tidy()
 	}
@@ -195,6 +196,7 @@ func (ml *mail) install(g *grain, read []*message) {
 	}
 	ib.messages = append(ib.messages, arrived...)
 	s.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
 	ml.adoptOrphans(g, ib)
 }
 

@@ -147,6 +147,15 @@ groups:
             If its attempts hang or fail, repair the service that they call. If they are only numerous, raise
             --task-limit. "quern top" tells whether they wait for slots or are retries.
 
+      - alert: QuernGrainBacklog
+        expr: quern_shard_backlogged_grains > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a grain on {{ $labels.instance }} does not keep up with its messages"
+          description: >-
+            "quern top" names the grain. Make its handler faster, or spread the messages over more keys.
+
       - alert: QuernGrainHeld
         expr: quern_shard_oldest_hold_seconds > 20
         labels: {severity: page}

@@ -53,6 +53,7 @@ type Facts struct {
 	OldestHold   kind.Hold
 	StuckPass    string        // see actors.Runtime.StuckPass
 	ClockLead    time.Duration // see actors.Runtime.ClockLead
+	Backlogs     []actors.Backlog
 	TaskBacklogs []actors.TaskBacklog
 	Logged       []problem.Problem
 
@@ -132,7 +133,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
-	return slices.Concat(found, taskFindings(f.TaskBacklogs), findingsOf(f.Activity))
+	return slices.Concat(found, backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), findingsOf(f.Activity))
 }
 
 func (f *Facts) findAccess(found *findings) {

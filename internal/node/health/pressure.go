@@ -32,3 +32,20 @@ func taskFindings(backlogs []actors.TaskBacklog) (found findings) {
 	}
 	return found
 }
+
+// NamedBacklogs is the most grains with a backlog of messages that a node names.
+const NamedBacklogs = 10
+
+// backlogFindings names the grains at which many messages wait.
+func backlogFindings(backlogs []actors.Backlog) (found findings) {
+	const remedy = `"quern grain show" lists the messages. Make the grain's handler faster, or spread the messages over more keys.`
+	for _, b := range backlogs {
+		effect := ""
+		if b.Slows {
+			effect = ": its senders get OVERLOADED"
+		}
+		one := found.add(b.Slows, "QuernGrainBacklog", remedy, "about %d messages are waiting at %s/%s%s", b.Messages, b.Kind, b.Key, effect)
+		one.Kind, one.Key = b.Kind, b.Key
+	}
+	return found
+}

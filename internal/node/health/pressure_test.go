@@ -33,3 +33,9 @@ func TestTaskThatWaitsIsNamed(t *testing.T) {
 	backlogs[0].Paced = true
 	wantFinding(t, Facts{TaskBacklogs: backlogs}, "QuernTasksWait", "retries of the task Order/Charge", "the log")
 }
+
+func TestGrainWithABacklogIsNamed(t *testing.T) {
+	t.Parallel()
+	backlogs := []actors.Backlog{{Kind: "Order", Key: "o1", Messages: 75_000, Slows: true}}
+	wantFinding(t, Facts{Backlogs: backlogs}, "QuernGrainBacklog", "75000 messages are waiting at Order/o1", "quern grain show")
+}

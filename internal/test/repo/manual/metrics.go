@@ -89,6 +89,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_clock_ahead_seconds", "", "how far the time of grains is [ahead of the node's clock](clocks.md)"},
 	{"quern_shard_messages_outgoing", "", "messages in transit to other shards"},
 	{"quern_shard_ticks_total", "", "ticks of periodic reminders that were applied or refused"},
+	{"quern_shard_backlogged_grains", "", "grains in memory that have 10,000 waiting messages, or an inbox that is nearly full"},
 	{"quern_shard_tasks_total", "", "tasks that have ended with a reply or an error"},
 	{"quern_shard_task_attempts_total", "", "attempts of tasks that have started"},
 	{"quern_shard_task_failures_total", "", "attempts of tasks that returned an error other than a refusal, panicked or timed out"},
