@@ -114,7 +114,8 @@ type Config struct {
 	// memory. The default is a quarter of the available memory, minus the store's caches.
 	MemoryBudget int64
 	// MaxFollowers limits the followers and watchers of the node's user-defined grains. Beyond the
-	// limit, the node refuses new ones with TOO_MANY_FOLLOWERS. The default is 250,000.
+	// limit, the node refuses new ones with TOO_MANY_FOLLOWERS. The default is 250,000, or one for
+	// every 8 KiB of memory if that is less.
 	MaxFollowers int
 	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
 	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one

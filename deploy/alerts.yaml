@@ -128,6 +128,16 @@ groups:
           summary: "{{ $labels.instance }} evicts {{ $value | humanize }} grains per second from memory"
           description: Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.
 
+      - alert: QuernClientMemoryFull
+        expr: quern_server_memory_bytes > 0.7 * quern_server_memory_limit_bytes
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "streams and request bodies have nearly used up the memory for clients of {{ $labels.instance }}"
+          description: >-
+            New streams are refused first, and then large requests. Give the node more memory, or spread the clients over
+            more nodes. If quern_server_watches is low, stop the clients that stall in their uploads.
+
       - alert: QuernMessagesKept
         expr: quern_shard_refused_grains + quern_shard_failing_grains > 0
         labels: {severity: ticket}

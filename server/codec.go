@@ -1,6 +1,8 @@
 package server
 
 import (
+	"context"
+
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
@@ -15,21 +17,27 @@ import (
 // before the handler can attach a reason. So when the codec decodes into this wrapper, the codec
 // stores any error in the wrapper instead of returning the error.
 type received struct {
+	size    int
 	into    proto.Message
 	refused error // a gRPC status that carries a failure reason
 }
 
 // receive decodes a request with the function that gRPC provides.
-func receive[Q any, PQ stream.Message[Q]](decode func(any) error) (*Q, error) {
+// The second result is that of core.admitGRPC.
+func receive[Q any, PQ stream.Message[Q]](ctx context.Context, c *core, e *admit.Endpoint, decode func(any) error) (*Q, int64, error) {
 	in := new(struct { // one allocation for both values
 		received
 		message Q
 	})
 	in.into = PQ(&in.message)
-	if err := decode(&in.received); err != nil {
-		return nil, err // a transport error, which has already been sent to the client
+	taken, err := c.admitGRPC(ctx, e, func() (int, error) {
+		err := decode(&in.received) // gRPC has already sent a transport error to the client
+		return in.size, err
+	})
+	if err != nil {
+		return nil, taken, err
 	}
-	return &in.message, in.refused
+	return &in.message, taken, in.refused
 }
 
 // rawMessage is an encoded message of a user-defined type.
@@ -71,7 +79,8 @@ func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.GRPCCodec.Unmarshal(data, v)
 	}
-	if n := data.Len(); n > c.limit {
+	r.size = data.Len()
+	if r.size > c.limit {
 		r.refused = wire.Status(admit.TooLarge(c.limit)).Err()
 		return nil
 	}

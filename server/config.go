@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
 	"github.com/quern-io/quern/server/internal/stream"
 	"github.com/quern-io/quern/server/internal/web"
 )
@@ -120,6 +121,9 @@ type Config struct {
 	Metrics *metrics.Set
 	// Tracer starts the spans of operations and watches. Tracer may be nil.
 	Tracer *tracing.Tracer
+	// Memory limits the memory of connections, requests and watches. A node's server and its handlers
+	// share it. If Memory is nil, only the limits below apply.
+	Memory *Memory
 	// MaxMessageBytes limits the decompressed size of a request message. Larger requests are
 	// rejected with LIMIT. The default is 1 MiB.
 	MaxMessageBytes int
@@ -159,6 +163,12 @@ type Config struct {
 	IdleTimeout time.Duration
 }
 
+// Memory limits the memory that clients occupy in a node.
+type Memory = listen.Memory
+
+// NewMemory returns a Memory with a limit in bytes, which must be positive.
+func NewMemory(limit int64) *Memory { return listen.NewMemory(limit) }
+
 // Interceptor wraps a client's operation or watch.
 type Interceptor = admit.Interceptor
 
@@ -171,6 +181,11 @@ func TargetOf(o *handles.Operation) Target { return admit.TargetOf(o) }
 // ParseOrigins validates web origins, such as https://app.example.com, and returns them in the form
 // in which browsers send them.
 func ParseOrigins(origins []string) ([]string, error) { return web.ParseOrigins(origins) }
+
+// maxGRPCMessage returns the size of the largest message that gRPC reads; see readMargin.
+func (c Config) maxGRPCMessage() int {
+	return min(c.MaxMessageBytes, math.MaxInt32/readMargin) * readMargin
+}
 
 func (c Config) tlsOnly() bool { return c.TLS != nil && !c.AllowPlaintext }
 

@@ -69,8 +69,13 @@ func (c *core) serveOwnKind(write *admit.Endpoint, stream grpc.ServerStream) err
 		return write.Transport.Fail(ctx, errNoMethod(procedure))
 	}
 	in := new(rawMessage)
-	if err := stream.RecvMsg(in); err != nil {
-		return err
+	taken, unread := c.admitGRPC(ctx, write, func() (int, error) {
+		err := stream.RecvMsg(in)
+		return len(in.bytes), err
+	})
+	defer c.cfg.Memory.Release(taken)
+	if unread != nil {
+		return unread
 	}
 	md, _ := metadata.FromIncomingContext(ctx)
 	key, err := wire.OnlyKey(md.Get(wire.HeaderKey), md.Get(wire.HeaderKey+"-bin"))

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -51,7 +50,7 @@ func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	options := []grpc.ServerOption{
 		grpc.Creds(lis.Sniff(listen.Handlers{Stream: s.takeConn, Store: cfg.Store, FromNode: s.control.FromNode})),
 		s.plainCalls(),
-		grpc.MaxRecvMsgSize(min(cfg.MaxMessageBytes, math.MaxInt32/readMargin) * readMargin),
+		grpc.MaxRecvMsgSize(cfg.maxGRPCMessage()),
 		grpc.ForceServerCodecV2(grpcCodec{wire.NewGRPCCodec(), cfg.MaxMessageBytes}),
 		grpc.MaxConcurrentStreams(uint32(cfg.MaxStreams)),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
@@ -96,13 +95,39 @@ func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call
 	return grpc.MethodDesc{
 		MethodName: e.Method.Name,
 		Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-			in, err := receive[Q, PQ](decode)
+			in, taken, err := receive[Q, PQ](ctx, c, e, decode)
+			defer c.cfg.Memory.Release(taken)
 			if err != nil {
 				return nil, err
 			}
 			return call(ctx, c, e, in)
 		},
 	}
+}
+
+// admitGRPC takes the memory for a gRPC call, and then calls recv, which returns the size of the request.
+// The caller must release the bytes in the first result when the call ends, even after an error.
+func (c *core) admitGRPC(ctx context.Context, e *admit.Endpoint, recv func() (size int, _ error)) (taken int64, _ error) {
+	memory := c.cfg.Memory
+	if memory == nil {
+		_, err := recv()
+		return 0, err
+	}
+	use := c.control.UseOf(ctx, e.Method.Procedure)
+	if refused := memory.Take(use, listen.RequestBytes); refused != nil {
+		return 0, e.Refuse(ctx, refused)
+	}
+	inflow := listen.InfoOf(ctx).Inflow
+	inflow.Await(use)
+	size, err := recv()
+	inflow.Received(size)
+	if err != nil {
+		return listen.RequestBytes, err
+	}
+	if refused := memory.Take(use.ForBody(int64(size)), int64(size)); refused != nil {
+		return listen.RequestBytes, e.Refuse(ctx, refused)
+	}
+	return listen.RequestBytes + int64(size), nil
 }
 
 // errNoMethod returns the error for a method that no service implements.

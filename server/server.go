@@ -70,7 +70,7 @@ func newCore(cfg Config) *core {
 	peers, clustered := cfg.Backend.(Peer)
 	control := &admit.Control{
 		Calls: admit.NewLimiter(cfg.MaxInFlight), Watches: admit.NewWatches(cfg.MaxWatches, cfg.MaxWatchesPerConn, nil),
-		Access: cfg.Access, Reads: cfg.Reads, Intercept: cfg.Intercept, Clustered: clustered,
+		Memory: cfg.Memory, Access: cfg.Access, Reads: cfg.Reads, Intercept: cfg.Intercept, Clustered: clustered,
 		Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
 	}
 	if cfg.TLS != nil {
@@ -124,6 +124,7 @@ func (s *Server) Start(ctx context.Context) error {
 	grpcLis, httpLis, err := listen.Open(ctx, listen.Config{
 		GRPC: s.cfg.Listen, HTTP: s.cfg.HTTP, Bind: s.cfg.Bind, TLS: s.cfg.TLS, Logger: s.cfg.Logger,
 		MaxConns: s.cfg.MaxConns, HandshakeTimeout: s.cfg.HandshakeTimeout, WriteTimeout: s.cfg.WriteTimeout,
+		Memory: s.cfg.Memory, MaxGRPCMessage: s.cfg.maxGRPCMessage(),
 	})
 	if err != nil {
 		return err

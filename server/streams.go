@@ -94,6 +94,7 @@ func (s *Server) serveConn(ctx context.Context, c net.Conn, refused *failure.Err
 	}()
 	f, err := wire.Accept(c, wire.ConnConfig{
 		Context: ctx, MaxFrame: s.cfg.MaxMessageBytes, WriteTimeout: s.cfg.WriteTimeout, KeepAlive: s.cfg.KeepAlive,
+		Buffered: listen.InfoOf(ctx).Inflow.Buffered,
 	})
 	if err != nil {
 		return // the client has already disconnected
@@ -128,7 +129,12 @@ func (s *Server) grpcStream(lis *listen.Listener) grpc.StreamDesc {
 	return grpc.StreamDesc{
 		StreamName: "Stream", ServerStreams: true, ClientStreams: true,
 		Handler: func(_ any, call grpc.ServerStream) error {
-			return s.streams.Serve(&grpcFrames{ServerStream: call, lis: lis, log: s.cfg.Logger})
+			if refused := s.cfg.Memory.Take(listen.Call, listen.ConnBytes); refused != nil {
+				return wire.Status(refused).Err()
+			}
+			defer s.cfg.Memory.Release(listen.ConnBytes)
+			inflow := listen.InfoOf(call.Context()).Inflow
+			return s.streams.Serve(&grpcFrames{ServerStream: call, lis: lis, inflow: inflow, log: s.cfg.Logger})
 		},
 	}
 }
@@ -137,8 +143,9 @@ func (s *Server) grpcStream(lis *listen.Listener) grpc.StreamDesc {
 type grpcFrames struct {
 	grpc.ServerStream
 
-	lis *listen.Listener
-	log *slog.Logger
+	lis    *listen.Listener
+	inflow *listen.Inflow
+	log    *slog.Logger
 }
 
 // Send implements wire.Stream.
@@ -152,7 +159,10 @@ func (f *grpcFrames) Send(b []byte) error {
 // Recv implements wire.Stream.
 func (f *grpcFrames) Recv() ([]byte, error) {
 	var raw wire.GRPCFrame
-	if err := f.RecvMsg(&raw); err != nil {
+	f.inflow.Await(listen.Call)
+	err := f.RecvMsg(&raw)
+	f.inflow.Received(len(raw.Bytes))
+	if err != nil {
 		return nil, err
 	}
 	return raw.Bytes, nil

@@ -69,18 +69,19 @@ func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) 
 	return binding{
 		method: m,
 		grpc: func(c *core, e *admit.Endpoint, into *grpc.ServiceDesc) {
-			into.Streams = append(into.Streams, grpcWatch[Q, PQ](e, run(c)))
+			into.Streams = append(into.Streams, grpcWatch[Q, PQ](c, e, run(c)))
 		},
 		http: func(c *core, into *web.Routes) { web.Watch[Q, PQ](into, m, run(c)) },
 	}
 }
 
 // grpcWatch returns the gRPC description of a watch method.
-func grpcWatch[Q any, PQ watchRequest[Q]](e *admit.Endpoint, run web.WatchFunc[Q]) grpc.StreamDesc {
+func grpcWatch[Q any, PQ watchRequest[Q]](c *core, e *admit.Endpoint, run web.WatchFunc[Q]) grpc.StreamDesc {
 	return grpc.StreamDesc{
 		StreamName: e.Method.Name, ServerStreams: true,
 		Handler: func(_ any, call grpc.ServerStream) error {
-			in, err := receive[Q, PQ](call.RecvMsg)
+			in, taken, err := receive[Q, PQ](call.Context(), c, e, call.RecvMsg)
+			defer c.cfg.Memory.Release(taken)
 			if err != nil {
 				return err
 			}

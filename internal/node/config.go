@@ -121,6 +121,9 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if c.MemoryBudget == 0 {
 		c.MemoryBudget = budgetDefault(c.Store, machine.FindMemory().Bytes)
 	}
+	if c.MaxFollowers == 0 {
+		c.MaxFollowers = followersDefault(machine.FindMemory().Bytes)
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -74,6 +74,9 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 		TaskBacklogs: n.runtime.TaskBacklogs(), Backlogs: n.runtime.Backlogs(health.NamedBacklogs),
 	}
+	if m := n.clientMemory; m != nil {
+		facts.ClientBytes, facts.ClientLimit = m.Used(), m.Limit()
+	}
 	if n.member != nil {
 		facts.View = n.member.seen()
 	}

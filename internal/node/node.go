@@ -56,6 +56,7 @@ type Node struct {
 	trusted atomic.Int64                   // end of the lease of a standalone node on PostgreSQL; see leaseExtended
 
 	handlers     *server.Handlers // nil until the runtime has started
+	clientMemory *server.Memory   // nil if the size of the memory is unknown
 	incarnation  cluster.Incarnation
 	backupTarget backups.Target // cfg.BackupDir
 	backups      *backups.Service
@@ -204,6 +205,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.Service = n.newContents()
+	n.limitClients()
 	n.handlers = server.NewHandlers(n.runtime.FollowerLimit()) // the first task may end streams
 	if err := n.runtime.Start(ctx); err != nil {
 		return err
@@ -235,7 +237,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 	cfg := server.Config{
 		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
-		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
+		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer, Memory: n.clientMemory,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
 	}
 	if n.env.Server != nil {

@@ -59,7 +59,7 @@ type Command struct {
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64, or 256 for the memory store. Choose more for a cluster that may grow beyond eight nodes or 64 processors."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory, minus the store's caches)."`
-	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: 250,000)."`
+	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: one for every 8 KiB of memory, up to 250,000)."`
 	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
 	TaskLimit     int           `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
 	TaskGrace     time.Duration `env:"QUERN_TASK_GRACE" placeholder:"D" help:"How long a stop or a shard move waits for running tasks; negative for not at all (default: 20s for a move, four fifths of the drain timeout for a stop)."`

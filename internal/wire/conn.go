@@ -42,6 +42,9 @@ type ConnConfig struct {
 	// the node's data does not count as silent. Only the node's end of the connection uses
 	// KeepAlive.
 	KeepAlive time.Duration
+	// Buffered, if not nil, is told the size of the buffer in which a large frame waits for the rest of
+	// its bytes, and 0 once no frame waits. Recv fails with its error.
+	Buffered func(bytes int) error
 }
 
 // OnIdle sets a function that Recv calls when a client has been silent for the duration KeepAlive.
@@ -76,7 +79,7 @@ func newConn(c net.Conn, cfg ConnConfig) *Conn {
 		values = context.WithoutCancel(cfg.Context)
 	}
 	f.ctx, f.cancel = context.WithCancel(values)
-	f.in = reader{conn: c, limit: cfg.MaxFrame, heard: time.Now()}
+	f.in = reader{conn: c, limit: cfg.MaxFrame, heard: time.Now(), buffered: cfg.Buffered}
 	f.in.readsBy(c)
 	f.out = writer{conn: c, timeout: cfg.WriteTimeout, began: f.in.heard}
 	return f

@@ -27,6 +27,9 @@ type reader struct {
 	need       int     // size of the record being read
 	last       int     // size of the previous record, used to predict the size of the next record
 
+	buffered func(bytes int) error // see ConnConfig.Buffered
+	reported int                   // the last argument that buffered has accepted
+
 	tryRead func(fd uintptr, p []byte) (int, error)
 	// reader.try holds the method value reader.readNow, bound once to avoid allocations. The
 	// fields n and err are the result of the last call to that method.
@@ -73,6 +76,9 @@ func (r *reader) whole() (bool, error) {
 // fill reads from the connection once.
 func (r *reader) fill() error {
 	r.arrange()
+	if err := r.report(); err != nil {
+		return err
+	}
 	err := r.read()
 	if r.n > 0 {
 		r.end += r.n
@@ -83,6 +89,23 @@ func (r *reader) fill() error {
 		r.drop()
 	}
 	return err
+}
+
+// report calls r.buffered if its argument has changed.
+func (r *reader) report() error {
+	size := 0
+	if r.end > 0 && len(*r.buf) > minBuffer {
+		size = len(*r.buf)
+	}
+	if size == r.reported || r.buffered == nil {
+		return nil
+	}
+	if err := r.buffered(size); err != nil {
+		r.drop()
+		return err
+	}
+	r.reported = size
+	return nil
 }
 
 // arrange makes room after the buffered data, by moving the data to the front or growing the

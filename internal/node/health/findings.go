@@ -56,6 +56,8 @@ type Facts struct {
 	Backlogs     []actors.Backlog
 	TaskBacklogs []actors.TaskBacklog
 	Logged       []problem.Problem
+	// ClientBytes is the memory of connections, requests and watches. ClientLimit is 0 if it has no limit.
+	ClientBytes, ClientLimit int64
 
 	Certificates      []certs.Expiry
 	AccessFileRefused bool
@@ -133,7 +135,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
-	return slices.Concat(found, backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), findingsOf(f.Activity))
+	return slices.Concat(found, backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit), findingsOf(f.Activity))
 }
 
 func (f *Facts) findAccess(found *findings) {

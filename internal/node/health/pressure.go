@@ -49,3 +49,16 @@ func backlogFindings(backlogs []actors.Backlog) (found findings) {
 	}
 	return found
 }
+
+// clientsFull is the part of the memory for clients above which a node soon refuses watches.
+const clientsFull = 0.7
+
+// clientFindings reports that the memory for clients is nearly used up.
+func clientFindings(used, limit int64) (found findings) {
+	if limit > 0 && float64(used) > clientsFull*float64(limit) {
+		found.add(true, "QuernClientMemoryFull",
+			"Give the node more memory, or spread the clients over more nodes. If quern_server_watches is low, stop the clients that stall in their uploads.",
+			"streams and request bodies use %d of %d MiB: new streams are refused first, and then large requests", used>>20, limit>>20)
+	}
+	return found
+}

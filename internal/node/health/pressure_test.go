@@ -39,3 +39,8 @@ func TestGrainWithABacklogIsNamed(t *testing.T) {
 	backlogs := []actors.Backlog{{Kind: "Order", Key: "o1", Messages: 75_000, Slows: true}}
 	wantFinding(t, Facts{Backlogs: backlogs}, "QuernGrainBacklog", "75000 messages are waiting at Order/o1", "quern grain show")
 }
+
+func TestMemoryOfClientsIsReported(t *testing.T) {
+	t.Parallel()
+	wantFinding(t, Facts{ClientBytes: 48 << 20, ClientLimit: 64 << 20}, "QuernClientMemoryFull", "48 of 64 MiB", "more memory")
+}

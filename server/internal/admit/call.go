@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // A Transport abstracts the differences between gRPC and HTTP. Implementations are safe for
@@ -27,10 +28,11 @@ type Transport interface {
 }
 
 // Control holds the rules and the limits that all requests to a server share. Its exported fields must
-// not change once it is in use. Access, Reads, Intercept and Tracer may be nil; see server.Config.
+// not change once it is in use. Memory, Access, Reads, Intercept and Tracer may be nil; see server.Config.
 type Control struct {
 	Calls     *Limiter
 	Watches   *Watches
+	Memory    *listen.Memory
 	Access    *access.Control
 	Reads     func(kind, method string) bool
 	Intercept Interceptor

@@ -138,6 +138,10 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 		return e.Refuse(ctx, refused)
 	}
 	defer e.control.Watches.leave(open)
+	if refused := e.control.Memory.Take(e.control.watchUse(ctx), listen.WatchBytes); refused != nil {
+		return e.Refuse(ctx, refused)
+	}
+	defer e.control.Memory.Release(listen.WatchBytes)
 	if e.control.Tracer != nil {
 		w = e.tracedWatch(in, w)
 	} else {

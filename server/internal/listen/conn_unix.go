@@ -73,7 +73,7 @@ func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) 
 		return buf, n, nil
 	}
 	if c.ready == nil {
-		r, err := newReadyReader(c.tcp, tryRead)
+		r, err := newReadyReader(c.tcp, c.tryRead)
 		if err != nil {
 			return nil, 0, err
 		}

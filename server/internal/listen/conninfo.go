@@ -23,6 +23,18 @@ type Info struct {
 	// User holds only the first of the names, which is the client's user if the node has no access
 	// file. The field is nil if there is no such name.
 	User *callinfo.Info
+	// Inflow is nil on the HTTP listener, and if memory has no limit.
+	Inflow *Inflow
+}
+
+// describe returns i for a connection to the gRPC listener.
+func (c *conn) describe(i *Info) *Info {
+	if c.inflow == nil {
+		return i
+	}
+	own := *i
+	own.Inflow = c.inflow
+	return &own
 }
 
 // AuthType implements credentials.AuthInfo.

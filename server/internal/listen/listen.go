@@ -26,6 +26,8 @@ type Config struct {
 	Bind             func(ctx context.Context, addr string) (net.Listener, error)
 	TLS              *certs.Source
 	MaxConns         int
+	Memory           *Memory
+	MaxGRPCMessage   int // the size of the largest message that gRPC reads
 	HandshakeTimeout time.Duration
 	WriteTimeout     time.Duration // for each chunk; zero means no limit
 	Logger           *slog.Logger
@@ -74,6 +76,10 @@ func Open(ctx context.Context, cfg Config) (grpcLis, httpLis *Listener, err erro
 		}
 		return nil, nil, err
 	}
+	// Nodes and operators connect to the gRPC listener, so a lack of memory closes only the other one.
+	if m := cfg.Memory; m != nil && httpLis != nil {
+		httpLis.limit = min(share, m.limit/ConnBytes)
+	}
 	return grpcLis, httpLis, nil
 }
 
@@ -92,6 +98,9 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if l.enter() {
 			counted := &conn{Conn: c, of: l}
 			counted.tcp, _ = c.(*net.TCPConn)
+			if m := l.cfg.Memory; m != nil {
+				counted.inflow = &Inflow{memory: m, maxMessage: int64(l.cfg.MaxGRPCMessage), use: Call}
+			}
 			l.conns.Store(counted, nil)
 			return counted, nil
 		}
@@ -102,6 +111,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 // enter counts a new connection. It returns false if a limit has been reached.
 func (l *Listener) enter() bool {
 	if l.open.Add(1) <= l.limit && l.all.take() {
+		l.cfg.Memory.countConn(1)
 		return true
 	}
 	l.open.Add(-1)
@@ -111,6 +121,7 @@ func (l *Listener) enter() bool {
 func (l *Listener) leave() {
 	l.open.Add(-1)
 	l.all.release()
+	l.cfg.Memory.countConn(-1)
 }
 
 // CloseConns closes all open connections, including those that gRPC does not track yet because
@@ -145,6 +156,8 @@ type conn struct {
 	tcp  *net.TCPConn // nil if Config.Bind uses another network
 	of   *Listener
 	once sync.Once
+	// inflow is nil if memory has no limit.
+	inflow *Inflow
 
 	ready *readyReader // created by the first call to ReadOnReady
 	// trying is normally zero. If it is set to a file descriptor plus one, Read does a
@@ -159,14 +172,25 @@ type conn struct {
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
 	if c.trying != 0 {
-		return tryRead(c.trying-1, p)
+		return c.tryRead(c.trying-1, p)
 	}
 	if len(c.peeked) > 0 {
 		n := copy(p, c.peeked)
 		c.peeked = c.peeked[n:]
 		return n, nil
 	}
-	return c.Conn.Read(p)
+	return c.counted(c.Conn.Read(p))
+}
+
+// tryRead reads the available data without blocking.
+func (c *conn) tryRead(fd uintptr, p []byte) (int, error) { return c.counted(tryRead(fd, p)) }
+
+// counted passes on the results of a read, unless the node has no memory for the bytes.
+func (c *conn) counted(n int, err error) (int, error) {
+	if refused := c.inflow.arrived(n); refused != nil {
+		return 0, refused
+	}
+	return n, err
 }
 
 // SetDeadline implements net.Conn. It does nothing on a connection that has been taken from gRPC.
@@ -218,6 +242,7 @@ func (c *conn) CloseWrite() error {
 func (c *conn) Close() error {
 	c.once.Do(func() {
 		c.of.leave()
+		c.inflow.close()
 		c.of.conns.Delete(c)
 	})
 	return c.Conn.Close()

@@ -66,7 +66,7 @@ func (s *sniffer) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo,
 		return s.secure(c)
 	default:
 		c.peeked = first[:]
-		return raw, plainGRPC, nil
+		return raw, c.describe(plainGRPC), nil
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *sniffer) secure(c *conn) (net.Conn, credentials.AuthInfo, error) {
 	state := over.ConnectionState()
 	secured := &secureConn{Conn: over, raw: c}
 	if state.NegotiatedProtocol != wire.ALPN {
-		return secured, newInfo("grpc", &state), nil
+		return secured, c.describe(newInfo("grpc", &state)), nil
 	}
 	var first [1]byte
 	if _, err := over.Read(first[:]); err != nil || first[0] != wire.FirstByte {
@@ -95,7 +95,7 @@ func (s *sniffer) take(c *conn, over net.Conn, info *Info) (net.Conn, credential
 	if _, err := io.ReadFull(over, next[:]); err != nil {
 		return nil, nil, io.EOF
 	}
-	ctx := withInfo(context.Background(), info)
+	ctx := withInfo(context.Background(), c.describe(info))
 	if string(next[:]) == wire.StorePreface[1:] {
 		return s.takeStore(ctx, c, over)
 	}

@@ -1,6 +1,9 @@
 package stream
 
-import "github.com/quern-io/quern/failure"
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/server/internal/listen"
+)
 
 const (
 	// streamRefs is the maximum number of session references that a forwarding node may define on
@@ -26,6 +29,9 @@ func (s *stream) Node(name string) error {
 	}
 	s.peer.node = name
 	s.noteForwarder()
+	if s.betweenNodes() {
+		listen.InfoOf(s.frames.Context()).Inflow.Promote(listen.Always)
+	}
 	return nil
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // These are the header names in canonical form.
@@ -90,7 +91,7 @@ func Unary[Q, R any](rt *Routes, m *handles.Method, call func(context.Context, *
 // Mounted returns the handler for a program's own server. The handler takes the user from a request's
 // context.
 func (rt *Routes) Mounted() http.Handler {
-	next := rt.bounded(rt.ownKinds(orNotFound(rt.mux)))
+	next := rt.bounded(rt.counted(listen.ConnBytes, rt.ownKinds(orNotFound(rt.mux))))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		own := callinfo.From(r.Context()).Copy()
 		own.Kind, own.Key = "", callinfo.Anonymous.Key // a request never comes from a grain, and the mark does not affect a user

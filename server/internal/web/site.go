@@ -42,7 +42,7 @@ func (rt *Routes) Site(s *Site) http.Handler {
 		}
 		writeText(w, http.StatusOK, "ok")
 	})
-	routes := rt.bounded(rt.ownKinds(rt.mux))
+	routes := rt.bounded(rt.counted(0, rt.ownKinds(rt.mux)))
 	checked := localOnly(s.Bound, s.Addr, s.crossOrigin(rt, s.ownPages(rt, routes)))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.TLSOnly && r.TLS == nil && !isProbe(r) {

@@ -1,0 +1,209 @@
+package listen
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// These are estimates of the memory that the transports use, in bytes. An event stream over HTTP/1.1
+// has one of each.
+const (
+	ConnBytes    = 26 << 10
+	RequestBytes = 12 << 10 // without the body
+	WatchBytes   = 16 << 10
+)
+
+// smallBody is the size up to which a body counts as a [Call] instead of an [Upload].
+const smallBody = 64 << 10
+
+// Use is a purpose of memory. A higher value may fill more of the limit, so that idle streams leave room
+// for uploads, stalled uploads for small calls, and all of those for operators.
+type Use int32
+
+// These are the uses. Except for the last, each value is a number of eighths of the limit.
+const (
+	Watch    Use = 6
+	Upload   Use = 7
+	Call     Use = 8
+	Operator Use = 10
+	// Always is never refused. It is for the requests of other nodes, which have limited their own clients.
+	Always Use = 11
+)
+
+// ForBody returns the use of a request that has a body of the given size.
+func (u Use) ForBody(size int64) Use {
+	if u == Call && size > smallBody {
+		return Upload
+	}
+	return u
+}
+
+// Memory limits the memory of a node's connections, requests and watches. A nil Memory has no limit.
+// The methods may be called concurrently.
+type Memory struct {
+	limit int64
+	full  *failure.Error
+	taken atomic.Int64
+	conns atomic.Int64 // the number of open connections
+}
+
+// NewMemory returns a Memory with a limit in bytes, which must be positive.
+func NewMemory(limit int64) *Memory {
+	const text = "streams and request bodies have used up this node's memory for clients: limit %d MiB; try again later, or at another node"
+	return &Memory{limit: limit, full: failure.New(failure.Overloaded, text, limit>>20).After(time.Second)}
+}
+
+// Used returns the bytes that count against the limit. Connections count as at most half of it: a node
+// cannot tell whose a connection is before it has a request, so idle ones must not lock anybody out.
+func (m *Memory) Used() int64 { return m.taken.Load() + min(m.conns.Load()*ConnBytes, m.limit/2) }
+
+// Limit returns the limit in bytes.
+func (m *Memory) Limit() int64 { return m.limit }
+
+// Short reports whether new watches are being refused.
+func (m *Memory) Short() bool { return m != nil && m.Used()+WatchBytes > m.limitOf(Watch) }
+
+func (m *Memory) limitOf(u Use) int64 { return m.limit / 8 * int64(u) }
+
+// Take reserves memory, or returns the reason why it cannot. The caller must pass the bytes to Release later.
+func (m *Memory) Take(u Use, bytes int64) *failure.Error {
+	if m == nil {
+		return nil
+	}
+	m.taken.Add(bytes)
+	if u == Always || m.Used() <= m.limitOf(u) {
+		return nil
+	}
+	m.taken.Add(-bytes)
+	return m.full
+}
+
+// Release frees memory that Take has reserved.
+func (m *Memory) Release(bytes int64) {
+	if m != nil {
+		m.taken.Add(-bytes)
+	}
+}
+
+func (m *Memory) countConn(delta int64) {
+	if m != nil {
+		m.conns.Add(delta)
+	}
+}
+
+// Inflow counts the messages that have partly arrived on a connection to the gRPC listener. A nil Inflow
+// counts nothing. The methods may be called concurrently.
+//
+// gRPC does not tell how much of a message it has buffered. Inflow therefore counts the bytes that the
+// connection reads while calls wait for a message, and subtracts each message that they get.
+type Inflow struct {
+	memory     *Memory
+	maxMessage int64
+	receivers  atomic.Int64 // the calls that wait for a message; written under mu
+
+	mu       sync.Mutex
+	use      Use   // the highest use of the connection's calls so far
+	buffered int64 // the bytes of incomplete messages
+	taken    int64 // the part of buffered that is reserved in memory
+	closed   bool
+}
+
+// framingBytes is more than the HTTP/2 headers and control frames that go with a typical message, so
+// that those do not add up on a busy connection.
+const framingBytes = 512
+
+// Promote gives the connection's messages the given use from now on, unless they have a higher one.
+func (f *Inflow) Promote(u Use) {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.use = max(f.use, u)
+}
+
+// Await records that a gRPC call begins to wait for a message. Received must follow.
+func (f *Inflow) Await(u Use) {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.use = max(f.use, u)
+	f.receivers.Add(1)
+}
+
+// Received records that a gRPC call has received a message of the given size, which is 0 if it has failed.
+func (f *Inflow) Received(size int) {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.receivers.Add(-1)
+	_ = f.resize(f.estimate(-int64(size + size/framingBytes + framingBytes))) // cannot fail, because it frees memory
+}
+
+// arrived counts bytes that the connection has read. If there is no room for them, the connection must
+// be closed, because gRPC has no way to stop a single call that waits for its message.
+func (f *Inflow) arrived(n int) error {
+	if f == nil || f.receivers.Load() == 0 {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if refused := f.resize(f.estimate(int64(n))); refused != nil {
+		return fmt.Errorf("server: receive a message: %w", refused)
+	}
+	return nil
+}
+
+// estimate returns the size of the incomplete gRPC messages after a change. The caller must hold f.mu.
+func (f *Inflow) estimate(change int64) int64 {
+	return max(0, min(f.buffered+change, f.receivers.Load()*f.maxMessage))
+}
+
+// Buffered implements wire.ConnConfig.Buffered.
+func (f *Inflow) Buffered(bytes int) error {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if refused := f.resize(int64(bytes)); refused != nil {
+		return refused
+	}
+	return nil
+}
+
+// resize sets the size of the incomplete messages. The first RequestBytes are free, so that the small calls
+// of a client that is already connected cost it neither time nor its connection. The caller must hold f.mu.
+func (f *Inflow) resize(buffered int64) *failure.Error {
+	needed := max(0, buffered-RequestBytes)
+	if f.closed {
+		needed = 0
+	}
+	if needed > f.taken {
+		if refused := f.memory.Take(f.use.ForBody(buffered), needed-f.taken); refused != nil {
+			return refused
+		}
+	} else if needed < f.taken {
+		f.memory.Release(f.taken - needed)
+	}
+	f.buffered, f.taken = buffered, needed
+	return nil
+}
+
+func (f *Inflow) close() {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.closed = true
+	_ = f.resize(0) // cannot fail, because it frees memory
+}
