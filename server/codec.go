@@ -22,8 +22,8 @@ type received struct {
 	refused error // a gRPC status that carries a failure reason
 }
 
-// receive decodes a request with the function that gRPC provides.
-// The second result is that of core.admitGRPC.
+// receive decodes a request with the function that gRPC provides. The caller must release the memory
+// in the second result; see core.admitGRPC.
 func receive[Q any, PQ stream.Message[Q]](ctx context.Context, c *core, e *admit.Endpoint, decode func(any) error) (*Q, int64, error) {
 	in := new(struct { // one allocation for both values
 		received

@@ -135,7 +135,8 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
-	return slices.Concat(found, backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit), findingsOf(f.Activity))
+	pressure := slices.Concat(backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit))
+	return slices.Concat(found, pressure, findingsOf(f.Activity))
 }
 
 func (f *Facts) findAccess(found *findings) {
