@@ -41,9 +41,7 @@ func newKindInfo(k Kind) kindInfo {
 	if keeper, ok := k.(kind.Keeper); ok {
 		info.keeps = len(keeper.Collections()) > 0
 	}
-	if tasker, ok := k.(kind.Tasker); ok {
-		info.tasks = len(tasker.TaskNames()) > 0
-	}
+	info.tasks = len(taskNames(k)) > 0
 	info.plain = !info.parks && info.composer == nil
 	return info
 }
@@ -73,6 +71,14 @@ func newKindTable(kinds []Kind) (t kindTable) {
 
 func (t kindTable) standInIndex() int { return len(t) - 2 }
 func (t kindTable) sessionIndex() int { return len(t) - 1 }
+
+// taskNames returns the names of a kind's tasks.
+func taskNames(k Kind) []string {
+	if tasker, ok := k.(kind.Tasker); ok {
+		return tasker.TaskNames()
+	}
+	return nil
+}
 
 // keepsCollections reports whether any kind declares collections.
 func (t kindTable) keepsCollections() bool {

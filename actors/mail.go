@@ -8,6 +8,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/fanout"
@@ -81,7 +82,7 @@ type sharedMail struct {
 	delay        *metrics.PrometheusHistogram // nil without metrics
 	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
 	notices      notices
-	backlogs     backlogs
+	backlogs     troubles.Backlogs
 	dispatcher   dispatcher
 }
 
@@ -111,7 +112,7 @@ func (ml *mail) rollback() {
 // reset passes the calls that wait for the outbox to the next activation, and cancels any pending survey
 // of the inboxes; see mail_survey.go.
 func (ml *mail) reset() {
-	ml.shard.rt.mail.backlogs.removeShard(ml.shard.id)
+	ml.shard.rt.mail.backlogs.RemoveShard(ml.shard.id)
 	ml.shard.ownership.deferAll(&ml.outboxWaiters)
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -30,7 +31,7 @@ type inbox struct {
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
 
-	reported reportedBacklog // the inbox's entry in sharedMail.backlogs
+	reported troubles.Reported // the inbox's entry in sharedMail.backlogs
 
 	resting bool  // the inbox is listed in mail.resting
 	timer   int64 // the inbox's due time in the timer table; 0 if none is known

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -179,17 +180,17 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 	default:
 		s.counts.attemptsFailed.Add(1)
 		msg.Failures++
-		log := func(why taskTrouble) *slog.Logger {
-			limited := s.rt.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why)
+		log := func(why slots.Trouble) *slog.Logger {
+			limited := s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why)
 			return limited.With(slog.Any("failures", msg.GetFailures()), slog.Any("err", err))
 		}
 		if limit := state.GetMaxAttempts(); limit != 0 && msg.GetFailures() >= limit {
-			log(taskGaveUp).Warn("task failed; it has no attempts left")
+			log(slots.GaveUp).Warn("task failed; it has no attempts left")
 			ml.endTask(g, msg, nil, e)
 			return
 		}
 		delay := ml.taskRetryDelay(msg, e)
-		log(taskFailed).Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
+		log(slots.Failed).Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
 	}
@@ -235,5 +236,5 @@ func (msg *message) taskResult() *kind.TaskResult {
 
 func (ml *mail) taskLog(g *grain, msg *message) *slog.Logger {
 	rt := ml.shard.rt
-	return rt.taskLog(rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
+	return ml.shard.taskLog(rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
 }

@@ -236,15 +236,14 @@ type Runtime struct {
 	life           life
 
 	// The shards share these resources.
-	pools         pools
-	budget        budget.Budget
-	entries       sharedEntries
-	parked        nodeWaitCount // see Config.ParkLimit
-	taskSlots     slots.Pool
-	declaredTasks declaredTasks
-	passes        *passes.Node
-	troubles      *troubles.Node
-	unrecorded    inspect.Unrecorded // see shapes
+	pools      pools
+	budget     budget.Budget
+	entries    sharedEntries
+	parked     nodeWaitCount // see Config.ParkLimit
+	taskSlots  slots.Pool
+	passes     *passes.Node
+	troubles   *troubles.Node
+	unrecorded inspect.Unrecorded // see shapes
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
@@ -331,7 +330,9 @@ func New(cfg Config) (*Runtime, error) {
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule, Unpaced: cfg.Now != nil}
-	r.declareTasks()
+	for _, k := range r.kinds {
+		r.taskSlots.DeclareKind(r.catalog.CurrentName(k.kind.Name()), taskNames(k.kind))
+	}
 	r.mail.startsPaused.Store(cfg.Paused)
 	r.sweeper.backlog = timers.NewBacklog(shards)
 	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})

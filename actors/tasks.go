@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -363,6 +364,11 @@ func (all *interruptedAttempts) take(ticket uint64, attempt uint32) bool {
 func (all *interruptedAttempts) lose() { all.latest = nil }
 
 // taskLog returns the node's logger with the attributes of a task.
-func (r *Runtime) taskLog(kindIndex int, key, task string) *slog.Logger {
-	return r.log.With(slog.String("kind", r.kinds[kindIndex].kind.Name()), slog.String("key", key), slog.String("task", task))
+func (s *shard) taskLog(kindIndex int, key, task string) *slog.Logger {
+	return s.rt.log.With(slog.String("kind", s.rt.kinds[kindIndex].kind.Name()), slog.String("key", key), slog.String("task", task))
+}
+
+// taskFailureLog is like taskLog for one line that an outage could cause for every attempt.
+func (s *shard) taskFailureLog(kindIndex int, key, task string, why slots.Trouble) *slog.Logger {
+	return s.rt.taskSlots.Find(kindIndex, task).LimitLog(why, s.taskLog(kindIndex, key, task))
 }

@@ -237,7 +237,7 @@ func (a *attempt) panicked(reason any) error {
 	}
 	s := a.activation.owner
 	s.counts.panics.Add(1)
-	s.rt.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskPanicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+	s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Panicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
 	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack", a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)))
 }
 
@@ -275,7 +275,7 @@ func (a *attempt) abandon() {
 	a.context.span.End(errAbandoned) // the function may never return, and a second End has no effect
 	if !s.rt.life.stopping.Load() {
 		s.counts.abandoned.Add(1)
-		log := s.rt.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskAbandoned)
+		log := s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Abandoned)
 		log.Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
 	}
 }

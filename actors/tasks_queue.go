@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/slots"
 )
@@ -22,8 +21,6 @@ import (
 // the range of the entries that it has skipped, and reads that range again when it has room.
 
 const (
-	// taskPage is the number of entries that a shard reads at a time.
-	taskPage = 128
 	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
 	lastRescanDelay = 16_000
 	scanPatience    = 300_000
@@ -54,7 +51,7 @@ func (q *taskQueue) awaitsSlot() bool {
 
 // scanning reports whether the shard knows of entries that it has not tried to start yet.
 func (q *taskQueue) scanning() bool {
-	return q.more || q.reading || slices.ContainsFunc(q.lanes, (*taskLane).hasEntries)
+	return q.more || q.reading || slices.ContainsFunc(q.lanes, (*taskLane).HasEntries)
 }
 
 // lane returns the lane of a line, or nil if that lane is not in use.
@@ -77,8 +74,8 @@ func (msg *message) label() record.TaskLabel {
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
 	kindIndex := s.rt.catalog.Index(g.kind.kind.Name())
-	line := s.rt.declaredTasks.line(kindIndex, msg.label())
-	if l := ts.queue.lane(line); l != nil && l.hasEntries() {
+	line := s.rt.taskSlots.Find(kindIndex, msg.handler()).Line(msg.label().Retry)
+	if l := ts.queue.lane(line); l != nil && l.HasEntries() {
 		return
 	}
 	if !ts.mayStart() || !s.rt.taskSlots.Take(line, nil) {
@@ -119,8 +116,8 @@ func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 // encodeLabel adds to the commit the records that move a task's label to the given ticket, which may be 0.
 func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket uint64) {
 	rt, label := ts.shard.rt, msg.label()
-	if !rt.declaredTasks.needsLabel(rt.catalog.Index(g.kind.kind.Name()), label) {
-		return
+	if !label.Retry && !rt.taskSlots.HasSeveral(rt.catalog.Index(g.kind.kind.Name())) {
+		return // the entry finds its line without a label
 	}
 	if start := len(f.Arena); msg.storedTicket != 0 {
 		f.Arena = record.AppendTaskLabelKey(f.Arena, msg.storedTicket)
@@ -156,7 +153,7 @@ func (ts *tasks) advance() {
 // distribute passes the entries after the cursor to their lanes.
 func (ts *tasks) distribute(page []record.QueuedTask) {
 	q := &ts.queue
-	q.more = q.more || len(page) == taskPage
+	q.more = q.more || len(page) == slots.PageSize
 	for _, entry := range page {
 		q.cursor = entry.Ticket
 		line := ts.lineOf(entry)
@@ -168,7 +165,7 @@ func (ts *tasks) distribute(page []record.QueuedTask) {
 			l = &taskLane{activation: ts.shard.activation, line: line}
 			q.lanes = append(q.lanes, l)
 		}
-		l.add(entry)
+		l.Add(entry)
 	}
 }
 
@@ -180,7 +177,7 @@ func (ts *tasks) lineOf(entry record.QueuedTask) *slots.Line {
 	if kindIndex < 0 || ts.attempts[entry.Ticket] != nil {
 		return nil
 	}
-	return rt.declaredTasks.line(kindIndex, entry.Label)
+	return rt.taskSlots.Find(kindIndex, entry.Label.Task).Line(entry.Label.Retry)
 }
 
 // readPage starts to read the entries after a ticket, and sets *reading until that read has ended.
@@ -190,7 +187,7 @@ func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.Queued
 	q.reads++
 	scan := q.scan
 	s.activation.readStore(func(ctx context.Context) func() {
-		page, strays, err := s.reader().readTaskQueue(ctx, after)
+		page, strays, err := slots.ReadPage(ctx, s.reader().scanRecords, s.rt.log.With(slog.Any("shard", s.id)), after)
 		return func() {
 			*reading = false
 			q.reads--
@@ -213,42 +210,8 @@ func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.Queued
 // forgetSkipped keeps the lanes from reading the store until the next rescan.
 func (q *taskQueue) forgetSkipped() {
 	for _, l := range q.lanes {
-		l.lastSkipped = 0
+		l.ForgetSkipped()
 	}
-}
-
-// readTaskQueue returns a page of the entries after a ticket, with their labels. It also returns the
-// tickets of the labels among them whose entries an earlier release has deleted.
-func (r shardReader) readTaskQueue(ctx context.Context, after uint64) (page []record.QueuedTask, strays []uint64, err error) {
-	err = r.scanRecords(ctx, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
-		if entry, ok := record.ParseQueuedTask(key, value); ok {
-			page = append(page, entry)
-		} else {
-			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", r.shard), slog.Any("err", record.ErrKey), host.Damaged)
-		}
-		return len(page) < taskPage
-	})
-	if err != nil || len(page) == 0 {
-		return nil, nil, err
-	}
-	from, to := record.AppendTaskLabelKey(nil, after+1), record.AppendTaskLabelKey(nil, page[len(page)-1].Ticket+1)
-	next := 0
-	err = r.scanRecords(ctx, from, to, func(key, value []byte) bool {
-		ticket, label, ok := record.ParseTaskLabel(key, value)
-		if !ok {
-			return true // the task still runs without its label
-		}
-		for page[next].Ticket < ticket {
-			next++
-		}
-		if page[next].Ticket == ticket {
-			page[next].Label = label
-		} else {
-			strays = append(strays, ticket)
-		}
-		return true
-	})
-	return page, strays, err
 }
 
 // rescan makes the shard read the queue from the start after a delay, because the cursor may have
@@ -275,7 +238,7 @@ func (ts *tasks) rescanIfDue(now int64) {
 		q.rescanAt = now + taskRetry
 	default:
 		for _, l := range q.lanes {
-			l.page = nil
+			l.Page = nil
 		}
 		q.forgetSkipped()
 		q.scan++

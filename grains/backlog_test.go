@@ -47,7 +47,7 @@ func TestBacklogSlowsOnlyItsSenders(t *testing.T) {
 		if _, err := act.Call(t.Context(), r, "neighbor", "to cold"); err != nil {
 			t.Errorf("a grain that sends elsewhere got %v", err)
 		}
-		if all := r.rt.Backlogs(10); len(all) != 1 || all[0].Key != "hot" || !all[0].Slows {
+		if all, _ := r.rt.Backlogs(10); len(all) != 1 || all[0].Key != "hot" || !all[0].Slows {
 			t.Errorf("the backlogs are %+v, want that of hot", all)
 		}
 
@@ -56,7 +56,7 @@ func TestBacklogSlowsOnlyItsSenders(t *testing.T) {
 		if n := s.count("work"); n != sent+100 {
 			t.Errorf("%d of %d messages have been applied", n, sent+100)
 		}
-		if all := r.rt.Backlogs(10); len(all) != 0 {
+		if all, _ := r.rt.Backlogs(10); len(all) != 0 {
 			t.Errorf("the backlogs are still %+v", all)
 		}
 		r.run("sender", "to hot")

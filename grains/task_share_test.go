@@ -108,7 +108,7 @@ func TestTasksPassThoseThatHang(t *testing.T) {
 			if n := p.running.Load(); n != 56 {
 				t.Errorf("the tasks that hang have %d of 64 slots, want 56", n)
 			}
-			backlogs := p.rt.TaskBacklogs()
+			_, backlogs := p.rt.Backlogs(0)
 			if len(backlogs) != 1 || backlogs[0].Kind != "Script" || backlogs[0].Task != "CallProvider" || backlogs[0].Paced {
 				t.Errorf("the backlogs are %+v, want only Script/CallProvider", backlogs)
 			}
@@ -172,7 +172,7 @@ func TestRetriesAreSpreadOut(t *testing.T) {
 		if retries := p.calls.Load() - 2000; retries < 400 || retries > 600 {
 			t.Errorf("the provider got %d retries in the 5 s of its outage, want about 100 per second", retries)
 		}
-		if backlogs := p.rt.TaskBacklogs(); len(backlogs) != 1 || !backlogs[0].Paced {
+		if _, backlogs := p.rt.Backlogs(0); len(backlogs) != 1 || !backlogs[0].Paced {
 			t.Errorf("the backlogs are %+v, want one of retries", backlogs)
 		}
 

@@ -19,7 +19,8 @@ type Task struct {
 	// Kind and Name identify the task. Both are empty for the attempts whose task is unknown.
 	Kind, Name string
 
-	lines [2]Line // for first attempts and for retries
+	logs  [troubles]logQuota // each has its own mutex
+	lines [2]Line            // for first attempts and for retries
 	used  int
 	// spent is the number of credits that were missing at the time earned.
 	spent  float64

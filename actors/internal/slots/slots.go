@@ -39,6 +39,8 @@ type Pool struct {
 	Unpaced bool
 
 	tasks    []*Task
+	byKind   []map[string]*Task
+	unknown  *Task
 	declared int // the number of tasks that have a name
 
 	mu      sync.Mutex
