@@ -185,7 +185,7 @@ func (r *Runtime) CleanAt(shard uint32) bool {
 
 // IgnoreLeaseEnd lets replies be sent even after their lease has ended. It must be called before
 // any shard is served.
-func (r *Runtime) IgnoreLeaseEnd() { r.ignoreLeaseEnd = true }
+func (r *Runtime) IgnoreLeaseEnd() { r.leases.IgnoreEnd = true }
 
 // LeaseCounts returns the numbers of fenced commits, withheld replies and drained shards.
 func (r *Runtime) LeaseCounts() (fenced, withheld, drains uint64) {

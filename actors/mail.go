@@ -109,8 +109,7 @@ func (ml *mail) rollback() {
 	ml.moves = nil
 }
 
-// reset passes the calls that wait for the outbox to the next activation, and cancels any pending survey
-// of the inboxes; see mail_survey.go.
+// reset passes the calls that wait for the outbox to the next activation.
 func (ml *mail) reset() {
 	ml.shard.rt.mail.backlogs.RemoveShard(ml.shard.id)
 	ml.shard.ownership.deferAll(&ml.outboxWaiters)

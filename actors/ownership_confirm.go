@@ -25,17 +25,17 @@ func (h shardHost) Checked(epoch, check uint64, verdict storage.Verdict) {
 // Confirm ends the lease of a shard but keeps serving the shard. From then on, Config.Witness
 // confirms the shard's replies. A shard also enters this mode by itself when the lease expires.
 func (r *Runtime) Confirm(shard uint32, epoch uint64) {
-	if t := r.shards[shard].ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
-		t.lapse()
+	if t := r.shards[shard].ownership.granted.Load(); t != nil && epoch >= t.FirstEpoch {
+		t.Lapse()
 	}
 }
 
 // confirmIdle checks the shards that have no lease, so that their watches and waiting calls end if
 // a shard has been lost.
 func (r *Runtime) confirmIdle() {
-	now := int64(r.cfg.Clock())
+	now := r.cfg.Clock()
 	for _, s := range r.shards {
-		if t := s.ownership.granted.Load(); t == nil || !s.ownership.ready.Load() || t.isRevoked() || now < t.until.Load() {
+		if t := s.ownership.granted.Load(); t == nil || !s.ownership.ready.Load() || t.Revoked() || t.Lasts(now) {
 			continue
 		}
 		s.box.post(func() {
@@ -92,7 +92,7 @@ func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, rai
 func (o *ownership) beginLiveRaise(q storage.Raise, notify func(*storage.Raised)) {
 	s := o.shard
 	switch {
-	case (o.phase != serving && o.phase != frozen) || o.term == nil || o.term.isRevoked() || q.From < o.term.firstEpoch:
+	case (o.phase != serving && o.phase != frozen) || o.term == nil || o.term.Revoked() || q.From < o.term.FirstEpoch:
 		notify(nil)
 	case s.transitions.liveRaise != nil:
 		s.transitions.liveRaise.notify = append(s.transitions.liveRaise.notify, func(result *storage.Raised) {

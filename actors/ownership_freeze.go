@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/lease"
 )
 
 // slowShare is how long a drain waits for slow handlers. Handlers that are still running after
@@ -14,7 +16,7 @@ const slowShare = 200 * time.Millisecond
 // turns that have run are committed, and their replies are sent. All waiting calls stay in place,
 // so that the shard can resume.
 type freeze struct {
-	term  *leaseTerm
+	term  *lease.Term
 	began time.Time
 	// done receives nil when no work remains, or an error if the shard cannot be frozen. The
 	// channel's capacity is 1.
@@ -62,7 +64,7 @@ func (f *freeze) end(err error) {
 func (r *Runtime) Drain(ctx context.Context, shard uint32, epoch uint64) error {
 	s := r.shards[shard]
 	t := s.ownership.granted.Load()
-	if t == nil || epoch < t.firstEpoch {
+	if t == nil || epoch < t.FirstEpoch {
 		return nil
 	}
 	f := &freeze{term: t, began: time.Now(), done: make(chan error, 1)}
@@ -71,7 +73,7 @@ func (r *Runtime) Drain(ctx context.Context, shard uint32, epoch uint64) error {
 	select {
 	case err := <-f.done:
 		return err
-	case <-t.ended:
+	case <-t.Ended:
 		select {
 		case err := <-f.done: // the reason why the term ended, if there is one
 			return err
@@ -87,7 +89,7 @@ func (r *Runtime) Drain(ctx context.Context, shard uint32, epoch uint64) error {
 // Resume cancels a Drain. The shard resumes serving, with its states, watches and waiting calls.
 func (r *Runtime) Resume(shard uint32, epoch uint64) {
 	s := r.shards[shard]
-	if t := s.ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
+	if t := s.ownership.granted.Load(); t != nil && epoch >= t.FirstEpoch {
 		s.box.post(func() {
 			if s.transitions.frozen != nil && s.transitions.frozen.term == t {
 				s.ownership.thaw(s.transitions.frozen)
@@ -120,7 +122,7 @@ func (o *ownership) thaw(f *freeze) {
 	if s.transitions.frozen != f || o.phase != frozen {
 		return
 	}
-	f.term.validToEnd.Store(false)
+	f.term.SetValidToEnd(false)
 	o.enter(serving)
 	s.transitions.frozen, s.needsFlush = nil, true
 	o.deferred.resume()

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
@@ -32,14 +33,14 @@ type Lease struct {
 // Serve, Extend, Revoke and Drain must not be called concurrently for the same shard. As an
 // exception, Serve, Extend and Revoke may be called while Drain is waiting.
 func (r *Runtime) Serve(l Lease) {
-	t := newLeaseTerm(l)
+	t := lease.NewTerm(l.Epoch, l.Until)
 	s := r.shards[l.Shard]
 	if !r.cfg.Leased || r.life.stopping.Load() {
 		return
 	}
 	if last := s.ownership.granted.Load(); last != nil && r.cfg.Witness != nil && s.ownership.epoch() == l.Epoch {
-		last.extend(l.Until)
-		if !last.isRevoked() {
+		last.Extend(l.Until)
+		if !last.Revoked() {
 			return // the shard was served without a lease, and its term continues
 		}
 	}
@@ -51,7 +52,7 @@ func (r *Runtime) Serve(l Lease) {
 func (r *Runtime) Extend(shards []uint32, until time.Duration) {
 	for _, id := range shards {
 		if t := r.shards[id].ownership.granted.Load(); t != nil {
-			t.extend(until)
+			t.Extend(until)
 		}
 	}
 }
@@ -63,8 +64,8 @@ func (r *Runtime) Extend(shards []uint32, until time.Duration) {
 // nothing if the term has already ended or began with a higher epoch.
 func (r *Runtime) Revoke(shard uint32, epoch uint64) {
 	s := r.shards[shard]
-	if t := s.ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
-		t.revoke()
+	if t := s.ownership.granted.Load(); t != nil && epoch >= t.FirstEpoch {
+		t.Revoke()
 		s.box.post(func() { s.ownership.revoke(t) })
 	}
 }
@@ -78,10 +79,10 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 			break
 		}
 		t := r.shards[requests[i].Shard].ownership.granted.Load()
-		if t == nil || !t.isRevoked() {
+		if t == nil || !t.Revoked() {
 			continue
 		}
-		if !workers.Receive(ctx, t.ended) {
+		if !workers.Receive(ctx, t.Ended) {
 			return nil, ctx.Err()
 		}
 	}
@@ -105,23 +106,23 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 }
 
 // serve starts a lease term.
-func (o *ownership) serve(t *leaseTerm, l Lease) {
+func (o *ownership) serve(t *lease.Term, l Lease) {
 	s := o.shard
 	switch {
-	case t.isRevoked(), o.phase == closed:
-		close(t.ended)
+	case t.Revoked(), o.phase == closed:
+		close(t.Ended)
 		return
 	case l.Epoch <= o.epoch():
 		s.rt.log.Error("lease ignored: its epoch is not above the previous one", slog.Any("shard", s.id),
 			slog.Uint64("epoch", l.Epoch), slog.Uint64("last_epoch", o.epoch()), slog.Uint64("last", o.epoch()))
-		t.revoke()
-		close(t.ended)
+		t.Revoke()
+		close(t.Ended)
 		s.rt.ownershipEvents.Fenced(s.id, l.Epoch, o.epoch())
 		return
 	case o.term != nil:
 		o.endTerm(errNotOwner)
 		if o.phase == closed {
-			close(t.ended)
+			close(t.Ended)
 			return
 		}
 	}
@@ -133,7 +134,7 @@ func (o *ownership) serve(t *leaseTerm, l Lease) {
 }
 
 // revoke ends a lease term. If the store is not durable, revoke drains the shard first.
-func (o *ownership) revoke(t *leaseTerm) {
+func (o *ownership) revoke(t *lease.Term) {
 	refusal := errNotOwner
 	if o.phase == frozen {
 		refusal = errMoving
@@ -171,8 +172,8 @@ func (o *ownership) continueDrain() {
 // noteValidToEnd records whether the lease was still valid after the term's last turn. The validity
 // cannot be determined later, because the lease is revoked once the shard is drained.
 func (o *ownership) noteValidToEnd() {
-	if o.shard.rt.leaseValid(o.term) {
-		o.term.validToEnd.Store(true)
+	if o.shard.rt.leases.Valid(o.term) {
+		o.term.SetValidToEnd(true)
 	}
 }
 
@@ -204,7 +205,7 @@ func (o *ownership) endTerm(refusal *failure.Error) {
 func (o *ownership) closeTerm() {
 	if t := o.term; t != nil {
 		o.term = nil
-		t.revoke()
-		close(t.ended)
+		t.Revoke()
+		close(t.Ended)
 	}
 }

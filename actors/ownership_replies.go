@@ -47,8 +47,8 @@ func (rs *replies) release() {
 	if rs.outgoing.n == 0 && !s.awaitsProof() {
 		return
 	}
-	if !s.rt.leaseValid(s.ownership.term) {
-		if s.rt.cfg.Witness != nil && !s.ownership.term.isRevoked() {
+	if !s.rt.leases.Valid(s.ownership.term) {
+		if s.rt.cfg.Witness != nil && !s.ownership.term.Revoked() {
 			rs.confirm()
 		} else {
 			s.ownership.onLeaseExpired()

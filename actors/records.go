@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/inspect"
+	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/owners"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/failure"
@@ -104,8 +105,8 @@ func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequ
 }
 
 // servedTerms returns the lease terms of those shards of a request that this node serves.
-func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*leaseTerm {
-	terms, now := make(map[*shard]*leaseTerm), r.cfg.Clock()
+func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*lease.Term {
+	terms, now := make(map[*shard]*lease.Term), r.cfg.Clock()
 	for _, read := range append([]*quernv1.PeerServiceReadRequest{in}, in.GetOthers()...) {
 		if r.checkShard(read.GetShard()) != nil {
 			continue
@@ -119,9 +120,9 @@ func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*le
 }
 
 // servedTerm returns the lease term under which the shard is serving at the given reading of the clock, or nil.
-func (s *shard) servedTerm(now time.Duration) *leaseTerm {
+func (s *shard) servedTerm(now time.Duration) *lease.Term {
 	term := s.ownership.grantedTerm()
-	if term == nil || !s.ownership.isReady() || int64(now) >= term.until.Load() {
+	if term == nil || !s.ownership.isReady() || !term.Lasts(now) {
 		return nil
 	}
 	return term

@@ -25,6 +25,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/inspect"
+	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/actors/internal/polls"
@@ -223,17 +224,17 @@ func (c Config) withDefaults() (Config, error) {
 type Runtime struct {
 	*inspector // answers the questions that need only the stored records
 
-	cfg            Config
-	store          storage.Store
-	log            *slog.Logger
-	shards         []*shard
-	kinds          kindTable
-	catalog        catalog.Catalog
-	process        string // random prefix for generated identities; see numbers.newIdentity
-	gated          bool   // replies wait for their commit
-	openWatches    bool   // watch events do not wait for their commit
-	ignoreLeaseEnd bool   // for tests: replies are sent even after the lease has ended
-	life           life
+	cfg         Config
+	store       storage.Store
+	log         *slog.Logger
+	shards      []*shard
+	kinds       kindTable
+	catalog     catalog.Catalog
+	process     string // random prefix for generated identities; see numbers.newIdentity
+	gated       bool   // replies wait for their commit
+	openWatches bool   // watch events do not wait for their commit
+	leases      lease.Rules
+	life        life
 
 	// The shards share these resources.
 	pools      pools
@@ -319,6 +320,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
+	r.leases = lease.Rules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
 	r.pools.calls.activity = &r.activity

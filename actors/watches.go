@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
@@ -33,7 +34,7 @@ type topic struct {
 	queued  atomic.Bool                   // the topic is in the watchNotifier's queue
 
 	kind     *kindGrains
-	term     *leaseTerm // the lease term of the topic's activation
+	term     *lease.Term // the lease term of the topic's activation
 	key      string
 	watchers int
 	noted    bool // the topic's grain is in watches.noted
@@ -187,7 +188,7 @@ func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Eve
 		select {
 		case <-*changed:
 		case <-beat:
-			if !w.shard.rt.leaseValid(t.term) {
+			if !w.shard.rt.leases.Valid(t.term) {
 				if w.shard.rt.cfg.Witness == nil {
 					return nil, errNotOwner
 				}

@@ -15,7 +15,9 @@ import (
 // ListKeys calls the given function for each key of a page, in byte order. It returns the cursor of
 // the next page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get
 // is nil or the state cannot be read.
-func (ins *Inspector) ListKeys(ctx context.Context, q *scan.Query, found func(key string, value proto.Message)) (next string, err error) {
+func (ins *Inspector) ListKeys(
+	ctx context.Context, q *scan.Query, found func(key string, value proto.Message),
+) (next string, err error) {
 	k, err := ins.kinds.Find(q.Kind)
 	if err != nil {
 		return "", err
@@ -59,7 +61,9 @@ func (ins *Inspector) ListEntries(ctx context.Context, kind, key string, q *quer
 
 // ExportKeys returns one page of an export, without the epoch. It fails with UNKNOWN_KIND,
 // INVALID_FIELD, CONDITION_FAILED or STORE_UNAVAILABLE.
-func (ins *Inspector) ExportKeys(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
+func (ins *Inspector) ExportKeys(
+	ctx context.Context, q *quernv1.TransferServiceExportRequest,
+) (*quernv1.TransferServiceExportResponse, error) {
 	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
@@ -79,7 +83,9 @@ func (ins *Inspector) ExportKeys(ctx context.Context, q *quernv1.TransferService
 
 // CompareKeys reports what an import of the same keys would find. It fails with UNKNOWN_KIND, with
 // STORE_UNAVAILABLE, or with INVALID_FIELD if an import would reject the epoch.
-func (ins *Inspector) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
+func (ins *Inspector) CompareKeys(
+	ctx context.Context, q *quernv1.TransferServiceCompareRequest,
+) (*quernv1.TransferServiceCompareResponse, error) {
 	k, err := ins.kinds.Find(q.GetKind())
 	if err != nil {
 		return nil, err

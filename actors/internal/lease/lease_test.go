@@ -1,0 +1,44 @@
+package lease
+
+import (
+	"testing"
+	"time"
+)
+
+func TestValid(t *testing.T) {
+	t.Parallel()
+	rules := Rules{Clock: func() time.Duration { return 10 }}
+	for name, test := range map[string]struct {
+		change func(*Term)
+		want   bool
+	}{
+		"at its end":             {func(*Term) {}, false},
+		"extended":               {func(t *Term) { t.Extend(11) }, true},
+		"a late, earlier end":    {func(t *Term) { t.Extend(11); t.Extend(5) }, true},
+		"lapsed":                 {func(t *Term) { t.Extend(11); t.Lapse() }, false},
+		"lapsed, then extended":  {func(t *Term) { t.Lapse(); t.Extend(11) }, true},
+		"revoked, then extended": {func(t *Term) { t.Revoke(); t.Extend(11) }, false},
+		"revoked, then lapsed":   {func(t *Term) { t.Revoke(); t.Lapse(); t.Extend(11) }, false},
+	} {
+		term := NewTerm(1, 10)
+		test.change(term)
+		if rules.Valid(term) != test.want || rules.Covers(term, 10) != test.want {
+			t.Errorf("%s: want %t", name, test.want)
+		}
+	}
+}
+
+func TestExtensionEndsAnExpiry(t *testing.T) {
+	t.Parallel()
+	term := NewTerm(1, 10)
+	if term.NoteExpiry(9) || term.Expired() {
+		t.Error("expired before its end")
+	}
+	if !term.NoteExpiry(10) || term.NoteExpiry(11) || !term.Expired() {
+		t.Error("the expiry was not noted exactly once")
+	}
+	term.Extend(20)
+	if term.Expired() {
+		t.Error("expired after an extension")
+	}
+}
