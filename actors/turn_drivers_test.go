@@ -200,6 +200,7 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 	synctest.Test(t, func(t *testing.T) {
 		b := &batcher{rig: newRig(t, ways[way](), withRogue, withTills(t)), queued: isQueued(way)}
 		random := rand.New(rand.NewPCG(seed, 0))
+		pass(time.Second) // the index becomes complete, which takes one of the shard's numbers
 		session := b.mustOpen(t, "{x}")
 		const keys = 4
 		openTills(t, b.rig)
