@@ -19,6 +19,8 @@ type shardClock struct {
 	origin atomic.Int64
 	// floor is the time when the origin was last lowered. It keeps the result of seen from decreasing.
 	floor atomic.Int64
+	// jumping is set while the event shard.jumpClock is in the mailbox.
+	jumping atomic.Bool
 }
 
 // start sets the clock, given the time of the last commit and Runtime.trueOrigin. A clock that is

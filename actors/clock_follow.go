@@ -3,6 +3,8 @@ package actors
 import (
 	"log/slog"
 	"time"
+
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // The time of day can be wrong, and can be corrected in either direction. The time of a shard never
@@ -34,29 +36,55 @@ func (r *Runtime) followTimeOfDay() {
 	target := r.trueOrigin()
 	var longest time.Duration
 	for _, s := range r.shards {
-		if s.ownership.isReady() {
-			longest = max(longest, s.clock.approach(target))
+		if !s.ownership.isReady() {
+			continue
+		}
+		lead := s.clock.lead(target)
+		if lead > clockTolerance {
+			s.clock.slew()
+		}
+		if lead < -clockTolerance && !s.clock.jumping.Swap(true) {
+			longest = max(longest, -lead)
+			s.box.post(s.jumpClock)
 		}
 	}
 	if longest >= loggedJump {
-		r.log.Warn("the time of day has jumped forward; reminders, locks and stored results follow it", slog.Duration("by", longest))
+		r.log.Warn("the time of day has jumped forward; reminders and stored results follow it", slog.Duration("by", longest))
 	}
 }
 
-// approach moves the clock toward the given origin, and returns how far it has jumped forward. Only
-// the sweeper calls it.
-func (k *shardClock) approach(target int64) (jump time.Duration) {
+// lead returns how far the clock is ahead of one that has the given origin.
+func (k *shardClock) lead(origin int64) time.Duration {
+	return time.Duration(k.origin.Load()-origin) * time.Millisecond
+}
+
+// slew makes the clock lose clockSlew. Only the sweeper calls it.
+func (k *shardClock) slew() {
 	origin := k.origin.Load()
-	lead := time.Duration(origin-target) * time.Millisecond
-	// A swap fails if the shard has just started its clock again, which then takes precedence.
-	switch {
-	case lead < -clockTolerance && k.origin.CompareAndSwap(origin, target):
-		return -lead
-	case lead > clockTolerance:
-		k.floor.Store(k.seen())
-		k.origin.CompareAndSwap(origin, origin-clockSlew.Milliseconds())
+	k.floor.Store(k.seen())
+	// The swap fails if the shard has just set its clock, which then takes precedence.
+	k.origin.CompareAndSwap(origin, origin-clockSlew.Milliseconds())
+}
+
+// jumpClock moves the shard's time forward to the time of day. The leases of locks move with it, because
+// their holders rely on the time that really passes.
+func (s *shard) jumpClock() {
+	k := &s.clock
+	defer k.jumping.Store(false)
+	jump := -k.lead(s.rt.trueOrigin()).Milliseconds()
+	if jump <= 0 {
+		return
 	}
-	return 0
+	for g := range s.residents.all {
+		if !g.kind.pins {
+			continue
+		}
+		if p, ok := g.state.(kind.Postponer); ok {
+			p.Postpone(jump)
+		}
+	}
+	k.origin.Add(jump)
+	k.begin()
 }
 
 // ClockLead returns the most by which the time of a shard of this node is ahead of the time of day.
@@ -66,11 +94,11 @@ func (r *Runtime) ClockLead() time.Duration {
 		return 0
 	}
 	target := r.trueOrigin()
-	var lead int64
+	var lead time.Duration
 	for _, s := range r.shards {
 		if s.ownership.isReady() {
-			lead = max(lead, s.clock.origin.Load()-target)
+			lead = max(lead, s.clock.lead(target))
 		}
 	}
-	return time.Duration(lead) * time.Millisecond
+	return lead
 }

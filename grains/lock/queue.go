@@ -281,6 +281,13 @@ func (l *lock) Due() int64 { return l.armed }
 // leases, so a lock that was evicted and reloaded repeatedly would never expire.
 func (l *lock) Pinned() bool { return l.holders.n > 0 || l.queue.n > 0 }
 
+// Postpone implements kind.Postponer. The timer keeps its time, because it may fire early.
+func (l *lock) Postpone(ms int64) {
+	for _, e := range l.deadlines {
+		e.due += ms
+	}
+}
+
 // dueHeap is a min-heap of all entries, ordered by deadline.
 type dueHeap []*lockEntry
 

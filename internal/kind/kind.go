@@ -104,6 +104,13 @@ type Pinner interface {
 	Pinned() bool
 }
 
+// Postponer is a Pinner whose deadlines stand for durations that clients measure themselves, such as
+// leases. If the shard's time jumps forward, the shard calls Postpone between turns, with the length of the jump
+// in milliseconds. Postpone must not change the state's record.
+type Postponer interface {
+	Postpone(ms int64)
+}
+
 // Watchable is a State that clients can watch.
 type Watchable interface {
 	State

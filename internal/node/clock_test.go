@@ -9,7 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -95,6 +98,36 @@ func TestSlowClockIsCorrected(t *testing.T) {
 		}
 		if a, err := alarmState.Call(t.Context(), n, "k", 0); !a.Rung || err != nil {
 			t.Errorf("the reminder is overdue: %v", err)
+		}
+	})
+}
+
+// TestJumpOfTheClockSparesLocks checks that a lease lasts as long as its holder expects, who measures it on
+// a monotonic clock.
+func TestJumpOfTheClockSparesLocks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var c wrongClock
+		n := openWithClock(t, &c)
+		acquires := func(owner string) bool {
+			request := &quernv1.LockServiceAcquireRequest{Key: "job", Owner: owner, Ttl: durationpb.New(time.Minute)}
+			reply := new(quernv1.LockServiceAcquireResponse)
+			if err := n.Invoke(t.Context(), &handles.Operation{Method: handles.LockAcquire, Key: "job", Request: request, Reply: reply}); err != nil {
+				t.Fatal(err)
+			}
+			return reply.GetHeld()
+		}
+		if !acquires("ann") {
+			t.Fatal("a free lock was not granted")
+		}
+		c.set(time.Hour)
+		time.Sleep(59 * time.Second)
+		if acquires("bob") {
+			t.Fatal("the lease ended early")
+		}
+		time.Sleep(2 * time.Second)
+		if !acquires("bob") {
+			t.Error("the lease has not ended")
 		}
 	})
 }
