@@ -102,10 +102,12 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 	defer r.mu.Unlock()
 	at := slices.Index(r.open, w)
 	r.open = slices.Delete(r.open, at, at+1)
+	// These errors are final, and mean that an earlier run or try has written with this idempotency key.
+	written := errors.Is(err, failure.IDReused) || errors.Is(err, failure.Purged)
 	switch {
-	case failure.OutcomeOf(err) == failure.Unknown:
+	case !written && failure.OutcomeOf(err) == failure.Unknown:
 		r.unsettled = append(r.unsettled, w)
-	case err == nil, errors.Is(err, failure.IDReused): // ID_REUSED means that an earlier run wrote with this idempotency key
+	case err == nil, written:
 		r.wrote = true
 		fallthrough
 	case errors.Is(err, failure.Refused):

@@ -9,6 +9,9 @@ import (
 // TestCases runs the shrunken programs with which the engine has once disagreed with the model.
 func TestCases(t *testing.T) {
 	who := spec.Action{Op: spec.Who}
+	refusesLater := sendTo("a", spec.Slow,
+		invokes(callOf(stepOn("b", spec.Write))), spec.Action{Op: spec.Fail, N: 1}, spec.Action{Op: spec.Refuse})
+	refusesLater.calls[0].IdempotencyKey = "k"
 	cases := map[string][]*command{
 		"a job's transaction has its grain as the caller": {
 			sendTo("a", spec.Write, starts(invokes(transactionOf("b", stepOn("c", spec.Read, who))))),
@@ -24,6 +27,12 @@ func TestCases(t *testing.T) {
 			gate:   refuseEnds,
 			during: []*command{{verb: export}},
 		}},
+		"a slow handler can refuse after the result of its write has been purged": {
+			refusesLater,
+			{verb: erase, key: "b"},
+			{verb: wait, hours: 1},
+			refusesLater,
+		},
 	}
 	for name, commands := range cases {
 		t.Run(name, func(t *testing.T) {
