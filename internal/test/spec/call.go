@@ -233,11 +233,11 @@ func (w *world) recall(in invocation) (reply Reply, stored bool) {
 	switch {
 	case !stored || r.expires <= w.hour:
 		return "", false
-	case r.reply == Purged || (r.doubtful && w.either()):
+	case r.doubtful && w.either():
 		return Purged, true
 	case r.reply == unfinished:
 		return "", false
-	case r.request != in.request():
+	case r.request != in.request() && (r.reply != Purged || w.either()): // another request gets either error
 		return IDReused, true
 	default:
 		return r.reply, true
