@@ -150,7 +150,8 @@ func (b *batcher) together(c *op.Commands, all []*command) error {
 // take copies the results of a finished batch into its commands.
 func take(c *op.Commands, all []*command) {
 	for i, cmd := range c.List {
-		switch all[i].left = cmd.Left; {
+		all[i].left = cmd.Left
+		switch {
 		case cmd.Left:
 		case cmd.Err != nil:
 			all[i].err = cmd.Err

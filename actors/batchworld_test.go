@@ -226,7 +226,8 @@ func (w *batchWorld) move() {
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		if w.epoch = raised[0].Epoch; raised[0].OK {
+		w.epoch = raised[0].Epoch
+		if raised[0].OK {
 			w.nodes[w.at].Serve(actors.Lease{Shard: shard, Epoch: w.epoch, Time: raised[0].Time, Until: forLong})
 			return
 		}

@@ -55,7 +55,8 @@ func (cs *collections) try(g *grain, c *call) {
 	t.running = false
 	s.effects.apply(s, g, false, before)
 	c.rewind(s.rt)
-	if t.missed = cs.own.Missed(); t.missed != nil {
+	t.missed = cs.own.Missed()
+	if t.missed != nil {
 		t.missed.Want()
 	}
 }

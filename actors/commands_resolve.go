@@ -52,10 +52,12 @@ func (c *boundCall) parse(p *procedure, request []byte) *boundMethod {
 		c.id = view(f.Bytes())
 	}
 	if m := p.builtIn; m != nil {
-		if c.body = f.Rest(); m.code != m.messages { // the kind checks the fields itself
+		c.body = f.Rest()
+		if m.code != m.messages { // the kind checks the fields itself
 			return m
 		}
-		if c.body = request; p.hasOnlyArguments(f) {
+		c.body = request
+		if p.hasOnlyArguments(f) {
 			return m
 		}
 		return nil

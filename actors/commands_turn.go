@@ -112,7 +112,8 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	if g == nil {
 		return false
 	}
-	if r.method = c.method; c.method.of.runner != r { // the slice has come through the mailbox
+	r.method = c.method
+	if c.method.of.runner != r { // the slice has come through the mailbox
 		r.method = r.procedure(s.rt, cmd.Method).find(c.method.names, c.method.options)
 	}
 	if r.next == b.measured {

@@ -131,7 +131,8 @@ func (c *call) releaseResults() {
 		e.release()
 	}
 	clear(c.results)
-	if c.results = c.results[:0]; cap(c.results) > keptPins {
+	c.results = c.results[:0]
+	if cap(c.results) > keptPins {
 		c.results = nil
 	}
 }
@@ -324,7 +325,8 @@ func (d *dedup) committed() {
 		e.release()
 	}
 	clear(d.committing)
-	if d.committing = d.committing[:0]; cap(d.committing) > keptPins {
+	d.committing = d.committing[:0]
+	if cap(d.committing) > keptPins {
 		d.committing = nil
 	}
 }

@@ -104,7 +104,8 @@ func (d *dedup) newFilter(t *dedupTable) *filter.Filter {
 // accumulated, keepForPage returns false. The scan then abandons the page and reads it again
 // later.
 func (d *dedup) keepForPage(p *resultScan, e *dedupEntry) bool {
-	if d.pages.keptBytes += entryBytes + len(e.id) + len(e.record); d.pages.keptBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
+	d.pages.keptBytes += entryBytes + len(e.id) + len(e.record)
+	if d.pages.keptBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
 		p.kept = append(p.kept, e)
 		return true
 	}

@@ -293,7 +293,8 @@ func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	ib.remove(g, msg)
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
-	if msg.gone = true; msg.queued() {
+	msg.gone = true
+	if msg.queued() {
 		s.tasks.cancel(g, msg)
 	}
 	if !msg.stored { // the store has no record to delete

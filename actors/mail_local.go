@@ -142,7 +142,8 @@ func (queue *localQueue) completed(err error) (senders callList) {
 		dp.local.refused = append(dp.local.refused, queue)
 		return senders
 	}
-	if queue.queued = len(queue.pending) > 0 || queue.arrived < len(queue.sent); queue.queued {
+	queue.queued = len(queue.pending) > 0 || queue.arrived < len(queue.sent)
+	if queue.queued {
 		dp.waiting = append(dp.waiting, queue)
 		dp.start(dp.workers == 0)
 	}

@@ -81,7 +81,8 @@ func (msg *message) identity() kind.Identity {
 func (msg *message) callInfo() *callinfo.Info {
 	if msg.info == nil && len(msg.GetInfo()) > 0 {
 		decoded, _ := callinfo.DecodeExtended(msg.GetInfo()) // the sender or the import has validated the field
-		if msg.info = decoded; !decoded.IsAnonymous() {
+		msg.info = decoded
+		if !decoded.IsAnonymous() {
 			msg.info = decoded.Inherited()
 		}
 	}

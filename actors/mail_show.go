@@ -182,7 +182,8 @@ func (ib *inbox) listed() []*message {
 	list, size := slices.Clone(ib.messages), 0
 	for _, slot := range slots[:min(len(slots), listedAgenda)] {
 		list = append(list, slot.msg)
-		if size += slot.msg.volume().bytes; size >= listedBytes {
+		size += slot.msg.volume().bytes
+		if size >= listedBytes {
 			break
 		}
 	}
@@ -224,7 +225,8 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 		ID: msg.id(), Status: "waiting", Method: msg.GetKind() + "/" + msg.handler(), From: msg.GetFromKind() + "/" + msg.GetFromKey(),
 		To: msg.GetKind() + "/" + msg.GetKey(), Name: msg.GetName(), SentAt: time.UnixMilli(msg.GetSentAtMs()).UTC(), Failures: msg.GetFailures(), Why: msg.GetFailure(),
 	}
-	if one.Schedule = msg.GetRepeat().GetSchedule(); msg.GetTask() != nil {
+	one.Schedule = msg.GetRepeat().GetSchedule()
+	if msg.GetTask() != nil {
 		one.Task = &taskInfo{msg.GetTask().GetAttempt(), msg.GetTask().GetMaxAttempts(), msg.GetTask().GetEnded()}
 	}
 	switch {

@@ -73,7 +73,8 @@ func (ml *mail) forgetResting() {
 		g.extra.inbox = nil
 		g.tidy()
 	}
-	if ml.resting = slices.Delete(ml.resting, 0, n); len(ml.resting) == 0 {
+	ml.resting = slices.Delete(ml.resting, 0, n)
+	if len(ml.resting) == 0 {
 		ml.resting = nil
 	}
 	ml.publishResting()

@@ -174,7 +174,8 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 	}
 	t := &s.turnArg
-	if t.Due = msg.GetDueAtMs(); msg.GetRefusal() != nil {
+	t.Due = msg.GetDueAtMs()
+	if msg.GetRefusal() != nil {
 		t.Returned = &kind.Returned{
 			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.catalog.Names(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),
 		}
@@ -200,7 +201,8 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	} else {
 		ml.endRun(g, ib, msg, err)
 	}
-	if ml.pace.chain = msg.chain; !msg.publishes() { // a publisher may need any number of turns for one entry
+	ml.pace.chain = msg.chain
+	if !msg.publishes() { // a publisher may need any number of turns for one entry
 		ml.pace.chain++
 	}
 	s.effects.apply(s, g, changed, before)

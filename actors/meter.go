@@ -80,7 +80,8 @@ func (m *turnMeter) Starting(handler int) {
 	m.running = true
 	m.run.series = of
 	m.run.weight = 0
-	if m.random += golden; of.Sampler.Selects(m.random) {
+	m.random += golden
+	if of.Sampler.Selects(m.random) {
 		m.startClock()
 	}
 	if s.rt.traces(s.turnArg.Info) {

@@ -149,7 +149,8 @@ func (r *residents) trim() {
 	if limit := s.rt.budget.GrainsPerShard(); r.weight > limit {
 		evicted = r.evict(limit, s.now())
 	}
-	if evicted += r.trimBytes(); evicted > 0 {
+	evicted += r.trimBytes()
+	if evicted > 0 {
 		s.counts.evicted.Add(uint64(evicted))
 	}
 	publishCount(&s.counts.resident, r.weight)

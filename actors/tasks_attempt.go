@@ -154,7 +154,8 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	if s.interruptedAttempts.take(a.run.Ticket, msg.GetTask().GetAttempt()) {
 		s.mail.excuseAttempt(g, msg)
 	}
-	if a.task = s.mail.beginTaskAttempt(g, msg); a.task == nil {
+	a.task = s.mail.beginTaskAttempt(g, msg)
+	if a.task == nil {
 		ts.forget(a)
 		return
 	}

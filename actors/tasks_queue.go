@@ -222,7 +222,8 @@ func (ts *tasks) rescan() {
 	if q.rescanAt != 0 || !s.rt.kinds.hasTasks() {
 		return
 	}
-	if q.rescanDelay = min(2*q.rescanDelay, lastRescanDelay); s.now()-q.rescanned > lastRescanDelay {
+	q.rescanDelay = min(2*q.rescanDelay, lastRescanDelay)
+	if s.now()-q.rescanned > lastRescanDelay {
 		q.rescanDelay = taskRetry
 	}
 	q.rescanAt = s.now() + q.rescanDelay

@@ -225,7 +225,8 @@ func TestTransactionAtTheGate(t *testing.T) {
 		after := before
 		switch got := <-wrote; status {
 		case storage.Done:
-			if after += 10_010; got.err != nil {
+			after += 10_010
+			if got.err != nil {
 				t.Error(got.err)
 			}
 		default:

@@ -140,7 +140,8 @@ func (tx *transactions) admit(c *call) {
 	}
 	for i := range c.steps {
 		st := &c.steps[i]
-		if st.Grain = nil; st.Err != nil || c.txn.prepares(i) {
+		st.Grain = nil
+		if st.Err != nil || c.txn.prepares(i) {
 			continue
 		}
 		g := s.residents.find(st.KindIndex, st.Key)

@@ -124,7 +124,8 @@ func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
 		return failure.New(failure.Moving, "part of the state is missing; send all parts again")
 	}
 	isValue := kind.HasUploadedValue(in.KeyRecord)
-	if in.KeyRecord = kind.WithUpload(in.KeyRecord, slices.Concat(before, in.GetState())); isValue {
+	in.KeyRecord = kind.WithUpload(in.KeyRecord, slices.Concat(before, in.GetState()))
+	if isValue {
 		in.Entries, err = kind.ConvertEntries(g.kind.kind, in.KeyRecord)
 	}
 	return err

@@ -41,7 +41,8 @@ func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
 
 // await adds n to the number of handlers that FinishHandlers waits for.
 func (all *slowCalls) await(n int) {
-	if all.awaited += n; all.awaited == 0 {
+	all.awaited += n
+	if all.awaited == 0 {
 		close(all.finished)
 	}
 }

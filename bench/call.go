@@ -122,7 +122,8 @@ func (g *generator) describeCalls(r *Result) {
 	r.Call, r.Request = g.cfg.Call, g.cfg.Request
 	var example error
 	for _, w := range g.workers {
-		if r.Refused += w.calls.refusals; example == nil {
+		r.Refused += w.calls.refusals
+		if example == nil {
 			example = w.calls.refusal
 		}
 	}

@@ -126,7 +126,8 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 				}
 				return nil
 			}
-			if f.before = lost; made {
+			f.before = lost
+			if made {
 				f.before, f.after = nil, lost
 			}
 			r := runInSynctest(t, f, time.Millisecond, Config{

@@ -80,7 +80,8 @@ func (f *fake) apply(op *handles.Operation) error {
 		reply[*quernv1.CounterServiceGetResponse](op).Value = f.values[op.Key]
 	case *quernv1.CounterServiceCompareAndSetRequest:
 		out := reply[*quernv1.CounterServiceCompareAndSetResponse](op)
-		if out.Swapped = f.values[op.Key] == q.GetExpected(); out.GetSwapped() {
+		out.Swapped = f.values[op.Key] == q.GetExpected()
+		if out.GetSwapped() {
 			f.values[op.Key], f.removed[op.Key] = q.GetValue(), q.GetValue() == 0
 		}
 		out.Value = f.values[op.Key]

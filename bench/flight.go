@@ -158,7 +158,8 @@ func (w *worker) added(f *flight, v int64) {
 // checkHot is like checkAdd, but also keeps the value so that duplicates can be found.
 func checkHot(w *worker, f *flight) {
 	v := f.sum()
-	if f.floor = max(f.floor, w.replies.last); v > f.floor {
+	f.floor = max(f.floor, w.replies.last)
+	if v > f.floor {
 		w.values = append(w.values, v)
 	}
 	w.added(f, v)

@@ -56,7 +56,8 @@ func addGrain(*worker) *flight {
 func checkGrain(w *worker, f *flight) {
 	var sum number
 	a, _ := f.op.Reply.(*quernv1.GrainReply)
-	if f.op.Err = (proto.UnmarshalOptions{Merge: true}).Unmarshal(a.GetReply(), &sum); f.op.Err != nil {
+	f.op.Err = (proto.UnmarshalOptions{Merge: true}).Unmarshal(a.GetReply(), &sum)
+	if f.op.Err != nil {
 		return
 	}
 	w.added(f, sum.GetValue())

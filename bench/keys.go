@@ -103,7 +103,8 @@ func (p *picker) fill(weights []float64) {
 		s, l := small[len(small)-1], large[len(large)-1]
 		small = small[:len(small)-1]
 		p.columns[s] = aliased{chance(weights[s]), uint32(l)}
-		if weights[l] -= 1 - weights[s]; weights[l] < 1 {
+		weights[l] -= 1 - weights[s]
+		if weights[l] < 1 {
 			large, small = large[:len(large)-1], append(small, l)
 		}
 	}

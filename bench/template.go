@@ -121,7 +121,8 @@ func (t *requestTemplate) validate() error {
 			request = append(request, p.samples[n%len(p.samples)]...)
 			more = more || n+1 < len(p.samples)
 		}
-		if t.size = max(t.size, len(request)); t.size > maxRequest {
+		t.size = max(t.size, len(request))
+		if t.size > maxRequest {
 			return fmt.Errorf("too large: %d bytes, limit %d", t.size, maxRequest)
 		}
 		if err := json.Unmarshal(request, new(json.RawMessage)); err != nil {

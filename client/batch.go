@@ -89,7 +89,8 @@ func (st *stream) encodePiece(p piece) {
 		if c.numbered && !st.announced.has(s.shard) {
 			st.announceSession(s)
 		}
-		if c.state = commandSent; p.call != nil {
+		c.state = commandSent
+		if p.call != nil {
 			p.call.tries++
 			if p.call.tries > 1 {
 				e.stats.Retries++

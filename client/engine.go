@@ -188,7 +188,8 @@ func (e *engine) abandon(c *call, err error) {
 		e.answer(c, err)
 		return
 	}
-	if c.state = commandAbandoned; c.waits {
+	c.state = commandAbandoned
+	if c.waits {
 		c.batch.stream.cancel(c.batch.id)
 	}
 	e.report(c, err)

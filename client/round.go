@@ -185,7 +185,8 @@ func (r *round) deliver(i int, op *handles.Operation) {
 	if c.method != nil {
 		op.Method = c.method // if the node required another method, the next call uses that method too
 	}
-	if op.Err = r.err(i); op.Err != nil {
+	op.Err = r.err(i)
+	if op.Err != nil {
 		return
 	}
 	if err := decode(c.reply.of(r.replies), op.Reply); err != nil {

@@ -248,7 +248,8 @@ func (st *stream) finishFrame() {
 			b = st.getBuffer()
 		}
 		b = append(b, *section...)
-		if *section = (*section)[:0]; cap(*section) > keptBuffer {
+		*section = (*section)[:0]
+		if cap(*section) > keptBuffer {
 			*section = nil
 		}
 	}

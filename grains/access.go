@@ -79,7 +79,8 @@ func (a *access) unlock() {
 // requires the lock.
 func (a *access) check(err error) bool {
 	if a.failed == nil {
-		if a.failed = err; err == nil {
+		a.failed = err
+		if err == nil {
 			return true
 		}
 	}

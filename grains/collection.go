@@ -71,7 +71,8 @@ func newCollection[V any](of Name, name, site string, keys reflect.Type, upgrade
 
 // init describes the collection's types, and records any problems with them.
 func (c *collection) init(name string, keys reflect.Type, values *coder) {
-	if c.Name = name; keys != nil {
+	c.Name = name
+	if keys != nil {
 		c.keys, c.KeyType, c.problems = describeKey(keys, false)
 	}
 	c.values = &valueForm{versions: newVersions(values, valueTerms)}

@@ -143,7 +143,8 @@ func (w *twin) play(s *library, t grains.AnyTurn, r *rand.Rand) (wrong string) {
 		case op < 32:
 			for range times {
 				value := fmt.Sprint(r.IntN(1000))
-				if w.loans, w.last = append(w.loans, value), w.last+1; loans.Append(t, value) != w.last {
+				w.loans, w.last = append(w.loans, value), w.last+1
+				if loans.Append(t, value) != w.last {
 					wrong += fmt.Sprintf("Append did not return %d\n", w.last)
 				}
 			}

@@ -166,7 +166,8 @@ func (m *machine) Replay(request, reply proto.Message, version uint32) error {
 			err = failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 		}
 	}
-	if a.Encoding = 0; wanted != h.request.own() {
+	a.Encoding = 0
+	if wanted != h.request.own() {
 		a.Encoding = wanted
 	}
 	return err

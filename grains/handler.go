@@ -156,7 +156,8 @@ func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Poi
 
 // writeReply encodes a handler's reply.
 func (m *method) writeReply(a *answer, out unsafe.Pointer, as encoding) (err error) {
-	if a.Encoding = 0; as != m.request.own() {
+	a.Encoding = 0
+	if as != m.request.own() {
 		a.Encoding = as
 	}
 	a.Reply, err = m.appendReply(a.Reply[:0], out, as)

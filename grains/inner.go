@@ -99,7 +99,8 @@ func (t *innerCalls) invokeAll(ctx context.Context, to handles.Invoker, from sig
 // invoke implements SlowTurn.Invoke and TaskTurn.Invoke. w is nil unless op has already been named.
 func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer, op *handles.Operation, w *namedWrite) error {
 	defer func(given *callinfo.Info) { op.Info = given }(op.Info) // the handler may reuse op
-	if op.Info = t.infoFor(ctx, op); to != nil && !op.Method.Write {
+	op.Info = t.infoFor(ctx, op)
+	if to != nil && !op.Method.Write {
 		err := to.Invoke(ctx, op)
 		t.run.NoteError(err)
 		return err

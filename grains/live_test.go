@@ -55,7 +55,8 @@ func listen[T any](values iter.Seq2[T, error], show func(T) string) *listener {
 		for v, err := range values {
 			text := show(v)
 			l.mu.Lock()
-			if l.err = err; err == nil {
+			l.err = err
+			if err == nil {
 				l.seen = append(l.seen, text)
 			}
 			l.mu.Unlock()

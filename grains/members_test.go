@@ -61,7 +61,8 @@ func (b *budget) UnmarshalJSON(data []byte) error {
 		Left *int
 	}
 	err := json.Unmarshal(data, &read)
-	if b.Used = read.Used; read.Left != nil {
+	b.Used = read.Used
+	if read.Left != nil {
 		b.Used = 10 - *read.Left
 	}
 	return err

@@ -215,7 +215,8 @@ func TestHandlerRetriesAnInnerWrite(t *testing.T) {
 				return "", end
 			})
 			d.instead = func(_ *handles.Operation, invoke func() error) error {
-				if d.instead = nil; reason.Outcome() == failure.Unknown {
+				d.instead = nil
+				if reason.Outcome() == failure.Unknown {
 					_ = invoke()
 				}
 				return failure.New(reason, "as the test says")

@@ -216,7 +216,8 @@ func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error)
 		}
 		cancel, err := p.Refused(fanout.Subscriber{Kind: inner.GetKind(), Key: back.To, Method: entry.GetMethod()}, entry.GetSeq(), back.Why)
 		t.access.check(err)
-		if t.sent = append(t.sent, cancel); r == nil {
+		t.sent = append(t.sent, cancel)
+		if r == nil {
 			return nil
 		}
 		return r.run(s, t, inner, &back)

@@ -116,7 +116,8 @@ var levels = []string{"none", "silver", "gold"}
 func (l level) MarshalText() ([]byte, error) { return []byte(levels[l]), nil }
 
 func (l *level) UnmarshalText(text []byte) error {
-	if *l = level(slices.Index(levels, string(text))); *l < 1 {
+	*l = level(slices.Index(levels, string(text)))
+	if *l < 1 {
 		return fmt.Errorf("there is no level %s", text)
 	}
 	return nil

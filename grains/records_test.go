@@ -44,7 +44,8 @@ var (
 )
 
 func withdrawFrom(a *account, _ *grains.Turn, cents int64) (int64, error) {
-	if a.Balance -= cents; a.Balance < 0 {
+	a.Balance -= cents
+	if a.Balance < 0 {
 		return 0, noFunds.Refuse("%d cents are missing", -a.Balance).With("missing", fmt.Sprint(-a.Balance))
 	}
 	return a.Balance, nil

@@ -70,7 +70,8 @@ func (r *rerun) finish(_ *kind.Turn, to proto.Message) (*state, *effects, error)
 		return nil, nil, failure.New(failure.UnknownMethod, "%s does not support message type %T", r.command.GetMethod(), to)
 	}
 	// Copy the reply, because the caller may reuse its buffer and the turn may have to run again.
-	if a.Reply, a.Encoding = append(a.Reply[:0], r.answer.GetReply()...), r.answer.GetEncoding(); !r.writes {
+	a.Reply, a.Encoding = append(a.Reply[:0], r.answer.GetReply()...), r.answer.GetEncoding()
+	if !r.writes {
 		return nil, nil, nil
 	}
 	return r.state, &r.turn.effects, nil

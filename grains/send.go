@@ -71,7 +71,8 @@ func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value
 	if err := m.pack(message, in, value); err != nil {
 		return err
 	}
-	if e.bytes += len(message.Request) + message.Size; e.bytes > MaxSentBytes {
+	e.bytes += len(message.Request) + message.Size
+	if e.bytes > MaxSentBytes {
 		return errors.New("the turn would send more than 1 MiB")
 	}
 	e.sent = append(e.sent, *message)
@@ -115,7 +116,8 @@ func (m *method) pack(to *kind.Message, in unsafe.Pointer, value *sent) (err err
 	if err := m.calls.in.Check(value.in); err != nil {
 		return describeInvalid(err)
 	}
-	if to.Size = m.calls.in.Size(value.in); to.Size > largeState { // the encoded form can be much larger
+	to.Size = m.calls.in.Size(value.in)
+	if to.Size > largeState { // the encoded form can be much larger
 		to.Size = 0
 		to.Request, err = value.Encode()
 		return err

@@ -103,7 +103,8 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 	for _, o := range options {
 		switch o.is {
 		case optionName:
-			if to.Name = o.text; o.text == "" || len(o.text) > MaxMessageName || !utf8.ValidString(o.text) {
+			to.Name = o.text
+			if o.text == "" || len(o.text) > MaxMessageName || !utf8.ValidString(o.text) {
 				err = fmt.Errorf("message name %q must be 1 to %d bytes of UTF-8", o.text, MaxMessageName)
 			}
 		case optionTime:

@@ -152,7 +152,8 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	defer func() {
 		a.lock()
 		defer a.unlock()
-		if c.failed, a.entries = a.failed, nil; c.failed != nil {
+		c.failed, a.entries = a.failed, nil
+		if c.failed != nil {
 			_ = recover() // a panic is probably a consequence of the empty results
 		}
 	}()

@@ -406,7 +406,8 @@ func (s *state) show(t *kind.Turn, a *answer) (err error) {
 	if a == nil {
 		return failure.New(failure.UnknownMethod, "the state of %s can be returned only in a GrainReply", h.name)
 	}
-	switch a.Encoding = asJSON; {
+	a.Encoding = asJSON
+	switch {
 	case !s.readable(t):
 		if s.rare().record == nil {
 			return s.Open(t)

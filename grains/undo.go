@@ -73,7 +73,8 @@ func (h *sharedState) remember(s *state) error {
 	if err := h.snapshot.Save(s.value()); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
 	}
-	if h.armed, h.more = true, s.more; s.more != nil {
+	h.armed, h.more = true, s.more
+	if s.more != nil {
 		h.was = *s.more
 	}
 	return nil
@@ -248,7 +249,8 @@ func (s *state) grow(t *kind.Turn, growth int) error {
 	m, size := s.more, int(s.more.size)+growth
 	m.checked = true
 	if size <= largeState || (m.large && size <= MaxStateBytes) {
-		if m.size = int32(size); !s.rare().unknown.Nested() {
+		m.size = int32(size)
+		if !s.rare().unknown.Nested() {
 			return nil
 		}
 	}
@@ -276,7 +278,8 @@ func (m *more) measured(size int) {
 
 // keep records the unknown members of a state that is not sealed.
 func (m *more) keep(unknown *plan.Unknown) {
-	if m.rare = nil; unknown != nil {
+	m.rare = nil
+	if unknown != nil {
 		m.rare = &rare{unknown: unknown}
 	}
 }

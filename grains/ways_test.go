@@ -304,7 +304,8 @@ func TestBoundsAreOfWhatIsEncoded(t *testing.T) {
 	ctx := t.Context()
 	note := grains.Write[string, string]("Account", "Note")
 	r := newRig(t, newStore(), grains.New("Account", grains.OnWrite(note, func(s *struct{ Text string }, _ *grains.Turn, in string) (string, error) {
-		if s.Text += in; len(in) > grains.MaxReplyBytes {
+		s.Text += in
+		if len(in) > grains.MaxReplyBytes {
 			return "", nil
 		}
 		return in, nil

@@ -70,7 +70,8 @@ func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
 // Unmarshal implements encoding.CodecV2.
 func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if m, ok := v.(*rawMessage); ok {
-		if m.bytes = data.Materialize(); len(m.bytes) > c.limit {
+		m.bytes = data.Materialize()
+		if len(m.bytes) > c.limit {
 			return wire.Status(admit.TooLarge(c.limit)).Err()
 		}
 		return nil

@@ -32,7 +32,8 @@ func replying(replies ...string) *fake {
 			return ctx.Err()
 		}
 		out := op.Reply.(*quernv1.GrainServicePollResponse)
-		if out.Version = n + 1; replies[n] != "" {
+		out.Version = n + 1
+		if replies[n] != "" {
 			out.Reply, out.Digest = []byte(replies[n]), []byte("new")
 		}
 		op.Origin = origin

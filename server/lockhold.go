@@ -69,7 +69,8 @@ func sendHold(ctx context.Context, c *core, lease *handles.Lease, epoch uint64, 
 func holdOptions(q *quernv1.LockServiceHoldRequest) handles.LockOptions {
 	o := handles.LockOptions{TTL: q.GetTtl().AsDuration(), Shared: q.GetShared(), Permits: q.GetPermits(), Owner: q.GetOwner()}
 	if q.GetWait() != nil {
-		if o.Wait = q.GetWait().AsDuration(); o.Wait <= 0 {
+		o.Wait = q.GetWait().AsDuration()
+		if o.Wait <= 0 {
 			o.Wait = -1
 		}
 	}

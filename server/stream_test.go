@@ -104,7 +104,8 @@ func overBoth(t *testing.T, test func(*testing.T, streamOpener)) {
 func openStream(t *testing.T, over link) *testStream {
 	t.Helper()
 	k := &testStream{t: t, link: over}
-	if k.hello = k.receive().GetHello(); k.hello == nil {
+	k.hello = k.receive().GetHello()
+	if k.hello == nil {
 		t.Fatal("no hello")
 	}
 	k.send(&quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}})

@@ -35,7 +35,8 @@ func TestAnswerOfAnotherShard(t *testing.T) {
 		key := "k" + strconv.Itoa(i)
 		p := keyspace.Shard(key, shards) / 256
 		if len(byPage[p]) < 200 {
-			if byPage[p] = append(byPage[p], key); len(byPage[p]) == 200 {
+			byPage[p] = append(byPage[p], key)
+			if len(byPage[p]) == 200 {
 				left--
 			}
 		}

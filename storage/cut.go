@@ -36,7 +36,8 @@ func InPages(scan func(yield func(key, value []byte) bool) error, size int, f fu
 	var failed error
 	err := scan(func(key, value []byte) bool {
 		page = append(page, Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
-		if used += len(key) + len(value) + recordOverhead; used >= size {
+		used += len(key) + len(value) + recordOverhead
+		if used >= size {
 			failed, page, used = f(page), nil, 0
 		}
 		return failed == nil

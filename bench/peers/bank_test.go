@@ -36,7 +36,8 @@ var (
 func accountKind() *grains.Kind {
 	return grains.New("Account",
 		grains.OnWrite(addCents, func(a *account, _ *grains.Turn, cents int64) (int64, error) {
-			if a.Cents += cents; a.Cents < 0 {
+			a.Cents += cents
+			if a.Cents < 0 {
 				return 0, failure.Refusal("NO_FUNDS")
 			}
 			return a.Cents, nil

@@ -198,7 +198,8 @@ func TestCompareFollowerDelay(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				if received[i] = append(received[i], time.Now()); len(received[i]) == entries {
+				received[i] = append(received[i], time.Now())
+				if len(received[i]) == entries {
 					return
 				}
 			}

@@ -358,7 +358,8 @@ func testRecord(f *fixture) {
 	if now == nil || now.Index <= r.Index {
 		f.Fatalf("the record is %+v after PutRecord, want a record with a higher index", now)
 	}
-	if next.Index = now.Index; *now != next {
+	next.Index = now.Index
+	if *now != next {
 		f.Errorf("the record is %+v, want %+v", now, next)
 	}
 	if _, err := b.Establish(f.ctx(), cluster.Record{Protocol: 1}); !errors.Is(err, cluster.ErrRecord) {

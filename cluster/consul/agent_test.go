@@ -114,7 +114,8 @@ func TestJoinAgain(t *testing.T) {
 		}
 		members, err := a.Members(t.Context(), cluster.Watch{})
 		want := self
-		if want.Passing = true; err != nil || !slices.Equal(members.List, []cluster.Member{want}) {
+		want.Passing = true
+		if err != nil || !slices.Equal(members.List, []cluster.Member{want}) {
 			t.Errorf("%s, the members are %+v, want %+v: %v", step.when, members.List, want, err)
 		}
 		if alive, err := a.Sessions(t.Context()); !alive[self.Incarnation] {

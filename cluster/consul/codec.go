@@ -252,7 +252,8 @@ func decodeRecord(value []byte) (cluster.Record, error) {
 		LockDelay: time.Duration(min(max(in.LockDelayMS, 0), maxDelayMS+1)) * time.Millisecond,
 		Restored:  in.Restored, Rewritten: in.Rewritten,
 	}
-	if r.Features = cluster.NewFeatures(in.Features...); r.Features != "" && r.Format == featuresFormat {
+	r.Features = cluster.NewFeatures(in.Features...)
+	if r.Features != "" && r.Format == featuresFormat {
 		r.Format = recordFormat
 	}
 	if r.Format > recordFormat {

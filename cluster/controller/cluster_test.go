@@ -151,7 +151,8 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	if err != nil {
 		w.Fatal(err)
 	}
-	if n.controller = ctl; w.large {
+	n.controller = ctl
+	if w.large {
 		ctl.AlwaysLarge()
 	}
 	w.mu.Lock()

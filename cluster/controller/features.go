@@ -114,7 +114,8 @@ func (c *core) recordFeatures(ctx context.Context) {
 		return
 	}
 	next, leader, added := *read, c.table.Leader, wanted.Without(c.record.Features)
-	if next.Features = c.record.Features.With(added); next.Features == read.Features {
+	next.Features = c.record.Features.With(added)
+	if next.Features == read.Features {
 		return
 	}
 	f.writing = true

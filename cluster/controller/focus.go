@@ -42,7 +42,8 @@ func (c *core) setFocus() {
 	if c.ctl.large() {
 		awaited, unsettled := c.unsettledShards()
 		// Without a leader, no node awaits the free locks yet, but their waits must already start.
-		if f.shards = unsettled; len(unsettled) > cluster.MaxExcerpt && c.table.Leader != "" {
+		f.shards = unsettled
+		if len(unsettled) > cluster.MaxExcerpt && c.table.Leader != "" {
 			f.shards, f.partial = awaited, true
 		}
 		f.urgent = len(awaited) > 0 || c.placement.leader || c.status.requested == cluster.Draining

@@ -77,7 +77,8 @@ func (m *meter) handle(ctx context.Context, bytes int) error {
 		return nil
 	}
 	j := job{bytes, make(chan struct{})}
-	if m.queue = append(m.queue, j); !m.working {
+	m.queue = append(m.queue, j)
+	if !m.working {
 		m.working = true
 		go m.work()
 	}

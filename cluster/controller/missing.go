@@ -179,7 +179,8 @@ func (c *core) probeDone(m cluster.Member, q *probeState, serves bool, err error
 	a := &c.placement.missing
 	a.inFlight--
 	a.scheduleProbe(c.now())
-	if q.inFlight = false; err == nil {
+	q.inFlight = false
+	if err == nil {
 		c.placement.recompute = c.placement.recompute || q.serves != serves
 		q.failures, q.serves = 0, serves
 		return

@@ -48,7 +48,8 @@ func (l *moveLog) served(now, pause time.Duration) {
 	if now > l.last+pausesKept {
 		l.pauses = nil
 	}
-	if l.last = now; len(l.pauses) == maxPauses {
+	l.last = now
+	if len(l.pauses) == maxPauses {
 		l.pauses = slices.Delete(l.pauses, 0, maxPauses/2)
 	}
 	l.pauses = append(l.pauses, pause)

@@ -103,7 +103,8 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 	p.index = read.Index
 	p.recompute = true
 	p.newer = false
-	if p.present = read.Index != 0; !p.present {
+	p.present = read.Index != 0
+	if !p.present {
 		return // the last known placement still applies, and the leader writes that placement again
 	}
 	r, err := placement.Decode(read.Value, c.ctl.record.Shards)

@@ -77,7 +77,8 @@ func (ctl *Controller) watchTable(ctx context.Context) {
 			next = w.nextExcerpt
 		}
 		cut, err := next(ctx)
-		switch w.blocks = err == nil; {
+		w.blocks = err == nil
+		switch {
 		case err == nil:
 			again = backoff{}
 			w.deliver(ctx, large)
@@ -235,7 +236,8 @@ func (w *tableWatch) scheduleWhole(table, excerpt uint64) {
 	}
 	switch {
 	case excerpt >= table:
-		if w.explained = excerpt; !ctl.focus.Load().partial {
+		w.explained = excerpt
+		if !ctl.focus.Load().partial {
 			w.surpriseAt = time.Time{}
 		}
 	case table > w.explained:

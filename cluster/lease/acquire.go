@@ -26,7 +26,8 @@ func (m *Machine) Read(at time.Duration, r Reading) []Decision {
 			return
 		}
 		restart := fell || !s.read || at > s.readAt+m.cfg.Delay
-		if s.read, s.readAt = true, m.now; restart {
+		s.read, s.readAt = true, m.now
+		if restart {
 			s.countFrom = m.now
 		}
 		m.adoptLock(s, lock, fell)

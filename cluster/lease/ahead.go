@@ -59,7 +59,8 @@ func (s *state) raisedAhead(r Raise, outcome Outcome, storeEpoch uint64) {
 	if r.serial != s.ahead.serial {
 		return
 	}
-	if s.ahead.raised = outcome == Done; !s.ahead.raised {
+	s.ahead.raised = outcome == Done
+	if !s.ahead.raised {
 		s.ahead.handoff = ""
 	}
 	if outcome == Refused {

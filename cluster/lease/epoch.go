@@ -66,7 +66,8 @@ func (m *Machine) Raised(at time.Duration, r Raise, outcome Outcome, storeEpoch 
 }
 
 func (m *Machine) raised(s *state, r Raise, storeEpoch uint64) {
-	if s.memoryEpoch = 0; r.From != 0 {
+	s.memoryEpoch = 0
+	if r.From != 0 {
 		s.memoryEpoch = r.Epoch
 	}
 	if h := s.held; h != nil && !h.needsEpoch && h.epoch == r.Epoch {

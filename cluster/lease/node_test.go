@@ -150,7 +150,8 @@ func (n *node) poll(again func()) {
 			if n.w.chance(20) {
 				r.Omitted = make([]bool, len(r.Locks))
 				for shard := range r.Locks {
-					if r.Omitted[shard] = n.w.chance(50); r.Omitted[shard] {
+					r.Omitted[shard] = n.w.chance(50)
+					if r.Omitted[shard] {
 						r.Locks[shard] = lease.Lock{}
 					}
 				}
@@ -429,7 +430,8 @@ func (n *node) serve(s lease.Serve) {
 	w.count["served"]++
 	if n.confirmed[s.Shard] != 0 {
 		w.count["leased again"]++
-		if n.confirmed[s.Shard] = 0; !i.Keep {
+		n.confirmed[s.Shard] = 0
+		if !i.Keep {
 			w.fail("%s serves %d#%d on without its memory", n.id, s.Shard, s.Epoch)
 		}
 	}

@@ -290,7 +290,8 @@ func (s *scriptedMachine) take(decisions []lease.Decision) {
 			s.until = d.Until
 			say("serve #%d until %v, %s", d.Epoch, d.Until, inherits(d.Inherit))
 		case lease.Extend:
-			if s.until = d.Until; s.held {
+			s.until = d.Until
+			if s.held {
 				say("extend until %v", d.Until)
 			}
 		case lease.Confirm:

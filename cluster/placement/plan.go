@@ -82,7 +82,8 @@ func (p *plan) adopt(r *Record) {
 	members := make([]int32, len(r.nodes))
 	for i, name := range r.nodes {
 		at, found := slices.BinarySearch(p.names, name)
-		if members[i] = int32(at); !found {
+		members[i] = int32(at)
+		if !found {
 			members[i] = nobody
 		}
 	}
@@ -206,13 +207,15 @@ func (p *plan) record(r *Record) *Record {
 	next := &Record{version: r.version + 1, owners: make([]int32, len(p.owners))}
 	positions := make([]int32, len(p.names))
 	for i, load := range p.load {
-		if positions[i] = nobody; load > 0 {
+		positions[i] = nobody
+		if load > 0 {
 			positions[i] = int32(len(next.nodes))
 			next.nodes = append(next.nodes, p.names[i])
 		}
 	}
 	for shard, owner := range p.owners {
-		if next.owners[shard] = nobody; owner != nobody {
+		next.owners[shard] = nobody
+		if owner != nobody {
 			next.owners[shard] = positions[owner]
 		}
 	}

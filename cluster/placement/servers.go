@@ -46,7 +46,8 @@ func (p *plan) count(columns []int, servers, limit int) *tally {
 	slices.SortStableFunc(byLoad, func(a, b int32) int { return cmp.Compare(p.load[b], p.load[a]) })
 	rows := p.rows()
 	for rank, member := range byLoad {
-		if t.room[rows[member]] = p.low; rank < p.extra {
+		t.room[rows[member]] = p.low
+		if rank < p.extra {
 			t.room[rows[member]]++
 		}
 	}

@@ -167,7 +167,8 @@ func TestCordonByServer(t *testing.T) {
 	c := newCluster(256, 4)
 	r := placement.New(256).NextByServer(c.members, homes)
 	for i := range c.members {
-		if c.members[i].Cordoned = true; r.NextByServer(c.members, homes) != r {
+		c.members[i].Cordoned = true
+		if r.NextByServer(c.members, homes) != r {
 			t.Errorf("cordoning %d members moved shards", i+1)
 		}
 	}

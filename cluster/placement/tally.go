@@ -133,7 +133,8 @@ func (t *tally) search(only int) *search {
 		for member := range t.room {
 			cost := s.servers[server].cost
 			if t.placed(member, server) == 0 {
-				if cost += serverCost; only != anyServer || t.used[member] == t.limit {
+				cost += serverCost
+				if only != anyServer || t.used[member] == t.limit {
 					continue
 				}
 			}

@@ -80,7 +80,8 @@ func (q *deliveryQueue) take() (taken []queuedDelivery, more bool) {
 	defer q.mu.Unlock()
 	n := 0
 	for bytes := 0; n < len(q.waiting); n++ {
-		if bytes += q.waiting[n].bytes; n > 0 && bytes > deliveryCallBytes {
+		bytes += q.waiting[n].bytes
+		if n > 0 && bytes > deliveryCallBytes {
 			break
 		}
 	}

@@ -35,7 +35,8 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 		if now == nil {
 			now = make(disputes)
 		}
-		if now[shard] = known; before[shard] != known {
+		now[shard] = known
+		if before[shard] != known {
 			continue // The first time that the view and the table differ, the view is usually just a moment behind the table.
 		}
 		probes.Go(func() {

@@ -373,7 +373,8 @@ func (l *jobList) pop() *job {
 	if j == nil {
 		return nil
 	}
-	if l.first = j.next; l.first == nil {
+	l.first = j.next
+	if l.first == nil {
 		l.last = nil
 	}
 	j.next = nil

@@ -344,7 +344,8 @@ func (l *link) assignID(j *job) uint64 {
 		l.jobs = append(l.jobs, j)
 		j.id = uint64(len(l.jobs))
 	}
-	if j.inWindow = !j.outsideWindow(); j.inWindow {
+	j.inWindow = !j.outsideWindow()
+	if j.inWindow {
 		l.inFlight++
 	}
 	if j.canceler != nil {
@@ -412,7 +413,8 @@ func (l *link) seal() {
 	l.ready = append(l.ready, b)
 	l.framesSealed++
 	l.head, l.last = l.head[:0], l.last[:0]
-	if l.operations = l.operations[:0]; cap(l.operations) > 2*maxSpareBuffer {
+	l.operations = l.operations[:0]
+	if cap(l.operations) > 2*maxSpareBuffer {
 		l.operations = nil
 	}
 }
@@ -458,7 +460,8 @@ func (l *link) nextFrame(sent []byte) []byte {
 	}
 	b := l.ready[0]
 	l.ready[0] = nil
-	if l.ready = l.ready[1:]; len(l.ready) == 0 {
+	l.ready = l.ready[1:]
+	if len(l.ready) == 0 {
 		l.ready = nil
 	}
 	l.framesSent++

@@ -175,7 +175,8 @@ func (l *link) Batch(encoded []byte) error {
 	if places := bs.places[first:]; len(places) > 0 { // also after an error, because those commands have their results
 		bs.finished = append(bs.finished, finishedPlaces{b.commands.Done, places})
 		l.inFlight -= len(places)
-		if b.remaining -= len(places); b.remaining == 0 {
+		b.remaining -= len(places)
+		if b.remaining == 0 {
 			b.commands, bs.free = nil, append(bs.free, b)
 		}
 	}

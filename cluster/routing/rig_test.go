@@ -442,7 +442,8 @@ func (l *local) runCommand(cmd *op.Command) bool {
 		op.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number}
 	}
 	err := proto.Unmarshal(cmd.Request, add)
-	if op.IdempotencyKey = add.GetIdempotencyKey(); op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
+	op.IdempotencyKey = add.GetIdempotencyKey()
+	if op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
 		return false
 	}
 	cmd.Reply, _ = proto.MarshalOptions{}.MarshalAppend(cmd.Reply, op.Reply)

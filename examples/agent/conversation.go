@@ -94,7 +94,8 @@ func (c *Conversation) Ask(t *grains.Turn, question string) (none struct{}, err 
 func prompt(t *grains.Turn) (messages []Message) {
 	size := 0
 	for entry := range History.Backward(t) {
-		if size += len(entry.Value.Content); size > maxPromptBytes {
+		size += len(entry.Value.Content)
+		if size > maxPromptBytes {
 			break
 		}
 		messages = append(messages, entry.Value)

@@ -57,7 +57,8 @@ func (w *World) withCaller(ctx context.Context) context.Context {
 		return ctx
 	}
 	info := callinfo.From(ctx).Copy()
-	if info.Kind, info.Key = w.caller.Kind, w.caller.Key; w.caller.User != "" {
+	info.Kind, info.Key = w.caller.Kind, w.caller.Key
+	if w.caller.User != "" {
 		info.SetUser(w.caller.User)
 		info.Personal = true // as with grains.WithUser
 	}

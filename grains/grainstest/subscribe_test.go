@@ -39,7 +39,8 @@ func TestOwnSubscriber(t *testing.T) {
 			if e.Value == 1 && t.Now().Before(c.Opens) {
 				return struct{}{}, errors.New("too early")
 			}
-			if c.Seen = append(c.Seen, e.Value); e.Value > 0 {
+			c.Seen = append(c.Seen, e.Value)
+			if e.Value > 0 {
 				numbers.Append(t, e.Value-1)
 			}
 			return struct{}{}, nil

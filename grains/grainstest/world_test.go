@@ -230,7 +230,8 @@ func TestRefusalsThatChangeTheState(t *testing.T) {
 	relabel := grains.Write[string, bool]("Box", "Relabel")
 	noted := &recorder{TB: t}
 	w := grainstest.New(noted, grains.New("Box", grains.OnWrite(relabel, func(s *struct{ Label label }, _ *grains.Turn, text string) (bool, error) {
-		if s.Label = 1; text == "" {
+		s.Label = 1
+		if text == "" {
 			return true, nil
 		}
 		labels[1] = text

@@ -99,7 +99,8 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 				a.Failures = append(a.Failures, handles.AddFailure(i, steps[i].Err))
 				continue
 			}
-			if a.Versions[i] = one.GetVersion(); !one.GetFound() {
+			a.Versions[i] = one.GetVersion()
+			if !one.GetFound() {
 				a.Created = append(a.Created, uint32(i))
 			}
 		}

@@ -236,7 +236,8 @@ func TestMapAgainstTwin(t *testing.T) {
 				t.Fatalf("%v of %v: %v, %v", q, twin, &a, err)
 			} else if !refuse {
 				written(value, a.GetVersion())
-				if twin.expires = 0; ttl > 0 {
+				twin.expires = 0
+				if ttl > 0 {
 					twin.expires = m.now + ttl
 				}
 			}

@@ -152,7 +152,8 @@ func texts(n *yaml.Node, what string) ([]*yaml.Node, error) {
 	}
 	out := make([]*yaml.Node, len(all))
 	for i, n := range all {
-		if out[i] = resolved(n); out[i].Kind != yaml.ScalarNode || out[i].ShortTag() == nullTag {
+		out[i] = resolved(n)
+		if out[i].Kind != yaml.ScalarNode || out[i].ShortTag() == nullTag {
 			return nil, errorAt(n, "%s: want a string; quote it if it contains a colon or a hash sign", what)
 		}
 	}
@@ -180,7 +181,8 @@ func (p *parser) parseUser(name, value *yaml.Node) error {
 		"until":       func(v *yaml.Node) error { return u.parseUntil(v) },
 		"rights": func(v *yaml.Node) error {
 			rights = true
-			if p.rights += len(v.Content); p.rights > maxRights {
+			p.rights += len(v.Content)
+			if p.rights > maxRights {
 				return errorAt(name, "too many rights across all users: limit %d", maxRights)
 			}
 			return each("rights", u.parseRight)(v)

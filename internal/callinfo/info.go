@@ -165,7 +165,8 @@ func (i *Info) SetTrace(parent, state string) {
 	if parent == "" || len(parent) > MaxTraceBytes || !utf8.ValidString(parent) {
 		return
 	}
-	if i.TraceParent = parent; len(state) <= MaxTraceBytes && utf8.ValidString(state) {
+	i.TraceParent = parent
+	if len(state) <= MaxTraceBytes && utf8.ValidString(state) {
 		i.TraceState = state
 	}
 }

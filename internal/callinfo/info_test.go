@@ -28,7 +28,8 @@ func TestAgainstMapAndProto(t *testing.T) {
 		for range r.IntN(12) {
 			name, value := []string{"a", "A", "ab", "b", "request-id", "Z.z_"}[r.IntN(6)], text()
 			info.SetMeta(name, value)
-			if want.Meta[strings.ToLower(name)] = value; info.Meta.Get(name) != value {
+			want.Meta[strings.ToLower(name)] = value
+			if info.Meta.Get(name) != value {
 				t.Fatalf("%s: got %q, want %q", name, info.Meta.Get(name), value)
 			}
 		}

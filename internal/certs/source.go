@@ -130,7 +130,8 @@ func (s *Source) poll() error {
 		if len(s.ca.paths) > 0 {
 			m.pool = poolOf(m.authorities)
 		}
-		if s.rejected = m.checkNodeName(s.node); s.rejected == nil {
+		s.rejected = m.checkNodeName(s.node)
+		if s.rejected == nil {
 			s.now.Store(m)
 		}
 	}
@@ -192,7 +193,8 @@ func (p *parsedFiles[T]) poll() bool {
 	}
 	p.texts = texts
 	value, err := p.parse(p.paths, texts)
-	if p.err = err; err != nil {
+	p.err = err
+	if err != nil {
 		return false
 	}
 	p.value = value

@@ -49,7 +49,8 @@ func TestDebug(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if texts[f.Name] = string(text); strings.Contains(string(text), "a value") || strings.Contains(string(text), "a-password") {
+		texts[f.Name] = string(text)
+		if strings.Contains(string(text), "a value") || strings.Contains(string(text), "a-password") {
 			t.Errorf("%s has a value or the password", f.Name)
 		}
 	}

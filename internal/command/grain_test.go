@@ -27,7 +27,8 @@ func TestGrainCommands(t *testing.T) {
 	pay := grains.Write[string, struct{}]("Account", "Pay")
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Node: "n1", Kinds: []*grains.Kind{
 		grains.New("Account", grains.OnWrite(deposit, func(a *account, _ *grains.Turn, in struct{ Cents int64 }) (int64, error) {
-			if a.Balance += in.Cents; a.Balance < 0 {
+			a.Balance += in.Cents
+			if a.Balance < 0 {
 				return 0, failure.Refusal("NO_FUNDS")
 			}
 			return a.Balance, nil
@@ -154,7 +155,8 @@ type failingRetries struct {
 func (c *failingRetries) RetryMessages(_ context.Context, refs []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
 	results := new(quernv1.MessageResults)
 	for _, ref := range refs {
-		if c.asked = append(c.asked, ref.GetKey()); ref.GetKey() == "bad" {
+		c.asked = append(c.asked, ref.GetKey())
+		if ref.GetKey() == "bad" {
 			results.Failures = append(results.Failures, &quernv1.MessageFailure{Ref: ref})
 		}
 	}

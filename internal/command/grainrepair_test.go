@@ -37,7 +37,8 @@ func openRepairs(t *testing.T) (*quern.Node, func(...repairStep)) {
 	node := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 4, Kinds: []*grains.Kind{
 		grains.New("Stock",
 			grains.OnWrite(grains.Write[int, int]("Stock", "Add"), func(s *stock, _ *grains.Turn, n int) (int, error) {
-				if s.Left += n; s.Left < 0 {
+				s.Left += n
+				if s.Left < 0 {
 					return 0, failure.Refusal("SOLD_OUT")
 				}
 				return s.Left, nil

@@ -194,7 +194,8 @@ func (k *messageSelection) find(ctx context.Context, c connection) (found select
 		if k.Key != nil && m.GetRef().GetKey() != *k.Key {
 			continue
 		}
-		if found.refs = append(found.refs, m.GetRef()); m.GetTask() || m.GetSchedule() != "" {
+		found.refs = append(found.refs, m.GetRef())
+		if m.GetTask() || m.GetSchedule() != "" {
 			found.background++
 		}
 	}

@@ -39,7 +39,8 @@ type optionalDuration time.Duration
 // Decode implements kong.MapperValue. Decode relies on the function arrange, which joins a flag
 // and its value with "=".
 func (p *optionalDuration) Decode(ctx *kong.DecodeContext) error {
-	if *p = defaultDrainWait; ctx.Scan.Peek().Type != kong.FlagValueToken {
+	*p = defaultDrainWait
+	if ctx.Scan.Peek().Type != kong.FlagValueToken {
 		return nil
 	}
 	var text string

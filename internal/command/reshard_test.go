@@ -97,7 +97,8 @@ func (s *shop) tills() *grains.Kind {
 		}),
 		grains.OnWrite(tillApply, func(l *till, t *grains.Turn, in slip) (int, error) {
 			if in.Source == "tick" {
-				if in.N = len(l.Applied["tick"]); in.N == 2 {
+				in.N = len(l.Applied["tick"])
+				if in.N == 2 {
 					t.Cancel("tick")
 				}
 			}

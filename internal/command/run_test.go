@@ -263,7 +263,8 @@ func TestAFlagTakesAValueInAllCommandsOrInNone(t *testing.T) {
 			if kind, ok := kinds[f.Name]; ok && kind != f.IsBool() {
 				t.Errorf("--%s takes a value in some commands only", f.Name)
 			}
-			if kinds[f.Name] = f.IsBool(); f.Short >= '0' && f.Short <= '9' {
+			kinds[f.Name] = f.IsBool()
+			if f.Short >= '0' && f.Short <= '9' {
 				t.Errorf("-%c is a number", f.Short)
 			}
 		}

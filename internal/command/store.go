@@ -146,7 +146,8 @@ func (r *remote) changeStore(ctx context.Context, a *app, in *quernv1.StoreServi
 		}
 		result := storeResultOf(s)
 		hint := hintFor(result)
-		if result.IncompleteShards = out.GetIncompleteShards(); len(result.IncompleteShards) > 0 {
+		result.IncompleteShards = out.GetIncompleteShards()
+		if len(result.IncompleteShards) > 0 {
 			hint += fmt.Sprintf("\nThe move of shards %v to %s was lost, so some or all of their records may be missing.", result.IncompleteShards, in.GetServer())
 		}
 		r.printStore(a, result, hint)

@@ -21,7 +21,8 @@ func TestTransactionOfGrainCalls(t *testing.T) {
 	add := grains.Write[int64, int64]("Account", "Add")
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{
 		grains.New("Account", grains.OnWrite(add, func(a *account, _ *grains.Turn, n int64) (int64, error) {
-			if a.Balance += n; a.Balance < 0 {
+			a.Balance += n
+			if a.Balance < 0 {
 				return 0, failure.Refusal("NO_FUNDS")
 			}
 			return a.Balance, nil

@@ -38,7 +38,8 @@ func parse(text string) (d time.Duration, ok bool) {
 	if err != nil || hours > (math.MaxInt64-d)/24 {
 		return 0, false
 	}
-	if d += 24 * hours; parts[1] == "-" {
+	d += 24 * hours
+	if parts[1] == "-" {
 		d = -d
 	}
 	return d, true

@@ -119,7 +119,8 @@ func (e *Envelope) Len(subscriber int) int {
 // all subscribers share their requests.
 func (e *Envelope) Unpack(to *storev1.MessageRecord, subscriber, i int) {
 	m, entries := e.outer, e.content.GetEntries()
-	if to.Method, to.Request = MethodCheckpoint, e.content.GetCheckpoint(); i < len(entries) {
+	to.Method, to.Request = MethodCheckpoint, e.content.GetCheckpoint()
+	if i < len(entries) {
 		to.Method, to.Request = MethodEntry, entries[i]
 	}
 	position := uint32(subscriber*(len(entries)+1) + i + 1)

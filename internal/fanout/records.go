@@ -88,7 +88,8 @@ func parseKey(b []byte) (s Subscriber, bucket uint64, err error) {
 	bucket, b, ok[0] = kind.CutKeyUint(b)
 	s.Kind, b, ok[1] = kind.CutKeyString(b, false)
 	s.Method, b, ok[2] = kind.CutKeyString(b, false)
-	if s.Key = string(b); ok != [3]bool{true, true, true} {
+	s.Key = string(b)
+	if ok != [3]bool{true, true, true} {
 		return s, 0, kind.ErrEntryKey
 	}
 	return s, bucket, nil

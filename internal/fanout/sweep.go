@@ -204,7 +204,8 @@ func (part *portion) visit(key []byte, s *storev1.Subscription) error {
 		b.checkpoint, s.Gaps, changed = gaps[0].GetThrough(), gaps[1:], true
 	}
 	part.sweep.Lowest = min(part.sweep.GetLowest(), b.checkpoint)
-	if s.Behind, s.Sent = b.checkpoint != max(part.sweep.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
+	s.Behind, s.Sent = b.checkpoint != max(part.sweep.GetTarget(), s.GetAfter()), 0
+	if s.GetBehind() {
 		s.Sent, changed = b.checkpoint, true
 	}
 	// The subscribers get their regular checkpoints after different entries, so that their receipts
@@ -244,7 +245,8 @@ func (part *portion) fill(b *batch, s *storev1.Subscription) (smallest uint64, e
 			return smallest, err
 		}
 		window := min(max(uint64(windowBytes/len(request)), 1), part.settings.Window)
-		if size += len(request); unconfirmed >= window || (size > windowBytes && b.to > b.from) {
+		size += len(request)
+		if unconfirmed >= window || (size > windowBytes && b.to > b.from) {
 			break
 		}
 		smallest = min(smallest, window)

@@ -147,7 +147,8 @@ func (o *openKey) collections(to *quernv1.KeyRecord, value []byte) error {
 		if err != nil {
 			return err
 		}
-		if total += len(entries); total > maxElements {
+		total += len(entries)
+		if total > maxElements {
 			return fmt.Errorf("too many entries in one line: limit %d", maxElements)
 		}
 		all := make([]quernv1.KeyEntry, len(entries)) // one allocation for all entries

@@ -58,7 +58,8 @@ func (s *Set) Touch(g Grain) {
 // the value.
 func (s *Set) Evict(g Grain) {
 	s.each(g, func(v *value) {
-		if v.evicted = true; v.users == 0 {
+		v.evicted = true
+		if v.users == 0 {
 			s.retire(v)
 		}
 	})
@@ -185,7 +186,8 @@ func (s *Set) retire(v *value) {
 	if v.retired {
 		return
 	}
-	if v.retired = true; v.users == 0 {
+	v.retired = true
+	if v.users == 0 {
 		s.unused.remove(v)
 		s.startClose(v)
 	}

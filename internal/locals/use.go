@@ -51,7 +51,8 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 		return nil, errEnded
 	}
 	v := s.acquire(u.grain, d)
-	if v.idleFor = 0; idleFor > 0 {
+	v.idleFor = 0
+	if idleFor > 0 {
 		v.idleFor = max(1, idleFor.Milliseconds())
 	}
 	var err error

@@ -55,7 +55,8 @@ func (s *Set) open(ctx context.Context, v *value, predecessors []*value) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if v.ready = v.err == nil; !v.ready {
+		v.ready = v.err == nil
+		if !v.ready {
 			s.retire(v)
 		}
 		close(v.opened)
@@ -63,12 +64,14 @@ func (s *Set) open(ctx context.Context, v *value, predecessors []*value) {
 	for _, p := range predecessors {
 		<-p.gone
 	}
-	if v.err = ctx.Err(); v.err != nil {
+	v.err = ctx.Err()
+	if v.err != nil {
 		return
 	}
 	v.err = errOpenPanicked
 	s.protect(v, "open", func() {
-		if v.content, v.err = v.definition.Open(ctx, v.grain.Key); v.err != nil && ctx.Err() == nil {
+		v.content, v.err = v.definition.Open(ctx, v.grain.Key)
+		if v.err != nil && ctx.Err() == nil {
 			s.counts.Failures.Add(1)
 		}
 	})

@@ -67,7 +67,8 @@ func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
 		if err := s.send(ctx, &p); err != nil {
 			return err
 		}
-		switch sent += len(p.Records); {
+		sent += len(p.Records)
+		switch {
 		case p.Last:
 			return nil
 		case frozen || p.More || !s.Walked():

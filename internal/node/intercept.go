@@ -106,7 +106,8 @@ func (i *interception) from(ctx context.Context, index int) (err error) {
 		}
 	}()
 	call.Caller.Kind, call.Caller.Key = info.Grain()
-	if call.Caller.User = info.User; info.Meta != "" {
+	call.Caller.User = info.User
+	if info.Meta != "" {
 		call.Meta = maps.Collect(info.Meta.All())
 	}
 	err = i.chain[index%len(i.chain)](ctx, call, func(ctx context.Context) error {
@@ -154,7 +155,8 @@ func personal(ctx context.Context) context.Context {
 func (i *interception) verdict(returned error) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	switch i.ended = true; {
+	i.ended = true
+	switch {
 	case !i.started && returned == nil:
 		return errNoNext
 	case !i.started:

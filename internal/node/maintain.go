@@ -101,7 +101,8 @@ func (n *Node) allNodesRun() error {
 		down[name] = true
 	}
 	for _, m := range view.Members {
-		if down[m.Name] = true; m.Passing {
+		down[m.Name] = true
+		if m.Passing {
 			delete(down, m.Name)
 		}
 	}

@@ -191,7 +191,8 @@ func versionsOf(t *testing.T, n *node.Node) string {
 		for _, c := range page.GetCounts() {
 			all[fmt.Sprint(c.GetPlace(), "@", c.GetVersion())] += c.GetRecords()
 		}
-		if in.After = page.GetNext(); len(in.GetAfter()) == 0 {
+		in.After = page.GetNext()
+		if len(in.GetAfter()) == 0 {
 			return fmt.Sprint(all)
 		}
 	}
@@ -233,7 +234,8 @@ func TestMigrationEnds(t *testing.T) {
 		migrate := func(n *node.Node) {
 			for in := (&quernv1.MaintenanceServiceMigrateRequest{Kind: "Purse"}); ; time.Sleep(time.Second) {
 				progress, err := n.Migrate(ctx, in)
-				if in.ProgressOnly = true; err != nil {
+				in.ProgressOnly = true
+				if err != nil {
 					t.Fatal(err)
 				} else if progress.GetShardsLeft() == 0 {
 					return

@@ -186,7 +186,8 @@ func (n *Node) start(ctx context.Context) error {
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
 	}
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
-	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
+	cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed
+	if cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
 	}
 	if n.member != nil || n.cfg.postgres() {

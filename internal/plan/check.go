@@ -71,11 +71,13 @@ func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 	case kindBool, kindInt, kindUint:
 		c.growth += numberBytes
 	case kindFloat:
-		if c.growth += numberBytes; n.mode&inJSON != 0 && !finite(loadFloat(p, n.size)) {
+		c.growth += numberBytes
+		if n.mode&inJSON != 0 && !finite(loadFloat(p, n.size)) {
 			return notFinite()
 		}
 	case kindBits:
-		if c.growth += numberBytes; n.base64 {
+		c.growth += numberBytes
+		if n.base64 {
 			c.growth += (*sliceHeader)(p).len
 		}
 	case kindString:
@@ -83,7 +85,8 @@ func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 			return c.text(text)
 		}
 	case kindTime:
-		if c.growth += timeBytes; !encodable((*time.Time)(p)) {
+		c.growth += timeBytes
+		if !encodable((*time.Time)(p)) {
 			return badTime()
 		}
 	case kindStruct:
@@ -152,7 +155,8 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 			return within(f.name, err)
 		}
 	}
-	if c.depth = depth; old == nil || c.growth != before {
+	c.depth = depth
+	if old == nil || c.growth != before {
 		c.growth += n.overhead + delimiters
 	}
 	return nil
@@ -331,7 +335,8 @@ func (c *checker) untouched(n *node, p, old unsafe.Pointer, ref int) bool {
 }
 
 func (c *checker) key(n *node, p unsafe.Pointer) error {
-	if c.growth += numberBytes + delimiters; !n.textKeys {
+	c.growth += numberBytes + delimiters
+	if !n.textKeys {
 		return c.value(n.key, p, nil, 0)
 	}
 	text, err := keyText(n, p)
@@ -365,7 +370,8 @@ func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
 		}
 		return err
 	}
-	if c.growth += len(encoded) + delimiters; c.comparing {
+	c.growth += len(encoded) + delimiters
+	if c.comparing {
 		return nil
 	}
 	return c.roundTrip(encoded, n, p)

@@ -188,7 +188,8 @@ func (d *decoder) object(n *node, p unsafe.Pointer) bool {
 		if seen&bit != 0 || !d.value(m.node, at) {
 			return false
 		}
-		if seen |= bit; !d.take(',') {
+		seen |= bit
+		if !d.take(',') {
 			return d.take('}')
 		}
 	}
@@ -308,7 +309,8 @@ func (d *decoder) integer(n *node, p unsafe.Pointer) bool {
 		}
 		v = v*10 + digit
 	}
-	if d.at = end; end == start || (end > start+1 && text[start] == '0') || (negative && n.kind == kindUint) {
+	d.at = end
+	if end == start || (end > start+1 && text[start] == '0') || (negative && n.kind == kindUint) {
 		return false
 	}
 	limit := uint64(math.MaxUint64) >> ((64 - 8*n.size) & 63)

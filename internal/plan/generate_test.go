@@ -144,8 +144,10 @@ func randomStruct(r *rand.Rand, depth int) reflect.Type {
 	var fields []reflect.StructField
 	for i := range 1 + r.IntN(5) {
 		f := reflect.StructField{Name: fmt.Sprintf("F%d", i), Type: randomType(r, depth)}
-		if f.Anonymous = r.IntN(6) == 0; f.Anonymous {
-			if f.Type = pick(r, embeddedTypes...); depth > 0 && r.IntN(2) == 0 {
+		f.Anonymous = r.IntN(6) == 0
+		if f.Anonymous {
+			f.Type = pick(r, embeddedTypes...)
+			if depth > 0 && r.IntN(2) == 0 {
 				f.Type = randomStruct(r, depth-1)
 			}
 		}

@@ -41,7 +41,8 @@ func (l *layout) listWords(wanted func(offset uintptr) bool) {
 	l.pointers = nil
 	l.scalars = nil
 	l.large = false
-	if l.wordwise = uintptr(l.typ.Align()) >= wordSize; !l.wordwise {
+	l.wordwise = uintptr(l.typ.Align()) >= wordSize
+	if !l.wordwise {
 		return
 	}
 	markPointers(l.typ, 0, holdsPointer)

@@ -50,7 +50,8 @@ func addressOfCopy(v reflect.Value) unsafe.Pointer {
 // entries returns a shallow copy of the entries of the map at p.
 func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
 	m := n.value(p)
-	if b.count = m.Len(); b.count == 0 {
+	b.count = m.Len()
+	if b.count == 0 {
 		return b
 	}
 	b.keys, b.values = s.allocate(n.key, b.count), s.allocate(n.elem, b.count)

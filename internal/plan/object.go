@@ -38,11 +38,13 @@ func parseTag(f reflect.StructField) tag {
 	text := f.Tag.Get("json")
 	parts := strings.Split(text, ",")
 	t := tag{name: parts[0], options: parts[1:], skipped: text == "-" || f.Name == "_"}
-	if t.named = t.name != "" && !strings.ContainsFunc(t.name, forbiddenInName); !t.named {
+	t.named = t.name != "" && !strings.ContainsFunc(t.name, forbiddenInName)
+	if !t.named {
 		t.name = f.Name
 	}
 	embedsStruct := f.Anonymous && pointee(f.Type).Kind() == reflect.Struct
-	if t.private = !f.IsExported() && !embedsStruct; embedsStruct && !t.named {
+	t.private = !f.IsExported() && !embedsStruct
+	if embedsStruct && !t.named {
 		t.inline = pointee(f.Type)
 	}
 	return t

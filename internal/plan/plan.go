@@ -245,7 +245,8 @@ func (c *compiler) compileKind(n *node) {
 		c.later = append(c.later, func() { n.key = c.compile(t.Key(), inMemory) })
 		c.compileReference(n, kindMap, within)
 	case reflect.Interface:
-		if n.kind = kindUnsupported; n.mode == inMessage {
+		n.kind = kindUnsupported
+		if n.mode == inMessage {
 			n.kind, n.refs = kindOneof, 1
 		}
 	case reflect.Complex64, reflect.Complex128:

@@ -141,7 +141,8 @@ func (d describer) members(to *schema.Schema, n *node, required bool) {
 			} else {
 				p.Schema = d.value(f.node)
 			}
-			if to.Properties = append(to.Properties, p); required && f.omit == nil {
+			to.Properties = append(to.Properties, p)
+			if required && f.omit == nil {
 				to.Required = append(to.Required, p.Name)
 			}
 		case f.node.kind == kindStruct:

@@ -105,7 +105,8 @@ func wireFields(n *node) []wireField {
 		case declared.Type.Kind() == reflect.Interface:
 			all[i].number = protowire.MaxValidNumber + 1
 		default:
-			if all[i] = parseWireTag(tag.Get("protobuf")); declared.Type.Kind() == reflect.Map {
+			all[i] = parseWireTag(tag.Get("protobuf"))
+			if declared.Type.Kind() == reflect.Map {
 				all[i].key, all[i].value = new(parseWireTag(tag.Get("protobuf_key"))), new(parseWireTag(tag.Get("protobuf_val")))
 			}
 		}

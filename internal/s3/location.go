@@ -56,7 +56,8 @@ func Parse(text string) (Location, error) {
 	if err != nil {
 		return Location{}, fmt.Errorf("%s: unknown or repeated parameter: the URL accepts endpoint, region and credentials", l)
 	}
-	if l.instance = query.Has("credentials"); l.instance && query.Get("credentials") != "instance" {
+	l.instance = query.Has("credentials")
+	if l.instance && query.Get("credentials") != "instance" {
 		return Location{}, fmt.Errorf("%s: the parameter credentials must be omitted or have the value instance", l)
 	}
 	if err := configure(&l, query.Get("endpoint"), query.Get("region")); err != nil {

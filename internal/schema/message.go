@@ -86,7 +86,8 @@ func (set *Set) value(f protoreflect.FieldDescriptor, d Direction) *Schema {
 		return Integer(32, signed(k))
 	default:
 		number, text := Integer(64, signed(k)), Digits(signed(k))
-		if text.Format = number.Format; d == Request {
+		text.Format = number.Format
+		if d == Request {
 			return Either(text, number)
 		}
 		return text

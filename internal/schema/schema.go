@@ -147,7 +147,8 @@ func Integer(bits int, signed bool) *Schema {
 	case signed:
 		s.Minimum, s.Maximum = new(int64(-1)<<(bits-1)), new(int64(1)<<(bits-1)-1)
 	default:
-		if s.Minimum, s.Maximum = new(int64(0)), new(int64(1)<<bits-1); *s.Maximum > math.MaxInt32 {
+		s.Minimum, s.Maximum = new(int64(0)), new(int64(1)<<bits-1)
+		if *s.Maximum > math.MaxInt32 {
 			s.Format = "int64"
 		}
 	}

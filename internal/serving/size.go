@@ -32,7 +32,8 @@ func (s *byteSize) Decode(ctx *kong.DecodeContext) error {
 	digits := strings.TrimRightFunc(text, unicode.IsLetter)
 	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
 	unit, known := byteUnits[strings.ToLower(text[len(digits):])]
-	if n *= unit; err != nil || !known || n < 0 || n >= math.MaxInt64 {
+	n *= unit
+	if err != nil || !known || n < 0 || n >= math.MaxInt64 {
 		return fmt.Errorf("%q is not a size, such as 512MiB or 2GB", text)
 	}
 	*s = byteSize(math.Ceil(n))

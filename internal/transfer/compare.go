@@ -120,7 +120,8 @@ func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	seen, size := make(map[[3]string]bool), 0
 	for _, m := range record.GetMessages() {
 		if to := [3]string{m.GetKind(), m.GetKey(), m.GetMethod()}; !seen[to] {
-			if size += len(m.GetKind()) + len(m.GetKey()) + len(m.GetMethod()) + 16; size > batchBytes/2 {
+			size += len(m.GetKind()) + len(m.GetKey()) + len(m.GetMethod()) + 16
+			if size > batchBytes/2 {
 				break // the node checks the remaining recipients when they are imported
 			}
 			seen[to] = true

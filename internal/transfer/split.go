@@ -70,7 +70,8 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	const overhead = 40 // an upper bound for the other fields of an entry
 	n, size := 0, 0
 	for ; n < len(entries); n++ {
-		if size += len(entries[n].GetKey()) + len(entries[n].GetValue()) + overhead; size > batchBytes {
+		size += len(entries[n].GetKey()) + len(entries[n].GetValue()) + overhead
+		if size > batchBytes {
 			break
 		}
 	}
@@ -96,7 +97,8 @@ func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 func chunksOf(record *quernv1.KeyRecord) (chunks []*quernv1.KeyRecord) {
 	chunk, size := new(quernv1.KeyRecord), 0
 	next := func(more int) *quernv1.KeyRecord {
-		if size += more; size >= batchBytes || size == more {
+		size += more
+		if size >= batchBytes || size == more {
 			chunk, size = &quernv1.KeyRecord{Key: record.GetKey(), More: true}, more
 			chunks = append(chunks, chunk)
 		}

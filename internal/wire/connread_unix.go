@@ -32,7 +32,8 @@ func (r *reader) readNow(fd uintptr) bool {
 	r.borrow()
 	r.n, r.err = r.tryRead(fd, (*r.buf)[r.end:])
 	if r.err == syscall.EAGAIN { //nolint:errorlint // the system call returns it unwrapped
-		if r.n, r.err = 0, nil; r.begin == r.end {
+		r.n, r.err = 0, nil
+		if r.begin == r.end {
 			r.drop()
 		}
 		return false

@@ -35,7 +35,8 @@ func inspect(o *Options) (datadir.State, error) {
 // create initializes a directory that is empty or whose creation was interrupted.
 func (s *Store) create() error {
 	s.o.Shards = cmp.Or(s.o.Shards, defaultShards)
-	if s.info.ClusterID = s.o.ClusterID; s.info.ClusterID == [16]byte{} {
+	s.info.ClusterID = s.o.ClusterID
+	if s.info.ClusterID == [16]byte{} {
 		_, _ = rand.Read(s.info.ClusterID[:])
 	}
 	s.info.Shards = s.o.Shards

@@ -134,7 +134,8 @@ func (m *matcher) matchRange(ctx context.Context, from, to []byte, want []storag
 	var failed error
 	change := func(r storage.Record) {
 		m.batch.Records = append(m.batch.Records, r)
-		if m.size += len(r.Key) + len(r.Value); m.size >= mirrorPage && failed == nil {
+		m.size += len(r.Key) + len(r.Value)
+		if m.size >= mirrorPage && failed == nil {
 			failed = m.commit(ctx) // changes only keys that the scan has passed
 		}
 	}

@@ -54,7 +54,8 @@ func (c *Copy) Next(size int, frozen bool) (p Chunk, remaining int) {
 	if remaining = len(c.changed); !c.walked {
 		remaining += max(1, len(c.sh.records))
 	}
-	if p.More = len(c.rest.Value) > 0; p.More {
+	p.More = len(c.rest.Value) > 0
+	if p.More {
 		remaining++
 	}
 	p.Last = frozen && remaining == 0

@@ -300,7 +300,8 @@ func (s *Store) queueSets(b *pgx.Batch, items []*item) {
 	for _, it := range items {
 		for _, r := range it.sets {
 			shards, keys, values = append(shards, int32(it.batch.Shard)), append(keys, notNil(r.Key)), append(values, notNil(r.Value))
-			if size += len(r.Key) + len(r.Value); size >= statementBytes {
+			size += len(r.Key) + len(r.Value)
+			if size >= statementBytes {
 				flush()
 			}
 		}

@@ -270,7 +270,8 @@ func testRestore(t *testing.T, f farm) {
 		must(t, err)
 		for shard, got := range all {
 			want := contents(t, from, shard)
-			if want["row"] = fmt.Sprint(shard+5, " at ", shard+100); !maps.Equal(got, want) {
+			want["row"] = fmt.Sprint(shard+5, " at ", shard+100)
+			if !maps.Equal(got, want) {
 				t.Errorf("%d servers: shard %d has %d records and the row %s, want %d and %s", servers, shard, len(got), got["row"], len(want), want["row"])
 			}
 		}

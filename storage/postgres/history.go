@@ -109,7 +109,8 @@ func (s *Store) admit(ctx context.Context, conn *pgx.Conn, accept bool) (_ *verd
 	ctx, cancel := context.WithTimeout(ctx, s.options.hooks.probeTimeout)
 	defer cancel()
 	t := trial{store: s, conn: conn, table: s.rowTable(), timeline: timelineOf(conn), accept: accept}
-	if t.thorough = h.suspect.Swap(false) || !s.admitted(conn); t.thorough {
+	t.thorough = h.suspect.Swap(false) || !s.admitted(conn)
+	if t.thorough {
 		delete(conn.PgConn().CustomData(), admittedKey)
 		if err := s.equip(ctx, conn); err != nil {
 			return nil, err

@@ -55,7 +55,8 @@ func TestHotRecords(t *testing.T) {
 			for _, key := range []string{"", "k", fmt.Sprint(random.IntN(4))} {
 				r := storage.Record{Key: []byte(key), Value: fmt.Append(nil, random.Int()), Delete: random.IntN(6) == 0}
 				b.Records = append(b.Records, r)
-				if want[key] = string(r.Value); r.Delete {
+				want[key] = string(r.Value)
+				if r.Delete {
 					delete(want, key)
 				}
 			}

@@ -139,7 +139,8 @@ func (l *lookups) take() []*lookup {
 	}
 	n := 1
 	for records := l.waiting[0].records(); n < len(l.waiting) && !l.waiting[0].alone; n++ {
-		if records += l.waiting[n].records(); records > maxBatchRecords || l.waiting[n].alone {
+		records += l.waiting[n].records()
+		if records > maxBatchRecords || l.waiting[n].alone {
 			break
 		}
 	}

@@ -118,7 +118,8 @@ func (s *Spread) Drain(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		if e.State = draining; len(l.in(active)) == 0 {
+		e.State = draining
+		if len(l.in(active)) == 0 {
 			return fmt.Errorf("%w: no other server can take the shards of %s; add one first", ErrChange, name)
 		}
 		l.rehome()

@@ -88,7 +88,8 @@ func (l list) balance() {
 	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(load[b], load[a]) })
 	room := make(map[string]int, len(names))
 	for i, name := range names {
-		if room[name] = len(l.Homes) / len(names); i < len(l.Homes)%len(names) {
+		room[name] = len(l.Homes) / len(names)
+		if i < len(l.Homes)%len(names) {
 			room[name]++
 		}
 	}

@@ -281,7 +281,8 @@ func (m *move) copyAll(ctx context.Context) error {
 	err := m.read(ctx, func(reading context.Context, store *Store) error {
 		return store.Scan(reading, m.shard, nil, nil, func(key, value []byte) bool {
 			page.sets = append(page.sets, &storage.Record{Key: key, Value: value})
-			if size += len(key) + len(value); len(page.sets) == copyRecords || size >= pageBytes {
+			size += len(key) + len(value)
+			if len(page.sets) == copyRecords || size >= pageBytes {
 				failed, page, size = m.write(ctx, page), item{}, 0
 			}
 			return failed == nil
@@ -327,7 +328,8 @@ func (m *move) switchOver(ctx context.Context, limit time.Duration) (err error) 
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errPausedLong)
 	defer cancel()
 	defer func(began time.Time) {
-		if m.paused = time.Since(began); err != nil && errors.Is(context.Cause(ctx), errPausedLong) {
+		m.paused = time.Since(began)
+		if err != nil && errors.Is(context.Cause(ctx), errPausedLong) {
 			err = fmt.Errorf("%w: limit %v", errPausedLong, limit)
 		}
 	}(time.Now())

@@ -239,7 +239,8 @@ func (s *Spread) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []sto
 func (s *Spread) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
 	shards := make([]uint32, len(requests))
 	for i := range requests {
-		if shards[i] = requests[i].Shard; shards[i] >= s.info.Shards {
+		shards[i] = requests[i].Shard
+		if shards[i] >= s.info.Shards {
 			return nil, fmt.Errorf("%w: shard %d, shard count %d", ErrShard, shards[i], s.info.Shards)
 		}
 	}

@@ -329,7 +329,8 @@ func (v *server) exchange(ctx context.Context, store *Store, conn *pgx.Conn) err
 	}
 	v.listed.Store(version)
 	w := s.view.Load()
-	if state[2] = w.list.Version; state == v.homesRead {
+	state[2] = w.list.Version
+	if state == v.homesRead {
 		return nil
 	}
 	homes, err := store.readHomes(ctx, conn)

@@ -468,7 +468,8 @@ func testGrowAndShrink(t *testing.T, f farm) {
 		b := storage.Batch{Shard: shard, Epoch: 1}
 		for range keys {
 			r := storage.Record{Key: fmt.Append(nil, rand.N(8000)), Value: fmt.Append(nil, rand.Int()), Delete: rand.N(4) == 0}
-			if b.Records, want[shard][string(r.Key)] = append(b.Records, r), string(r.Value); r.Delete {
+			b.Records, want[shard][string(r.Key)] = append(b.Records, r), string(r.Value)
+			if r.Delete {
 				delete(want[shard], string(r.Key))
 			}
 		}

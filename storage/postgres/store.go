@@ -113,7 +113,8 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	cfg.BeforeConnect = s.logins.renew
 	cfg.AfterConnect = s.afterConnect
 	cfg.ConnConfig.DialFunc = s.sessions.connect
-	if s.pool.lean = leanConfig(cfg); of != nil {
+	s.pool.lean = leanConfig(cfg)
+	if of != nil {
 		cfg = s.pool.lean
 	}
 	if err := s.pool.open(ctx, cfg, o.Cluster != "" && of == nil); err != nil {

@@ -73,7 +73,8 @@ func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 func limit(entries []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 	size := uint64(0)
 	for i, e := range entries {
-		if size += uint64(entrySize(e)); i > 0 && size > maxSize {
+		size += uint64(entrySize(e))
+		if i > 0 && size > maxSize {
 			return entries[:i:i]
 		}
 	}
@@ -124,7 +125,8 @@ func (s *search) read(directory *journal.Directory, maxSize uint64) (found []*ra
 			if e.GetIndex() != next || e.GetTerm() != termAmong(s.terms, s.base, next) {
 				continue
 			}
-			if size += uint64(entrySize(e)); len(found) > 0 && size > maxSize {
+			size += uint64(entrySize(e))
+			if len(found) > 0 && size > maxSize {
 				return found, nil
 			}
 			if found = append(found, e); next+1 == s.hi {

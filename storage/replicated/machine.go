@@ -66,7 +66,8 @@ func (m *machine) changeMembers(e *raftpb.Entry) error {
 	} else if err := proto.Unmarshal(e.GetData(), change); err != nil {
 		return err
 	}
-	if m.effects.members = m.change(change); m.effects.members == nil {
+	m.effects.members = m.change(change)
+	if m.effects.members == nil {
 		return ErrClosed
 	}
 	return nil

@@ -142,7 +142,8 @@ func TestDirectoriesLostInTurn(t *testing.T) {
 				if err := s.Close(t.Context()); err != nil {
 					t.Error(err)
 				}
-				if g.disks[i] = left; i == lost {
+				g.disks[i] = left
+				if i == lost {
 					g.disks[i] = newMemDisk(identity{[16]byte{1}, ids[i], storagetest.Shards})
 				}
 			}

@@ -145,7 +145,8 @@ func (d *memDisk) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	var size uint64
 	entries := d.log.entries[lo-d.log.index-1 : hi-d.log.index-1]
 	for i, e := range entries {
-		if size += uint64(len(e.GetData())); i > 0 && size > maxSize {
+		size += uint64(len(e.GetData()))
+		if i > 0 && size > maxSize {
 			entries = entries[:i]
 			break
 		}

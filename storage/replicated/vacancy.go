@@ -34,7 +34,8 @@ var voteInProspect, noVoteInProspect = new(uint64(1)), new(uint64(0))
 func (s *Store) AwaitsVote() bool { return s.disk == nil || !s.group.core.vacancy.decided.Load() }
 
 func (v *vacancy) annotate(heartbeat *raftpb.Message) {
-	if heartbeat.Vote = voteInProspect; v.spare[heartbeat.GetTo()] > electionTicks {
+	heartbeat.Vote = voteInProspect
+	if v.spare[heartbeat.GetTo()] > electionTicks {
 		heartbeat.Vote = noVoteInProspect
 	}
 }
@@ -50,7 +51,8 @@ func (v *vacancy) tick(c *core) {
 		v.decided.Store(true)
 	}
 	before := v.spare
-	if v.spare = nil; c.leader != c.self {
+	v.spare = nil
+	if c.leader != c.self {
 		return
 	}
 	v.spare = map[uint64]int{}

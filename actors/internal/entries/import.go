@@ -62,7 +62,8 @@ func (in *Import) Stage(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) 
 		return 0, err
 	}
 	s := in.shard
-	if in.commit = s.commit; in.staged == nil {
+	in.commit = s.commit
+	if in.staged == nil {
 		in.staged = make(map[string]*staged)
 	}
 	if s.spared == nil {

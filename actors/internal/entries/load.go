@@ -56,7 +56,8 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	if v.finger != nil && v.finger.covers(key, below) {
 		return v.finger, false, nil
 	}
-	switch v.finger = v.run.find(key, below); {
+	v.finger = v.run.find(key, below)
+	switch {
 	case v.finger != nil:
 		v.finger.touched = true
 		return v.finger, false, nil
@@ -203,7 +204,8 @@ func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages [
 		slices.Reverse(l.all.slots)
 	}
 	if to != downward {
-		if l.all.hi = kind.KeyEnd; !bytes.Equal(hi, kind.KeyEnd) {
+		l.all.hi = kind.KeyEnd
+		if !bytes.Equal(hi, kind.KeyEnd) {
 			l.all.hi = bytes.Clone(hi)
 		}
 		stop := func(next []byte) { l.all.hi = bytes.Clone(next) }
@@ -228,7 +230,8 @@ func (l *loader) collect(stop func(next []byte)) func(key, value []byte) bool {
 	n, size := 0, 0
 	return func(key, value []byte) bool {
 		key = key[len(l.prefix):]
-		if size += len(key) + len(value); n == l.most || (n > 0 && size > l.most*aheadBytes) {
+		size += len(key) + len(value)
+		if n == l.most || (n > 0 && size > l.most*aheadBytes) {
 			stop(key)
 			return false
 		}

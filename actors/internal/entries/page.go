@@ -150,7 +150,8 @@ func (p *page) cut() (pages []*page) {
 			size += p.slots[j].size()
 		}
 		part := p.copyOf(i, j)
-		if part.lo, part.hi = lo, p.hi; j < len(p.slots) {
+		part.lo, part.hi = lo, p.hi
+		if j < len(p.slots) {
 			part.hi = bytes.Clone(p.key(j))
 		}
 		pages, lo, i = append(pages, part), part.hi, j

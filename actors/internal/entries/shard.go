@@ -145,7 +145,8 @@ func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bo
 		}
 	}
 	for _, g := range s.changed {
-		if g.listed = false; g.closed {
+		g.listed = false
+		if g.closed {
 			continue
 		}
 		start := len(l.arena)
@@ -232,7 +233,8 @@ func (tx *Tx) Close() {
 // snapshot. It requires the grain's mutex.
 func (tx *Tx) endReads(err error) {
 	f := tx.fork
-	if f.err = err; f.preserved == 0 {
+	f.err = err
+	if f.preserved == 0 {
 		return
 	}
 	tx.shard.Cache.preserved.Add(-f.preserved)

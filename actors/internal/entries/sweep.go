@@ -49,7 +49,8 @@ func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) 
 	var failed error
 	err := s.Store.Scan(ctx, s.ID, from, record.PrefixEnd(table), func(key, value []byte) bool {
 		number, whole, ok := record.ParseGarbage(key, bytes.Clone(value))
-		if found.Next = successor(key); !ok {
+		found.Next = successor(key)
+		if !ok {
 			found.Malformed++
 			return true
 		}

@@ -80,7 +80,8 @@ func (tx *Tx) Reset() {
 		tx.views = tx.views[:0]
 	}
 	tx.publishing = kind.Publishing{Due: tx.publishing.Due[:0]}
-	if tx.arena, tx.written = tx.arena[:0], 0; cap(tx.arena) > keptTxArena {
+	tx.arena, tx.written = tx.arena[:0], 0
+	if cap(tx.arena) > keptTxArena {
 		tx.arena = nil
 	}
 }
@@ -274,7 +275,8 @@ func (tx *Tx) Unsent() (feeds []string) {
 
 // charge counts a change of the given size against the limit of the turn.
 func (tx *Tx) charge(name string, size int) error {
-	if tx.written += tx.overhead + size; tx.written > kind.MaxWritten {
+	tx.written += tx.overhead + size
+	if tx.written > kind.MaxWritten {
 		return failure.New(failure.Limit, "the turn writes too much to %s and other collections: at least %d bytes, limit %d; divide the work among several turns",
 			name, tx.written, kind.MaxWritten)
 	}

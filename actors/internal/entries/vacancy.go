@@ -41,7 +41,8 @@ func (vs *vacancies) note(from []byte, to kind.Direction, found entry, extends b
 		if !extends {
 			vs.down.hi = bytes.Clone(from)
 		}
-		if vs.down.lo = nil; found.exists {
+		vs.down.lo = nil
+		if found.exists {
 			vs.down.lo = successor(found.key)
 		}
 		return
@@ -53,7 +54,8 @@ func (vs *vacancies) note(from []byte, to kind.Direction, found entry, extends b
 	default:
 		vs.up.lo = bytes.Clone(from)
 	}
-	if vs.up.hi = kind.KeyEnd; found.exists {
+	vs.up.hi = kind.KeyEnd
+	if found.exists {
 		vs.up.hi = bytes.Clone(found.key)
 	}
 }

@@ -19,7 +19,8 @@ func (w *world) fill(n int) map[string]string {
 	all := make(map[string]string)
 	for i := range n {
 		key := fmt.Sprintf("%04d", i)
-		if all[key] = "old"; table.Put([]byte(key), []byte("old")) != nil {
+		all[key] = "old"
+		if table.Put([]byte(key), []byte("old")) != nil {
 			w.t.Fatalf("cannot put %s", key)
 		}
 	}

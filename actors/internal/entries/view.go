@@ -206,7 +206,8 @@ func (v *view) Append(record []byte) (seq uint64, err error) {
 	if err := v.set(v.seqKey(scratchKey, seq), change{record, true}, change{}); err != nil {
 		return 0, err
 	}
-	if v.head.Last, v.head.Len = seq, v.head.Len+1; v.head.Needed != 0 {
+	v.head.Last, v.head.Len = seq, v.head.Len+1
+	if v.head.Needed != 0 {
 		v.tx.publishing.MarkDue(v.head.Name)
 	}
 	return seq, nil

@@ -38,7 +38,8 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 			case 1:
 				*store = max(*store, clockEpoch(now)) + 1
 			case 2:
-				if *store = Beyond(from.epoch, from.at, now) + 1; *store <= highest {
+				*store = Beyond(from.epoch, from.at, now) + 1
+				if *store <= highest {
 					t.Fatalf("seed %d, step %d: a restore serves under epoch %d after %d was used", seed, step, *store, highest)
 				}
 				now = now.Add(ReviveDelay)

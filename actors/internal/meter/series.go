@@ -133,7 +133,8 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 		of.method = h.Name
 		of.Source = sources[h.Role][i%slots]
 		of.Slow = h.Slow || of.Source == sourceTask
-		if of.SpanName = "handle " + h.Kind + "/" + h.Name; of.Source == sourceTask {
+		of.SpanName = "handle " + h.Kind + "/" + h.Name
+		if of.Source == sourceTask {
 			of.SpanName = "task " + h.Kind + "/" + h.Name
 		}
 	}

@@ -62,7 +62,8 @@ func (tb *Table) newRead(q *query) *Read {
 	r.polls.init(nil)
 	r.polls.takeAll(&q.stale)
 	if p := r.polls.first(); p != nil {
-		if r.Info = p.info; q.shared {
+		r.Info = p.info
+		if q.shared {
 			r.Info = p.info.Observing(&r.observed)
 		}
 	}
@@ -123,7 +124,10 @@ func (r *Read) settle(epoch uint64, err error) {
 			p := r.polls.first()
 			if personal {
 				tb.join(p, q.queryKey)
-			} else if p.version = r.version; err == nil && !p.expired && bytes.Equal(p.digest, digest) {
+				continue
+			}
+			p.version = r.version
+			if err == nil && !p.expired && bytes.Equal(p.digest, digest) {
 				q.add(p)
 			} else {
 				p.remove()

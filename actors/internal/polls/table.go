@@ -246,7 +246,8 @@ func (tb *Table) topicOf(key topicKey) *topic {
 
 // join adds a poll to the query for its request and its caller. The key describes the request.
 func (tb *Table) join(p *Poll, key queryKey) {
-	if key.shared = p.info != nil && !slices.Contains(key.topic.personal, key.method); !key.shared {
+	key.shared = p.info != nil && !slices.Contains(key.topic.personal, key.method)
+	if !key.shared {
 		key.info = string(p.info.Append(nil))
 	}
 	q := tb.queryOf(key)
@@ -279,7 +280,8 @@ func (q *query) refresh() {
 // add moves a poll to the list that matches its version.
 func (q *query) add(p *Poll) {
 	q.refresh()
-	if p.query = q; p.version == q.version {
+	p.query = q
+	if p.version == q.version {
 		q.current.push(&p.link)
 	} else {
 		q.stale.push(&p.link)
@@ -314,13 +316,15 @@ func (tb *Table) place(q *query) {
 
 // expireLater removes a topic once it has had no queries for the time linger.
 func (tb *Table) expireLater(t *topic) {
-	if t.used = t.expiry != nil; t.used {
+	t.used = t.expiry != nil
+	if t.used {
 		return
 	}
 	t.expiry = time.AfterFunc(linger, func() {
 		tb.mu.Lock()
 		defer tb.mu.Unlock()
-		switch t.expiry = nil; {
+		t.expiry = nil
+		switch {
 		case t.queries > 0 || tb.closed != nil:
 		case t.used:
 			tb.expireLater(t)

@@ -82,7 +82,8 @@ func comparison(trials []kind.Import, failures []error) *quernv1.TransferService
 			out.Failures = append(out.Failures, handles.AddFailure(i, err))
 			continue
 		}
-		if out.Outcomes[i] = trials[i].Outcome; out.Outcomes[i] == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
+		out.Outcomes[i] = trials[i].Outcome
+		if out.Outcomes[i] == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
 			out.Outcomes[i] = quernv1.KeyOutcome_KEY_OUTCOME_KEPT
 		}
 		if unknown := trials[i].Unknown; unknown != nil {

@@ -74,7 +74,8 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 			before = after
 			continue
 		}
-		if r.More = r.GetMore() || after.manyAnswers; r.GetMore() {
+		r.More = r.GetMore() || after.manyAnswers
+		if r.GetMore() {
 			rest, after.answers = c, nil
 		}
 		r.Changed = c.Changed
@@ -130,7 +131,8 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 		stored, changed, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
 		c.Changed = c.Changed || changed
 	}
-	if r.State = record.WithoutEnvelope(stored); p.sends() {
+	r.State = record.WithoutEnvelope(stored)
+	if p.sends() {
 		r.State, _ = kind.CutMark(r.State)
 	}
 	return err
@@ -183,7 +185,8 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 	}
 	prefix, size := record.AppendDedupPrefix(nil, p.name, key), 0
 	err = p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
-		if size += len(value); len(found.answers) == wholeAnswers || size > wholeAnswerBytes {
+		size += len(value)
+		if len(found.answers) == wholeAnswers || size > wholeAnswerBytes {
 			found.answers, found.manyAnswers = nil, true
 			return false
 		}

@@ -61,7 +61,8 @@ func (p *exporter) nextPart(ctx context.Context) (err error) {
 		r.More, err = p.readAnswers(ctx, shard, r, c)
 	}
 	r.Changed = c.Changed
-	if p.out.Keys, p.out.Next = []*quernv1.KeyRecord{r}, c.Kind+"/"+c.Key; r.GetMore() {
+	p.out.Keys, p.out.Next = []*quernv1.KeyRecord{r}, c.Kind+"/"+c.Key
+	if r.GetMore() {
 		p.out.Next = c.encode()
 	}
 	return err

@@ -180,7 +180,8 @@ func TestExportOfManyResults(t *testing.T) {
 				}
 			}
 		}
-		if q.After = out.GetNext(); q.GetAfter() == "" {
+		q.After = out.GetNext()
+		if q.GetAfter() == "" {
 			break
 		}
 	}

@@ -92,7 +92,8 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	p.stillHeld = nil
 	var held []*heldKey
 	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
-		if p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes)); p.truncated {
+		p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes))
+		if p.truncated {
 			return false
 		}
 		held = noteHold(held, shard, key[named:], value)

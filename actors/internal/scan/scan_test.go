@@ -99,7 +99,8 @@ func TestListPages(t *testing.T) {
 			if err != nil || len(got)-before > most {
 				t.Fatalf("page of at most %d has %d keys: %v", most, len(got)-before, err)
 			}
-			if q.After = next; next == "" {
+			q.After = next
+			if next == "" {
 				break
 			}
 		}

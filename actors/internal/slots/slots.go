@@ -105,7 +105,8 @@ func (p *Pool) run() {
 func (p *Pool) nextReady(spare bool) (a Attempt) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.spare = p.spare && !spare; len(p.ready) > 0 {
+	p.spare = p.spare && !spare
+	if len(p.ready) > 0 {
 		a, p.ready[0] = p.ready[0], nil
 		p.ready = p.ready[1:]
 		p.keepSpare()

@@ -44,7 +44,8 @@ func Quantile(counts []uint64, q float64) float64 {
 	}
 	remaining := q * float64(total)
 	for i, n := range counts {
-		if remaining -= float64(n); n > 0 && remaining <= 0 {
+		remaining -= float64(n)
+		if n > 0 && remaining <= 0 {
 			return math.Exp2(float64(i)+remaining/float64(n)) * 1e-6
 		}
 	}

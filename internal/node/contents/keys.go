@@ -167,7 +167,8 @@ func (s *Service) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest)
 			one := new(quernv1.ListedKey)
 			list(one, op.Key, op.Reply)
 			out.Keys = append(out.Keys, one)
-			if size += proto.Size(one); size > maxGetBytes {
+			size += proto.Size(one)
+			if size > maxGetBytes {
 				return nil, failure.New(failure.Limit, "the values of the first %d keys exceed the limit of %d bytes; request fewer keys", len(out.GetKeys()), maxGetBytes)
 			}
 		}

@@ -211,7 +211,8 @@ func findingsOf(now *quernv1.NodeActivity) (found findings) {
 	}
 	defects, last := uint64(0), int64(0)
 	for _, p := range points {
-		if defects += p.GetDefects(); p.GetDefects() > 0 {
+		defects += p.GetDefects()
+		if p.GetDefects() > 0 {
 			last = p.GetAtMs()
 		}
 	}

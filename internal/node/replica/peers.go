@@ -39,7 +39,8 @@ func (r *Replica) dial(ctx context.Context, id uint64) (net.Conn, error) {
 	conn, err := router.Connect(ctx, addr)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.away[id] = err; err == nil {
+	r.away[id] = err
+	if err == nil {
 		delete(r.away, id)
 	}
 	return conn, err

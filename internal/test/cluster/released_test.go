@@ -40,7 +40,8 @@ func TestReleased(t *testing.T) {
 		kill bool
 	}{{1, false}, {2, true}, {1, true}, {3, false}, {1, false}, {2, false}, {2, true}} {
 		hold(t, time.Second)
-		if w.away = step.node; step.kill {
+		w.away = step.node
+		if step.kill {
 			w.cluster.Node(step.node).Kill()
 		} else if _, err := w.cluster.Node(step.node).Stop(soon(t)); err != nil {
 			t.Fatal(err)

@@ -44,7 +44,8 @@ func (s *shop) kinds() []*grains.Kind {
 		grains.New("Cart",
 			grains.OnRead(total, func(a *account, _ *grains.View, _ struct{}) (int64, error) { return a.Cents, nil }),
 			grains.OnWrite(add, func(a *account, t *grains.Turn, in item) (int, error) {
-				if a.Cents += 100; in.Product != "" {
+				a.Cents += 100
+				if in.Product != "" {
 					reserve.Send(t, in.Product, in)
 				}
 				return in.Quantity, nil

@@ -75,7 +75,8 @@ func (accounts) Deposit(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.Depos
 }
 
 func (accounts) Withdraw(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.WithdrawRequest) (*bankv1.Balance, error) {
-	if a.Cents -= int64(in.GetCents()); a.GetCents() < 0 {
+	a.Cents -= int64(in.GetCents())
+	if a.GetCents() < 0 {
 		return nil, noFunds.Refuse("%d cents are missing", -a.GetCents()).With("missing", fmt.Sprint(-a.GetCents()))
 	}
 	return &bankv1.Balance{Cents: a.GetCents()}, nil

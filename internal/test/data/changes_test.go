@@ -76,7 +76,8 @@ func (p *projection) follow(ctx context.Context, t *testing.T, to handles.Invoke
 				p.states[c.Key] = *c.State
 			}
 		}
-		if p.cursor = page.Cursor; once && page.CaughtUp {
+		p.cursor = page.Cursor
+		if once && page.CaughtUp {
 			return
 		}
 	}

@@ -197,7 +197,8 @@ func TestCallersCannotBeForged(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cfg := witnessConfig()
-			if cfg.Access, cfg.Interceptors = test.access, test.interceptors; test.tls != nil {
+			cfg.Access, cfg.Interceptors = test.access, test.interceptors
+			if test.tls != nil {
 				cfg = secure(cfg, dir)
 			}
 			n := openNode(t, cfg)
@@ -337,7 +338,8 @@ func TestAnonymousClientsGetNoResultsOfUsers(t *testing.T) {
 	for _, lang := range []string{"", "de"} {
 		ctx, w := t.Context(), httptest.NewRecorder()
 		r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/test.Witness/Say?key=k", strings.NewReader(`""`))
-		if r.Header = (http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {"id"}}); lang != "" {
+		r.Header = (http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {"id"}})
+		if lang != "" {
 			ctx = grains.WithMeta(ctx, "lang", lang)
 			r.Header.Set("Quern-Meta-Lang", lang)
 		}
@@ -415,7 +417,8 @@ func TestImportsWithoutOperate(t *testing.T) {
 	for user, seen := range map[string]string{"": "|/|de", "ann": "|/|de", "olga": "root|Bank/vault|de"} {
 		for _, unary := range []bool{false, true} {
 			key := fmt.Sprint(user, unary)
-			if want[key] = seen; load(user, unary, key, &storev1.MessageRecord{Method: "Say"}) != nil {
+			want[key] = seen
+			if load(user, unary, key, &storev1.MessageRecord{Method: "Say"}) != nil {
 				t.Errorf("%q cannot import a message with unary=%v", user, unary)
 			}
 		}

@@ -131,7 +131,8 @@ func (v visitor) addClientWays(t *testing.T, all map[string]way, n *quern.Node) 
 
 func (v visitor) dial(t *testing.T, n *quern.Node, o client.Options) *client.Client {
 	t.Helper()
-	if o.TLS = v.tls; v.token != "" {
+	o.TLS = v.tls
+	if v.token != "" {
 		o.Token = func() (string, error) { return v.token, nil }
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)

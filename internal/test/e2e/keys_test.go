@@ -131,7 +131,8 @@ func listed(t *testing.T, store string, from handles.KeyLister, kind, prefix str
 				got = append(got, k.GetKey()+" "+value(k))
 			}
 		}
-		if in.After = page.GetNext(); in.After == "" {
+		in.After = page.GetNext()
+		if in.After == "" {
 			break
 		}
 	}

@@ -49,7 +49,8 @@ func (a *account) TopUp(_ *grains.SlowTurn, cents int64) (int64, error) {
 }
 
 func (a *account) Withdraw(_ *grains.Turn, cents int64) (int64, error) {
-	if a.Balance -= cents; a.Balance < 0 {
+	a.Balance -= cents
+	if a.Balance < 0 {
 		return 0, noFunds.Refuse("%d cents are missing", -a.Balance).With("missing", "some")
 	}
 	return a.Balance, nil

@@ -158,7 +158,8 @@ func BenchmarkFollower(b *testing.B) {
 			began := time.Now() // includes the follower's pause after it has caught up
 			for seen := 0; seen < n; {
 				page, err, _ := next()
-				if seen += len(page.Changes); err != nil {
+				seen += len(page.Changes)
+				if err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -87,14 +87,16 @@ func openStore(tb testing.TB, nodes int, cfg quern.Config) []*quern.Node {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), clusterPatience)
 	defer cancel()
-	if cfg.Listen = "127.0.0.1:0"; nodes > 1 {
+	cfg.Listen = "127.0.0.1:0"
+	if nodes > 1 {
 		cfg.Consul, cfg.Cluster = testservice.Consul(tb, consulproc.Options{}).Addr(), "test"
 	}
 	all, errs := make([]*quern.Node, nodes), make([]error, nodes)
 	var opening sync.WaitGroup
 	for i := range all {
 		own := cfg
-		if own.Node = fmt.Sprint("n", i+1); cfg.Store == quern.StoreEmbedded || cfg.Store == quern.StoreReplicated {
+		own.Node = fmt.Sprint("n", i+1)
+		if cfg.Store == quern.StoreEmbedded || cfg.Store == quern.StoreReplicated {
 			own.DataDir = tb.TempDir()
 		}
 		opening.Go(func() { all[i], errs[i] = quern.Open(ctx, own) })
@@ -155,7 +157,8 @@ func TestQueriesOnEachStore(t *testing.T) {
 				var writers sync.WaitGroup
 				for i := range 250 { // more matches than the first page has
 					key, city := fmt.Sprint("r", i+10*round), []string{"Oslo", "Oslo", "Oslo", "Rome", ""}[(i+round)%5]
-					if cities[key] = city; city == "" {
+					cities[key] = city
+					if city == "" {
 						delete(cities, key)
 					}
 					writers.Go(func() {

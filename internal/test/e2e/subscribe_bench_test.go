@@ -49,7 +49,8 @@ func BenchmarkSubscribers(b *testing.B) {
 				return struct{}{}, nil
 			}),
 			grains.OnWrite(collect, func(p *purse, _ *grains.Turn, e grains.Entry[int64]) (struct{}, error) {
-				if p.Cents += e.Value; collected.Add(1)%subscribers == 0 {
+				p.Cents += e.Value
+				if collected.Add(1)%subscribers == 0 {
 					delivered <- struct{}{}
 				}
 				return struct{}{}, nil

@@ -91,7 +91,8 @@ func migrateInvoices(t *testing.T, c *client.Client) (took time.Duration, growth
 				t.Fatalf("the migration has left %v", count)
 			}
 		}
-		if in.After = page.GetNext(); len(in.GetAfter()) == 0 {
+		in.After = page.GetNext()
+		if len(in.GetAfter()) == 0 {
 			return took, growth
 		}
 	}

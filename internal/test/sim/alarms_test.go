@@ -80,7 +80,8 @@ func (a *alarm) arm(t *grains.Turn, o alarmOrder) {
 }
 
 func (a *alarm) disarm(t *grains.Turn, o alarmOrder) {
-	if a.Armed = 0; o.Delete && a.Wrong == "" && len(a.Trying) == 0 {
+	a.Armed = 0
+	if o.Delete && a.Wrong == "" && len(a.Trying) == 0 {
 		t.Delete()
 	} else {
 		t.Cancel("tick")

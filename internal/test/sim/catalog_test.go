@@ -71,7 +71,8 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 	}
 	k := grains.New("Advert",
 		grains.OnWrite(putAdvert, func(a *advert, t *grains.Turn, in advert) (none, error) {
-			switch *a = in; {
+			*a = in
+			switch {
 			case in.ID%7 == 0:
 				return none{}, declined
 			case in.Town == "":
@@ -146,7 +147,8 @@ func (s *seller) operate(k *worker) {
 		return err
 	})
 	if written.outcome == done {
-		if s.adverts[key] = a; a.Town == "" {
+		s.adverts[key] = a
+		if a.Town == "" {
 			delete(s.adverts, key)
 		}
 	}
@@ -218,7 +220,8 @@ func (c *catalog) follow(ctx context.Context, to *client.Client) error {
 				c.copied[change.Key] = *change.State
 			}
 		}
-		if c.cursor = page.Cursor; page.CaughtUp {
+		c.cursor = page.Cursor
+		if page.CaughtUp {
 			break
 		}
 	}

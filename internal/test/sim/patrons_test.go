@@ -155,7 +155,8 @@ func (l *patrons) checkPoints(c *client.Client, want int) bool {
 					w.violate("the export has %v", r)
 				}
 			}
-			if in.After = page.GetNext(); in.GetAfter() == "" {
+			in.After = page.GetNext()
+			if in.GetAfter() == "" {
 				break
 			}
 		}

@@ -252,7 +252,8 @@ func drawSchedule(d dice, families [][]*fault, length time.Duration) (events []e
 		if d.oneIn(3) {
 			h.scale = oneOf(d, scales[:3]...)
 		}
-		if e.lasts = h.scale/4 + d.upTo(h.scale*3/4); h.node >= 0 {
+		e.lasts = h.scale/4 + d.upTo(h.scale*3/4)
+		if h.node >= 0 {
 			e.node, e.leader = h.node, false
 		}
 		events = append(events, e)

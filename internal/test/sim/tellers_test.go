@@ -57,7 +57,8 @@ var (
 func vaultKind() *grains.Kind {
 	return grains.New("Safe",
 		grains.OnWrite(depositInVault, func(v *vault, t *grains.Turn, in posting) (none, error) {
-			if v.Balance += in.Amount; v.Balance < vaultFloor {
+			v.Balance += in.Amount
+			if v.Balance < vaultFloor {
 				return none{}, errOverdrawn
 			}
 			sum, _ := vaultLines.Get(t, in.Line)

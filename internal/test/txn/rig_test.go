@@ -43,7 +43,8 @@ var (
 func accounts(parts ...grains.Part[account]) *grains.Kind {
 	return grains.New("Account", append(parts,
 		grains.OnWrite(add, func(a *account, _ *grains.Turn, n int) (int, error) {
-			if a.Balance += n; a.Balance < 0 {
+			a.Balance += n
+			if a.Balance < 0 {
 				return 0, noFunds
 			}
 			return a.Balance, nil

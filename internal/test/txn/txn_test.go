@@ -233,7 +233,8 @@ func TestScansSeeAnAcknowledgedTransaction(t *testing.T) {
 		"find": func(ctx context.Context, r *rig) (found string, err error) {
 			for _, n := range []int{3, 1} {
 				for m, err := range byBalance.Find(ctx, r, n) {
-					if found += fmt.Sprint(m.State.Balance); err != nil {
+					found += fmt.Sprint(m.State.Balance)
+					if err != nil {
 						return found, err
 					}
 				}

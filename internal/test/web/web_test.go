@@ -39,7 +39,8 @@ func boards() *grains.Kind {
 	read := func(b *board, _ *grains.View, _ none) (int, error) { return b.Clicks, nil }
 	return grains.New("Board",
 		grains.OnWrite(add, func(b *board, t *grains.Turn, in click) (int, error) {
-			if b.Clicks += in.By; b.Clicks > 100 {
+			b.Clicks += in.By
+			if b.Clicks > 100 {
 				return 0, tooMany
 			}
 			clicks.Append(t, b.Clicks)

@@ -98,7 +98,8 @@ func (to *Target) setMethod(request proto.Message) {
 	to.Request = q.GetRequest()
 	to.Encoding = q.GetEncoding()
 	to.Strict = q.GetStrict()
-	if to.Method = q.GetMethod(); to.Method == handles.GrainFollow {
+	to.Method = q.GetMethod()
+	if to.Method == handles.GrainFollow {
 		page, _ := feedpage.ParseRequest(q.GetRequest()) // the grain refuses a malformed request
 		to.Feed = page.Feed
 	}

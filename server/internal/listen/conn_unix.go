@@ -42,7 +42,8 @@ func newReadyReader(c *net.TCPConn, read func(fd uintptr, p []byte) (int, error)
 // readNow tries a non-blocking read. It returns false if no data is available yet.
 func (r *readyReader) readNow(fd uintptr) bool {
 	r.buf = r.pool.Get(r.size)
-	if r.n, r.err = r.read(fd, *r.buf); r.err != nil {
+	r.n, r.err = r.read(fd, *r.buf)
+	if r.err != nil {
 		r.drop()
 	}
 	return !errors.Is(r.err, syscall.EAGAIN)

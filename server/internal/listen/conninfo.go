@@ -64,7 +64,8 @@ func newInfo(transport string, state *tls.ConnectionState) *Info {
 		return i
 	}
 	leaf := state.VerifiedChains[0][0]
-	if i.Names = slices.Clone(leaf.DNSNames); len(i.Names) == 0 && leaf.Subject.CommonName != "" {
+	i.Names = slices.Clone(leaf.DNSNames)
+	if len(i.Names) == 0 && leaf.Subject.CommonName != "" {
 		i.Names = []string{leaf.Subject.CommonName}
 	}
 	if user := new(callinfo.Info); len(i.Names) > 0 {

@@ -81,7 +81,8 @@ func (s *stream) Batch(encoded []byte) error {
 		return refused
 	}
 	s.startBatch(b, in)
-	if s.batched += n; s.batched >= flushAfter {
+	s.batched += n
+	if s.batched >= flushAfter {
 		s.batched = 0
 		s.flushBatches()
 	}
@@ -110,7 +111,8 @@ func (s *stream) readBatch(b *batch) (*wire.Batch, error) {
 	if err := wire.ReadBatch(b.encoded, in); err != nil {
 		return nil, err
 	}
-	if b.wide = in.Wide(); b.wide {
+	b.wide = in.Wide()
+	if b.wide {
 		return in, nil
 	}
 	if in.Shard >= s.service.backend.Shards() {
@@ -142,7 +144,8 @@ func (s *stream) startBatch(b *batch, in *wire.Batch) {
 		refused = s.admit(false)
 	}
 	defer b.releaseFromReader() // also if the backend panics
-	switch b.admitted = refused == nil; {
+	b.admitted = refused == nil
+	switch {
 	case refused != nil:
 		for i := range b.List {
 			b.List[i].Err, b.List[i].Left = refused, false
@@ -183,8 +186,11 @@ func (b *batch) fill(s *stream, in *wire.Batch) (places []uint32) {
 		_ = s.shardState(cmd.Shard) // allocates the shard's state
 		if spec == nil {
 			cmd.Err, numbered = errNoMethod(uint32(from.Method)), b.wide
-		} else if cmd.Method = spec.method; s.checksCommands {
-			s.checkCommand(spec, cmd)
+		} else {
+			cmd.Method = spec.method
+			if s.checksCommands {
+				s.checkCommand(spec, cmd)
+			}
 		}
 		if cmd.Err == nil && invalid != nil {
 			cmd.Err, cmd.Left = invalid, false

@@ -42,7 +42,8 @@ func (s *stream) begin(bytes int) error { return s.beginSome(1, bytes) }
 func (s *stream) beginSome(n, bytes int) error {
 	s.passJob()
 	s.yield(n)
-	if s.asked += n; s.asked-s.waited > s.most {
+	s.asked += n
+	if s.asked-s.waited > s.most {
 		return errOverWindow
 	}
 	if c := &s.credit; c.operations >= n && c.bytes >= bytes {

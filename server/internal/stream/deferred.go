@@ -107,7 +107,8 @@ func (s *stream) resumeDeferred() {
 		n++
 	}
 	ops := d.waiting[:n]
-	if d.waiting = d.waiting[n:]; len(d.waiting) == 0 {
+	d.waiting = d.waiting[n:]
+	if len(d.waiting) == 0 {
 		d.waiting = nil
 	}
 	s.mu.Unlock()

@@ -38,7 +38,8 @@ func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
 		if refused != nil {
 			return nil, refused
 		}
-		if s.lastEncoded, s.lastDecoded = s.lastEncoded[:0], decoded; len(encoded) <= 2*callinfo.MaxMetaBytes { // only unknown fields can make it larger
+		s.lastEncoded, s.lastDecoded = s.lastEncoded[:0], decoded
+		if len(encoded) <= 2*callinfo.MaxMetaBytes { // only unknown fields can make it larger
 			s.lastEncoded = append(s.lastEncoded, encoded...)
 		}
 	}

@@ -221,7 +221,8 @@ func (i *interceptor) runInBatch(ctx context.Context) bool {
 		cmd.Settled, cmd.SettledOther = o.Session.Settled, o.Session.SettledOther
 	}
 	ran := s.runAllowed(ctx, cmd, i)
-	switch o.Origin.Node = ran.Node; {
+	o.Origin.Node = ran.Node
+	switch {
 	case ran.Left:
 		o.Passage.MaybeApplied = ran.MaybeApplied
 	case ran.Err != nil:

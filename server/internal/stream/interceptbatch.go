@@ -30,7 +30,8 @@ type allowedBatch struct {
 func (s *stream) runAllowed(ctx context.Context, cmd *op.Command, i *interceptor) *op.Command {
 	s.mu.Lock()
 	if i.large != nil {
-		if cmd.Err = s.awaitReplyRoom(ctx); cmd.Err != nil {
+		cmd.Err = s.awaitReplyRoom(ctx)
+		if cmd.Err != nil {
 			s.mu.Unlock()
 			return cmd
 		}

@@ -73,7 +73,8 @@ func (s *stream) Column(encoded []byte) error {
 	for i, count := range in.GetCounts() {
 		p := &c.slices[i]
 		p.of, p.done = c, p
-		if p.err = refused; refused == nil {
+		p.err = refused
+		if refused == nil {
 			p.err = s.columnOperation(&in, i, key, key+int(count), p)
 		}
 		key += int(count)
@@ -190,7 +191,8 @@ func (p *columnSlice) Completed(epoch uint64, err error) {
 		p.op.Origin.Epoch = epoch
 	}
 	if err == nil {
-		if p.reply = bytes.Clone(p.passage.Reply); p.reply == nil { // cloned because a forwarded reply aliases the owner's frame
+		p.reply = bytes.Clone(p.passage.Reply)
+		if p.reply == nil { // cloned because a forwarded reply aliases the owner's frame
 			p.reply, err = codec.Append([]byte{}, p.op.Reply)
 		}
 	}
@@ -209,7 +211,8 @@ func (c *column) arrive() {
 	reply := &quernv1.StreamColumnReply{Id: c.id, Replies: make([][]byte, len(c.slices))}
 	for i := range c.slices {
 		p := &c.slices[i]
-		if reply.Replies[i] = p.reply; p.err != nil {
+		reply.Replies[i] = p.reply
+		if p.err != nil {
 			reply.Replies[i] = nil
 			reply.Errors = append(reply.Errors, &quernv1.StreamPartError{Part: uint32(i), Error: wire.NewStreamError(p.err)})
 			if c.metrics != nil {

@@ -173,7 +173,8 @@ func (s *stream) deadline(timeoutMS uint32) time.Time {
 
 // prepare decodes, authorizes and validates the operation.
 func (o *operation) prepare(in *wire.Operation) *failure.Error {
-	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
+	o.passage.Hops = in.Hops
+	if in.Hops > 0 && !o.stream.fromNode {
 		return o.stream.service.control.NotNode()
 	}
 	if in.Hops > 0 {

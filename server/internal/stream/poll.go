@@ -60,7 +60,8 @@ func (s *stream) deferPoll(o *operation) bool {
 		return false
 	}
 	d := deferredReply{id: o.id, raw: o.passage.Reply, reply: out.GetReply(), digest: out.GetDigest(), version: out.GetVersion()}
-	if d.cost = deferredOverhead + len(d.raw); !p.sharesLast(d.reply) {
+	d.cost = deferredOverhead + len(d.raw)
+	if !p.sharesLast(d.reply) {
 		d.cost += len(d.reply)
 	}
 	if p.bytes+d.cost > deferredBytes && len(p.deferred) > 0 {

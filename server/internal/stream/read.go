@@ -106,7 +106,8 @@ func (s *stream) openSession(shard uint32) {
 // yield lets other goroutines run from time to time. The argument is the number of operations
 // processed since the last call.
 func (s *stream) yield(operations int) {
-	if s.unyielded += operations; s.unyielded < streamBurst {
+	s.unyielded += operations
+	if s.unyielded < streamBurst {
 		return
 	}
 	s.unyielded = 0
@@ -123,7 +124,8 @@ func (s *stream) yield(operations int) {
 // streamTurn. Most streams block after a frame anyway to wait for the next frame, but a client
 // that sends continuously must not monopolize the processor.
 func (s *stream) yieldAfter(after time.Duration) {
-	if s.worked += after; s.worked < streamTurn {
+	s.worked += after
+	if s.worked < streamTurn {
 		return
 	}
 	runtime.Gosched()

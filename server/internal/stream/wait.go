@@ -43,7 +43,8 @@ func (s *stream) beginWait(o *operation) error {
 	s.waits[id] = nil
 	s.pending--
 	s.bytes -= o.bytes
-	if o.waits = true; poll {
+	o.waits = true
+	if poll {
 		s.polls.waiting++
 		s.polls.weight += op.PollWeight(o.bytes)
 		s.service.limiter.Leave(true) // polls have their own limits

@@ -24,7 +24,8 @@ func (o *outgoing) take(b []byte) []byte {
 	b = slices.Grow(b, o.len())
 	for _, section := range []*[]byte{&o.origins, &o.sessions, &o.replies, &o.last} {
 		b = append(b, *section...)
-		if *section = (*section)[:0]; cap(*section) > keptBuffer {
+		*section = (*section)[:0]
+		if cap(*section) > keptBuffer {
 			*section = nil
 		}
 	}
@@ -132,7 +133,8 @@ func (s *stream) flush() error {
 	last := s.out.take(s.buffer[:0])
 	s.sealed = nil
 	s.mu.Unlock()
-	if s.buffer = last; cap(last) > keptBuffer {
+	s.buffer = last
+	if cap(last) > keptBuffer {
 		s.buffer = nil
 	}
 	var err error

@@ -143,7 +143,8 @@ func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
 	if !ok {
 		return fmt.Errorf("server: cannot unmarshal into %T: not a raw message", message)
 	}
-	if m.json = c != "proto"; m.json {
+	m.json = c != "proto"
+	if m.json {
 		data, err = textfile.UTF8(data)
 	}
 	m.bytes = append([]byte(nil), data...)

@@ -249,7 +249,8 @@ func (s *viewStream) cursorAt(seq uint64, at time.Time) string {
 
 func (s *viewStream) sendReply(u *handles.Update) error {
 	event := viewEvent{View: s.index}
-	if s.sent = true; !u.Heartbeat {
+	s.sent = true
+	if !u.Heartbeat {
 		event.Reply = u.Reply
 	}
 	return s.shared.send(event)

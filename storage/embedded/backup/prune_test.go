@@ -146,7 +146,8 @@ func rivals(t *testing.T, chance *rand.Rand) {
 		for range 1 << chance.IntN(7) {
 			changes := last[i] == "put" || last[i] == "delete"
 			op, running := steps[i]()
-			if last[i] = op; changes {
+			last[i] = op
+			if changes {
 				have := len(all.backups(t))
 				if have < reached {
 					t.Errorf("%d backups are left of %d", have, reached)

@@ -246,7 +246,8 @@ func (d *DB) Release() {
 func (d *DB) Retire(idle func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.idle = idle; d.mu.users == 0 {
+	d.mu.idle = idle
+	if d.mu.users == 0 {
 		go idle()
 	}
 }

@@ -142,7 +142,8 @@ func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.ite
 // next returns the next record and advances past it.
 func (r *run) next() Item {
 	one := r.items[0]
-	if r.items = r.items[1:]; len(r.items) == 0 && r.most > 0 {
+	r.items = r.items[1:]
+	if len(r.items) == 0 && r.most > 0 {
 		r.keys.skip(one.Key)
 		r.take()
 	}

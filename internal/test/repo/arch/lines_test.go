@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -51,6 +52,9 @@ func TestPacked(t *testing.T) {
 		"switch f(); v.(type) {}":             true,
 		"a.x, a.y, b.z = 1, 2, 3":             true,
 		"if a.x, a.y, a.z = 1, 2, 3; true {}": true,
+		"if a.x = 1; ok {}":                   true,
+		"if n += 2; n > 9 {}":                 true,
+		"if a.x, err = f(); err != nil {}":    false,
 		"if err := f(); err != nil {}":        false,
 		"a.x, a.y = a.y, a.x":                 false,
 		"a.x, a.y, a.z = f()":                 false,
@@ -90,10 +94,24 @@ func packed(n ast.Node) string {
 			return "the statement assigns three or more fields; assign each on its own line"
 		}
 	}
-	switch header.(type) {
-	case *ast.ExprStmt, *ast.IncDecStmt, *ast.SendStmt:
+	if hidesEffect(header) {
 		return "the header has a statement that only has a side effect; put it on its own line"
+	}
+	return ""
+}
+
+// hidesEffect reports whether the statement in a header does anything but give a variable a new value.
+func hidesEffect(header ast.Stmt) bool {
+	switch header := header.(type) {
+	case nil:
+		return false
+	case *ast.AssignStmt:
+		setsVariable := slices.ContainsFunc(header.Lhs, func(target ast.Expr) bool {
+			_, ok := target.(*ast.Ident)
+			return ok
+		})
+		return !setsVariable || (header.Tok != token.DEFINE && header.Tok != token.ASSIGN)
 	default:
-		return ""
+		return true
 	}
 }

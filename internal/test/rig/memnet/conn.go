@@ -107,7 +107,8 @@ func (c *conn) tryRead(p []byte) (n int, again time.Time, err error) {
 		}
 		copied := copy(p[n:], s.data)
 		n += copied
-		if s.data = s.data[copied:]; len(s.data) == 0 {
+		s.data = s.data[copied:]
+		if len(s.data) == 0 {
 			c.incoming = c.incoming[1:]
 		}
 	}
@@ -136,7 +137,8 @@ func (c *conn) Write(p []byte) (int, error) {
 func (c *conn) send(data []byte) time.Time {
 	arrives := time.Now().Add(c.host.network.transit(link{c.host.ip, c.peer.host.ip}))
 	if to := c.peer; !to.closed {
-		if to.incoming = append(to.incoming, segment{data, arrives}); len(to.incoming) == 1 {
+		to.incoming = append(to.incoming, segment{data, arrives})
+		if len(to.incoming) == 1 {
 			to.signal()
 		}
 	}
