@@ -239,7 +239,8 @@ func (a *attempt) panicked(reason any) error {
 	s := a.activation.owner
 	s.counts.panics.Add(1)
 	s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Panicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
-	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack", a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)))
+	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack%s",
+		a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)), a.run.Remark)
 }
 
 // returned takes the result of an attempt. It drops the result of an attempt that was canceled or

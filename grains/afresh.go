@@ -65,13 +65,22 @@ func (t *innerCalls) noteRefusal(w *namedWrite, e *failure.Error) {
 // refusal that the run itself receives never says so: it may become part of a later write, which must be the
 // same in every run.
 func (t *innerCalls) explainReplay(err error) error {
-	t.naming.Lock()
-	defer t.naming.Unlock()
 	e, ok := err.(*failure.Error)
-	if !ok || e.Reason != failure.HandlerFailed || t.refusal == "" {
+	remark := t.replayRemark()
+	if !ok || e.Reason != failure.HandlerFailed || remark == "" {
 		return err
 	}
 	explained := *e
-	explained.Message += " (" + t.refusal + "; " + kind.ReplayNote + ")"
+	explained.Message += remark
 	return &explained
+}
+
+// replayRemark returns the text that explainReplay adds, or "" if no write has been refused.
+func (t *innerCalls) replayRemark() string {
+	t.naming.Lock()
+	defer t.naming.Unlock()
+	if t.refusal == "" {
+		return ""
+	}
+	return " (" + t.refusal + "; " + kind.ReplayNote + ")"
 }

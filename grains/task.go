@@ -253,6 +253,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	}
 	t := &TaskTurn{of: m.kind, attempt: run}
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
+	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
 	out, err := task.attempt(t, in)
 	if err != nil {
 		return nil, t.explainReplay(attemptError(m, err))

@@ -61,6 +61,8 @@ type TaskRun struct {
 	// Log and Invoker are as in [Shard].
 	Log     *slog.Logger
 	Invoker handles.Invoker
+	// Remark is set when the attempt ends. If it has panicked, the remark is appended to its error.
+	Remark string
 }
 
 // TaskResult describes a task that has ended, for the turn in which its grain receives the result.

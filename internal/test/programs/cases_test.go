@@ -33,6 +33,11 @@ func TestCases(t *testing.T) {
 			{verb: wait, hours: 1},
 			refusesLater,
 		},
+		"an attempt that panics after a refusal reports the replay": {
+			sendTo("a", spec.Write, starts(
+				invokes(callOf(stepOn("b", spec.Write, spec.Action{Op: spec.Refuse}))),
+				spec.Action{Op: spec.Panic, N: 1})),
+		},
 	}
 	for name, commands := range cases {
 		t.Run(name, func(t *testing.T) {

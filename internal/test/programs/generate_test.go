@@ -393,10 +393,7 @@ func (g *generator) task() spec.Action {
 	case 0, 1, 2:
 		a.Script.Actions = append(a.Script.Actions, g.action("", spec.Fail))
 	case 3:
-		a.Script.Actions = append(a.Script.Actions, g.action("", spec.Refuse))
-	case 4:
-		// An attempt that panics does not yet say that its retries replay a refusal, so it makes no calls.
-		a.Script.Actions = []spec.Action{g.action("", spec.Panic)}
+		a.Script.Actions = append(a.Script.Actions, g.action("", oneOf(g, spec.Refuse, spec.Panic)))
 	}
 	return a
 }
