@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -59,7 +60,7 @@ func tryOn(ctx context.Context, p *process, try func(context.Context, *process) 
 }
 
 func (r *runner) noteTrouble(err error) {
-	r.log.Info("transient error", "err", err)
+	r.log.Info("transient error", slog.Any("err", err))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.trouble == nil && !errors.Is(err, errAgain) {
@@ -110,7 +111,7 @@ func (r *runner) perform(q request, try func(context.Context, *process) (answer,
 
 // conclude tells the model how a call has ended.
 func (r *runner) conclude(q request, out answer, err error) {
-	r.log.Info("reply", "call", q, "text", out.Text, "err", err)
+	r.log.Info("reply", slog.Any("call", q), slog.Any("text", out.Text), slog.Any("err", err))
 	if isTransient(err) && !q.mayRepeat(err) {
 		r.noteTrouble(err)
 		r.note(func(m *spec.Model) { m.Abandon(q.ticket) })

@@ -87,7 +87,7 @@ func (c *cluster) start(i int) error {
 		Kinds:         []*grains.Kind{c.kind},
 		ResidentLimit: residentsPerShard * int(c.shards),
 		MemoryBudget:  64 << 20,
-		Logger:        c.log.With("node", name),
+		Logger:        c.log.With(slog.String("node", name)),
 	}
 	env := node.Environment{
 		Store:   c.store.connect(p, c.lanes),

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"time"
@@ -121,7 +122,7 @@ func (r *runner) hold(c *command) error {
 	}
 	for _, inner := range c.during {
 		pass(moment)
-		r.log.Info("during the hold", "text", inner)
+		r.log.Info("during the hold", slog.Any("text", inner))
 		if !slices.Contains(disturbances, inner.verb) && st.activity().holds > 0 {
 			r.reached.add(whileHeld, string(inner.verb), r.cluster.Load().placement())
 		}
@@ -288,7 +289,7 @@ func (r *runner) export() error {
 	if err != nil {
 		return fmt.Errorf("export: %w", err)
 	}
-	r.log.Info("exported", "file", file)
+	r.log.Info("exported", slog.String("file", string(file)))
 	old.destroy()
 	// An import compares epochs with both clocks. No node runs now, so the bubble's clock catches up at no cost.
 	pass(time.Duration(r.ahead.Swap(0)))
@@ -329,7 +330,7 @@ func (r *runner) importFile(content []byte) error {
 			Target:   p,
 			File:     file,
 			Progress: func(string, int64, int64, string) {},
-			Warn:     func(message string) { r.log.Warn("import", "warning", message) },
+			Warn:     func(message string) { r.log.WarnContext(ctx, "import", slog.String("warning", message)) },
 			Paused:   func() {},
 		}
 		if _, err := importer.Compare(ctx); err != nil {
@@ -351,7 +352,7 @@ func (r *runner) checkTypes() error {
 		Store:  node.StoreMemory,
 		Kinds:  []*grains.Kind{incompatible(int(r.release.Load()))},
 		Paused: true,
-		Logger: r.log.With("node", "check"),
+		Logger: r.log.With(slog.String("node", "check")),
 	}
 	var refusal error
 	r.record(func(m *spec.Model) error {

@@ -104,7 +104,7 @@ func (r *runner) run(p *program) error {
 		return err
 	}
 	for i, c := range p.commands {
-		r.log.Info("command", "number", i+1, "text", c)
+		r.log.Info("command", slog.Int("number", i+1), slog.Any("text", c))
 		if err := r.runCommand(c); err != nil {
 			return fmt.Errorf("command %d: %w", i+1, err)
 		}

@@ -41,8 +41,8 @@ type turn struct {
 }
 
 // run performs a script on a draft. If the reply is an error, the caller must discard the draft.
-func (t turn) run(d *draft, s *Script) (reply Reply, ok bool) {
-	t.seen = slices.Clone(t.seen)
+func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
+	t.seen = slices.Clone(t.seen) // other worlds share the replies of a job's calls
 	refuses := false
 	for i, a := range s.Actions {
 		t.perform(d, a, fmt.Sprint(t.id, ".", i))
