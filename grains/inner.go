@@ -124,7 +124,8 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		return t.write(ctx, to, by, op, w)
 	}
 	err := t.write(ctx, to, by, op, w)
-	if !isResult(err) {
+	purged := errors.Is(err, failure.Purged) // the write had a result, so the next one is not its retry
+	if !purged && !isResult(err) {
 		t.naming.Lock()
 		defer t.naming.Unlock()
 		t.failed = append(t.failed, *w)
@@ -133,8 +134,8 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	taken := t.takeSnapshots(op)
 	e, _ := errors.AsType[*failure.Error](err)
 	switch {
-	case err == nil:
-		return nil
+	case err == nil, purged:
+		return err
 	case e.Reason != failure.IDReused:
 		t.noteRefusal(w, e)
 		return err

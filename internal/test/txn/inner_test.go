@@ -26,7 +26,7 @@ func retried(t *testing.T, test func(r *rig, run func(body func(t inner, n int) 
 	for name, asTask := range map[string]bool{"task": true, "slow handler": false} {
 		t.Run(name, func(t *testing.T) {
 			var next func(t inner) error
-			kind := accounts(
+			kind := payments(
 				grains.OnWrite(begin, func(_ *account, t *grains.Turn, asTask bool) (none, error) {
 					if asTask {
 						chore.Start(t, none{})
@@ -88,6 +88,29 @@ func TestEachRunGetsANewSnapshot(t *testing.T) {
 			return nil
 		})
 		r.want(balance, map[string]int{bob: 3, cat: 1})
+	})
+}
+
+func TestAPurgedWriteKeepsItsPosition(t *testing.T) {
+	retried(t, func(r *rig, run func(func(inner, int) error)) {
+		run(func(t inner, n int) error {
+			_, err := add.Call(t, t, bob, 1)
+			if n == 1 {
+				write(r, erase, bob, none{})
+				return errBroken
+			}
+			if !errors.Is(err, failure.Purged) {
+				r.t.Errorf("run %d, first write: %v", n, err)
+			}
+			if _, err := add.Call(t, t, bob, 1); err != nil {
+				r.t.Errorf("run %d, second write: %v", n, err)
+			}
+			if n == 2 {
+				return errBroken
+			}
+			return nil
+		})
+		r.want(balance, map[string]int{bob: 1})
 	})
 }
 
