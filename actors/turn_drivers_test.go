@@ -153,9 +153,10 @@ func randomCaller(random *rand.Rand) *callinfo.Info {
 }
 
 // openTills gives each till its table. A new table takes the shard's next number, which depends on the
-// order of the turns.
+// order of the turns. So does an index that becomes complete.
 func openTills(t *testing.T, r *rig) {
 	t.Helper()
+	pass(time.Second)
 	for _, key := range []string{"0", "1", "2", "3", "total"} {
 		if _, err := tillSell.Call(t.Context(), r, "{x}"+key, sale{}); err != nil {
 			t.Fatal(err)
@@ -200,10 +201,9 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 	synctest.Test(t, func(t *testing.T) {
 		b := &batcher{rig: newRig(t, ways[way](), withRogue, withTills(t)), queued: isQueued(way)}
 		random := rand.New(rand.NewPCG(seed, 0))
-		pass(time.Second) // the index becomes complete, which takes one of the shard's numbers
+		openTills(t, b.rig)
 		session := b.mustOpen(t, "{x}")
 		const keys = 4
-		openTills(t, b.rig)
 		stayed := false
 		for round := range uint64(150) {
 			var in handles.Session
