@@ -41,6 +41,8 @@ type Environment struct {
 	Dedup actors.DedupLimits
 	// EntryCacheBytes, if not zero, limits the cached entries of tables and feeds.
 	EntryCacheBytes int
+	// ClientMemory, if not zero, is the number of bytes for connections, requests and watches.
+	ClientMemory int64
 	// Features replaces the features of this release.
 	Features cluster.Features
 	// Replica can adjust the options of the replicated store. The function is called each time the

@@ -1,13 +1,15 @@
 package node
 
 import (
+	"cmp"
+
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/server"
 )
 
 // limitClients gives connections, requests and watches a quarter of the node's memory.
 func (n *Node) limitClients() {
-	limit := int64(machine.FindMemory().Bytes / 4)
+	limit := cmp.Or(n.env.ClientMemory, int64(machine.FindMemory().Bytes/4))
 	if limit == 0 {
 		return
 	}

@@ -217,7 +217,8 @@ func TestAlertsFire(t *testing.T) {
 	m := openMember(t)
 	gone := open(t, quern.Config{Store: quern.StoreMemory, Shards: 8})
 	forgetful := open(t, quern.Config{Store: quern.StoreMemory, Consul: m.consul.Addr(), Cluster: "forgetful", Shards: 8})
-	var nodes []string
+	crowded := openCrowded(t)
+	nodes := []string{crowded.HTTPAddr()}
 	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openAhead(t), openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}
@@ -245,9 +246,10 @@ func TestAlertsFire(t *testing.T) {
 			}
 			return err
 		},
-		"QuernMessagesKept": func(ctx context.Context) error { _, err := sends.Call(ctx, lone, "k", 0); return err },
-		"QuernCommitsSlow":  func(ctx context.Context) error { _, err := m.node.Counter("k").Add(ctx, 1); return err },
-		"QuernCallsFail":    func(ctx context.Context) error { return post(ctx, full.HTTPAddr()) },
+		"QuernMessagesKept":     func(ctx context.Context) error { _, err := sends.Call(ctx, lone, "k", 0); return err },
+		"QuernCommitsSlow":      func(ctx context.Context) error { _, err := m.node.Counter("k").Add(ctx, 1); return err },
+		"QuernCallsFail":        func(ctx context.Context) error { return post(ctx, full.HTTPAddr()) },
+		"QuernClientMemoryFull": func(ctx context.Context) error { return stallUploads(ctx, t, crowded.HTTPAddr()) },
 		"QuernMemoryTight": func(ctx context.Context) error {
 			names := make([]string, 10_000)
 			for i := range names {
