@@ -68,11 +68,11 @@ func (ml *mail) refuseBacklogged(sent []kind.Message) error {
 	return nil
 }
 
-// Backlog describes a grain at which many messages wait, and TaskBacklog a task whose attempts wait.
-type (
-	Backlog     = troubles.Backlog
-	TaskBacklog = slots.Backlog
-)
+// Backlog describes a grain at which many messages wait.
+type Backlog = troubles.Backlog
+
+// TaskBacklog describes a task whose attempts wait.
+type TaskBacklog = slots.Backlog
 
 // Backlogs returns up to limit grains in memory that have the largest backlogs, and all tasks whose attempts wait.
 func (r *Runtime) Backlogs(limit int) ([]Backlog, []TaskBacklog) {

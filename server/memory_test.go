@@ -143,7 +143,8 @@ func TestClientsStayWithinTheirMemory(t *testing.T) {
 			conn := c.dial(memoryGRPC)
 			f, err := wire.Dial(c.t.Context(), conn, testTimeout, wire.ConnConfig{MaxFrame: uploadBytes})
 			return func() string {
-				go conn.Write(append(binary.BigEndian.AppendUint32([]byte{1}, uploadBytes), upload...))
+				frame := append(binary.BigEndian.AppendUint32([]byte{1}, uploadBytes), upload...)
+				go func() { _, _ = conn.Write(frame) }() // fails if the node refuses the frame
 				for err == nil {
 					_, err = f.Recv()
 				}

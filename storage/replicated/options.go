@@ -60,6 +60,8 @@ const (
 // Deprecated: Use Stage.
 type Step = Stage
 
+// These are other names for the stages.
+//
 // Deprecated: Use the constants whose names begin with Stage.
 const (
 	StepSave    = StageSave
