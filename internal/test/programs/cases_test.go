@@ -49,6 +49,18 @@ func TestCases(t *testing.T) {
 	}
 }
 
+// TestAnEntryWaitsForANewerNode ends a hold on an upgraded node, while the subscriber's node is still the old one.
+func TestAnEntryWaitsForANewerNode(t *testing.T) {
+	publish := stepOn("d", spec.Write, spec.Action{Op: spec.Subscribe, To: "c"}, spec.Action{Op: spec.Append, Value: 1})
+	p := &program{setup: setup{nodes: 3, shards: 4}, commands: []*command{
+		{verb: hold, calls: []*spec.Call{transactionOf("b", publish)}, gate: delayVerdict, during: []*command{{verb: upgrade}}},
+		{verb: wait, hours: 1},
+	}}
+	if _, err := run(t, p, silent); err != nil {
+		t.Errorf("%v\n\n%v", p, err)
+	}
+}
+
 // lastScript is the ID of the latest script of a case.
 var lastScript int
 

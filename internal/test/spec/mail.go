@@ -178,6 +178,9 @@ func (w *world) deliver(m message) {
 	switch {
 	case m.doubtful && w.either():
 		w.edit(m.to).remove(m.id)
+	case m.isEntry() && w.rolling && w.either():
+		// A node of the earlier release cannot read an entry of the later one.
+		w.retryLater(m)
 	case m.poisoned:
 		w.refuseEntry(m)
 	case m.note != "":
@@ -209,11 +212,15 @@ func (w *world) handle(m message, t turn, d *draft) {
 		w.edit(m.to).remove(m.id)
 		w.post(message{id: m.id + " returned", to: m.from.Key, method: m.method, note: NoteRefusal(m.to)})
 	default:
-		// A message whose handler fails is retried until it succeeds.
-		failed := w.edit(m.to).find(m.id)
-		failed.retryAt = w.hour + 1
-		failed.doubtful = false
+		w.retryLater(m)
 	}
+}
+
+// retryLater ends a turn that has failed. Its message is retried until it succeeds.
+func (w *world) retryLater(m message) {
+	failed := w.edit(m.to).find(m.id)
+	failed.retryAt = w.hour + 1
+	failed.doubtful = false
 }
 
 // takeNote runs the handler of an entry, a returned message or the result of a task.

@@ -73,7 +73,10 @@ func (m *Model) Disturb() { m.change(func(w *world) { w.faulty = true }) }
 func (m *Model) Settle() error {
 	settled := func(w *world) bool { return len(w.events()) == 0 }
 	err := m.search(settled, settled)
-	m.change(func(w *world) { w.faulty = false })
+	m.change(func(w *world) {
+		w.faulty = false
+		w.rolling = false
+	})
 	return err
 }
 
@@ -87,8 +90,13 @@ func (m *Model) Pass(hours int) error {
 // Pause reports that the settled grains have been paused or resumed.
 func (m *Model) Pause(paused bool) { m.change(func(w *world) { w.paused = paused }) }
 
-// Upgrade reports that the nodes now run the given release.
-func (m *Model) Upgrade(release int) { m.change(func(w *world) { w.release = release }) }
+// Upgrade reports that one node after another gets the given release. All have it by the next Settle.
+func (m *Model) Upgrade(release int) {
+	m.change(func(w *world) {
+		w.release = release
+		w.rolling = true
+	})
+}
 
 // Import reports that the grains have been imported into a new cluster.
 func (m *Model) Import() { m.change(func(w *world) { w.cluster++ }) }

@@ -10,6 +10,8 @@ type world struct {
 	hour int
 	// release is the version of the state's type in the program that the nodes run.
 	release int
+	// rolling is set while some nodes may still run the earlier release.
+	rolling bool
 	// cluster counts the imports into new clusters.
 	cluster int
 	// paused is set between PauseGrains and ResumeGrains.
