@@ -67,6 +67,8 @@ func (d *dedup) eraseTurn(c *call, of *quernv1.HoldReceipt) {
 			d.store(e, erased, result.At)
 			c.wrote = true
 		}
+	} else {
+		s.transactions.noteLostReceipt()
 	}
 	s.gate.answer(g, 0, c, nil)
 }

@@ -174,6 +174,9 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.FromKind, msg.FromKey = g.kind.kind.Name(), g.key
 		msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
 		msg.SentAtMs, msg.DueAtMs = s.now(), sent.Due
+		if sent.Due != 0 && sent.Ran.At != 0 { // reminders that became due during a hold keep their order
+			msg.SentAtMs = sent.Ran.At
+		}
 		msg.bytes = msg.measure() + sent.Size
 		if sent.Due <= s.now() {
 			msg.chain = ml.pace.chain
@@ -280,7 +283,7 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	msg.stored = false
 	msg.change = 0
 	before := ib.weight()
-	ib.add(g, msg, s.now())
+	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)

@@ -36,6 +36,8 @@ type transactions struct {
 	alone *grain
 	// tries has the running tries, by their numbers.
 	tries map[uint64]*transaction
+	// lostReceipts counts the receipts that purges have followed to this shard without finding a result.
+	lostReceipts uint64
 	// loadWaiters contains the calls that need the stored decisions.
 	// Invariant: empty once those are loaded.
 	loadWaiters waitQueue

@@ -44,6 +44,16 @@ func (tx *transactions) keepReceipts(c *call, refused bool) {
 	}
 }
 
+// noteLostReceipt records that a purge has asked for a result that this shard does not have, or not yet.
+func (tx *transactions) noteLostReceipt() { tx.lostReceipts++ }
+
+// mayLackReceipt reports whether a purge may have used up a receipt of a refused transaction. Unlike a hold, a
+// refusal does not keep its grain from being purged before the home has stored the result. No later purge would
+// find that result, so the transaction must ask its grains again.
+func (tx *transactions) mayLackReceipt(t *transaction) bool {
+	return t.refusal != nil && (t.home != tx || t.lostReceipts != tx.lostReceipts)
+}
+
 // awaitPurges delays a retry until the purges of its grains have reached the stored result. A purge is
 // acknowledged before that, and so is a transaction whose hold will purge.
 func (tx *transactions) awaitPurges(c *call) {

@@ -63,6 +63,8 @@ type transaction struct {
 	// refusal is the error of the step with the index refusedStep, if a party has refused.
 	refusal     error
 	refusedStep uint32
+	// lostReceipts is the home's count of that name when the last try began.
+	lostReceipts uint64
 	// purgesAwaited is set once a retry may get the stored result.
 	purgesAwaited bool
 }
@@ -178,6 +180,7 @@ func (tx *transactions) beginTry(t *transaction) {
 		tx.tries = make(map[uint64]*transaction)
 	}
 	t.home = tx
+	t.lostReceipts = tx.lostReceipts
 	t.try = tx.shard.numbers.next()
 	tx.tries[t.try] = t
 }

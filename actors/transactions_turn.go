@@ -30,6 +30,9 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.abort()
 		return
 	}
+	if own != nil && tx.mayLackReceipt(t) {
+		t.refusal = nil
+	}
 	if t.refusal == nil {
 		if tx.blocked(c) {
 			return

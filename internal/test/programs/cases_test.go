@@ -12,7 +12,17 @@ func TestCases(t *testing.T) {
 	refusesLater := sendTo("a", spec.Slow,
 		invokes(callOf(stepOn("b", spec.Write))), spec.Action{Op: spec.Fail, N: 1}, spec.Action{Op: spec.Refuse})
 	refusesLater.calls[0].IdempotencyKey = "k"
+	remind := func(hours int, a spec.Action) spec.Action {
+		return spec.Action{Op: spec.Send, To: "a", Method: spec.Write, Script: scriptOf(a, spec.Action{Op: spec.Note}), After: &hours}
+	}
 	cases := map[string][]*command{
+		"reminders that become due during a hold run in the order of their times": {{
+			verb: hold,
+			calls: []*spec.Call{transactionOf("c",
+				stepOn("a", spec.Write, remind(1, spec.Action{Op: spec.Append, Value: 5}), remind(0, spec.Action{Op: spec.Look})))},
+			gate:   refuseEnds,
+			during: []*command{{verb: wait, hours: 1}},
+		}},
 		"a job's transaction has its grain as the caller": {
 			sendTo("a", spec.Write, starts(invokes(transactionOf("b", stepOn("c", spec.Read, who))))),
 			sendTo("a", spec.Slow, invokes(transactionOf("b", stepOn("c", spec.Internal, who)))),
@@ -55,6 +65,24 @@ func TestAnEntryWaitsForANewerNode(t *testing.T) {
 	p := &program{setup: setup{nodes: 3, shards: 4}, commands: []*command{
 		{verb: hold, calls: []*spec.Call{transactionOf("b", publish)}, gate: delayVerdict, during: []*command{{verb: upgrade}}},
 		{verb: wait, hours: 1},
+	}}
+	if _, err := run(t, p, silent); err != nil {
+		t.Errorf("%v\n\n%v", p, err)
+	}
+}
+
+// TestAPurgeOvertakesARefusal purges a grain after it has refused, and before the home has stored that refusal.
+func TestAPurgeOvertakesARefusal(t *testing.T) {
+	refused := transactionOf("c",
+		stepOn("a", spec.Write, spec.Action{Op: spec.Send, To: "a", Method: spec.Write, Script: scriptOf()}),
+		stepOn("b", spec.Read, spec.Action{Op: spec.Refuse}))
+	refused.IdempotencyKey = "k"
+	purge := callOf(stepOn("b", spec.Write, spec.Action{Op: spec.Purge}))
+	p := &program{setup: setup{nodes: 1, shards: 2}, commands: []*command{
+		{verb: export},
+		{verb: send, calls: []*spec.Call{purge, refused}},
+		{verb: erase, key: "b"},
+		{verb: send, calls: []*spec.Call{refused}},
 	}}
 	if _, err := run(t, p, silent); err != nil {
 		t.Errorf("%v\n\n%v", p, err)

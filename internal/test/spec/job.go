@@ -37,7 +37,9 @@ func (w *world) busy(key string) bool {
 func (w *world) beginSlowCall(ticket int, in invocation) {
 	s := in.Steps[0]
 	// An unfinished call belongs to its user, who is stored under the idempotency key, within reach of a purge.
+	// That record is kept a little longer than a result, so that it outlasts the results of the handler's writes.
 	if in.caller.User != "" {
+		in.expires++
 		w.remember(in, result{reply: unfinished, named: []string{s.To}})
 	}
 	t := turn{id: in.id, caller: in.caller, now: w.hour, due: w.hour}
