@@ -35,7 +35,8 @@
 //   - OUTCOME_UNKNOWN: the operation was sent, but the client received no reply that shows whether
 //     the operation was applied.
 //   - DEADLINE_EXCEEDED and CANCELED: the caller's context is done, and the operation may have
-//     been applied. The error wraps the context's error.
+//     been applied. It may also still be on its way, and be applied after the caller's later
+//     operations. The error wraps the context's error.
 //
 // # Batching
 //

@@ -20,7 +20,8 @@ const endlessLease = 24 * time.Hour
 // If the streams are reliable, no waiter loses its position, so the order of the waiters is checked too.
 //
 // A caller that gives up relies on its session to keep its request from arriving after its release. The
-// workload therefore needs a plan that keeps all sessions.
+// workload therefore needs a plan that keeps all sessions. Callers give up only if their client has one
+// connection, because a release on another connection could overtake the request.
 type queues struct {
 	world *world
 
@@ -48,7 +49,7 @@ func (q *queues) operate(k *worker) {
 	u := waiter{worker: k, queues: q, index: k.IntN(len(q.histories)), owner: fmt.Sprint("waiter", k.newID())}
 	u.lock = k.client.Lock(queueKey(u.index))
 	patience := longPatience
-	if q.world.standalone.rough && k.oneIn(4) {
+	if s := q.world.standalone; s.rough && k.oneIn(4) && s.connections == 1 {
 		patience = time.Millisecond + k.upTo(300*time.Millisecond)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
