@@ -636,7 +636,10 @@ func TestHeartbeats(t *testing.T) {
 func TestManyWatchers(t *testing.T) {
 	t.Parallel()
 	watchers := tier.Size(1_000, 10_000)
-	r := newRig(t, newMemory())
+	r := newRig(t, newMemory(), func(c *actors.Config) { // all watches may arrive before the shard runs
+		c.QueueLimit = 2 * watchers
+		c.WaitLimit = 2 * watchers
+	})
 	const rounds = 20
 	var begun, done sync.WaitGroup
 	begun.Add(watchers)
