@@ -73,9 +73,11 @@ func (t *turn) send(d *draft, a Action, id string) {
 	if a.After != nil {
 		m.due = t.now + *a.After
 	}
-	// A schedule that is set again continues with the new request, and an overdue tick still runs.
+	// A schedule that is set again continues with the new request, and an overdue tick still runs. That
+	// does not hold for one whose first tick is more than a period away.
 	for _, old := range d.scheduled {
-		if m.every != 0 && a.After == nil && old.name == m.name && old.every == m.every {
+		same := m.every != 0 && a.After == nil && old.name == m.name && old.every == m.every
+		if same && old.due <= t.now+m.every {
 			m.due = old.due
 		}
 	}
