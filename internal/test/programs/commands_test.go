@@ -212,8 +212,16 @@ func (r *runner) move(key string) error {
 	for began := time.Now(); c.ownerOf(key) == owner && time.Since(began) < takeover; {
 		pass(calm)
 	}
-	return owner.SetNodeState(r.life, owner.Name(), "ready")
+	failed := c.ownerOf(key) == owner
+	err := owner.SetNodeState(r.life, owner.Name(), "ready")
+	if failed {
+		pass(graceAfterMove)
+	}
+	return err
 }
+
+// graceAfterMove exceeds the time for which a shard starts no task after its move has been called off.
+const graceAfterMove = 4 * time.Second
 
 // upgrade restarts one node at a time with release 2.
 func (r *runner) upgrade() error {
