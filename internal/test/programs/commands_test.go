@@ -212,16 +212,9 @@ func (r *runner) move(key string) error {
 	for began := time.Now(); c.ownerOf(key) == owner && time.Since(began) < takeover; {
 		pass(calm)
 	}
-	failed := c.ownerOf(key) == owner
-	err := owner.SetNodeState(r.life, owner.Name(), "ready")
-	if failed {
-		pass(graceAfterMove)
-	}
-	return err
+	r.moveFailed = r.moveFailed || c.ownerOf(key) == owner
+	return owner.SetNodeState(r.life, owner.Name(), "ready")
 }
-
-// graceAfterMove exceeds the time for which a shard starts no task after its move has been called off.
-const graceAfterMove = 4 * time.Second
 
 // upgrade restarts one node at a time with release 2.
 func (r *runner) upgrade() error {

@@ -25,6 +25,8 @@ const (
 	// After a fault, calmAfterFaults must also exceed the pauses between their retries.
 	calm            = 250 * time.Millisecond
 	calmAfterFaults = 1500 * time.Millisecond
+	// calmAfterMove exceeds the time for which a shard starts no task after its move has failed.
+	calmAfterMove = 10 * time.Second
 )
 
 // A runner runs one program, and shows the model what happens.
@@ -42,6 +44,9 @@ type runner struct {
 	// follower has a token while no query is using the follower.
 	follower chan *follower
 	reached  coverage
+
+	// moveFailed is set if a shard has not moved in time during the command.
+	moveFailed bool
 
 	// pending counts the clients' requests that have not ended.
 	pending atomic.Int32
@@ -116,6 +121,7 @@ func (r *runner) run(p *program) error {
 func (r *runner) runCommand(c *command) error {
 	r.disturbed = false
 	r.trouble = nil
+	r.moveFailed = false
 	r.store().plan(c.mishap)
 	if err := r.begin(c); err != nil {
 		return err
@@ -198,6 +204,9 @@ func (r *runner) awaitIdle() error {
 		enough := calm
 		if r.disturbed {
 			enough = calmAfterFaults
+		}
+		if r.moveFailed {
+			enough = calmAfterMove
 		}
 		if !r.busy() && time.Since(a.changed) >= enough && (a.inTransit == 0 || r.paused) {
 			return nil
