@@ -20,8 +20,8 @@ const (
 	// unless even that one was used within the period kept.
 	limit = record.MaxMarks
 	kept  = int64(7 * 24 * time.Hour / time.Millisecond)
-	// granularity is that of a mark's time of use, so that most writes with the same token do not rewrite the
-	// record.
+	// granularity is the precision of a mark's time of use, so that most writes with the same token do not
+	// rewrite the record.
 	granularity = int64(time.Hour / time.Millisecond)
 )
 

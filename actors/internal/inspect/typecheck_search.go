@@ -161,7 +161,7 @@ func (c *typeCheck) checkSample(ctx context.Context, k *shape.Kind, onlyWarn boo
 		}
 	}
 	c.fillSamples(ctx, k.Name, samples)
-	found, _ := c.from.kinds.Find(k.Name) // the shape is that of a served kind
+	found, _ := c.from.kinds.Find(k.Name) // the shape belongs to a served kind
 	declared, ok := found.Kind.(kind.Declarer)
 	if !ok || c.failed != nil {
 		return
