@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/cluster/routing"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // TestViewOverrulesAnAbandonedClaim checks that the view can replace an owner that has a higher
@@ -15,6 +16,13 @@ func TestViewOverrulesAnAbandonedClaim(t *testing.T) {
 	w.give("b", served, claimed, claimedHere, vacated)
 	claim := routing.Owner{Node: "c", Addr: c.srv.GRPCAddr(), Epoch: 100}
 	c.local.epochs[served].Store(claim.Epoch)
+	// The probe of the served shard gets a late answer, as it would from a busy node.
+	answer := make(chan struct{})
+	defer close(answer)
+	c.deliver.Store(new(deliveryHook(func(*quernv1.PeerServiceDeliverRequest) *quernv1.PeerServiceDeliverResponse {
+		<-answer
+		return &quernv1.PeerServiceDeliverResponse{}
+	})))
 	a.Learn(served, claim, false)
 	a.Learn(claimed, claim, true)
 	a.Learn(claimedHere, routing.Owner{Node: "a", Epoch: claim.Epoch}, false)

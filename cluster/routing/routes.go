@@ -99,8 +99,10 @@ func (r *Router) askPeers() {
 	versions := make(map[string]uint64) // by address
 	var (
 		disputed disputes
+		probes   sync.WaitGroup
 		turns    rota
 	)
+	defer probes.Wait()
 	for {
 		select {
 		case <-ticker.C:
@@ -110,7 +112,8 @@ func (r *Router) askPeers() {
 		v := r.cfg.View()
 		if v.Fresh() {
 			clear(versions)
-			disputed, turns = r.settle(v, disputed), nil
+			disputed = r.settle(v, disputed, &probes)
+			turns = nil
 			continue
 		}
 		r.ask(turns.next(v, r.self), versions)
