@@ -43,6 +43,11 @@ func TestCases(t *testing.T) {
 			{verb: wait, hours: 1},
 			refusesLater,
 		},
+		"a refusal ends a subscription that has been continued": {
+			sendTo("a", spec.Write,
+				spec.Action{Op: spec.Subscribe, To: "b"}, spec.Action{Op: spec.Append, Value: spec.Poison},
+				spec.Action{Op: spec.Unsubscribe, To: "b"}, spec.Action{Op: spec.Subscribe, To: "b"}),
+		},
 		"an attempt that panics after a refusal reports the replay": {
 			sendTo("a", spec.Write, starts(
 				invokes(callOf(stepOn("b", spec.Write, spec.Action{Op: spec.Refuse}))),

@@ -92,6 +92,34 @@ func (d *draft) cancel(name string) {
 	d.scheduled = slices.DeleteFunc(d.scheduled, func(m message) bool { return name != "" && m.name == name })
 }
 
+// subscribe starts a subscription, unless it exists. If an earlier one has not finished, Quern may continue that
+// one instead. The difference shows only if the subscriber refuses one of the earlier entries.
+func (d *draft) subscribe(subscriber, id string) {
+	if _, subscribed := d.subscriptions[subscriber]; subscribed {
+		return
+	}
+	d.subscriptions[subscriber] = subscription{id: id}
+	earlier := d.doomedSubscription(subscriber)
+	if earlier.id != "" && d.world.either() {
+		d.subscriptions[subscriber] = earlier
+	}
+}
+
+// doomedSubscription returns the latest subscription of a grain that a refusal has yet to end, or the zero value.
+func (d *draft) doomedSubscription(subscriber string) (latest subscription) {
+	for _, m := range d.inbox {
+		if m.subscription != "" && m.note == NoteRefusal(subscriber) {
+			latest = subscription{id: m.subscription, refused: true}
+		}
+	}
+	for _, m := range slices.Concat(d.world.grain(subscriber).inbox, d.sent) {
+		if m.poisoned && m.from.Key == d.key && m.to == subscriber {
+			latest = subscription{id: m.subscription}
+		}
+	}
+	return latest
+}
+
 // publish sends a new entry to the current subscribers. Entries have no user, and no order relative to the
 // publisher's messages.
 func (d *draft) publish(e Entry, id string) {

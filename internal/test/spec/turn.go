@@ -11,7 +11,8 @@ import (
 type draft struct {
 	*grain
 
-	key string
+	world *world
+	key   string
 	// sent has the messages and entries that leave with the commit, in order.
 	sent []message
 	// purged is set if a handler has purged the grain. waiting has the IDs of the messages that were in the
@@ -21,7 +22,7 @@ type draft struct {
 }
 
 func (w *world) draft(key string) *draft {
-	d := &draft{grain: w.grain(key).clone(), key: key}
+	d := &draft{grain: w.grain(key).clone(), world: w, key: key}
 	for _, m := range d.inbox {
 		d.waiting = append(d.waiting, m.id)
 	}
@@ -111,10 +112,7 @@ func (t *turn) perform(d *draft, a Action, id string) {
 		d.feed = d.feed[max(0, len(d.feed)-a.N):]
 	case Subscribe:
 		d.usedFeed = true
-		// Subscribing again has no effect.
-		if _, subscribed := d.subscriptions[a.To]; !subscribed {
-			d.subscriptions[a.To] = subscription{id: id}
-		}
+		d.subscribe(a.To, id)
 	case Unsubscribe:
 		// The subscriber still gets the entries from before.
 		delete(d.subscriptions, a.To)
