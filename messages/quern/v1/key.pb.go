@@ -944,7 +944,10 @@ type KeyServiceListRequest struct {
 	// have fewer keys, or even none, without being the last page.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Whether to return each key's value as well.
-	Values        bool `protobuf:"varint,5,opt,name=values,proto3" json:"values,omitempty"`
+	Values bool `protobuf:"varint,5,opt,name=values,proto3" json:"values,omitempty"`
+	// Whether the caller is about to remove the listed keys. The call then also needs the right to
+	// write them, and is added to the audit trail.
+	Clearing      bool `protobuf:"varint,6,opt,name=clearing,proto3" json:"clearing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1010,6 +1013,13 @@ func (x *KeyServiceListRequest) GetLimit() uint32 {
 func (x *KeyServiceListRequest) GetValues() bool {
 	if x != nil {
 		return x.Values
+	}
+	return false
+}
+
+func (x *KeyServiceListRequest) GetClearing() bool {
+	if x != nil {
+		return x.Clearing
 	}
 	return false
 }
@@ -1348,13 +1358,14 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\tR\x06status\x12\x13\n" +
 	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\arefusal\x18\x03 \x01(\tR\arefusal\x12!\n" +
-	"\fretention_ms\x18\x04 \x01(\x03R\vretentionMs\"\x87\x01\n" +
+	"\fretention_ms\x18\x04 \x01(\x03R\vretentionMs\"\xa3\x01\n" +
 	"\x15KeyServiceListRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x16\n" +
-	"\x06values\x18\x05 \x01(\bR\x06values\"U\n" +
+	"\x06values\x18\x05 \x01(\bR\x06values\x12\x1a\n" +
+	"\bclearing\x18\x06 \x01(\bR\bclearing\"U\n" +
 	"\x16KeyServiceListResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x02\n" +

@@ -1202,7 +1202,10 @@ type PeerServiceDeliverResponse struct {
 	TakesMore bool `protobuf:"varint,1,opt,name=takes_more,json=takesMore,proto3" json:"takes_more,omitempty"`
 	// The errors of the deliveries that are not known to be durable, by position: 0 is the request
 	// itself, and 1 the first in `more`. A request without `more` fails as a whole instead.
-	Failures      map[uint32]string `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Failures map[uint32]string `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The grains in the shards of these deliveries whose inboxes are so full that their senders must
+	// slow down.
+	Backlogs      []*PeerBacklog `protobuf:"bytes,3,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1249,6 +1252,83 @@ func (x *PeerServiceDeliverResponse) GetFailures() map[uint32]string {
 		return x.Failures
 	}
 	return nil
+}
+
+func (x *PeerServiceDeliverResponse) GetBacklogs() []*PeerBacklog {
+	if x != nil {
+		return x.Backlogs
+	}
+	return nil
+}
+
+// PeerBacklog describes a grain at which many messages wait.
+type PeerBacklog struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// The name under which the kind is stored.
+	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Messages      uint32 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerBacklog) Reset() {
+	*x = PeerBacklog{}
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerBacklog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerBacklog) ProtoMessage() {}
+
+func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
+func (*PeerBacklog) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *PeerBacklog) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *PeerBacklog) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *PeerBacklog) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PeerBacklog) GetMessages() uint32 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
 }
 
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
@@ -1336,14 +1416,20 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"from_shard\x18\x02 \x01(\rR\tfromShard\x12\x18\n" +
 	"\anumbers\x18\x03 \x03(\x04R\anumbers\x12\x1a\n" +
 	"\bmessages\x18\x04 \x03(\fR\bmessages\x127\n" +
-	"\x04more\x18\x05 \x03(\v2#.quern.v1.PeerServiceDeliverRequestR\x04more\"\xc8\x01\n" +
+	"\x04more\x18\x05 \x03(\v2#.quern.v1.PeerServiceDeliverRequestR\x04more\"\xfb\x01\n" +
 	"\x1aPeerServiceDeliverResponse\x12\x1d\n" +
 	"\n" +
 	"takes_more\x18\x01 \x01(\bR\ttakesMore\x12N\n" +
-	"\bfailures\x18\x02 \x03(\v22.quern.v1.PeerServiceDeliverResponse.FailuresEntryR\bfailures\x1a;\n" +
+	"\bfailures\x18\x02 \x03(\v22.quern.v1.PeerServiceDeliverResponse.FailuresEntryR\bfailures\x121\n" +
+	"\bbacklogs\x18\x03 \x03(\v2\x15.quern.v1.PeerBacklogR\bbacklogs\x1a;\n" +
 	"\rFailuresEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xb7\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"e\n" +
+	"\vPeerBacklog\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
+	"\bmessages\x18\x04 \x01(\rR\bmessages2\xb7\x05\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -1366,7 +1452,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
 	(*PeerServiceMaintainResponse)(nil),    // 1: quern.v1.PeerServiceMaintainResponse
@@ -1387,44 +1473,46 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceCopyResponse)(nil),        // 16: quern.v1.PeerServiceCopyResponse
 	(*PeerServiceDeliverRequest)(nil),      // 17: quern.v1.PeerServiceDeliverRequest
 	(*PeerServiceDeliverResponse)(nil),     // 18: quern.v1.PeerServiceDeliverResponse
-	nil,                                    // 19: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 20: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*ClusterNode)(nil),                    // 21: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 22: quern.v1.NodeActivity
+	(*PeerBacklog)(nil),                    // 19: quern.v1.PeerBacklog
+	nil,                                    // 20: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 21: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*ClusterNode)(nil),                    // 22: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 23: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
 	15, // 1: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	19, // 2: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	21, // 3: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	22, // 4: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	20, // 2: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	22, // 3: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	23, // 4: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
 	8,  // 5: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
 	10, // 6: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
 	15, // 7: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
 	17, // 8: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	20, // 9: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	3,  // 10: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	9,  // 11: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	12, // 12: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	14, // 13: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	17, // 14: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	6,  // 15: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	4,  // 16: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	2,  // 17: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 18: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	11, // 19: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	13, // 20: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	16, // 21: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	18, // 22: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	7,  // 23: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	5,  // 24: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	3,  // 25: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	1,  // 26: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	19, // [19:27] is the sub-list for method output_type
-	11, // [11:19] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	21, // 9: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	19, // 10: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	3,  // 11: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	9,  // 12: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	12, // 13: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	14, // 14: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	17, // 15: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	6,  // 16: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	4,  // 17: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	2,  // 18: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 19: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	11, // 20: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	13, // 21: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	16, // 22: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	18, // 23: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	7,  // 24: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	5,  // 25: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	3,  // 26: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	1,  // 27: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	20, // [20:28] is the sub-list for method output_type
+	12, // [12:20] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1447,7 +1535,7 @@ func file_quern_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

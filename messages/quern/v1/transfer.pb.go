@@ -486,7 +486,9 @@ type TransferServiceExportRequest struct {
 	Count bool `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
 	// Whether the caller understands collections and keys in parts. If it is not set, the call
 	// fails with CONDITION_FAILED at the first key that needs them.
-	Parts         bool `protobuf:"varint,6,opt,name=parts,proto3" json:"parts,omitempty"`
+	Parts bool `protobuf:"varint,6,opt,name=parts,proto3" json:"parts,omitempty"`
+	// Whether to return only the keys, without their data. Such a call is not added to the audit trail.
+	KeysOnly      bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -559,6 +561,13 @@ func (x *TransferServiceExportRequest) GetCount() bool {
 func (x *TransferServiceExportRequest) GetParts() bool {
 	if x != nil {
 		return x.Parts
+	}
+	return false
+}
+
+func (x *TransferServiceExportRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
 	}
 	return false
 }
@@ -1135,14 +1144,15 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\n" +
 	"KeptAnswer\x12'\n" +
 	"\x0fidempotency_key\x18\x01 \x01(\tR\x0eidempotencyKey\x122\n" +
-	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\xa2\x01\n" +
+	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\xbf\x01\n" +
 	"\x1cTransferServiceExportRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\bR\x05count\x12\x14\n" +
-	"\x05parts\x18\x06 \x01(\bR\x05parts\"\xb6\x02\n" +
+	"\x05parts\x18\x06 \x01(\bR\x05parts\x12\x1b\n" +
+	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\"\xb6\x02\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
