@@ -489,7 +489,12 @@ type BackupStatus struct {
 	// The number of consecutive attempts of this node that have failed.
 	Failures uint32 `protobuf:"varint,6,opt,name=failures,proto3" json:"failures,omitempty"`
 	// Why the node could not write a backup or delete old ones, or empty if it has no such problem.
-	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	// The age in seconds of the latest moment that the node knows to be restorable from the target. It
+	// is set only if the node has continuous backup (--backup-continuous).
+	LagSeconds *float64 `protobuf:"fixed64,8,opt,name=lag_seconds,json=lagSeconds,proto3,oneof" json:"lag_seconds,omitempty"`
+	// Why the continuous backup does not advance, or empty if the node knows of no reason.
+	LogError      string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -569,6 +574,20 @@ func (x *BackupStatus) GetFailures() uint32 {
 func (x *BackupStatus) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetLagSeconds() float64 {
+	if x != nil && x.LagSeconds != nil {
+		return *x.LagSeconds
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetLogError() string {
+	if x != nil {
+		return x.LogError
 	}
 	return ""
 }
@@ -1141,7 +1160,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x1f\n" +
 	"\vleads_store\x18\x16 \x01(\bR\n" +
 	"leadsStoreB\x12\n" +
-	"\x10_disk_free_bytes\"\xd3\x01\n" +
+	"\x10_disk_free_bytes\"\xa6\x02\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x1f\n" +
@@ -1151,7 +1170,11 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"written_by\x18\x04 \x01(\tR\twrittenBy\x12\x18\n" +
 	"\arunning\x18\x05 \x01(\bR\arunning\x12\x1a\n" +
 	"\bfailures\x18\x06 \x01(\rR\bfailures\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\"a\n" +
+	"\x05error\x18\a \x01(\tR\x05error\x12$\n" +
+	"\vlag_seconds\x18\b \x01(\x01H\x00R\n" +
+	"lagSeconds\x88\x01\x01\x12\x1b\n" +
+	"\tlog_error\x18\t \x01(\tR\blogErrorB\x0e\n" +
+	"\f_lag_seconds\"a\n" +
 	"\fShardArrival\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x10\n" +
@@ -1252,6 +1275,7 @@ func file_quern_v1_cluster_proto_init() {
 		return
 	}
 	file_quern_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
+	file_quern_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
