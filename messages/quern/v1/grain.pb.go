@@ -1348,6 +1348,9 @@ type CallInfo struct {
 	// is longer than 512 bytes.
 	Traceparent string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	Tracestate  string `protobuf:"bytes,6,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	// Set if an earlier try of the call got no reply. The owner then notes the call in the store before
+	// it runs the handler, so that it can refuse a call that keeps crashing nodes.
+	Resent bool `protobuf:"varint,9,opt,name=resent,proto3" json:"resent,omitempty"`
 	// A node ignores the remaining fields unless the sender is another node of its cluster.
 	//
 	// Set if the result of an idempotency key belongs to `user`, even if no handler reads the caller.
@@ -1428,6 +1431,13 @@ func (x *CallInfo) GetTracestate() string {
 		return x.Tracestate
 	}
 	return ""
+}
+
+func (x *CallInfo) GetResent() bool {
+	if x != nil {
+		return x.Resent
+	}
+	return false
 }
 
 func (x *CallInfo) GetPersonal() bool {
@@ -2759,7 +2769,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04info\x18\v \x01(\fR\x04info\"\xb1\x02\n" +
+	"\x04info\x18\v \x01(\fR\x04info\"\xc9\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2768,7 +2778,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\x06 \x01(\tR\n" +
-	"tracestate\x12\x1a\n" +
+	"tracestate\x12\x16\n" +
+	"\x06resent\x18\t \x01(\bR\x06resent\x12\x1a\n" +
 	"\bpersonal\x18\a \x01(\bR\bpersonal\x12\"\n" +
 	"\funprivileged\x18\b \x01(\bR\funprivileged\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
