@@ -935,7 +935,10 @@ type GrainServiceStreamRequest struct {
 	Batches []*StreamBatch `protobuf:"bytes,10,rep,name=batches,proto3" json:"batches,omitempty"`
 	// The client's token, which a unary call sends in the `authorization` metadata. It applies to
 	// this whole frame and to later frames, until the client sends another token.
-	Token         string `protobuf:"bytes,11,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,11,opt,name=token,proto3" json:"token,omitempty"`
+	// The operations whose callers have gone. The node may drop those that are waiting for a processor
+	// or for a busy grain. They still get replies. Nodes of earlier releases ignore the field.
+	Withdrawals   []*StreamWithdrawal `protobuf:"bytes,12,rep,name=withdrawals,proto3" json:"withdrawals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1047,6 +1050,67 @@ func (x *GrainServiceStreamRequest) GetToken() string {
 	return ""
 }
 
+func (x *GrainServiceStreamRequest) GetWithdrawals() []*StreamWithdrawal {
+	if x != nil {
+		return x.Withdrawals
+	}
+	return nil
+}
+
+// StreamWithdrawal names an operation that is in flight.
+type StreamWithdrawal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in StreamReply.
+	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Place         uint32 `protobuf:"varint,2,opt,name=place,proto3" json:"place,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamWithdrawal) Reset() {
+	*x = StreamWithdrawal{}
+	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamWithdrawal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamWithdrawal) ProtoMessage() {}
+
+func (x *StreamWithdrawal) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamWithdrawal.ProtoReflect.Descriptor instead.
+func (*StreamWithdrawal) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *StreamWithdrawal) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *StreamWithdrawal) GetPlace() uint32 {
+	if x != nil {
+		return x.Place
+	}
+	return 0
+}
+
 // StreamMethod assigns a number to a method.
 type StreamMethod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1060,7 +1124,7 @@ type StreamMethod struct {
 
 func (x *StreamMethod) Reset() {
 	*x = StreamMethod{}
-	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	mi := &file_quern_v1_grain_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1136,7 @@ func (x *StreamMethod) String() string {
 func (*StreamMethod) ProtoMessage() {}
 
 func (x *StreamMethod) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	mi := &file_quern_v1_grain_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1149,7 @@ func (x *StreamMethod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMethod.ProtoReflect.Descriptor instead.
 func (*StreamMethod) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StreamMethod) GetRef() uint32 {
@@ -1123,7 +1187,7 @@ type StreamSession struct {
 
 func (x *StreamSession) Reset() {
 	*x = StreamSession{}
-	mi := &file_quern_v1_grain_proto_msgTypes[12]
+	mi := &file_quern_v1_grain_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1199,7 @@ func (x *StreamSession) String() string {
 func (*StreamSession) ProtoMessage() {}
 
 func (x *StreamSession) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[12]
+	mi := &file_quern_v1_grain_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1212,7 @@ func (x *StreamSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamSession.ProtoReflect.Descriptor instead.
 func (*StreamSession) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StreamSession) GetShard() uint32 {
@@ -1227,7 +1291,7 @@ type StreamOperation struct {
 
 func (x *StreamOperation) Reset() {
 	*x = StreamOperation{}
-	mi := &file_quern_v1_grain_proto_msgTypes[13]
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1303,7 @@ func (x *StreamOperation) String() string {
 func (*StreamOperation) ProtoMessage() {}
 
 func (x *StreamOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[13]
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1316,7 @@ func (x *StreamOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOperation.ProtoReflect.Descriptor instead.
 func (*StreamOperation) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StreamOperation) GetId() uint64 {
@@ -1363,7 +1427,7 @@ type CallInfo struct {
 
 func (x *CallInfo) Reset() {
 	*x = CallInfo{}
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1439,7 @@ func (x *CallInfo) String() string {
 func (*CallInfo) ProtoMessage() {}
 
 func (x *CallInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1452,7 @@ func (x *CallInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallInfo.ProtoReflect.Descriptor instead.
 func (*CallInfo) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CallInfo) GetUser() string {
@@ -1505,7 +1569,7 @@ type StreamBatch struct {
 
 func (x *StreamBatch) Reset() {
 	*x = StreamBatch{}
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1581,7 @@ func (x *StreamBatch) String() string {
 func (*StreamBatch) ProtoMessage() {}
 
 func (x *StreamBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1594,7 @@ func (x *StreamBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatch.ProtoReflect.Descriptor instead.
 func (*StreamBatch) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamBatch) GetId() uint64 {
@@ -1644,7 +1708,7 @@ type StreamBatchInfo struct {
 
 func (x *StreamBatchInfo) Reset() {
 	*x = StreamBatchInfo{}
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1720,7 @@ func (x *StreamBatchInfo) String() string {
 func (*StreamBatchInfo) ProtoMessage() {}
 
 func (x *StreamBatchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1733,7 @@ func (x *StreamBatchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchInfo.ProtoReflect.Descriptor instead.
 func (*StreamBatchInfo) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamBatchInfo) GetPlace() uint32 {
@@ -1723,7 +1787,7 @@ type StreamColumn struct {
 
 func (x *StreamColumn) Reset() {
 	*x = StreamColumn{}
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1799,7 @@ func (x *StreamColumn) String() string {
 func (*StreamColumn) ProtoMessage() {}
 
 func (x *StreamColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1812,7 @@ func (x *StreamColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumn.ProtoReflect.Descriptor instead.
 func (*StreamColumn) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StreamColumn) GetId() uint64 {
@@ -1842,7 +1906,7 @@ type StreamPuts struct {
 
 func (x *StreamPuts) Reset() {
 	*x = StreamPuts{}
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1918,7 @@ func (x *StreamPuts) String() string {
 func (*StreamPuts) ProtoMessage() {}
 
 func (x *StreamPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1931,7 @@ func (x *StreamPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPuts.ProtoReflect.Descriptor instead.
 func (*StreamPuts) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamPuts) GetVersions() []uint64 {
@@ -1911,7 +1975,7 @@ type GrainServiceStreamResponse struct {
 
 func (x *GrainServiceStreamResponse) Reset() {
 	*x = GrainServiceStreamResponse{}
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +1987,7 @@ func (x *GrainServiceStreamResponse) String() string {
 func (*GrainServiceStreamResponse) ProtoMessage() {}
 
 func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2000,7 @@ func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamResponse.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GrainServiceStreamResponse) GetHello() *StreamHello {
@@ -2022,7 +2086,7 @@ type StreamHello struct {
 
 func (x *StreamHello) Reset() {
 	*x = StreamHello{}
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2034,7 +2098,7 @@ func (x *StreamHello) String() string {
 func (*StreamHello) ProtoMessage() {}
 
 func (x *StreamHello) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2047,7 +2111,7 @@ func (x *StreamHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamHello.ProtoReflect.Descriptor instead.
 func (*StreamHello) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamHello) GetNode() string {
@@ -2147,7 +2211,7 @@ type StreamOrigin struct {
 
 func (x *StreamOrigin) Reset() {
 	*x = StreamOrigin{}
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2223,7 @@ func (x *StreamOrigin) String() string {
 func (*StreamOrigin) ProtoMessage() {}
 
 func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2236,7 @@ func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOrigin.ProtoReflect.Descriptor instead.
 func (*StreamOrigin) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamOrigin) GetShard() uint32 {
@@ -2214,7 +2278,7 @@ type StreamReply struct {
 
 func (x *StreamReply) Reset() {
 	*x = StreamReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2290,7 @@ func (x *StreamReply) String() string {
 func (*StreamReply) ProtoMessage() {}
 
 func (x *StreamReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2303,7 @@ func (x *StreamReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamReply.ProtoReflect.Descriptor instead.
 func (*StreamReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamReply) GetId() uint64 {
@@ -2303,7 +2367,7 @@ type StreamBatchReply struct {
 
 func (x *StreamBatchReply) Reset() {
 	*x = StreamBatchReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2379,7 @@ func (x *StreamBatchReply) String() string {
 func (*StreamBatchReply) ProtoMessage() {}
 
 func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2392,7 @@ func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchReply.ProtoReflect.Descriptor instead.
 func (*StreamBatchReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamBatchReply) GetId() uint64 {
@@ -2380,7 +2444,7 @@ type StreamColumnReply struct {
 
 func (x *StreamColumnReply) Reset() {
 	*x = StreamColumnReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2456,7 @@ func (x *StreamColumnReply) String() string {
 func (*StreamColumnReply) ProtoMessage() {}
 
 func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2469,7 @@ func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumnReply.ProtoReflect.Descriptor instead.
 func (*StreamColumnReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StreamColumnReply) GetId() uint64 {
@@ -2441,7 +2505,7 @@ type StreamPartError struct {
 
 func (x *StreamPartError) Reset() {
 	*x = StreamPartError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2517,7 @@ func (x *StreamPartError) String() string {
 func (*StreamPartError) ProtoMessage() {}
 
 func (x *StreamPartError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2530,7 @@ func (x *StreamPartError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPartError.ProtoReflect.Descriptor instead.
 func (*StreamPartError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StreamPartError) GetPart() uint32 {
@@ -2507,7 +2571,7 @@ type StreamError struct {
 
 func (x *StreamError) Reset() {
 	*x = StreamError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2583,7 @@ func (x *StreamError) String() string {
 func (*StreamError) ProtoMessage() {}
 
 func (x *StreamError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2596,7 @@ func (x *StreamError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamError.ProtoReflect.Descriptor instead.
 func (*StreamError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StreamError) GetReason() string {
@@ -2605,7 +2669,7 @@ type StreamOwner struct {
 
 func (x *StreamOwner) Reset() {
 	*x = StreamOwner{}
-	mi := &file_quern_v1_grain_proto_msgTypes[27]
+	mi := &file_quern_v1_grain_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2681,7 @@ func (x *StreamOwner) String() string {
 func (*StreamOwner) ProtoMessage() {}
 
 func (x *StreamOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[27]
+	mi := &file_quern_v1_grain_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2694,7 @@ func (x *StreamOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOwner.ProtoReflect.Descriptor instead.
 func (*StreamOwner) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{27}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StreamOwner) GetShard() uint32 {
@@ -2731,7 +2795,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x18GrainServicePollResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x06R\aversion\"\xb5\x03\n" +
+	"\aversion\x18\x03 \x01(\x06R\aversion\"\xf3\x03\n" +
 	"\x19GrainServiceStreamRequest\x120\n" +
 	"\amethods\x18\x01 \x03(\v2\x16.quern.v1.StreamMethodR\amethods\x123\n" +
 	"\bsessions\x18\x02 \x03(\v2\x17.quern.v1.StreamSessionR\bsessions\x12#\n" +
@@ -2746,7 +2810,11 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\acolumns\x18\t \x03(\v2\x16.quern.v1.StreamColumnR\acolumns\x12/\n" +
 	"\abatches\x18\n" +
 	" \x03(\v2\x15.quern.v1.StreamBatchR\abatches\x12\x14\n" +
-	"\x05token\x18\v \x01(\tR\x05token\">\n" +
+	"\x05token\x18\v \x01(\tR\x05token\x12<\n" +
+	"\vwithdrawals\x18\f \x03(\v2\x1a.quern.v1.StreamWithdrawalR\vwithdrawals\"8\n" +
+	"\x10StreamWithdrawal\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05place\x18\x02 \x01(\rR\x05place\">\n" +
 	"\fStreamMethod\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\rR\x03ref\x12\x1c\n" +
 	"\tprocedure\x18\x02 \x01(\tR\tprocedure\"\x8a\x01\n" +
@@ -2916,7 +2984,7 @@ func file_quern_v1_grain_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_grain_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_quern_v1_grain_proto_goTypes = []any{
 	(Encoding)(0),                      // 0: quern.v1.Encoding
 	(*GrainCommand)(nil),               // 1: quern.v1.GrainCommand
@@ -2930,81 +2998,83 @@ var file_quern_v1_grain_proto_goTypes = []any{
 	(*GrainServicePollRequest)(nil),    // 9: quern.v1.GrainServicePollRequest
 	(*GrainServicePollResponse)(nil),   // 10: quern.v1.GrainServicePollResponse
 	(*GrainServiceStreamRequest)(nil),  // 11: quern.v1.GrainServiceStreamRequest
-	(*StreamMethod)(nil),               // 12: quern.v1.StreamMethod
-	(*StreamSession)(nil),              // 13: quern.v1.StreamSession
-	(*StreamOperation)(nil),            // 14: quern.v1.StreamOperation
-	(*CallInfo)(nil),                   // 15: quern.v1.CallInfo
-	(*StreamBatch)(nil),                // 16: quern.v1.StreamBatch
-	(*StreamBatchInfo)(nil),            // 17: quern.v1.StreamBatchInfo
-	(*StreamColumn)(nil),               // 18: quern.v1.StreamColumn
-	(*StreamPuts)(nil),                 // 19: quern.v1.StreamPuts
-	(*GrainServiceStreamResponse)(nil), // 20: quern.v1.GrainServiceStreamResponse
-	(*StreamHello)(nil),                // 21: quern.v1.StreamHello
-	(*StreamOrigin)(nil),               // 22: quern.v1.StreamOrigin
-	(*StreamReply)(nil),                // 23: quern.v1.StreamReply
-	(*StreamBatchReply)(nil),           // 24: quern.v1.StreamBatchReply
-	(*StreamColumnReply)(nil),          // 25: quern.v1.StreamColumnReply
-	(*StreamPartError)(nil),            // 26: quern.v1.StreamPartError
-	(*StreamError)(nil),                // 27: quern.v1.StreamError
-	(*StreamOwner)(nil),                // 28: quern.v1.StreamOwner
-	nil,                                // 29: quern.v1.CallInfo.MetaEntry
-	nil,                                // 30: quern.v1.StreamError.DetailsEntry
-	(*Guard)(nil),                      // 31: quern.v1.Guard
-	(*timestamppb.Timestamp)(nil),      // 32: google.protobuf.Timestamp
-	(*AddManyFailure)(nil),             // 33: quern.v1.AddManyFailure
+	(*StreamWithdrawal)(nil),           // 12: quern.v1.StreamWithdrawal
+	(*StreamMethod)(nil),               // 13: quern.v1.StreamMethod
+	(*StreamSession)(nil),              // 14: quern.v1.StreamSession
+	(*StreamOperation)(nil),            // 15: quern.v1.StreamOperation
+	(*CallInfo)(nil),                   // 16: quern.v1.CallInfo
+	(*StreamBatch)(nil),                // 17: quern.v1.StreamBatch
+	(*StreamBatchInfo)(nil),            // 18: quern.v1.StreamBatchInfo
+	(*StreamColumn)(nil),               // 19: quern.v1.StreamColumn
+	(*StreamPuts)(nil),                 // 20: quern.v1.StreamPuts
+	(*GrainServiceStreamResponse)(nil), // 21: quern.v1.GrainServiceStreamResponse
+	(*StreamHello)(nil),                // 22: quern.v1.StreamHello
+	(*StreamOrigin)(nil),               // 23: quern.v1.StreamOrigin
+	(*StreamReply)(nil),                // 24: quern.v1.StreamReply
+	(*StreamBatchReply)(nil),           // 25: quern.v1.StreamBatchReply
+	(*StreamColumnReply)(nil),          // 26: quern.v1.StreamColumnReply
+	(*StreamPartError)(nil),            // 27: quern.v1.StreamPartError
+	(*StreamError)(nil),                // 28: quern.v1.StreamError
+	(*StreamOwner)(nil),                // 29: quern.v1.StreamOwner
+	nil,                                // 30: quern.v1.CallInfo.MetaEntry
+	nil,                                // 31: quern.v1.StreamError.DetailsEntry
+	(*Guard)(nil),                      // 32: quern.v1.Guard
+	(*timestamppb.Timestamp)(nil),      // 33: google.protobuf.Timestamp
+	(*AddManyFailure)(nil),             // 34: quern.v1.AddManyFailure
 }
 var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 0: quern.v1.GrainCommand.encoding:type_name -> quern.v1.Encoding
-	31, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
+	32, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
 	2,  // 2: quern.v1.GrainCommand.callers:type_name -> quern.v1.GrainCaller
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
 	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
 	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
-	32, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
+	33, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
 	8,  // 7: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
-	32, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
-	32, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	33, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
+	33, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
 	0,  // 10: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
-	12, // 11: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
-	13, // 12: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
-	14, // 13: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	18, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
-	16, // 15: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	27, // 16: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	29, // 17: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
-	17, // 18: quern.v1.StreamBatch.infos:type_name -> quern.v1.StreamBatchInfo
-	33, // 19: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	21, // 20: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	22, // 21: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	13, // 22: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	23, // 23: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	25, // 24: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	24, // 25: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	27, // 26: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	26, // 27: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	26, // 28: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	27, // 29: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	28, // 30: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	30, // 31: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 32: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 33: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 34: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 35: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
-	6,  // 36: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
-	9,  // 37: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
-	11, // 38: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 39: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 40: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 41: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	5,  // 42: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
-	7,  // 43: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
-	10, // 44: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
-	20, // 45: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	39, // [39:46] is the sub-list for method output_type
-	32, // [32:39] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	13, // 11: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
+	14, // 12: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
+	15, // 13: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
+	19, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
+	17, // 15: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
+	12, // 16: quern.v1.GrainServiceStreamRequest.withdrawals:type_name -> quern.v1.StreamWithdrawal
+	28, // 17: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	30, // 18: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
+	18, // 19: quern.v1.StreamBatch.infos:type_name -> quern.v1.StreamBatchInfo
+	34, // 20: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
+	22, // 21: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	23, // 22: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	14, // 23: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	24, // 24: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	26, // 25: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
+	25, // 26: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	28, // 27: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	27, // 28: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	27, // 29: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
+	28, // 30: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	29, // 31: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	31, // 32: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 33: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 34: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 35: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 36: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 37: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 38: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 39: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 40: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 41: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 42: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 43: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 44: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 45: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	21, // 46: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	40, // [40:47] is the sub-list for method output_type
+	33, // [33:40] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }
@@ -3020,7 +3090,7 @@ func file_quern_v1_grain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_grain_proto_rawDesc), len(file_quern_v1_grain_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -75,7 +75,7 @@ type GrainServiceClient interface {
 	//
 	// A frame that cannot be decoded ends the stream with INVALID_FIELD. A cluster node that may
 	// have lost shards before it could reply ends the stream with OUTCOME_UNKNOWN. In all of
-	// these cases, operations that have already started still run to completion.
+	// these cases, operations that have already started may still be applied.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[GrainServiceStreamRequest, GrainServiceStreamResponse], error)
 }
 
@@ -225,7 +225,7 @@ type GrainServiceServer interface {
 	//
 	// A frame that cannot be decoded ends the stream with INVALID_FIELD. A cluster node that may
 	// have lost shards before it could reply ends the stream with OUTCOME_UNKNOWN. In all of
-	// these cases, operations that have already started still run to completion.
+	// these cases, operations that have already started may still be applied.
 	Stream(grpc.BidiStreamingServer[GrainServiceStreamRequest, GrainServiceStreamResponse]) error
 	mustEmbedUnimplementedGrainServiceServer()
 }

@@ -92,7 +92,7 @@ type GrainServiceClient interface {
 	//
 	// A frame that cannot be decoded ends the stream with INVALID_FIELD. A cluster node that may
 	// have lost shards before it could reply ends the stream with OUTCOME_UNKNOWN. In all of
-	// these cases, operations that have already started still run to completion.
+	// these cases, operations that have already started may still be applied.
 	Stream(context.Context) (*connect.BidiStreamForClientSimple[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse], error)
 }
 
@@ -257,7 +257,7 @@ type GrainServiceHandler interface {
 	//
 	// A frame that cannot be decoded ends the stream with INVALID_FIELD. A cluster node that may
 	// have lost shards before it could reply ends the stream with OUTCOME_UNKNOWN. In all of
-	// these cases, operations that have already started still run to completion.
+	// these cases, operations that have already started may still be applied.
 	Stream(context.Context, *connect.BidiStream[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse]) error
 }
 
