@@ -111,6 +111,8 @@ const (
 	// Purged means that the call is a retry whose stored result has been erased. The call did not run
 	// again, but it may have been applied the first time. Do not retry it.
 	Purged
+	// ReadOnly means that an operator has made the cluster read-only. Retry after [Error.RetryAfter].
+	ReadOnly
 	reasonCount
 )
 
@@ -179,6 +181,7 @@ var table = [reasonCount]row{
 	TooManyFollowers: {"TOO_MANY_FOLLOWERS", codeResourceExhausted, http.StatusTooManyRequests, NotDone, true},
 	IndexNotReady:    {"INDEX_NOT_READY", codeUnavailable, http.StatusServiceUnavailable, NotDone, true},
 	Purged:           {"PURGED", codeFailedPrecondition, http.StatusBadRequest, Unknown, false},
+	ReadOnly:         {"READ_ONLY", codeUnavailable, http.StatusServiceUnavailable, NotDone, true},
 }
 
 // String returns the reason's name on the wire, such as NOT_OWNER.

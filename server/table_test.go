@@ -69,6 +69,7 @@ var contract = []struct {
 	{failure.CursorTrimmed, "CURSOR_TRIMMED", codes.OutOfRange, "out_of_range", 400, false, "not_done"},
 	{failure.CursorAhead, "CURSOR_AHEAD", codes.OutOfRange, "out_of_range", 400, false, "not_done"},
 	{failure.IndexNotReady, "INDEX_NOT_READY", codes.Unavailable, "unavailable", 503, true, "not_done"},
+	{failure.ReadOnly, "READ_ONLY", codes.Unavailable, "unavailable", 503, true, "not_done"},
 	{failure.Purged, "PURGED", codes.FailedPrecondition, "failed_precondition", 400, false, "unknown"},
 	{failure.TooManyFollowers, "TOO_MANY_FOLLOWERS", codes.ResourceExhausted, "resource_exhausted", 429, true, "not_done"},
 	{failure.OutcomeUnknown, "OUTCOME_UNKNOWN", codes.Unknown, "unknown", 500, false, "unknown"},

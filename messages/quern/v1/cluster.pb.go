@@ -284,9 +284,11 @@ type ClusterNode struct {
 	// The free space on the disk of the node's data directory. Unset if it is unknown.
 	DiskFreeBytes *uint64 `protobuf:"varint,21,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`
 	// The node's replica is the Raft leader of the replicated store.
-	LeadsStore    bool `protobuf:"varint,22,opt,name=leads_store,json=leadsStore,proto3" json:"leads_store,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LeadsStore bool `protobuf:"varint,22,opt,name=leads_store,json=leadsStore,proto3" json:"leads_store,omitempty"`
+	// The number of the node's shards that refuse writes; see MaintenanceService.SetReadOnly.
+	ShardsReadOnly uint32 `protobuf:"varint,23,opt,name=shards_read_only,json=shardsReadOnly,proto3" json:"shards_read_only,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ClusterNode) Reset() {
@@ -471,6 +473,13 @@ func (x *ClusterNode) GetLeadsStore() bool {
 		return x.LeadsStore
 	}
 	return false
+}
+
+func (x *ClusterNode) GetShardsReadOnly() uint32 {
+	if x != nil {
+		return x.ShardsReadOnly
+	}
+	return 0
 }
 
 // BackupStatus describes a node's backup target (--backup-dir) and its schedule.
@@ -1133,7 +1142,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9b\x06\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc5\x06\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1159,7 +1168,8 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\arelease\x18\x14 \x01(\tR\arelease\x12+\n" +
 	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x1f\n" +
 	"\vleads_store\x18\x16 \x01(\bR\n" +
-	"leadsStoreB\x12\n" +
+	"leadsStore\x12(\n" +
+	"\x10shards_read_only\x18\x17 \x01(\rR\x0eshardsReadOnlyB\x12\n" +
 	"\x10_disk_free_bytes\"\xa6\x02\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +

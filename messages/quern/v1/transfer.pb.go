@@ -115,10 +115,14 @@ type KeyRecord struct {
 	Changed bool `protobuf:"varint,9,opt,name=changed,proto3" json:"changed,omitempty"`
 	// If the entries of an import take several requests, these have the same upload_id, which the
 	// caller chooses, and `part` counts them from 0.
-	UploadId      string `protobuf:"bytes,10,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
-	Part          uint32 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UploadId string `protobuf:"bytes,10,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	Part     uint32 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"`
+	// If set in an import's last part, the key fails with CONDITION_FAILED unless the grain's state and
+	// collections are still those for which Compare has returned this version. Only grains of
+	// user-defined kinds have versions.
+	ExpectedVersion []byte `protobuf:"bytes,12,opt,name=expected_version,json=expectedVersion,proto3" json:"expected_version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *KeyRecord) Reset() {
@@ -226,6 +230,13 @@ func (x *KeyRecord) GetPart() uint32 {
 		return x.Part
 	}
 	return 0
+}
+
+func (x *KeyRecord) GetExpectedVersion() []byte {
+	if x != nil {
+		return x.ExpectedVersion
+	}
+	return nil
 }
 
 // KeyCollection is a table or a feed of a grain, with all or some of its entries.
@@ -713,8 +724,10 @@ type TransferServiceCompareRequest struct {
 	UploadOffset uint32 `protobuf:"varint,6,opt,name=upload_offset,json=uploadOffset,proto3" json:"upload_offset,omitempty"`
 	// As in TransferServiceImportRequest.
 	AllowFutureEpoch bool `protobuf:"varint,7,opt,name=allow_future_epoch,json=allowFutureEpoch,proto3" json:"allow_future_epoch,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// As in TransferServiceImportRequest. It also asks for `versions`.
+	StatesOnly    bool `protobuf:"varint,8,opt,name=states_only,json=statesOnly,proto3" json:"states_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferServiceCompareRequest) Reset() {
@@ -796,10 +809,18 @@ func (x *TransferServiceCompareRequest) GetAllowFutureEpoch() bool {
 	return false
 }
 
+func (x *TransferServiceCompareRequest) GetStatesOnly() bool {
+	if x != nil {
+		return x.StatesOnly
+	}
+	return false
+}
+
 type TransferServiceCompareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The outcome for each key in the request, in order. For a part that has `more` set, it is SAME
-	// if the grain has all entries of that part, and KEPT otherwise.
+	// if the grain has all entries of that part, and KEPT otherwise. A key that has only results, guards
+	// or messages is ADDED if the store has none of them, although Import reports it as SAME.
 	Outcomes []KeyOutcome      `protobuf:"varint,1,rep,packed,name=outcomes,proto3,enum=quern.v1.KeyOutcome" json:"outcomes,omitempty"`
 	Failures []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The id of the store and the highest epoch of any shard. An import uses them to recognize an
@@ -812,6 +833,9 @@ type TransferServiceCompareResponse struct {
 	Uploaded uint32 `protobuf:"varint,5,opt,name=uploaded,proto3" json:"uploaded,omitempty"`
 	// At most one entry for each key whose state would be written.
 	UnknownFields []*UnknownField `protobuf:"bytes,6,rep,name=unknown_fields,json=unknownFields,proto3" json:"unknown_fields,omitempty"`
+	// With `states_only`, the present version of each key, for KeyRecord.expected_version. It is opaque,
+	// and empty if the kind has no versions. A node that does not check versions returns none.
+	Versions      [][]byte `protobuf:"bytes,7,rep,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -884,6 +908,13 @@ func (x *TransferServiceCompareResponse) GetUploaded() uint32 {
 func (x *TransferServiceCompareResponse) GetUnknownFields() []*UnknownField {
 	if x != nil {
 		return x.UnknownFields
+	}
+	return nil
+}
+
+func (x *TransferServiceCompareResponse) GetVersions() [][]byte {
+	if x != nil {
+		return x.Versions
 	}
 	return nil
 }
@@ -971,8 +1002,12 @@ type TransferServiceImportRequest struct {
 	// Accepts an epoch that is further ahead, from a store whose clock was wrong. It needs the right
 	// to operate.
 	AllowFutureEpoch bool `protobuf:"varint,7,opt,name=allow_future_epoch,json=allowFutureEpoch,proto3" json:"allow_future_epoch,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Promises that the keys have no messages, results or guards, so that the grains need not be paused.
+	// It needs the right to operate. A key whose grain is in a transaction or runs a slow handler fails with
+	// OVERLOADED, unless it is the only key of the request, which then waits for the grain.
+	StatesOnly    bool `protobuf:"varint,8,opt,name=states_only,json=statesOnly,proto3" json:"states_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferServiceImportRequest) Reset() {
@@ -1054,6 +1089,13 @@ func (x *TransferServiceImportRequest) GetAllowFutureEpoch() bool {
 	return false
 }
 
+func (x *TransferServiceImportRequest) GetStatesOnly() bool {
+	if x != nil {
+		return x.StatesOnly
+	}
+	return false
+}
+
 type TransferServiceImportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in TransferServiceCompareResponse.
@@ -1111,7 +1153,7 @@ var File_quern_v1_transfer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\n" +
-	"\x17quern/v1/transfer.proto\x12\bquern.v1\x1a\x1cquern/store/v1/records.proto\x1a\x16quern/v1/counter.proto\"\x8a\x03\n" +
+	"\x17quern/v1/transfer.proto\x12\bquern.v1\x1a\x1cquern/store/v1/records.proto\x1a\x16quern/v1/counter.proto\"\xb5\x03\n" +
 	"\tKeyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\fR\x05state\x12.\n" +
@@ -1125,7 +1167,8 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\achanged\x18\t \x01(\bR\achanged\x12\x1b\n" +
 	"\tupload_id\x18\n" +
 	" \x01(\tR\buploadId\x12\x12\n" +
-	"\x04part\x18\v \x01(\rR\x04part\"\xc4\x01\n" +
+	"\x04part\x18\v \x01(\rR\x04part\x12)\n" +
+	"\x10expected_version\x18\f \x01(\fR\x0fexpectedVersion\"\xc4\x01\n" +
 	"\rKeyCollection\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x12\n" +
@@ -1167,7 +1210,7 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\x12\x1d\n" +
 	"\n" +
 	"store_copy\x18\n" +
-	" \x01(\tR\tstoreCopy\"\xf7\x01\n" +
+	" \x01(\tR\tstoreCopy\"\x98\x02\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +
@@ -1175,18 +1218,21 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\x12\x1b\n" +
 	"\tupload_id\x18\x05 \x01(\tR\buploadId\x12#\n" +
 	"\rupload_offset\x18\x06 \x01(\rR\fuploadOffset\x12,\n" +
-	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\"\x94\x02\n" +
+	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\x12\x1f\n" +
+	"\vstates_only\x18\b \x01(\bR\n" +
+	"statesOnly\"\xb0\x02\n" +
 	"\x1eTransferServiceCompareResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x19\n" +
 	"\bstore_id\x18\x03 \x01(\fR\astoreId\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\buploaded\x18\x05 \x01(\rR\buploaded\x12=\n" +
-	"\x0eunknown_fields\x18\x06 \x03(\v2\x16.quern.v1.UnknownFieldR\runknownFields\"X\n" +
+	"\x0eunknown_fields\x18\x06 \x03(\v2\x16.quern.v1.UnknownFieldR\runknownFields\x12\x1a\n" +
+	"\bversions\x18\a \x03(\fR\bversions\"X\n" +
 	"\fUnknownField\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
-	"\asuspect\x18\x03 \x01(\bR\asuspect\"\xe4\x01\n" +
+	"\asuspect\x18\x03 \x01(\bR\asuspect\"\x85\x02\n" +
 	"\x1cTransferServiceImportRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12'\n" +
@@ -1194,7 +1240,9 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\toverwrite\x18\x04 \x01(\bR\toverwrite\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x13\n" +
 	"\x05at_ms\x18\x06 \x01(\x03R\x04atMs\x12,\n" +
-	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\"\x87\x01\n" +
+	"\x12allow_future_epoch\x18\a \x01(\bR\x10allowFutureEpoch\x12\x1f\n" +
+	"\vstates_only\x18\b \x01(\bR\n" +
+	"statesOnly\"\x87\x01\n" +
 	"\x1dTransferServiceImportResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures*\x9f\x01\n" +
