@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -72,7 +73,7 @@ func (st *stream) encodePiece(p piece) {
 		info = nil
 	}
 	// A blocking call needs its own id, so that it can be canceled.
-	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(info) > 0 && !infos)
+	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(info) > 0 && !infos) || p.call.resent()
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
@@ -192,6 +193,9 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool) {
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b
+		if r.calls[en.index].resent() {
+			o.Info = callinfo.AppendResent(slices.Clip(r.info))
+		}
 	}
 	before := len(st.out.operations)
 	st.out.operations = wire.AppendRawOperation(st.out.operations, &o)

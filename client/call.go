@@ -1,5 +1,7 @@
 package client
 
+import "github.com/quern-io/quern/handles"
+
 // call is the state of a command that blocks, that has to wait inside the client, or that has
 // failed. A call is guarded by engine.mu.
 type call struct {
@@ -15,6 +17,12 @@ type call struct {
 	waits bool // the call may block on other operations
 	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
+}
+
+// resent reports whether an earlier try of the call may have crashed a node. Such a call is sent as a single
+// operation, which can say so. c may be nil.
+func (c *call) resent() bool {
+	return c != nil && c.maybeApplied && (c.method.Kind == handles.KindGrain || c.method.Kind == handles.KindTransaction)
 }
 
 // callList is a first-in, first-out list of calls.

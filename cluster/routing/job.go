@@ -106,10 +106,21 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 	op.Origin = handles.Origin{Shard: shard}
 	if p := op.Passage; p != nil {
 		j.hops = p.Hops
-		j.maybeApplied = p.MaybeApplied
+		if p.MaybeApplied {
+			j.noteLost()
+		}
 		p.Routed = true
 	}
 	return j
+}
+
+// noteLost records that a try was sent and got no reply. The next owner is told, because the try may have
+// crashed a node.
+func (j *job) noteLost() {
+	j.maybeApplied = true
+	if j.kind == jobOperation {
+		j.op.Info = j.op.Info.AsResent()
+	}
 }
 
 // maybeApplied reports whether an earlier try at an operation may have been applied.

@@ -163,7 +163,7 @@ func (l *link) returnJobs() {
 	var all []*job
 	written := func(j *job) {
 		if j.frame < l.framesSent {
-			j.maybeApplied = true
+			j.noteLost()
 		}
 		all = append(all, j)
 	}

@@ -16,6 +16,7 @@ const (
 	fieldTraceState   = 6
 	fieldPersonal     = 7
 	fieldUnprivileged = 8
+	fieldResent       = 9
 
 	fieldName  = 1
 	fieldValue = 2
@@ -26,8 +27,13 @@ func (i *Info) Append(b []byte) []byte {
 	if i == nil {
 		return b
 	}
-	return appendFlag(appendFlag(i.AppendStored(b), fieldPersonal, i.Personal), fieldUnprivileged, i.Unprivileged)
+	b = appendFlag(i.AppendStored(b), fieldPersonal, i.Personal)
+	b = appendFlag(b, fieldUnprivileged, i.Unprivileged)
+	return appendFlag(b, fieldResent, i.Resent)
 }
+
+// AppendResent sets the flag Resent in an encoded Info, which may be empty.
+func AppendResent(encoded []byte) []byte { return appendFlag(encoded, fieldResent, true) }
 
 // AppendStored is like Append for the Info of a message. It omits the fields that concern only calls.
 func (i *Info) AppendStored(b []byte) []byte {
@@ -110,6 +116,8 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			i.Personal = set
 		case fieldUnprivileged:
 			i.Unprivileged = set
+		case fieldResent:
+			i.Resent = set
 		default: // a field of a later release
 		}
 	})

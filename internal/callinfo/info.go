@@ -2,9 +2,9 @@
 // trace context. It is part of Quern's engine; programs use it through package grains.
 //
 // Each operation, turn and message has one *[Info], which is nil if there is nothing to carry. The
-// metadata and the trace context are the caller's own claims. The other fields are trusted. Only the
-// node's own process sets them, and a node accepts them from the network only if another node has sent
-// them.
+// metadata, the trace context and the flag Resent are the caller's own claims. The other fields are trusted.
+// Only the node's own process sets them, and a node accepts them from the network only if another node has
+// sent them.
 package callinfo
 
 import (
@@ -38,6 +38,8 @@ type Info struct {
 	Personal bool
 	// Unprivileged is set if an access file denies the client the right to operate.
 	Unprivileged bool
+	// Resent is set if an earlier try of the call got no reply, perhaps because it crashed a node.
+	Resent bool
 	// extended is set by Extend.
 	extended bool
 
@@ -204,10 +206,26 @@ func (i *Info) UserName() string {
 // FromGrain reports whether a grain makes the call.
 func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
 
+// IsResent returns the field Resent.
+func (i *Info) IsResent() bool { return i != nil && i.Resent }
+
+// AsResent returns a version of i that has the flag Resent.
+func (i *Info) AsResent() *Info {
+	if i.IsResent() {
+		return i
+	}
+	c := i.Copy()
+	c.Resent = true
+	return &c
+}
+
 // Claims returns the part of i that a client may choose, or nil if that part is empty.
 func (i *Info) Claims() *Info {
 	if i == nil || (i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged) {
 		return i
+	}
+	if i.Resent {
+		return i.without("").AsResent()
 	}
 	return i.without("")
 }
@@ -215,13 +233,13 @@ func (i *Info) Claims() *Info {
 // Inherited returns the part of i that travels on with the messages and tasks of a turn, or nil if
 // that part is empty.
 func (i *Info) Inherited() *Info {
-	if i == nil || (i.Kind == "" && i.Key == "") {
+	if i == nil || (i.Kind == "" && i.Key == "" && !i.Resent) {
 		return i
 	}
 	return i.without(i.User)
 }
 
-// without returns a copy of i that has the given user and no calling grain.
+// without returns a copy of i that has the given user and no calling grain, and is not resent.
 func (i *Info) without(user string) *Info {
 	if user == "" && i.Meta == "" && i.TraceParent == "" && i.invalid == nil {
 		return nil

@@ -23,6 +23,8 @@ func TestAgainstMapAndProto(t *testing.T) {
 		want := &quernv1.CallInfo{User: "ann", Kind: text(), Key: text(), Meta: map[string]string{}, Traceparent: "p", Tracestate: text()}
 		info := Info{User: want.GetUser(), Kind: want.GetKind(), Key: want.GetKey()}
 		info.Personal, info.Unprivileged = r.IntN(2) == 0, r.IntN(2) == 0
+		info.Resent = r.IntN(2) == 0
+		want.Resent = info.Resent
 		want.Personal, want.Unprivileged = info.Personal, info.Unprivileged
 		info.SetTrace(want.GetTraceparent(), want.GetTracestate())
 		for range r.IntN(12) {

@@ -1,0 +1,32 @@
+package client_test
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/callinfo"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+func TestCallSaysThatItIsResent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newFakeNode(t)
+		g.batches = true
+		c, s := g.dial(client.Options{})
+		defer c.Close()
+		go grains.Read[int, int]("Bomb", "Get").Call(t.Context(), c, "k", 0) //nolint:errcheck // fails at the end
+		if first := s.next(); len(first.GetBatches()) != 1 {
+			t.Fatalf("the first try is not in a batch: %v", first)
+		}
+		s.Close()
+		s = <-g.streams
+		again := s.operation(sessionOne)
+		if info, _ := callinfo.Decode(again.GetInfo()); !info.IsResent() {
+			t.Errorf("the second try has the information %+v", info)
+		}
+		s.reply(again, new(quernv1.GrainReply))
+	})
+}
