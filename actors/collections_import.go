@@ -159,9 +159,6 @@ func (cs *collections) replace(g *grain, st *Step, exportedAt int64, apply func(
 func (cs *collections) replaceWith(imported *entries.Import, g *grain, st *Step, exportedAt int64, apply func() error) error {
 	r := st.Imported
 	in, _ := st.Command.(*kind.Import)
-	if g.is(busy) {
-		return failure.New(failure.Overloaded, "a handler of the grain is running; stop calling the grain, then import it again")
-	}
 	var err error
 	if in.EntriesDiffer, err = imported.Finish(g.collections(), r, in.Entries); err != nil {
 		return failure.Wrap(err, failure.InvalidField, "%v", err)

@@ -17,7 +17,8 @@ import (
 // an independent operation. The kind decides whether the imported state replaces the existing state
 // ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
 // some of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
-// merged with the data that the grain already has. Repeating an import therefore changes nothing.
+// merged with the data that the grain already has. Repeating an import therefore changes nothing, as long
+// as its messages have not run. So user-defined grains must be paused, unless it brings only states.
 
 // importKind is the kind of the import command. Its grains have no state.
 type importKind struct{}
@@ -41,6 +42,7 @@ func (importKind) Compose(command, reply proto.Message) ([]Step, error) {
 	steps, imports := make([]Step, len(q.GetKeys())), make([]kind.Import, len(q.GetKeys()))
 	for i, imported := range q.GetKeys() {
 		imports[i] = kind.Import{KeyRecord: imported, Overwrite: q.GetOverwrite()}
+		imports[i].Versioned = len(imported.GetExpectedVersion()) > 0
 		steps[i] = Step{Kind: q.GetKind(), Key: imported.GetKey(), Command: &imports[i], Reply: reply, Imported: imported}
 	}
 	return steps, nil
@@ -59,12 +61,39 @@ func (importKind) Gather(steps []Step, reply proto.Message) {
 	}
 }
 
+// putsBack reports whether c is an import that brings only states, and so runs while the grains are in use.
+func (c *call) putsBack() bool {
+	q, _ := c.command.(*quernv1.TransferServiceImportRequest)
+	return q.GetStatesOnly()
+}
+
+// refuseKey returns an error if a key may not be imported into its grain now.
+func (tx *transactions) refuseKey(g *grain, c *call, st *Step) error {
+	s, r := tx.shard, st.Imported
+	userCode := s.rt.kinds[st.KindIndex].userCode
+	switch {
+	case c.putsBack() && len(r.GetMessages())+len(r.GetAnswers())+len(r.GetGuards()) > 0:
+		return failure.New(failure.InvalidField, "an import of only states must have no messages, stored results or guards")
+	case !userCode && len(r.GetExpectedVersion()) > 0:
+		return failure.New(failure.InvalidField, "a %s has no version that an import could expect", st.Kind)
+	case userCode && !c.putsBack() && !s.outbox.Paused():
+		return failure.New(failure.ConditionFailed, "user-defined grains must be paused during an import, so that no message is applied twice; run quern grain pause")
+	case g.is(busy) && !r.GetMore(): // the handler's copy of the state would replace the imported state
+		return failure.New(failure.Overloaded, "a handler of the grain is running; stop calling the grain, then import it again")
+	default:
+		return nil
+	}
+}
+
 // importKey gives a grain the data that its key had in another store.
 func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	s := tx.shard
 	in, _ := st.Command.(*kind.Import)
-	if s.rt.kinds[st.KindIndex].userCode && !s.outbox.Paused() {
-		return failure.New(failure.ConditionFailed, "user-defined grains must be paused during an import, so that no message is applied twice; run quern grain pause")
+	if err := tx.refuseKey(g, c, st); err != nil {
+		return err
+	}
+	if in.Versioned {
+		in.Heads = g.collections().Heads()
 	}
 	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
 		return err
@@ -142,6 +171,28 @@ func (r *Runtime) convertImport(st *Step) (err error) {
 	return err
 }
 
+// awaitsUse reports whether the import of a single key waits, because its grain is held or busy. An import
+// of several keys fails such keys instead, because their grains may never be free at the same time.
+func (tx *transactions) awaitsUse(c *call) bool {
+	s := tx.shard
+	for i := range c.steps {
+		st := &c.steps[i]
+		if st.Err != nil {
+			continue
+		}
+		g := s.residents.lookup(st.KindIndex, st.Key)
+		if g == nil || !g.is(held|busy) {
+			continue
+		}
+		if len(c.steps) == 1 {
+			s.holds.await(g, c)
+			return true
+		}
+		st.Err = failure.New(failure.Overloaded, "the grain is in a transaction or runs a slow handler; import it alone")
+	}
+	return false
+}
+
 // awaitsImport reports whether c is an import that cannot run now, because the import must wait or
 // was rejected. An import waits until the shard's epoch is higher than the exporting store's epoch.
 // The versions and fencing tokens that the shard issues afterward are then higher than any that
@@ -157,6 +208,9 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		return true
 	}
 	if s.mail.awaitOutbox(c) { // the outbox knows whether grains are paused
+		return true
+	}
+	if c.putsBack() && tx.awaitsUse(c) {
 		return true
 	}
 	err := s.collections.admitImport(c)

@@ -37,9 +37,17 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 		return false, failure.Wrap(err, failure.InvalidField, "cannot encode the state: %v", err)
 	}
 	absent, same := false, false // a state that cannot be decoded or encoded counts as present and different
+	have := []byte("unreadable")
 	if s.readable(t) {
-		have, err := s.Append(nil)
-		absent, same = err == nil && len(have) == 0, err == nil && kind.SameState(have, want)
+		if encoded, err := s.Append(nil); err == nil {
+			have = encoded
+			absent, same = len(have) == 0, kind.SameState(have, want)
+		}
+	}
+	if q.Versioned {
+		if err := q.CheckVersion(have); err != nil {
+			return false, err
+		}
 	}
 	if !q.Replaces(absent, same) {
 		return false, nil

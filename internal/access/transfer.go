@@ -36,6 +36,7 @@ type importRequest interface {
 	GetKind() string
 	GetKeys() []*quernv1.KeyRecord
 	GetAllowFutureEpoch() bool
+	GetStatesOnly() bool
 }
 
 // importItem returns five rights for each imported key. The first four are write rights: one for the
@@ -110,13 +111,13 @@ func (c *Control) Restrict(kinds []string, intercepts bool) {
 }
 
 // Restricts reports whether an import needs the right to operate because of Restrict, or because it
-// lifts the limit on epochs.
+// lifts the limit on epochs, or because it replaces states while no operator has paused the grains.
 func (c *Control) Restricts(request proto.Message) bool {
 	q, ok := request.(importRequest)
 	if c == nil || !ok {
 		return false
 	}
-	return q.GetAllowFutureEpoch() || slices.Contains(c.restricted.kinds, q.GetKind()) ||
+	return q.GetAllowFutureEpoch() || q.GetStatesOnly() || slices.Contains(c.restricted.kinds, q.GetKind()) ||
 		(c.restricted.messages && slices.ContainsFunc(q.GetKeys(), func(r *quernv1.KeyRecord) bool { return len(r.GetMessages()) > 0 }))
 }
 

@@ -21,6 +21,8 @@ type importCommand struct {
 	format
 	DryRun    bool   `help:"Count the keys that would be written, without writing them."`
 	Overwrite bool   `help:"Replace existing keys that have different contents."`
+	States    bool   `name:"states-only" help:"Import only states and collections, without pausing delivery. Each key keeps its present messages, reminders, tasks and stored results, and locks are left out. Requires the right to operate."`
+	Repeats   bool   `name:"allow-repeats" help:"Import messages, reminders and tasks that come from the same store, although it may have run them since the export."`
 	Cut       bool   `help:"Accept a truncated file, and import the keys that it contains."`
 	Unknown   bool   `name:"allow-unknown-fields" help:"Import a state or an entry even if a field looks misspelled, is null although its type is not nullable, or is missing although it has a stored value. By default, such data is rejected."`
 	Changed   bool   `name:"allow-changed" help:"Accept grains whose collections changed while they were exported, although their entries may not agree with each other or with the state."`
@@ -34,7 +36,10 @@ func (k *importCommand) Help() string {
 the file is invalid, or if a key exists with different contents and --overwrite is not set. To resume an interrupted
 import, run the same command again.
 
-Before grains of your own kinds are imported, message delivery is paused. Run "quern grain resume" afterwards.`
+Before grains of your own kinds are imported, message delivery is paused. Run "quern grain resume" afterwards.
+
+To put grains back to an earlier export of the same store, use --overwrite --states-only, which pauses nothing. Without
+--states-only, such a file is refused if it has messages, reminders or tasks, because they could run a second time.`
 }
 
 // importRetryTimeout is how long an import waits for a shard that has no owner.
@@ -81,6 +86,8 @@ func (k *importCommand) load(ctx context.Context, a *app, c connection, in *os.F
 		Truncated:     transfer.Permission{Given: k.Cut, Name: "--cut"},
 		UnknownFields: transfer.Permission{Given: k.Unknown, Name: "--allow-unknown-fields"},
 		Changed:       transfer.Permission{Given: k.Changed, Name: "--allow-changed"},
+		RepeatedWork:  transfer.Permission{Given: k.Repeats, Name: "--allow-repeats"},
+		StatesOnly:    transfer.Permission{Given: k.States, Name: "--states-only"},
 		FutureEpoch:   k.Future,
 		Progress:      shown.amount,
 		Warn:          warn,

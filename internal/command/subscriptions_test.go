@@ -134,7 +134,7 @@ func TestTransferOfSubscriptions(t *testing.T) {
 	}
 
 	to := openStation(t, 4*shards, func(string) error { return nil })
-	wantOutput(t, command(t, 0, to, "import", file), "6 added, 1 unchanged\n") // the listener that fails has no state
+	wantOutput(t, command(t, 0, to, "import", file), "7 added\n") // the listener that fails has no state
 	wantOutput(t, command(t, 0, to, "import", file), "7 unchanged\n")
 	send(t, to, broadcast{Listeners: keys})
 	send(t, to, broadcast{N: 1})

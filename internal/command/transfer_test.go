@@ -182,6 +182,7 @@ users:
 		{"secret", []string{"import", lines(own)}, 0, "1 added\n"},
 		{"secret", []string{"import", lines(own, other)}, 1, "DENIED: nothing was written: write counter u"},
 		{"secret", []string{"import", lines(purse)}, 1, "quern grain pause"},
+		{"secret", []string{"import", "--states-only", lines(purse)}, 1, "DENIED: nothing was written: operate"},
 		{"secret", []string{"import", lines(publisher)}, 1, "DENIED: nothing was written: write *"},
 		{"secret", []string{"export", "--prefix", "t/", "--kind", "counter"}, 0, own},
 		{"secret", []string{"export", "--kind", "counter"}, 1, "DENIED: read counter *"},

@@ -1,6 +1,11 @@
 package kind
 
 import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -22,7 +27,13 @@ type Import struct {
 	HasEntries, EntriesDiffer bool
 	// Entries is the result of [ConvertEntries].
 	Entries [][]ImportedEntry
+	// Versioned asks Apply to call [Import.CheckVersion]. Heads is then the record that describes the
+	// grain's collections, which changes whenever they do.
+	Versioned bool
+	Heads     []byte
 
+	// Version identifies the grain's state and collections before the import, if Versioned is set.
+	Version []byte
 	Outcome quernv1.KeyOutcome
 	// Unknown describes a member of a JSON state or entry for which the kind has no field, or is
 	// nil. The runtime sets the field for the entries, before it calls Apply.
@@ -47,6 +58,23 @@ func (i *Import) Replaces(absent, same bool) bool {
 	}
 	return false
 }
+
+// CheckVersion sets Version from the record of the grain's present state. It fails if the import
+// expects another version.
+func (i *Import) CheckVersion(state []byte) error {
+	const versionBytes = 16
+	state = CanonicalState(state)
+	digest := sha256.Sum256(slices.Concat(binary.AppendUvarint(nil, uint64(len(state))), state, i.Heads))
+	i.Version = digest[:versionBytes]
+	if expected := i.GetExpectedVersion(); len(expected) > 0 && !bytes.Equal(expected, i.Version) {
+		return failure.New(failure.ConditionFailed, "the grain has changed since it was compared; nothing was done")
+	}
+	return nil
+}
+
+// IsStateless reports whether an imported key has neither a state nor collections. It may still have
+// stored results, guards and messages.
+func IsStateless(r *quernv1.KeyRecord) bool { return len(r.GetState()) == 0 && r.Collections == nil }
 
 // Over reports whether the given expiry time has passed, and if so sets Outcome. A time of 0 means
 // that the state never expires.

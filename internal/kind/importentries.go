@@ -188,7 +188,7 @@ func HasUploadedValue(r *quernv1.KeyRecord) bool {
 // uploaded before r. If [HasUploadedValue] is true for r, the data becomes the value of the only
 // entry. Otherwise it becomes the state.
 func WithUpload(r *quernv1.KeyRecord, data []byte) *quernv1.KeyRecord {
-	whole := &quernv1.KeyRecord{Key: r.GetKey(), Collections: r.GetCollections()}
+	whole := &quernv1.KeyRecord{Key: r.GetKey(), Collections: r.GetCollections(), ExpectedVersion: r.GetExpectedVersion()}
 	if !HasUploadedValue(r) {
 		whole.State = data
 		return whole

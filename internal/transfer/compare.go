@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -21,6 +22,9 @@ import (
 // A conflict is not an error: the caller decides whether to go on if [Counts.Kept] is not zero.
 // An error that concerns one line is a [*keyfile.LineError].
 func (i *Importer) Compare(ctx context.Context) (Counts, error) {
+	if at := slices.IndexFunc(i.Filter.Kinds, i.skips); at >= 0 {
+		return Counts{}, failure.New(failure.InvalidField, "%s never imports keys of the kind %s", i.StatesOnly.Name, i.Filter.Kinds[at])
+	}
 	if err := i.compareKeys(ctx); err != nil {
 		return Counts{}, err
 	}
@@ -48,7 +52,9 @@ func (i *Importer) compareKeys(ctx context.Context) error {
 		return i.startAsync(func() error { return i.compareBatch(ctx, full) })
 	}
 	differs := false // whether a piece of the current key differs from the store
+	result := ""     // the idempotency key of one of the current key's stored results
 	piece := func(kind string, line int, record *quernv1.KeyRecord) error {
+		result = cmp.Or(anyResult(record), result)
 		if err := errors.Join(flush(kind), i.awaitAsync()); err != nil {
 			return err
 		}
@@ -58,7 +64,8 @@ func (i *Importer) compareKeys(ctx context.Context) error {
 	}
 	err := i.each(ctx, "compared", piece, func(kind string, line int, record *quernv1.KeyRecord) error {
 		i.order.add(kind, record.GetKey())
-		compared := comparedOf(record)
+		compared := comparedOf(record, cmp.Or(anyResult(record), result))
+		result = ""
 		if kind != batch.kind || batch.full() || batch.entriesDiffer || batch.bytes+sizeOf(compared) > batchBytes {
 			if err := flush(kind); err != nil {
 				return err
@@ -76,7 +83,7 @@ func (i *Importer) compareKeys(ctx context.Context) error {
 			return batch.lineError(uint32(len(batch.keys)-1), failure.ConditionFailed,
 				"the grain changed while it was exported, so its entries may not agree with each other or with its state (use "+i.Changed.Name+" to accept it)")
 		}
-		return nil
+		return i.checkWork(ctx, kind, line, record)
 	})
 	if err == nil {
 		err = flush("")
@@ -105,17 +112,28 @@ func (i *Importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), i.checkUnknown(b, a)
 }
 
+// anyResult returns the idempotency key of one of a record's stored results, or "" if it has none.
+func anyResult(record *quernv1.KeyRecord) string {
+	if len(record.GetAnswers()) == 0 {
+		return ""
+	}
+	return record.GetAnswers()[0].GetIdempotencyKey()
+}
+
 // comparedOf returns the fields of a record that the node needs for its checks. These are the
 // state, the collections, and the keys of the record's guards and message recipients. The importing
 // user needs rights for those keys too, and the right to operate for some messages and for a stored
 // result with a user. The methods of the messages, and one such result, are therefore included.
-func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
-	if record.Answers == nil && record.Messages == nil {
+// So is the idempotency key "result", by which the node recognizes a key that has no state.
+func comparedOf(record *quernv1.KeyRecord, result string) *quernv1.KeyRecord {
+	if result == "" && record.Answers == nil && record.Messages == nil {
 		return record
 	}
 	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards(), Collections: record.GetCollections()}
 	if at := slices.IndexFunc(record.GetAnswers(), func(a *quernv1.KeptAnswer) bool { return a.GetRecord().GetUser() != "" }); at >= 0 {
 		compared.Answers = record.GetAnswers()[at : at+1]
+	} else if result != "" && kind.IsStateless(record) {
+		compared.Answers = []*quernv1.KeptAnswer{{IdempotencyKey: result}}
 	}
 	seen, size := make(map[[3]string]bool), 0
 	for _, m := range record.GetMessages() {
@@ -163,6 +181,10 @@ func checkRest(record *quernv1.KeyRecord) error {
 // requires higher epochs even if the import changes no key, because the other store may have
 // issued fencing tokens for locks that are now free.
 func (i *Importer) compareEpoch(ctx context.Context) error {
+	if i.StatesOnly.Given {
+		i.keepEpochs = true
+		return nil
+	}
 	q := &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch, AllowFutureEpoch: i.FutureEpoch}
 	a, err := i.CompareKeys(ctx, q)
 	if err != nil {
@@ -176,8 +198,11 @@ func (i *Importer) compareEpoch(ctx context.Context) error {
 
 // askToCompare sends a batch to the node, and returns the first failure of a key as an error.
 func (i *Importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.TransferServiceCompareResponse, error) {
-	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
-	q.AllowFutureEpoch = i.FutureEpoch
+	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, StatesOnly: i.StatesOnly.Given}
+	if !i.StatesOnly.Given {
+		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
+		q.AllowFutureEpoch = i.FutureEpoch
+	}
 	compare := i.CompareKeys
 	if b.bytes > chunkBytes || kind.HasUploadedValue(b.keys[0]) { // such a key is the only one in its batch
 		compare = i.compareInChunks
@@ -201,6 +226,8 @@ func (i *Importer) compareBatch(ctx context.Context, b *importBatch) error {
 	}
 	for at, outcome := range a.GetOutcomes() {
 		switch {
+		case outcome == quernv1.KeyOutcome_KEY_OUTCOME_ADDED && kind.IsStateless(b.keys[at]):
+			i.stateless++
 		case outcome != quernv1.KeyOutcome_KEY_OUTCOME_SAME || b.keys[at].Collections == nil:
 		case b.entriesDiffer:
 			a.Outcomes[at] = quernv1.KeyOutcome_KEY_OUTCOME_KEPT

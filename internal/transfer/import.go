@@ -84,6 +84,10 @@ type Importer struct {
 	Truncated     Permission // to import the keys of an incomplete file
 	UnknownFields Permission // to import data whose fields look misspelled
 	Changed       Permission // to import grains that changed during their export
+	RepeatedWork  Permission // to import messages and unsent entries that the target may have delivered
+	// StatesOnly leaves out messages, stored results, guards and locks. The import then neither pauses
+	// the grains nor raises epochs.
+	StatesOnly Permission
 	// FutureEpoch accepts a file whose epoch is far ahead of the clock.
 	FutureEpoch bool
 
@@ -94,9 +98,11 @@ type Importer struct {
 	declared, read int        // the number of keys that the file says it has, and the number that were read
 	pending        chan error // receives the result of the running batch; nil if there is none
 	head           keyfile.Header
-	keepEpochs     bool // the file is this store's own export and changes no state
+	keepEpochs     bool   // the import brings no version or fencing token that the store has not issued
+	targetStore    []byte // the ID of the target's store, once learnStore has asked for it
 	order          keyOrder
 	found, written Counts
+	stateless      int     // the number of keys that Compare found new, although they have no state
 	unknown        warning // about states and entries that have a member that their kind lacks
 	unchecked      warning // about states and entries that the node could not compare
 	// kindsKnown lists the selected kinds that have been found in the file, or reported as absent.
@@ -213,9 +219,14 @@ func (i *Importer) each(ctx context.Context, what string, piece, take visit) err
 		if slices.Contains(i.Filter.Kinds, kind) && !slices.Contains(i.kindsKnown, kind) {
 			i.kindsKnown = append(i.kindsKnown, kind)
 		}
-		if !i.Filter.includes(kind, record.GetKey()) {
+		if !i.Filter.includes(kind, record.GetKey()) || i.skips(kind) {
 			record.Reset()
 			continue
+		}
+		if i.StatesOnly.Given {
+			if err := keepState(kind, record); err != nil {
+				return &keyfile.LineError{Line: line, Err: err}
+			}
 		}
 		room = room[1:]
 		i.head, i.number = file.Header, file.Keys

@@ -25,6 +25,10 @@ func (i *Importer) Write(ctx context.Context) (Counts, error) {
 		return Counts{}, err
 	}
 	err := i.writeKeys(ctx)
+	// A turn compares only states, so it finds a new key that has none unchanged.
+	added := min(i.stateless, i.written.Same)
+	i.written.Added += added
+	i.written.Same -= added
 	return i.written, err
 }
 
@@ -97,6 +101,7 @@ func (i *Importer) isPresent() bool {
 // operation returns the operation that imports a batch. The key argument selects the shard.
 func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 	q := &quernv1.TransferServiceImportRequest{Key: key, Kind: b.kind, Keys: b.keys, Overwrite: i.Overwrite.Given}
+	q.StatesOnly = i.StatesOnly.Given
 	if b.head.Epoch > 0 && !i.keepEpochs {
 		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
 		q.AllowFutureEpoch = i.FutureEpoch
@@ -104,8 +109,8 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }
 
-// A key that fails with MOVING, as while the cluster enables a feature, is written again for up to
-// movingTries times movingPause.
+// A key that fails with MOVING, as while the cluster enables a feature, or with OVERLOADED, as while its
+// grain is in use, is written again for up to movingTries times movingPause.
 const (
 	movingTries = 200
 	movingPause = 50 * time.Millisecond
@@ -144,17 +149,41 @@ func (i *Importer) writeOnce(ctx context.Context, all []*importBatch, mayRepeat 
 		}
 		i.written.add(b, a.GetOutcomes())
 		err := b.failures(a.GetFailures())
-		if !mayRepeat || !errors.Is(err, failure.Moving) {
+		switch {
+		case mayRepeat && errors.Is(err, failure.Moving):
+			again = append(again, b.subset(a.GetFailures()))
+		case mayRepeat && errors.Is(err, failure.Overloaded):
+			again = append(again, b.subset(a.GetFailures()).byKey()...)
+		default:
 			failed = cmp.Or(failed, err)
-			continue
 		}
-		rest := &importBatch{kind: b.kind, head: b.head}
-		for _, f := range a.GetFailures() {
-			rest.add(b.lines[f.GetIndex()], b.keys[f.GetIndex()])
-		}
-		again = append(again, rest)
 	}
 	return again, failed
+}
+
+// subset returns a batch of the keys that have failed.
+func (b *importBatch) subset(failures []*quernv1.AddManyFailure) *importBatch {
+	rest := &importBatch{kind: b.kind, head: b.head}
+	for _, f := range failures {
+		rest.add(b.lines[f.GetIndex()], b.keys[f.GetIndex()])
+	}
+	return rest
+}
+
+// byKey gives each key a batch of its own, which can wait for its grain. The lines of a repeated key stay
+// together, so that the last one wins.
+func (b *importBatch) byKey() (all []*importBatch) {
+	batches := make(map[string]*importBatch)
+	for n, record := range b.keys {
+		own := batches[record.GetKey()]
+		if own == nil {
+			own = &importBatch{kind: b.kind, head: b.head}
+			batches[record.GetKey()] = own
+			all = append(all, own)
+		}
+		own.add(b.lines[n], record)
+	}
+	return all
 }
 
 // writeChunks writes a record that may be too large for one request. The record's state is sent
@@ -181,7 +210,7 @@ func (i *Importer) writeChunks(ctx context.Context, kind string, line int, recor
 // right to pause can still import if delivery is already paused.
 func (i *Importer) pause(ctx context.Context) error {
 	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, handles.KindMany}
-	if !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
+	if i.StatesOnly.Given || !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
 		return nil
 	}
 	switch err := i.PauseGrains(ctx); {

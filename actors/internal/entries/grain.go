@@ -51,6 +51,14 @@ func (g *Grain) HasEntries() bool {
 	return g != nil && slices.ContainsFunc(g.runs, func(r *run) bool { return r != nil })
 }
 
+// Heads returns the record that describes the collections as they are now. g may be nil.
+func (g *Grain) Heads() []byte {
+	if g == nil {
+		return nil
+	}
+	return record.AppendHeads(nil, g.heads)
+}
+
 // HasUnsent reports whether a subscriber may have yet to be sent an entry of a feed.
 func (g *Grain) HasUnsent() bool {
 	return slices.ContainsFunc(g.heads, func(h record.Head) bool { return h.HasUnsent() })

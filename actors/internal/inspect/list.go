@@ -99,6 +99,6 @@ func (ins *Inspector) CompareKeys(
 	if err != nil {
 		return nil, err
 	}
-	out, err := ins.scanner.Compare(ctx, k, q.GetKeys(), epochs.AfterImport(q.GetEpoch(), highest, now))
+	out, err := ins.scanner.Compare(ctx, k, q, epochs.AfterImport(q.GetEpoch(), highest, now))
 	return out, scanError(ctx, err)
 }

@@ -10,10 +10,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Compare reports the outcome that importing keys into the kind k would have, without changing
+// Compare reports the outcome that importing the keys of q into the kind k would have, without changing
 // anything. The argument "next" is the lowest version or fencing token that such an import would
 // reject.
-func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord, next uint64) (*quernv1.TransferServiceCompareResponse, error) {
+func (s *Scanner) Compare(ctx context.Context, k Kind, q *quernv1.TransferServiceCompareRequest, next uint64) (*quernv1.TransferServiceCompareResponse, error) {
+	keys := q.GetKeys()
 	byShard := make([][]int, s.Shards)
 	for i, key := range keys {
 		shard := keyspace.Shard(key.GetKey(), uint32(s.Shards))
@@ -43,12 +44,14 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord
 		for n, i := range indexes {
 			// A trial overwrites, so that the new state is validated even if the key already has a state.
 			trials[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
+			trials[i].Versioned = q.GetStatesOnly()
+			trials[i].Heads = stored[len(indexes)+n]
 			var err error
 			if failures[i], err = s.try(ctx, shard, ev, &trials[i], record.WithoutEnvelope(stored[n]), stored[len(indexes)+n]); err != nil {
 				return err
 			}
 		}
-		return nil
+		return s.findNewKeys(ctx, shard, k, trials, indexes)
 	})
 	if err != nil {
 		return nil, err
@@ -74,10 +77,51 @@ func (s *Scanner) try(ctx context.Context, shard uint32, ev *evaluator, in *kind
 	return ev.tryImport(in, state), nil
 }
 
+// findNewKeys corrects the outcomes of the trials with the given indexes. A key without a state has the
+// same state as a key that does not exist. It is new if the store has none of its other records.
+func (s *Scanner) findNewKeys(ctx context.Context, shard uint32, k Kind, trials []kind.Import, indexes []int) error {
+	var (
+		keys   [][]byte
+		owners []*kind.Import // of the keys
+	)
+	for _, i := range indexes {
+		in := &trials[i]
+		others := len(in.GetAnswers()) + len(in.GetGuards()) + len(in.GetMessages())
+		if in.Outcome != quernv1.KeyOutcome_KEY_OUTCOME_SAME || !kind.IsStateless(in.KeyRecord) || others == 0 {
+			continue
+		}
+		in.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_ADDED
+		keys = append(keys, record.AppendGuardKey(nil, k.Name(), in.GetKey()))
+		owners = append(owners, in)
+		if answers := in.GetAnswers(); len(answers) > 0 {
+			keys = append(keys, append(record.AppendDedupPrefix(nil, k.Name(), in.GetKey()), answers[0].GetIdempotencyKey()...))
+			owners = append(owners, in)
+		}
+		if len(in.GetMessages()) == 0 {
+			continue
+		}
+		inbox := record.AppendMailPrefix(nil, k.Name(), in.GetKey())
+		err := s.Records.Scan(ctx, shard, inbox, record.PrefixEnd(inbox), func(_, _ []byte) bool {
+			in.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME
+			return false
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	return s.Records.Read(ctx, shard, keys, func(n int, _ []byte) { owners[n].Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME })
+}
+
 // comparison builds the response from the results of the trial imports.
 func comparison(trials []kind.Import, failures []error) *quernv1.TransferServiceCompareResponse {
 	out := &quernv1.TransferServiceCompareResponse{Outcomes: make([]quernv1.KeyOutcome, len(trials))}
 	for i, err := range failures {
+		if trials[i].Versioned {
+			out.Versions = append(out.Versions, trials[i].Version)
+		}
 		if err != nil {
 			out.Failures = append(out.Failures, handles.AddFailure(i, err))
 			continue

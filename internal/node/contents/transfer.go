@@ -95,6 +95,7 @@ func (s *Service) compareWhole(ctx context.Context, in *quernv1.TransferServiceC
 	state := s.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), chunk.GetState(), chunk.GetMore())
 	whole := &quernv1.TransferServiceCompareRequest{
 		Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs(), AllowFutureEpoch: in.GetAllowFutureEpoch(),
+		StatesOnly: in.GetStatesOnly(),
 	}
 	if state != nil && !chunk.GetMore() {
 		whole.Keys = []*quernv1.KeyRecord{kind.WithUpload(chunk, state)}
