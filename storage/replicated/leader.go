@@ -77,12 +77,38 @@ func (c *core) gone(member uint64) {
 // resign transfers the leadership to the reachable voter with the longest log. The result is false
 // if this replica is not the leader or there is no such voter.
 func (c *core) resign() bool {
+	return c.resignTo(func(uint64, tracker.Progress) bool { return true })
+}
+
+// Yield makes this replica pass the leadership to one of the given replicas, whenever it leads and one of
+// them is a reachable voter with all committed entries. An empty list lets it lead again.
+func (s *Store) Yield(to []uint64) {
+	heirs := slices.Clone(to)
+	s.group.do(func(c *core) { c.heirs = heirs })
+}
+
+// yield transfers the leadership as Store.Yield has requested.
+func (c *core) yield() {
+	if len(c.heirs) == 0 || c.age < c.yieldAt {
+		return
+	}
+	// Under load, the replicas that were needed for the last commit have all committed entries.
+	suits := func(id uint64, p tracker.Progress) bool {
+		return slices.Contains(c.heirs, id) && p.Match >= c.hard.GetCommit()
+	}
+	if c.resignTo(suits) {
+		c.yieldAt = c.age + yieldTicks
+	}
+}
+
+// resignTo is like resign, but considers only the voters that suit.
+func (c *core) resignTo(suits func(id uint64, p tracker.Progress) bool) bool {
 	if c.leader != c.self {
 		return false
 	}
 	var heir, has uint64
 	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, p tracker.Progress) {
-		if id != c.self && kind == raft.ProgressTypePeer && c.silence(id) <= electionTicks && p.Match > has {
+		if id != c.self && kind == raft.ProgressTypePeer && c.silence(id) <= electionTicks && p.Match > has && suits(id, p) {
 			heir, has = id, p.Match
 		}
 	})
