@@ -99,6 +99,9 @@ type node struct {
 	skew       time.Duration
 	skewErr    error
 	failing    error // the error that the node's store reports
+	// These fields are the result of Config.Sick, and the errors of the node's raises and of its writes
+	// to the authority's keys.
+	sick, raiseErr, writeErr error
 
 	mu   sync.Mutex
 	gate chan struct{} // closed by resume; nil unless paused
@@ -122,12 +125,14 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	n.shards = &fakeShards{n: n, served: make(map[uint32]controller.Serving), last: make(map[uint32]uint64), confirmed: make(map[uint32]bool), frozen: make(map[uint32]bool)}
 	cfg := controller.Config{
-		Authority: n.client, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
-		Store: n.store, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
+		Authority: readOnly{n.client, n}, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
+		Store: ownStore{n.store, n}, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
 		Copies:  copies{n},
 		Filling: w.filling,
 		Seed:    w.seed<<16 + w.boots.Add(1),
 		Failing: func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
+		Sick:    func() error { return n.fault(&n.sick) },
+		Well:    peers{n}.well,
 		Skew: func(context.Context) (time.Duration, error) {
 			n.mu.Lock()
 			defer n.mu.Unlock()

@@ -68,6 +68,11 @@ type Config struct {
 	// if the store can commit. A node with a failing store releases its shards to other nodes.
 	// Failing itself is nil if the store cannot report such failures.
 	Failing func() error
+	// Sick returns the reason why this node serves its shards much worse than it should, or nil. Sick must
+	// not block. Well reports whether another member has no such problem, and can use the store. A sick
+	// node steps aside only for a member that is well. Both functions may be nil.
+	Sick func() error
+	Well func(ctx context.Context, peer cluster.Member) bool
 	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. Skew
 	// itself is nil if the skew cannot be measured.
 	Skew func(context.Context) (time.Duration, error)
@@ -92,7 +97,7 @@ type Config struct {
 // holds. Implementations must be safe for concurrent use.
 type Store interface {
 	// Raise makes new epochs durable. The results are in request order. After an error, the
-	// outcome of every request is unknown.
+	// outcome of every request is unknown. A request for the epoch 0 must change nothing.
 	Raise(ctx context.Context, requests []EpochRaise) ([]EpochRaised, error)
 	// Written returns the epoch under which the shard's states in this store were written, or 0 if
 	// the store has no states of the shard. Written is not called for a shared store.

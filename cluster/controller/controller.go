@@ -46,6 +46,8 @@ type Controller struct {
 	unanswered atomic.Bool
 	// filling is set while this node's replica of the store is still catching up.
 	filling atomic.Bool
+	// stuck tells keepSession to end the session, because this node is unable to hand over its shards.
+	stuck atomic.Bool
 	// expelled is set once the cluster record has shown that this process must never serve again.
 	expelled atomic.Bool
 	// storeReplaced is closed if the reason is that the record names another store.

@@ -141,9 +141,25 @@
 // under the node's name. The node reads the order before joining, and then with every table.
 //
 // A node whose clock is off by more than [MaxSkew] keeps its shards but accepts no new ones. If
-// it loses a shard, it announces that it is joining, so that all its shards go to other nodes. If
 // the cluster record is incompatible with the node, for example because it has a different
 // lock-delay, the node owns no shards until the record is compatible again.
+//
+// # Sick nodes
+//
+// A node that steps aside announces that it is joining, so the leader assigns its shards to other nodes.
+// It moves them in one wave. If the store is shared, it releases a shard whose drain is aborted twice. If it
+// can neither release its locks nor write the placement, it ends its session. A node steps aside in two cases:
+//
+//   - It may not acquire shards, for example because of its clock, and lacks one that is assigned to it.
+//   - It is sick, and a ready member has been well for 5 s (Config.Well). A problem that all nodes share
+//     therefore moves no shard.
+//
+// A node is sick if Config.Sick says so, or if it cannot acquire shards for any reason. To find that out, a
+// node that has waited too long for a shard rehearses an acquisition every second, with values that change
+// nothing. The rehearsals go on while the node is sick, so it notices its recovery without risking a shard.
+//
+// A node returns as soon as it is well. After a relapse, it must first be well for a time that doubles with
+// each relapse. A sick node also returns if no other member accepts shards.
 //
 // # Features
 //

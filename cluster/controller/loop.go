@@ -60,6 +60,7 @@ type core struct {
 	placement placementState
 	moves     moves
 	status    nodeStatus
+	health    health
 	features  featureState
 	// dirty is set if the view has changed. fresh is the value of View.Fresh.
 	dirty, fresh bool
@@ -131,6 +132,7 @@ func (c *core) cycle(ctx context.Context) {
 	c.recordFeatures(ctx)
 	c.expireOffers()
 	c.applyPlacement()
+	c.checkHealth(ctx)
 	c.stepAside()
 	c.answerOffers()
 	c.moveShards(ctx)
@@ -147,7 +149,7 @@ func (c *core) cycle(ctx context.Context) {
 
 // nextCycle returns the time at which the next cycle is due if no event arrives.
 func (c *core) nextCycle() time.Duration {
-	return min(c.m.Wake(), c.status.announceAt, c.placement.due(), c.moves.due(), c.staleAt(), cmp.Or(c.features.retryAt, never))
+	return min(c.m.Wake(), c.status.announceAt, c.health.checkAt, c.placement.due(), c.moves.due(), c.staleAt(), cmp.Or(c.features.retryAt, never))
 }
 
 // do carries out the decisions of the lease machine. It calls the runtime immediately, and queues
@@ -351,6 +353,7 @@ func (c *core) publish() {
 	c.ctl.stats.leaseEnd.Store(int64(c.leaseEnd()))
 	c.ctl.stats.shards.Store(int64(len(c.routes)))
 	c.ctl.stats.ahead.Store(int64(c.status.skew))
+	c.ctl.stats.sick.Store(c.status.aside || c.health.sick != nil)
 	if !c.dirty {
 		return
 	}
@@ -358,6 +361,7 @@ func (c *core) publish() {
 	v := &View{
 		Self: c.ctl.self(), Record: c.record, Members: c.listed(), Shards: slices.Clone(c.routes), Replicas: c.replicas(),
 		Fresh: c.fresh, Skew: c.status.skew, Skewed: c.status.skewed, Err: c.recordErr, changed: make(chan struct{}),
+		Sick: cmp.Or(c.health.aside, c.health.sick), Aside: c.status.aside,
 	}
 	v.index()
 	c.ctl.arrivals.observe(v)

@@ -169,7 +169,11 @@ func (c *core) moveShards(ctx context.Context) {
 		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose the shard's states, so skip the offer only as a last resort
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
-		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, c.delay()) })
+		timeout := drainTime
+		if must || c.status.aside {
+			timeout = c.delay() * 3 / 4 // an offer is valid for one lock-delay
+		}
+		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, timeout) })
 	}
 }
 
@@ -194,7 +198,7 @@ func (c *core) holdTasks(alone bool) map[uint32]bool {
 }
 
 // nextWave returns the number of moves that may be in progress now. If moves are going badly, a
-// leaving node moves all its shards in a single wave.
+// leaving node moves all its shards in a single wave. A node that has stepped aside always does.
 func (c *core) nextWave(alone bool) int {
 	m := &c.moves
 	switch {
@@ -202,6 +206,8 @@ func (c *core) nextWave(alone bool) int {
 		return len(c.serving)
 	case len(m.inProgress) > 0:
 		return 0
+	case c.status.aside:
+		return len(c.serving)
 	case len(m.unserved) > 0 && c.now() < m.waveEnd:
 		m.again(m.waveEnd)
 		return 0
@@ -227,19 +233,25 @@ func (c *core) receiver(shard uint32) (cluster.Member, bool) {
 
 // othersReady reports whether another member can take shards.
 func (c *core) othersReady() bool {
-	for _, m := range c.members.List {
-		if m.Passing && m.Name != c.ctl.cfg.Member.Name && (m.State == cluster.Ready || m.State == "") && c.admits(&m) {
+	for i := range c.members.List {
+		if c.takesShards(&c.members.List[i]) {
 			return true
 		}
 	}
 	return false
 }
 
+// takesShards reports whether m is another member that can take shards.
+func (c *core) takesShards(m *cluster.Member) bool {
+	return m.Passing && m.Name != c.ctl.cfg.Member.Name && (m.State == cluster.Ready || m.State == "") && c.admits(m)
+}
+
 // handOver offers shards to a member, and then drains and releases each shard. The offer comes
 // first, so that the shards are still served if the receiver does not respond. If the argument
 // named "must" is true, the shards are released even without a response, and the receiver waits
-// for the lock-delay. The zero member means that there is no receiver.
-func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []moving, must bool, delay time.Duration) {
+// for the lock-delay. The zero member means that there is no receiver. If there is one, the timeout
+// limits the drains.
+func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []moving, must bool, timeout time.Duration) {
 	nobody := to.Incarnation == cluster.Incarnation{}
 	offered := false
 	if !nobody && ctl.cfg.Peers != nil {
@@ -254,12 +266,8 @@ func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []
 			return
 		}
 	}
-	timeout := drainTime
-	switch {
-	case nobody:
+	if nobody {
 		timeout = drainTimeout
-	case must:
-		timeout = delay * 3 / 4 // an offer is valid for one lock-delay
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -333,6 +341,9 @@ func (c *core) takenBack(to cluster.Member, m moving, why error) bool {
 	nobody := to.Incarnation == cluster.Incarnation{}
 	c.ctl.cfg.Logger.Warn("a shard was not drained in time", slog.Any("shard", m.shard), slog.Any("epoch", m.epoch), slog.String("node", to.Name), slog.Any("err", why))
 	if c.moves.leaving != nil && (nobody || b.times >= maxSetbacks) {
+		return false
+	}
+	if c.status.aside && c.ctl.cfg.Shared && b.times > 0 { // this node's store may never finish the drain
 		return false
 	}
 	delete(c.moves.inProgress, m.shard)

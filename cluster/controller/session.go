@@ -27,6 +27,9 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 		case errors.Is(why, cluster.ErrRecord):
 			ctl.leaveShards(ctx, lost)
 			return
+		case errors.Is(why, errStuck):
+			ctl.cfg.Logger.ErrorContext(ctx, "this node cannot hand over its shards; ending its session", slog.String("node", ctl.cfg.Member.Name))
+			ctl.leaveShards(ctx, lost)
 		default:
 			ctl.cfg.Logger.ErrorContext(ctx, "this node cannot commit to the store; releasing its shards to other nodes",
 				slog.String("node", ctl.cfg.Member.Name), slog.Any("err", why))
@@ -52,8 +55,8 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 }
 
 // keepAlive keeps renewing the session. It returns cluster.ErrSessionLost if the session is lost,
-// the store's error if the store is failing, cluster.ErrRecord if this node is expelled, and
-// nil when ctx is done.
+// the store's error if the store is failing, cluster.ErrRecord if this node is expelled, errStuck if
+// it cannot hand over its shards, and nil when ctx is done.
 func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, due <-chan time.Time) error {
 	var check <-chan time.Time
 	if ctl.cfg.Failing != nil {
@@ -77,6 +80,9 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 		case <-due:
 			if ctl.expelled.Load() {
 				return cluster.ErrRecord
+			}
+			if ctl.stuck.Swap(false) {
+				return errStuck
 			}
 			try, cancel := context.WithTimeout(ctx, timeout)
 			err := ctl.cfg.Authority.KeepAlive(try, session)
@@ -132,6 +138,8 @@ func (c *core) sessionLost(s cluster.Session) {
 // endSession makes the loop continue without a session.
 func (c *core) endSession() {
 	c.session = ""
+	c.health.stuckSince = 0
+	c.ctl.stuck.Store(false)
 	c.placement.resetMissing(c)
 	c.do(c.m.SessionLost(c.now()))
 	c.rereadTable()

@@ -19,6 +19,7 @@ var calls = []string{
 // stats holds the controller's metrics. The counters are never nil.
 type stats struct {
 	leases, confirmed, leaseEnd, shards, ahead    atomic.Int64
+	sick                                          atomic.Bool
 	renewalsOK, renewalsFailed, takeovers, raised *metrics.Counter
 	releasedClean, releasedUnclean, placements    *metrics.Counter
 	calls, errors                                 map[string]*metrics.Counter
@@ -69,6 +70,12 @@ func (s *stats) register(set *metrics.Set, clock func() time.Duration) error {
 	}
 	gauge("quern_lease_remaining_seconds", remaining)
 	gauge("quern_lease_clock_ahead_seconds", func() float64 { return time.Duration(s.ahead.Load()).Seconds() })
+	gauge("quern_lease_sick", func() float64 {
+		if s.sick.Load() {
+			return 1
+		}
+		return 0
+	})
 	gauge("quern_placement_shards", func() float64 { return float64(s.shards.Load()) })
 	// The following metrics are deprecated aliases. The aliases stay, because released metric
 	// names are never removed.

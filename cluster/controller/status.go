@@ -44,7 +44,7 @@ type nodeStatus struct {
 	// The field "incompatible" is set if the cluster record is incompatible with this node. The
 	// field "filling" is set while this node's replica of the store is catching up.
 	incompatible, filling bool
-	// aside is set if this node gives up its placement; see core.stepAside.
+	// aside is set while health.aside is.
 	aside bool
 }
 
@@ -53,10 +53,11 @@ func (m *nodeStatus) unfit() bool { return m.skewed || m.unmeasured || m.incompa
 
 // state returns the state to announce. A node with too much or unknown clock skew, an incompatible
 // cluster record or an incomplete replica must not get new shards, so such a node announces that it is
-// cordoned or still joining.
+// cordoned or still joining. A node that has stepped aside announces that it is joining, because the leaders
+// of all releases give the shards of such a node to others.
 func (m *nodeStatus) state() cluster.State {
 	switch {
-	case m.aside && m.unfit() && m.requested != cluster.Draining:
+	case m.aside && m.requested != cluster.Draining:
 		return cluster.Joining
 	case m.requested != cluster.Ready || !m.unfit():
 		return m.requested
@@ -64,28 +65,6 @@ func (m *nodeStatus) state() cluster.State {
 		return cluster.Joining
 	default:
 		return cluster.Cordoned
-	}
-}
-
-// stepAside gives up this node's placement if that has a shard which the node neither serves nor may
-// acquire. The leader leaves a cordoned node its shards, so the node announces that it is joining. It
-// stays as it is if no other node could take the shards, because it may still serve some of them.
-func (c *core) stepAside() {
-	m := &c.status
-	if !m.unfit() {
-		m.aside = false
-		return
-	}
-	if m.aside || m.state() != cluster.Cordoned || !c.othersReady() {
-		return
-	}
-	for shard, wanted := range c.want {
-		if !wanted && c.placement.known.Node(uint32(shard)) == c.ctl.cfg.Member.Name {
-			m.aside = true
-			m.announceAt = 0
-			c.setState()
-			return
-		}
 	}
 }
 

@@ -28,6 +28,10 @@ type View struct {
 	// the skew is too large for the node to accept shards.
 	Skew   time.Duration
 	Skewed bool
+	// Sick is the reason why this node should leave its shards to other nodes, or nil. Aside reports
+	// whether it does. A node that has recovered keeps its last reason until it returns.
+	Sick  error
+	Aside bool
 	// Err is set if this node cannot own shards because the cluster record is incompatible. An
 	// operator has to intervene.
 	Err error

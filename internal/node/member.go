@@ -182,7 +182,7 @@ func (m *member) start(ctx context.Context) error {
 			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
-		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(),
+		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well,
 		Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -138,6 +139,8 @@ func (m *member) ready() error {
 	switch {
 	case v.Err != nil:
 		return v.Err
+	case v.Aside:
+		return fmt.Errorf("quern: the node has left its shards to other nodes: %w", v.Sick)
 	case v.Self.State == cluster.Joining:
 		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
 	default:

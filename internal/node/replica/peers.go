@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,7 @@ func (r *Replica) follow(ctx context.Context) {
 	defer retry.Stop()
 	for {
 		v := r.cfg.View()
+		r.store.Load().Yield(heirs(v))
 		if v.Replicas != nil && v.Err == nil {
 			if err := r.learn(ctx, v); err != nil {
 				r.cfg.Logger.DebugContext(ctx, "cannot record the list of replicas", slog.Any("err", err))
@@ -101,6 +103,20 @@ func (r *Replica) follow(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// heirs returns the replicas that should lead instead of this one. There are none unless the node has
+// stepped aside. They belong to ready nodes, which do not pass the leadership back.
+func heirs(v *controller.View) (ids []uint64) {
+	if !v.Aside {
+		return nil
+	}
+	for _, m := range v.Nodes() {
+		if m.Passing && m.Name != v.Self.Name && cmp.Or(m.State, cluster.Ready) == cluster.Ready {
+			ids = append(ids, v.Replicas[m.Name].ID)
+		}
+	}
+	return ids
 }
 
 // warnings describes the checks that are off, as of the last call of Replica.learn.

@@ -108,6 +108,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_lease_confirmed_shards", "", "cluster: shards that the node serves without a lease, so that the store confirms each reply"},
 	{"quern_lease_remaining_seconds", "", "cluster: time until the node's first lease expires; 0 if it has no shards"},
 	{"quern_lease_clock_ahead_seconds", "", "cluster: how far the node's clock is ahead of the store's; if they differ by more than 5 s, the node acquires no shards"},
+	{"quern_lease_sick", "", "cluster: 1 while the node is sick or has left its shards to other nodes, and otherwise 0"},
 	{"quern_lease_renewals_total", "result", "cluster: lease renewals, each for up to 64 shards"},
 	{"quern_lease_takeovers_total", "", "cluster: shards acquired without a handover, including those acquired at startup"},
 	{"quern_lease_releases_total", "clean", "cluster: released shards; after a release with `clean=\"false\"`, the next owner has to wait"},

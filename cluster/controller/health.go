@@ -1,0 +1,299 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// This file decides when a node steps aside, and when it returns; see "Sick nodes" in doc.go.
+
+const (
+	// checkEvery is the pause between two checks of this node's health.
+	checkEvery = time.Second
+	// asideAfter is how long a peer must be well while this node is sick. Within that time, the peer
+	// notices a problem that affects all nodes.
+	asideAfter = 5 * time.Second
+	// A node that steps aside within forgetAfter of its return must then be well for minProbation before
+	// it returns again. That time doubles with each relapse, up to maxProbation.
+	forgetAfter  = 10 * time.Minute
+	minProbation = 15 * time.Second
+	maxProbation = 4 * time.Minute
+	// stuckAfter is how long a node that has stepped aside may keep other nodes from taking its shards.
+	stuckAfter = 5 * time.Second
+)
+
+// These are reasons for View.Sick.
+var (
+	errSkewed  = errors.New("controller: the clock is off")
+	errUnready = errors.New("controller: the node cannot acquire its shards yet")
+)
+
+// errStuck ends the session of a node that is unable to hand over its shards.
+var errStuck = errors.New("controller: this node cannot release its locks or write the placement")
+
+// health is what the loop knows about this node's health. A time of 0 means that its condition does not hold.
+type health struct {
+	checkAt time.Duration // never while a check is in progress
+	// checks counts the checks, so that they take turns among the shards and among the peers.
+	checks int
+	// sick is the result of the last check.
+	sick error
+	// waitingSince is when this node began to wait for a shard that no other node has locked.
+	waitingSince time.Duration
+	// peer has been well in every check since peerSince, and this node has been sick. peerFor is the
+	// time from then until the last check.
+	peer               cluster.Incarnation
+	peerSince, peerFor time.Duration
+
+	// aside is the latest reason for which this node has given up its placement, or nil if it has not.
+	aside error
+	// ailedAt is the last time at which this node was sick or unfit. It returns after probation.
+	ailedAt, probation time.Duration
+	returnedAt         time.Duration
+	stuckSince         time.Duration
+}
+
+// since returns the time since which a condition has held, given the previous result.
+func since(holds bool, previous, now time.Duration) time.Duration {
+	switch {
+	case !holds:
+		return 0
+	case previous == 0:
+		return now
+	default:
+		return previous
+	}
+}
+
+// lasted reports whether a condition that has held since the given time has done so for at least d.
+func (c *core) lasted(since, d time.Duration) bool { return since != 0 && c.now()-since >= d }
+
+// checkHealth starts a check if one is due. A node without a session or without the authority learns
+// nothing from a check, and could not hand over its shards.
+func (c *core) checkHealth(ctx context.Context) {
+	h, ctl, now := &c.health, c.ctl, c.now()
+	if now < h.checkAt {
+		return
+	}
+	h.checks++
+	h.waitingSince = since(c.fresh && c.awaitsShard(), h.waitingSince, now)
+	h.stuckSince = since(c.fresh && h.aside != nil && c.obstructs(), h.stuckSince, now)
+	ctl.stuck.Store(c.lasted(h.stuckSince, stuckAfter))
+	if !c.fresh || c.status.filling {
+		h.checkAt = now + checkEvery
+		h.forgetPeer()
+		return
+	}
+	h.checkAt = never
+	shard, found := c.unservedShard()
+	rehearses := found && (h.sick != nil || h.aside != nil || c.lasted(h.waitingSince, c.delay()+checkEvery))
+	peer, asks := c.peerToAsk()
+	session, timeout := c.session, c.lockTimeout()
+	ctl.running.Go(func() {
+		var sick error
+		if rehearses {
+			sick = ctl.rehearse(ctx, session, shard, timeout)
+		}
+		if sick == nil && ctl.cfg.Sick != nil {
+			sick = ctl.cfg.Sick()
+		}
+		well := sick != nil && asks && ctl.isWell(ctx, peer)
+		ctl.events.post(func(c *core) { c.checked(sick, peer.Incarnation, well) })
+	})
+}
+
+// checked records the result of a check.
+func (c *core) checked(sick error, peer cluster.Incarnation, well bool) {
+	h := &c.health
+	h.checkAt = c.now() + checkEvery
+	if errors.Is(sick, cluster.ErrSessionLost) {
+		return
+	}
+	c.dirty = c.dirty || fmt.Sprint(sick) != fmt.Sprint(h.sick)
+	h.sick = sick
+	if !well || peer != h.peer {
+		h.forgetPeer()
+	}
+	if well {
+		h.peer, h.peerSince = peer, cmp.Or(h.peerSince, c.now())
+		h.peerFor = c.now() - h.peerSince
+	}
+}
+
+func (h *health) forgetPeer() {
+	h.peer = cluster.Incarnation{}
+	h.peerSince, h.peerFor = 0, 0
+}
+
+// awaitsShard reports whether this node wants a shard that it does not serve, and that no other node has locked.
+func (c *core) awaitsShard() bool {
+	for shard, wanted := range c.want {
+		if !wanted || c.serving[shard] != 0 {
+			continue
+		}
+		lock, _ := c.table.Lock(uint32(shard))
+		if lock.Holder == "" || lock.Holder == c.session {
+			return true
+		}
+	}
+	return false
+}
+
+// unservedShard returns a shard that this node does not serve. Successive checks get different shards, so
+// that a defect of one shard does not count against the node.
+func (c *core) unservedShard() (shard uint32, found bool) {
+	var all []uint32
+	for i, epoch := range c.serving {
+		if epoch == 0 {
+			all = append(all, uint32(i))
+		}
+	}
+	if len(all) == 0 {
+		return 0, false
+	}
+	return all[c.health.checks%len(all)], true
+}
+
+// rehearse makes the two writes that acquire a shard, with values that the authority and the store must
+// refuse. It returns an error if either of them does not get that far.
+func (ctl *Controller) rehearse(ctx context.Context, session cluster.Session, shard uint32, lockTimeout time.Duration) error {
+	try, cancel := context.WithTimeout(ctx, lockTimeout)
+	defer cancel()
+	self := ctl.cfg.Member.Incarnation
+	lock := cluster.LockWrite{Shard: shard, Index: math.MaxInt64, Value: cluster.LockValue{Owner: self}}
+	_, err := ctl.cfg.Authority.Acquire(try, session, []cluster.LockWrite{lock})
+	ctl.noteCall("acquire", err)
+	if err != nil {
+		return fmt.Errorf("the node cannot lock shards in Consul: %w", err)
+	}
+	try, cancel = context.WithTimeout(ctx, raiseTimeout)
+	defer cancel()
+	raised, err := ctl.cfg.Store.Raise(try, []EpochRaise{{Shard: shard, Incarnation: self}})
+	if err == nil {
+		err = raised[0].Err
+	}
+	if err != nil {
+		return fmt.Errorf("the node cannot raise epochs in the store: %w", err)
+	}
+	return nil
+}
+
+// peerToAsk returns a member that could take this node's shards. It is the same member for as long as
+// that member is well.
+func (c *core) peerToAsk() (peer cluster.Member, found bool) {
+	h := &c.health
+	if h.aside != nil || c.ctl.cfg.Well == nil {
+		return peer, false
+	}
+	ready := slices.DeleteFunc(slices.Clone(c.members.List), func(m cluster.Member) bool { return !c.takesShards(&m) })
+	if len(ready) == 0 {
+		return peer, false
+	}
+	at := slices.IndexFunc(ready, func(m cluster.Member) bool { return m.Incarnation == h.peer })
+	if at < 0 {
+		at = h.checks % len(ready)
+	}
+	return ready[at], true
+}
+
+func (ctl *Controller) isWell(ctx context.Context, peer cluster.Member) bool {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return ctl.cfg.Well(ctx, peer)
+}
+
+// obstructs reports whether the other nodes have to wait for a write that only this node's session can make.
+func (c *core) obstructs() bool {
+	if c.placement.leader && c.othersReady() && c.hasAssigned(func(int) bool { return true }) {
+		return true
+	}
+	return c.shardsServed() == 0 && slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
+		return l.Holder == c.session && int(l.Shard) < len(c.want) && !c.want[l.Shard]
+	})
+}
+
+// hasAssigned reports whether the placement gives this node a shard that matches.
+func (c *core) hasAssigned(matches func(shard int) bool) bool {
+	for shard := range c.want {
+		if matches(shard) && c.placement.known.Node(uint32(shard)) == c.ctl.cfg.Member.Name {
+			return true
+		}
+	}
+	return false
+}
+
+// ailment returns the reason why this node is sick or may not acquire shards, or nil.
+func (c *core) ailment() error {
+	switch {
+	case c.recordErr != nil:
+		return c.recordErr
+	case c.status.skewed:
+		return errSkewed
+	case c.status.unfit():
+		return errUnready
+	default:
+		return c.health.sick
+	}
+}
+
+// stepAside gives up this node's placement, or takes it back.
+func (c *core) stepAside() {
+	h, now, why := &c.health, c.now(), c.ailment()
+	log, node := c.ctl.cfg.Logger, slog.String("node", c.ctl.cfg.Member.Name)
+	if why != nil {
+		h.ailedAt = now
+	}
+	switch {
+	case h.aside == nil && why != nil && c.mayStepAside():
+		h.probation = min(max(2*h.probation, minProbation), maxProbation)
+		if h.returnedAt == 0 || now-h.returnedAt > forgetAfter {
+			h.probation = 0
+		}
+		log.Warn("stepping aside; other nodes take this node's shards", node, slog.Any("err", why))
+		c.setAside(why)
+	case h.aside != nil && why == nil && now-h.ailedAt >= h.probation:
+		log.Info("this node is well again, and accepts shards", node)
+		c.setAside(nil)
+	case h.aside != nil && c.isNeeded():
+		log.Warn("no other node accepts shards, so this node does again", node, slog.Any("err", h.aside))
+		c.setAside(nil)
+	case h.aside != nil && why != nil:
+		h.aside = why
+	}
+}
+
+// mayStepAside reports whether an ailing node's shards are better off on other nodes. A node that may
+// not acquire shards serves those that it has as well as any other node, so it waits until it lacks one.
+func (c *core) mayStepAside() bool {
+	if c.status.unfit() {
+		unwanted := func(shard int) bool { return !c.want[shard] }
+		return c.status.state() == cluster.Cordoned && c.othersReady() && c.hasAssigned(unwanted)
+	}
+	return c.health.peerFor >= asideAfter && c.othersReady()
+}
+
+// isNeeded reports whether this node may acquire shards, and no other node accepts them.
+func (c *core) isNeeded() bool {
+	return !c.status.unfit() && c.fresh && c.now() >= c.missingUntil() && !c.othersReady()
+}
+
+// setAside records why this node steps aside. A nil error means that it returns.
+func (c *core) setAside(why error) {
+	h := &c.health
+	h.aside = why
+	h.forgetPeer()
+	if why == nil {
+		h.returnedAt = c.now()
+	}
+	c.status.aside, c.status.announceAt = why != nil, 0
+	c.dirty = true
+	c.setState()
+}

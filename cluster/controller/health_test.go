@@ -1,0 +1,216 @@
+package controller_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+)
+
+var errPlanted = errors.New("planted")
+
+// fault returns one of the node's planted errors, and plant sets one.
+func (n *node) fault(field *error) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return *field
+}
+
+func (n *node) plant(field *error, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	*field = err
+}
+
+// well implements Config.Well.
+func (p peers) well(ctx context.Context, m cluster.Member) bool {
+	other, err := p.to(ctx, m)
+	return err == nil && other.controller.View().Sick == nil
+}
+
+// ownStore is a node's connection to its store.
+type ownStore struct {
+	*rows
+
+	n *node
+}
+
+func (s ownStore) Raise(ctx context.Context, requests []controller.EpochRaise) ([]controller.EpochRaised, error) {
+	if err := s.n.fault(&s.n.raiseErr); err != nil {
+		return nil, err
+	}
+	return s.rows.Raise(ctx, requests)
+}
+
+// readOnly is an authority that refuses to write locks and the placement while node.writeErr is set.
+type readOnly struct {
+	cluster.Authority
+
+	n *node
+}
+
+func (a readOnly) Acquire(ctx context.Context, s cluster.Session, locks []cluster.LockWrite) ([]cluster.Result, error) {
+	if err := a.n.fault(&a.n.writeErr); err != nil {
+		return slices.Repeat([]cluster.Result{{Verdict: cluster.Refused}}, len(locks)), err
+	}
+	return a.Authority.Acquire(ctx, s, locks)
+}
+
+func (a readOnly) Release(ctx context.Context, s cluster.Session, locks []cluster.LockWrite) ([]cluster.Result, error) {
+	if err := a.n.fault(&a.n.writeErr); err != nil {
+		return slices.Repeat([]cluster.Result{{Verdict: cluster.Refused}}, len(locks)), err
+	}
+	return a.Authority.Release(ctx, s, locks)
+}
+
+func (a readOnly) PutPlacement(ctx context.Context, s cluster.Session, index uint64, value []byte) (uint64, error) {
+	if err := a.n.fault(&a.n.writeErr); err != nil {
+		return 0, err
+	}
+	return a.Authority.PutPlacement(ctx, s, index, value)
+}
+
+func (a readOnly) Lead(ctx context.Context, s cluster.Session) (bool, error) {
+	if err := a.n.fault(&a.n.writeErr); err != nil {
+		return false, err
+	}
+	return a.Authority.Lead(ctx, s)
+}
+
+// withTrio runs a test on three settled nodes, of which the first writes the placement.
+func withTrio(t *testing.T, test func(w *testCluster, a, b, c *node)) {
+	t.Helper()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		w.lookEvery = 50 * time.Millisecond
+		a := w.start("a")
+		w.settle(10*time.Second, a)
+		b, c := w.start("b"), w.start("c")
+		w.settle(10*time.Second, a, b, c)
+		w.run(10 * time.Second)
+		w.gap()
+		test(w, a, b, c)
+	})
+}
+
+// stays checks that the given nodes serve all shards throughout the given time.
+func (w *testCluster) stays(d time.Duration, nodes ...*node) {
+	w.Helper()
+	for end := w.clock() + d; w.clock() < end; w.run(500 * time.Millisecond) {
+		w.settle(-1, nodes...)
+	}
+}
+
+// TestSickNode checks that a sick node hands over its shards without an outage, that it returns when it
+// is well, and that it waits longer after each relapse.
+func TestSickNode(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		for _, probation := range []time.Duration{0, 15 * time.Second, 30 * time.Second} {
+			a.plant(&a.sick, errPlanted)
+			w.settle(8*time.Second, b, c)
+			w.stays(3*time.Second, b, c)
+			if v := a.controller.View(); !v.Aside || !errors.Is(v.Sick, errPlanted) || v.Self.State != cluster.Joining {
+				t.Errorf("its view is %+v", v)
+			}
+			a.plant(&a.sick, nil)
+			w.stays(probation-time.Second, b, c)
+			w.settle(4*time.Second, a, b, c)
+		}
+		if gap := w.gap(); gap > 500*time.Millisecond {
+			t.Errorf("a shard had no answer for %v", gap)
+		}
+		if v := a.controller.View(); v.Aside || v.Sick != nil {
+			t.Errorf("afterwards, its view is %+v", v)
+		}
+	})
+}
+
+// TestAllNodesSick checks that a problem moves no shard if all nodes have it, even if they notice its
+// beginning and its end at different times.
+func TestAllNodesSick(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		for _, err := range []error{errPlanted, nil} {
+			for _, n := range []*node{a, b, c} {
+				n.plant(&n.sick, err)
+				w.stays(1500*time.Millisecond, a, b, c)
+			}
+			w.stays(15*time.Second, a, b, c)
+		}
+	})
+}
+
+// TestSickNodeIsNeeded checks that a sick node serves shards while no other node accepts them.
+func TestSickNodeIsNeeded(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		c.plant(&c.sick, errPlanted)
+		w.settle(8*time.Second, a, b)
+		a.kill()
+		b.kill()
+		w.settle(15*time.Second, c)
+		w.stays(15*time.Second, c)
+		a = w.start("a")
+		w.settle(15*time.Second, a)
+	})
+}
+
+// TestSickNodeCannotDrain checks that a sick node gives up shards whose drains never finish.
+func TestSickNodeCannotDrain(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		c.shards.mu.Lock()
+		c.shards.drains = time.Hour
+		c.shards.mu.Unlock()
+		c.plant(&c.sick, errPlanted)
+		w.settle(15*time.Second, a, b)
+	})
+}
+
+// TestCannotAcquire checks that a node steps aside if it cannot acquire the shards of a failed node, and
+// that it gets no shard until it can acquire shards again.
+func TestCannotAcquire(t *testing.T) {
+	t.Parallel()
+	raises := func(n *node) *error { return &n.raiseErr }
+	writes := func(n *node) *error { return &n.writeErr }
+	for name, test := range map[string]struct {
+		field func(*node) *error
+		err   error
+		leads bool
+	}{
+		"the store fails":            {raises, errPlanted, false},
+		"Consul denies writes":       {writes, cluster.ErrDenied, false},
+		"Consul denies the leader's": {writes, cluster.ErrDenied, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withTrio(t, func(w *testCluster, well, sick, lost *node) {
+				if test.leads {
+					well, sick = sick, well
+				}
+				sick.plant(test.field(sick), test.err)
+				if test.leads { // it cannot assign the other node's shards to itself
+					w.consul.DeleteLock(clusterName, sick.anyShard())
+				}
+				lost.kill()
+				w.settle(30*time.Second, well)
+				w.stays(30*time.Second, well)
+				if v := sick.controller.View(); !v.Aside || !errors.Is(v.Sick, test.err) {
+					t.Errorf("its view is %+v", v)
+				}
+				sick.plant(test.field(sick), nil)
+				w.settle(5*time.Second, well, sick)
+			})
+		})
+	}
+}
+
+// anyShard returns a shard that the node serves.
+func (n *node) anyShard() uint32 {
+	v := n.controller.View()
+	return uint32(slices.IndexFunc(v.Shards, func(r controller.Route) bool { return r.Member == n.member.Incarnation }))
+}
