@@ -79,6 +79,9 @@
 // after the other faults. The shards on the other servers must then recover, and survive the loss of a
 // node. A slow server must not delay their writes either.
 //
+// In a quarter of the other plans, one disk becomes slow after the faults. Within 30 s, its node must delay no
+// write and must not lead, and after the repair it must return.
+//
 // If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
 // excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
 // After the faults, the shards of a crashed node must be served again within seconds.

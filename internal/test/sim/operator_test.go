@@ -125,7 +125,8 @@ func (o *operator) settledAt(via *machine) func(context.Context) error {
 // uncordons any nodes that were left cordoned or draining.
 func (o *operator) healthy(ctx context.Context) error {
 	for _, m := range o.world.members() {
-		if m.running() == nil {
+		n := m.running()
+		if n == nil {
 			return fmt.Errorf("%s has not started", m.name)
 		}
 		status, err := o.settled(ctx, m)
@@ -136,6 +137,12 @@ func (o *operator) healthy(ctx context.Context) error {
 			if state := s.GetState(); state == "cordoned" || state == "draining" {
 				return errors.Join(fmt.Errorf("%s is %s", s.GetNode(), state), o.order(m, s.GetNode(), "ready"))
 			}
+			if s.GetState() == "joining" {
+				return fmt.Errorf("%s does not accept shards", s.GetNode())
+			}
+		}
+		if replica := n.Replica(); replica != nil && replica.Slow() != nil {
+			return fmt.Errorf("%s says: %w", m.name, replica.Slow())
 		}
 		if status.GetShardsOwned() != o.world.shards {
 			return fmt.Errorf("%s says that %d shards have an owner: %s", m.name, status.GetShardsOwned(), summary(status))

@@ -37,6 +37,8 @@ type plan struct {
 	ampleMemory bool
 	// faultyRelease is true if the run ends with a faulty release and its fix.
 	faultyRelease bool
+	// slowsDisk is true if one disk becomes slow after the other faults; see world.checkSlowDisk.
+	slowsDisk bool
 }
 
 // A plannedOutage is the failure of a server that stays down; see world.stormWithOutage.
@@ -144,6 +146,7 @@ func drawPlan(seed uint64) plan {
 	}
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
+	p.slowsDisk = seed%4 == 2 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
 		p.schedule = append(p.schedule, drawServerFaults(own)...)

@@ -188,6 +188,16 @@ func (c *serversClient) Servers() []int {
 	return lanes
 }
 
+// Usable reports whether no server is known to be down; see postgres.Spread.Usable.
+func (c *serversClient) Usable() bool {
+	for lane := range c.world.lanes {
+		if o := c.outage(lane, c.process.machine); o != nil && !time.Now().Before(o.noticed) {
+			return false
+		}
+	}
+	return true
+}
+
 func (c *serversClient) Close(context.Context) error {
 	c.closed.Store(true)
 	return nil

@@ -139,6 +139,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.eventually("the cluster is healthy", w.operator.healthy) &&
 		l.stop() &&
 		w.checkSlowServer(l) &&
+		w.checkSlowDisk(l) &&
 		w.checkTakeover() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&
