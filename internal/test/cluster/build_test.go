@@ -43,7 +43,7 @@ var programs = []struct {
 	{firstQuern, "cmd/quern", firstRelease, []string{"TestReleased", "TestReleasedMemory"}},
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
-	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes"}},
+	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
 	{presentBank, testdata + "/bank", "", []string{"TestKilledNode", "TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 

@@ -49,6 +49,10 @@ func TestMain(m *testing.M) {
 	if v := os.Getenv(versionEnv); v != "" {
 		shopMain(v)
 	}
+	if os.Getenv(faultyEnv) != "" {
+		fmt.Fprintln(os.Stderr, faultyMain(os.Args[1:]))
+		os.Exit(1)
+	}
 	if clusterproc.Entered() {
 		if err := clusterproc.Begin(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
