@@ -49,6 +49,9 @@ func (s *sink) Completed(epoch uint64, err error) {
 	}
 }
 
+// Gone implements op.Leaver.
+func (s *sink) Gone() bool { return s.state.Load() == slotAbandoned }
+
 func (w *Waiter) arrive() {
 	if w.remaining.Add(-1) == 0 {
 		close(w.ended)

@@ -44,10 +44,11 @@ type engine struct {
 	spareBatches []*batch
 	spare        [][]byte // reusable frame buffers
 	closed       bool
+	withdrawing  bool  // a timer will make the streams send withdrawals
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
-	// timers holds the pending retry timers and their calls. A timer that retries opening a
-	// session has a nil call.
+	// timers holds the pending retry timers and their calls. A timer for anything else
+	// has a nil call.
 	timers map[*time.Timer]*call
 	// closing is the number of sessions that are being closed. sessionsClosed is closed when that
 	// number reaches zero.
@@ -189,6 +190,7 @@ func (e *engine) abandon(c *call, err error) {
 		return
 	}
 	c.state = commandAbandoned
+	e.withdrawLater()
 	if c.waits {
 		c.batch.stream.cancel(c.batch.id)
 	}

@@ -20,6 +20,8 @@ type batch struct {
 	entries   []entry // an entry is zero once its command has been answered
 	remaining int     // commands without a reply
 	waits     bool    // the batch is a single blocking operation
+	// withdrawn has the indexes of the abandoned commands of which the node has been told.
+	withdrawn map[int]bool
 }
 
 // entry refers to a command.

@@ -51,6 +51,9 @@ func (e *engine) pause(err *failure.Error, tries int) time.Duration {
 	if err.Reason == failure.Stopping && e.hasOtherNode() {
 		return jittered(tries)
 	}
+	if err.Reason == failure.Overloaded { // the calls that were shed together must not return together
+		return max(err.RetryAfter+rand.N(err.RetryAfter/2+1), jittered(tries))
+	}
 	return max(err.RetryAfter, jittered(tries))
 }
 
@@ -109,8 +112,8 @@ func (e *engine) retried(c *call, err error) {
 }
 
 // The method after schedules f to run, with mu held, once the pause has elapsed. f does not run if
-// the engine has been closed by then. c is the call that is waiting for f, or nil if f opens a
-// session.
+// the engine has been closed by then. c is the call that is waiting for f, or nil if there is
+// none.
 func (e *engine) after(pause time.Duration, c *call, f func()) {
 	var t *time.Timer
 	t = time.AfterFunc(pause, func() {

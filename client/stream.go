@@ -47,6 +47,7 @@ type stream struct {
 	inFlight   []*batch // indexed by id - 1
 	free       []uint64
 	cancels    []uint64 // ids of the batches to cancel with the next frame
+	withdraws  bool     // the next frame withdraws the abandoned commands
 	// outstanding is the number of non-blocking commands that are pending or in flight.
 	outstanding int
 	// The field "pending" holds the commands for the next frame, and the field "bytes" is their
@@ -210,6 +211,9 @@ func (st *stream) next() []byte {
 			st.out.last = wire.AppendCancel(st.out.last, id)
 		}
 		st.cancels = st.cancels[:0]
+		if st.withdraws {
+			st.encodeWithdrawals()
+		}
 		st.finishFrame()
 	}
 	if len(st.ready) == 0 {

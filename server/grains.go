@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -32,6 +33,7 @@ type submitted struct {
 	reply   quernv1.GrainReply
 	origin  handles.Origin // set when the operation completes
 	ended   chan struct{}
+	gone    atomic.Bool
 	epoch   uint64
 	err     error
 }
@@ -41,6 +43,9 @@ func (s *submitted) Completed(epoch uint64, err error) {
 	s.epoch, s.err = epoch, err
 	close(s.ended)
 }
+
+// Gone implements op.Leaver.
+func (s *submitted) Gone() bool { return s.gone.Load() }
 
 func (s *submitted) Operation() *handles.Operation { return &s.op }
 
@@ -54,6 +59,7 @@ func (s *submitted) Run(ctx context.Context) error {
 		s.origin.Epoch = s.epoch
 		return s.err
 	case <-ctx.Done():
+		s.gone.Store(true)
 		return ctx.Err()
 	}
 }

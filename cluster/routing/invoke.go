@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -93,6 +94,7 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	select {
 	case <-g.over:
 	case <-ctx.Done():
+		g.returned.Store(true)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -118,6 +120,8 @@ func (r *Router) submitOwn(op *handles.Operation, deadline time.Time, done op.Co
 type operationGroup struct {
 	items []groupedOperation
 	over  chan struct{} // closed when all items have completed
+	// returned is set if InvokeAll has not waited for that.
+	returned atomic.Bool
 
 	mu        sync.Mutex // guards the field remaining, and the done and err fields of the items
 	remaining int        // incomplete items, plus one for InvokeAll itself

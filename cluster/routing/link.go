@@ -75,6 +75,9 @@ type link struct {
 	origins    []handles.Origin // by shard
 	cancels    []cancelled
 	batches    linkBatches
+	// withdrawable is indexed like jobs. It marks the jobs that may be withdrawn and have not been yet.
+	withdrawable               []bool
+	withdrawArmed, withdrawDue bool // see withdrawLater
 
 	info  []byte    // scratch space for encoding the caller and the metadata of an operation
 	clock time.Time // the time that the now method has cached; zero if the clock has not been read
@@ -342,7 +345,12 @@ func (l *link) assignID(j *job) uint64 {
 		l.jobs[j.id-1] = j
 	} else {
 		l.jobs = append(l.jobs, j)
+		l.withdrawable = append(l.withdrawable, false)
 		j.id = uint64(len(l.jobs))
+	}
+	if mayWithdraw(j.op.Method) {
+		l.withdrawable[j.id-1] = true
+		l.withdrawLater()
 	}
 	j.inWindow = !j.outsideWindow()
 	if j.inWindow {
@@ -362,6 +370,7 @@ func (l *link) releaseID(j *job) {
 	}
 	delete(l.cancelable, j)
 	l.jobs[j.id-1] = nil
+	l.withdrawable[j.id-1] = false
 	l.free = append(l.free, j.id)
 	if len(l.cancels) > 0 {
 		l.cancels = slices.DeleteFunc(l.cancels, func(c cancelled) bool { return c.id == j.id })
@@ -453,6 +462,9 @@ func (l *link) nextFrame(sent []byte) []byte {
 			}
 		}
 		l.cancels = l.cancels[:0]
+		if l.withdrawDue && !l.ended {
+			l.encodeWithdrawals()
+		}
 		l.seal()
 	}
 	if len(l.ready) == 0 {

@@ -83,6 +83,11 @@ func (r *requests) Leave(id uint64) error {
 	return nil
 }
 
+func (r *requests) Withdraw(id uint64, place uint32) error {
+	r.m.Withdrawals = append(r.m.Withdrawals, &quernv1.StreamWithdrawal{Id: id, Place: place})
+	return nil
+}
+
 func (r *requests) Node(name string) error {
 	r.m.Node = name
 	return nil
@@ -104,7 +109,8 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 			{Id: 1 << 40, Method: 1, Request: raw},
 			{Id: 3, Method: 1, Request: raw, Number: 1, Session: 300, Hops: 2},
 		},
-		Ping: 5,
+		Ping:        5,
+		Withdrawals: []*quernv1.StreamWithdrawal{{Id: 1 << 40, Place: 1023}},
 	}
 	b := wire.AppendMethod(nil, 1, "/quern.v1.CounterService/Add")
 	b = wire.AppendSession(b, 7, "0123456789abcdef", false)
@@ -134,6 +140,7 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 	for _, id := range want.GetCancels() {
 		b = wire.AppendCancel(b, id)
 	}
+	b = wire.AppendWithdrawal(b, 1<<40, 1023)
 	want.Token = "who"
 	return wire.AppendPing(wire.AppendToken(b, "who"), 5), want
 }

@@ -23,6 +23,7 @@ const (
 	requestColumns    = 9
 	requestBatches    = 10
 	requestToken      = 11
+	requestWithdrawal = 12
 )
 
 // Operation is a decoded StreamOperation whose request is still encoded.
@@ -123,6 +124,13 @@ func AppendCancel(b []byte, id uint64) []byte {
 	return protowire.AppendVarint(appendTag(b, requestCancels, protowire.VarintType), id)
 }
 
+// AppendWithdrawal reports that the caller of an operation has gone. The place is 0 unless id identifies a batch.
+func AppendWithdrawal(b []byte, id uint64, place uint32) []byte {
+	b, start := begin(b, requestWithdrawal)
+	b = appendUint(b, 1, id)
+	return end(appendUint(b, 2, uint64(place)), start)
+}
+
 // RequestVisitor receives the fields of a client's frame. If a method returns an error, reading
 // stops.
 type RequestVisitor interface {
@@ -143,9 +151,10 @@ type RequestVisitor interface {
 	// frame. The method must not retain the bytes.
 	Batch(encoded []byte) error
 	Ping(n uint64) error
-	// Cancel and Leave are called after all operations of the frame.
+	// Cancel, Leave and Withdraw are called after all operations of the frame.
 	Cancel(id uint64) error
 	Leave(id uint64) error
+	Withdraw(id uint64, place uint32) error
 	// Node is called if the sender announces that it is a cluster node.
 	Node(name string) error
 	// Token receives the client's token. The method is called before the frame's operations are
@@ -168,6 +177,8 @@ func ReadRequest(b []byte, v RequestVisitor) error {
 		case requestColumns<<3 | message:
 			columns++
 		case requestCancels<<3 | varint, requestCancels<<3 | message, requestLeaves<<3 | varint, requestLeaves<<3 | message:
+			cancels++
+		case requestWithdrawal<<3 | message:
 			cancels++
 		default:
 			if err := readPart(&c, v); err != nil {
@@ -221,9 +232,21 @@ func readCancels(b []byte, v RequestVisitor) error {
 			if err := eachVarint(c.value, "operation list", v.Leave); err != nil {
 				return err
 			}
+		case requestWithdrawal<<3 | message:
+			if err := readWithdrawal(c.value, v); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+func readWithdrawal(b []byte, v RequestVisitor) error {
+	var w quernv1.StreamWithdrawal
+	if err := proto.Unmarshal(b, &w); err != nil {
+		return malformed("withdrawal", err)
+	}
+	return v.Withdraw(w.GetId(), w.GetPlace())
 }
 
 // eachVarint calls the given function for each number in a packed list.

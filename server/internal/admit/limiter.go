@@ -57,11 +57,36 @@ func (g *Limiter) Enter(waits bool) *failure.Error {
 	if count.Add(1) <= limit && !g.closed.Load() {
 		return nil
 	}
+	return g.reject(waits, full)
+}
+
+// reservedCalls is the number of calls beyond the limit that only operators and other nodes may use.
+const reservedCalls = 4096
+
+// EnterReserved is like Enter for a call that must get through to an overloaded node.
+func (g *Limiter) EnterReserved() *failure.Error {
+	if g.inFlight.Add(1)-reservedCalls <= g.limit && !g.closed.Load() {
+		return nil
+	}
+	return g.reject(false, ErrOverloaded)
+}
+
+func (g *Limiter) reject(waits bool, full *failure.Error) *failure.Error {
 	g.Leave(waits)
 	if g.closed.Load() {
 		return ErrStopping
 	}
 	return full
+}
+
+// isReserved reports whether a method belongs to the services of operators or of other nodes.
+func isReserved(m *handles.Method) bool {
+	switch m.Kind {
+	case "cluster", "maintenance", "message", "peer", "store":
+		return true
+	default:
+		return false
+	}
 }
 
 // Extend counts n more calls regardless of the limit, because they continue an admitted call.
@@ -94,6 +119,8 @@ var errUnaryPolls = failure.New(failure.TooManyFollowers, "too many followers an
 // An admitted call must call leaveCall when it ends.
 func (g *Limiter) enterCall(m *handles.Method) *failure.Error {
 	switch {
+	case isReserved(m):
+		return g.EnterReserved()
 	case m != handles.GrainPoll:
 		return g.Enter(m.Waits)
 	case g.closed.Load():

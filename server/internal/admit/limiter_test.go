@@ -20,3 +20,17 @@ func TestUnaryPollsHaveTheirOwnLimit(t *testing.T) {
 		t.Error("a poll that has ended still counts")
 	}
 }
+
+func TestOperatorsHaveAReserve(t *testing.T) {
+	t.Parallel()
+	g, status, admitted := NewLimiter(1), &handles.Method{Kind: "cluster"}, 0
+	if g.enterCall(handles.GrainRead) != nil || g.enterCall(handles.GrainRead) == nil {
+		t.Fatal("the limit for calls does not hold")
+	}
+	for g.enterCall(status) == nil {
+		admitted++
+	}
+	if admitted != reservedCalls || g.InFlight() != 1+reservedCalls {
+		t.Errorf("%d calls of operators were admitted, and %d are in flight; want %d and one more", admitted, g.InFlight(), reservedCalls)
+	}
+}

@@ -80,6 +80,7 @@ func (s *stream) Batch(encoded []byte) error {
 	if refused := s.beginSome(n, len(encoded)); refused != nil {
 		return refused
 	}
+	s.reuse(in.ID)
 	s.startBatch(b, in)
 	s.batched += n
 	if s.batched >= flushAfter {

@@ -97,6 +97,7 @@ func (s *stream) returnCredit() {
 // immediately. It returns false if the stream has ended.
 func (s *stream) expect(o *operation) bool {
 	o.bytes += streamReply
+	o.expected = true
 	if s.credit.replies > 0 {
 		s.credit.replies--
 		return true

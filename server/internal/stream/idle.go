@@ -73,6 +73,7 @@ func (s *stream) releaseBuffers() {
 	s.out, s.buffer = outgoing{}, nil
 	if len(s.waits) == 0 { // the replies to waiting operations still need the shard states
 		s.forgetShardStates()
+		s.withdrawn = nil
 	}
 	if s.writing.Load() {
 		s.signal(s.retire)

@@ -53,6 +53,7 @@ type use struct {
 	index    uint32 // position in the batch, if id identifies a batch
 	batched  bool   // came from a batch, so the limiter never counts it as a waiting call
 	reserved bool   // counted in deferredOps.large
+	expected bool   // the reader has reserved room for the reply
 	waits    bool   // registered in the stream's waits
 	bytes    int
 	passage  handles.Passage
@@ -123,10 +124,15 @@ func (s *stream) Operation(in *wire.Operation) error {
 		s.reply(in.ID, len(in.Request), errNoMethod(in.Method))
 		return nil
 	}
-	if refused := s.admit(spec.method.Waits); refused != nil {
+	refused := s.admit(spec.method.Waits)
+	if refused != nil && spec.method == op.Hold { // transactions must be able to end
+		refused = s.service.limiter.EnterReserved()
+	}
+	if refused != nil {
 		s.reply(in.ID, len(in.Request), refused)
 		return nil
 	}
+	s.reuse(in.ID)
 	return s.start(in, spec)
 }
 

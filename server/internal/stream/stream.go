@@ -95,17 +95,18 @@ type stream struct {
 	bytes   int        // total request size of the pending operations
 	// waits maps the ID of each operation that may wait to the function that cancels the operation.
 	// These operations are not counted in pending.
-	waits    map[uint64]func(final bool)
-	polls    pollReplies
-	deferred deferredOps
-	out      outgoing
-	sealed   [][]byte // complete frames, which are sent before the contents of s.out
-	corked   bool     // the reader is about to add more replies
-	stalled  bool     // the reader is waiting for room
-	sending  bool     // a goroutine is sending the previous contents of the buffers
-	leaving  bool     // the writer is waiting for the operations in flight before exiting
-	tally    tally
-	ended    bool
+	waits     map[uint64]func(final bool)
+	polls     pollReplies
+	deferred  deferredOps
+	withdrawn withdrawals
+	out       outgoing
+	sealed    [][]byte // complete frames, which are sent before the contents of s.out
+	corked    bool     // the reader is about to add more replies
+	stalled   bool     // the reader is waiting for room
+	sending   bool     // a goroutine is sending the previous contents of the buffers
+	leaving   bool     // the writer is waiting for the operations in flight before exiting
+	tally     tally
+	ended     bool
 }
 
 // shardState holds a stream's state for one shard. The fields are kept together because every

@@ -121,11 +121,11 @@ func (s *stream) idle() bool {
 }
 
 // flush sends the sealed frames and the buffered replies. If another goroutine is already sending,
-// flush does nothing, and that goroutine checks the buffers again after sending.
+// flush sends nothing, and that goroutine checks the buffers again after sending.
 func (s *stream) flush() error {
 	s.mu.Lock()
 	if s.corked || s.sending || s.out.len() == 0 {
-		s.mu.Unlock()
+		s.resumeDeferred() // operation.Queued may have made room
 		return nil
 	}
 	s.sending = true

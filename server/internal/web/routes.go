@@ -151,6 +151,9 @@ func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 	if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
 		info.ResponseHeader()[httpReason] = []string{e.Reason.String()}
 		setChallenge(info.ResponseHeader(), e)
+		if e.RetryAfter >= time.Second { // the header has whole seconds
+			info.ResponseHeader().Set("Retry-After", strconv.FormatInt(int64(e.RetryAfter/time.Second), 10))
+		}
 		if refusal := string(e.Refusal()); refusal != "" {
 			info.ResponseHeader()[httpCode] = []string{refusal}
 		}

@@ -40,6 +40,11 @@ const checks = [
   [async () => typeof (await set(1)), [text("9007199254740991")], "number 1"],
 
   [() => set(1), [text("down", 521), text("down", 530)], "1 3"],
+  [async () => {
+    const began = performance.now();
+    await set(1);
+    return performance.now() - began >= 1000;
+  }, [() => new Response("busy", { status: 429, headers: { "Retry-After": "1" } })], "true 2"],
   [() => set(1), [text("broken", 500)], "unknown 1"],
   [() => set(1), [text("<h1>Welcome to the hotel</h1>")], "unknown 1"],
   [() => set(1), [text("")], "unknown 1"],

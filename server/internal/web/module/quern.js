@@ -65,7 +65,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
       // Only the refusal of a method, which the grain stores under the key, also answers for the earlier attempts.
       if (isMethod && problem.reason === "REFUSED") mayHaveRun = false;
       if (problem.outcome === "unknown") mayHaveRun = true;
-      if (problem.retry) await pause(failures, signal);
+      if (problem.retry) await pause(failures, signal, retryAfter(response));
       if (!problem.retry || signal.aborted) throw new QuernError({ ...problem, outcome: mayHaveRun ? "unknown" : "not_done" }, response?.status);
     }
   }
@@ -191,14 +191,17 @@ function problemOf({ status }, text) {
 
 const unreachable = (error) => ({ message: `no response: ${error.message}`, reason: "UNREACHABLE", outcome: "unknown", retry: true });
 
-// pause waits longer after each failure, but only until the signal is aborted.
-const pause = (failures, signal) => new Promise((resolve) => {
+// retryAfter returns the delay for which a response asks, or 0. The header may also hold a date, which is ignored.
+const retryAfter = (response) => Math.min(1000 * Number(response?.headers.get("Retry-After")) || 0, longestPause);
+
+// pause waits for the least time, plus more after each failure, but only until the signal is aborted.
+const pause = (failures, signal, least = 0) => new Promise((resolve) => {
   const end = () => {
     clearTimeout(timer);
     signal.removeEventListener("abort", end);
     resolve();
   };
-  const timer = setTimeout(end, signal.aborted ? 0 : Math.min(100 * 2 ** failures, longestPause) * (0.5 + Math.random()));
+  const timer = setTimeout(end, signal.aborted ? 0 : least + Math.min(100 * 2 ** failures, longestPause) * (0.5 + Math.random()));
   signal.addEventListener("abort", end);
 });
 
