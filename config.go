@@ -130,9 +130,9 @@ type Config struct {
 	// them. By default, a move waits for 20 seconds, and a stop for as long as [Node.Close] allows. A
 	// negative value interrupts tasks at once, which suits tasks that never end.
 	TaskGrace time.Duration
-	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
-	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
-	// disables the check.
+	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes,
+	// unless they remove data. The default is 256 MiB or an eighth of the disk, whichever is less. A
+	// negative value disables the check.
 	MinFreeBytes int64
 	// BackupDir is the directory, or the URL s3://BUCKET/PREFIX, to which the node writes backups
 	// of its store. Remote callers may request backups only in or below it, and not at

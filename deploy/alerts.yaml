@@ -48,8 +48,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will reject writes after another {{ $value | humanize1024 }}B"
           description: >-
-            Free up space on the disk that holds the data directory. When none is left, writes fail with OVERLOADED until
-            there is space again; reads continue. Do not restart the node, because it needs some free space to start.
+            Free up space on the disk that holds the data directory, or delete data and then run "quern store compact". When
+            no space is left, writes fail with OVERLOADED unless they remove data; reads continue.
 
       - alert: QuernShardsWithoutNode
         expr: sum by (job, namespace) (quern_lease_shards) < max by (job, namespace) (quern_placement_shards)
@@ -179,7 +179,7 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "messages and reminders of {{ $labels.instance }} have been paused for an hour"
+          summary: "messages, reminders and tasks of {{ $labels.instance }} have been paused for an hour"
           description: 'If the pause is no longer needed, run "quern grain resume".'
 
       - alert: QuernBackupOld

@@ -2,14 +2,18 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // Activity reports the recent activity of all nodes. The response must not be modified.
@@ -30,6 +34,7 @@ func (n *Node) survey(ctx context.Context, after map[string]int64) health.Survey
 		s.Consoles[self], s.Shards[self] = n.HTTPAddr(), n.servedShards()
 		return s
 	}
+	s.Reports = append(n.surveyAbsent(ctx, s.Absent()), s.Reports...)
 	v := n.member.seen()
 	for _, m := range v.Members {
 		if m.Passing {
@@ -62,6 +67,27 @@ func (n *Node) surveyOthers(ctx context.Context, after map[string]int64) (*quern
 	return status, reports
 }
 
+// absentTimeout limits the wait for the nodes that are not in the cluster, most of which are down.
+const absentTimeout = 500 * time.Millisecond
+
+// surveyAbsent returns a report for each of the given nodes that is running although it is not in the cluster.
+func (n *Node) surveyAbsent(ctx context.Context, absent []*quernv1.ClusterNode) []health.Report {
+	ctx, cancel := context.WithTimeout(ctx, absentTimeout)
+	defer cancel()
+	reports := make([]health.Report, len(absent))
+	var asking sync.WaitGroup
+	for i, of := range absent {
+		asking.Go(func() {
+			answer, err := n.member.router.AskActivity(ctx, of.GetNode(), of.GetAddr(), math.MaxInt64)
+			if err == nil && answer.GetActivity().GetNode() == of.GetNode() { // another node may have taken the address
+				reports[i] = health.Report{Node: of.GetNode(), Activity: answer.GetActivity()}
+			}
+		})
+	}
+	asking.Wait()
+	return slices.DeleteFunc(reports, func(r health.Report) bool { return r.Activity == nil })
+}
+
 // activityHere returns this node's activity, with only the data points that are newer than the
 // given time.
 func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActivity {
@@ -73,6 +99,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 	}
+	facts.Shards = len(n.servedShards())
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
 	if m := n.clientMemory; m != nil {
 		facts.ClientBytes, facts.ClientLimit = m.Used(), m.Limit()
@@ -99,7 +126,9 @@ func (n *Node) storeFacts() health.StoreFacts {
 		facts.Room = s.Room()
 	}
 	if n.member != nil && n.member.replica != nil {
-		facts.Away = n.member.replica.Failing() != nil
+		why := n.member.replica.Failing()
+		facts.Away = why != nil
+		facts.Stalled = errors.Is(why, storage.ErrFull)
 		facts.ReplicasAway = n.member.replica.OthersAway()
 	}
 	return facts

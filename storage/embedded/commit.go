@@ -22,13 +22,18 @@ import (
 // context's error.
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(batches))
+	use := files.ForCommits
+	if storage.IsShrinking(ctx) {
+		use = files.ForDeletions
+		s.space.DropBallast()
+	}
 	g, err := s.lockWrite(ctx, 2*s.o.TailBytes)
 	if err != nil {
 		return s.refuse(verdicts, err)
 	}
 	defer func() { <-s.write }()
 	for done := 0; done < len(batches); {
-		n, err := s.commitSome(g, batches[done:], verdicts[done:])
+		n, err := s.commitSome(g, use, batches[done:], verdicts[done:])
 		done += n
 		if err != nil {
 			g.Fail(err)
@@ -37,6 +42,7 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 		}
 	}
 	g.freezeIfFull()
+	s.space.KeepBallast()
 	s.metrics.commits.Inc()
 	return verdicts
 }
@@ -52,12 +58,12 @@ func (s *Store) refuse(verdicts []storage.Verdict, err error) []storage.Verdict 
 // commitSome commits as many batches from the start of the list as fit in one frame, and returns
 // the number of batches that got a verdict. An error means that the journal failed. s.write must
 // be held.
-func (s *Store) commitSome(g *generation, batches []storage.Batch, verdicts []storage.Verdict) (int, error) {
+func (s *Store) commitSome(g *generation, use files.Use, batches []storage.Batch, verdicts []storage.Verdict) (int, error) {
 	n, size := s.choose(batches, verdicts)
 	if size == 0 {
 		return n, nil
 	}
-	if err := s.space.Check(int64(size), 1); err != nil {
+	if err := s.space.Check(int64(size), use); err != nil {
 		s.settle(verdicts[:n], storage.Refused, err)
 		return n, nil
 	}

@@ -29,6 +29,7 @@ func (s *Store) Compact(ctx context.Context) error {
 }
 
 func (s *Store) compact(ctx context.Context) error {
+	s.space.DropBallast()
 	old, err := s.lockWrite(ctx, 1) // every commit is then in the frozen tail or in Pebble
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@
 //	FORMAT                JSON: store, version, cluster id, shards, hash, checksum
 //	FORMAT.new            marks an unfinished directory, whose contents are discarded
 //	LOCK                  held by the process that uses the directory
+//	BALLAST               on a tight disk, space that is set aside for a start or for deletions
 //	journal/00000042.log  frames of commits and raises; files are numbered consecutively
 //	journal/next.tmp      a journal file that has not been published yet
 //	journal/spare.tmp     an obsolete journal file that will be reused as the next file
@@ -88,7 +89,8 @@
 // # Failure modes
 //
 //   - Free space falls below the reserve (MinFreeBytes): commits are refused with ErrDiskFull
-//     before the journal is touched. Raises and reads continue. The free space is checked
+//     before the journal is touched. Raises and reads continue, and so do commits with a
+//     [storage.Shrinking] context, down to a quarter of the reserve. The free space is checked
 //     again after 50 ms or 4 MiB, so writes resume automatically.
 //   - The journal cannot grow (ErrGrow), or its next file cannot be created: the write is
 //     refused, the store stays open, and a later write tries again.
@@ -110,8 +112,8 @@
 //
 // # Bounds
 //
-// Let T be TailBytes (32 MiB by default, less if memory is scarce) and F the size of the largest
-// commit.
+// Let T be TailBytes (32 MiB by default, less if memory or the disk is small) and F the size of
+// the largest commit.
 //
 //   - A tail holds at most 2T+F bytes of frames, plus up to T bytes of raises. There are two tails,
 //     one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key, and about

@@ -40,7 +40,7 @@ func newGeneration(s *Store) *generation {
 	o := states.Options{
 		FS: fs, Dir: fs.PathJoin(s.o.Dir, statesDir), Snapshots: fs.PathJoin(s.o.Dir, SnapshotDir),
 		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, Archive: s.o.mirror, Logger: s.o.Logger,
-		Spare:  func() error { return s.space.Check(0, 8) },
+		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {
 			g.directory.Drop(f.Log)
@@ -64,6 +64,7 @@ func newGeneration(s *Store) *generation {
 // lacks to a new journal file, and syncs that file before returning. The shard rows found in the
 // directory replace Store.rows. Store.write must be held.
 func (s *Store) openGeneration() (g *generation, err error) {
+	s.space.DropBallast()
 	g = newGeneration(s)
 	defer func() {
 		if err != nil {

@@ -48,10 +48,10 @@ type Options struct {
 
 	// TailBytes is the amount of journal data after which the next checkpoint starts. Commits wait
 	// for a checkpoint once the data reaches twice this size. The default is 32 MiB, but at most
-	// 1/64 of the memory that this process may use.
+	// 1/64 of the disk, and of the memory that this process may use.
 	TailBytes int64
 	// MinFreeBytes is the free space below which commits are refused with ErrDiskFull. This
-	// reserve of free space lets checkpoints and compactions finish their work. The default is
+	// reserve of free space lets deletions, checkpoints and compactions do their work. The default is
 	// 256 MiB, but at most an eighth of the disk. A negative value disables the check.
 	MinFreeBytes int64
 	// MaxBatchBytes limits the encoded size of one shard's batch. The default is 16 MiB.
@@ -96,7 +96,7 @@ func (h *hooks) journal() *journal.Hooks {
 	return &journal.Hooks{SkipSync: h.skipSync, Lenient: h.lenient}
 }
 
-// withDefaults returns o with every zero field filled in.
+// withDefaults returns o with every zero field filled in, except TailBytes, which depends on the disk.
 func (o Options) withDefaults() (Options, error) {
 	if o.Dir == "" {
 		return o, fmt.Errorf("%w: no directory specified", ErrUnwritable)
@@ -109,7 +109,6 @@ func (o Options) withDefaults() (Options, error) {
 		o.FS = vfs.Default
 	}
 	o.Metrics = cmp.Or(o.Metrics, metrics.NewSet())
-	o.TailBytes = cmp.Or(o.TailBytes, states.DefaultTail())
 	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, defaultMaxBatch)
 	o.MaxFrameBytes = cmp.Or(o.MaxFrameBytes, defaultMaxFrame)
 	o.GrowBytes = cmp.Or(o.GrowBytes, defaultGrowBytes)

@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // Store is a [storage.Store] in a local directory. All methods may be called concurrently, except
@@ -85,6 +87,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if _, err := inspect(&o); err != nil {
 		return nil, err
 	}
+	o.TailBytes = cmp.Or(o.TailBytes, states.DefaultTail(o.FS, o.Dir))
 	lock, err := datadir.Lock(o.FS, o.Dir)
 	if err != nil {
 		return nil, err
@@ -128,6 +131,9 @@ func (s *Store) start() error {
 	g, err := s.openGeneration()
 	if err != nil {
 		return err
+	}
+	if s.space.Check(0, files.ForCommits) == nil {
+		s.space.KeepBallast()
 	}
 	s.install(g)
 	go s.supervise()

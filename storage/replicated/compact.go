@@ -39,6 +39,7 @@ func (s *Store) Compact(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}()
+	d.space.DropBallast()
 	if err := cmp.Or(d.eraseLog(ctx), ctx.Err()); err != nil {
 		return fmt.Errorf("replicated: compact the log: %w", err)
 	}

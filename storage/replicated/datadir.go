@@ -59,7 +59,7 @@ func (o dirOptions) withDefaults() dirOptions {
 	}
 	o.log = cmp.Or(o.log, slog.New(slog.DiscardHandler))
 	if o.tailBytes == 0 {
-		o.tailBytes = states.DefaultTail()
+		o.tailBytes = states.DefaultTail(o.fs, o.dir)
 	}
 	o.cacheBytes = cmp.Or(o.cacheBytes, states.DefaultCache())
 	o.retry = cmp.Or(o.retry, 100*time.Millisecond)
@@ -75,6 +75,7 @@ func (o dirOptions) path(name string) string { return o.fs.PathJoin(o.dir, name)
 // dirDisk implements disk in a data directory:
 //
 //	FORMAT                identifies the store, the replica and the number of shards
+//	BALLAST               on a tight disk, space that is set aside for a start or for deletions
 //	log/00000042.log      the raft log, in frames of package journal
 //	states/               Pebble, with the state and the configuration as of some entry
 //	image.tmp/, image/    a snapshot received from another replica
@@ -89,6 +90,8 @@ type dirDisk struct {
 	lock  io.Closer
 	space *files.Space
 	log   *entryLog
+	// groupFull is the flag room.full of the replica's core, or nil before the core exists.
+	groupFull *atomic.Bool
 
 	// The mutex applying must be held to modify the state or to replace db. The flag named
 	// "installing" is set while a snapshot is being installed, including between tries.
@@ -236,6 +239,7 @@ func (d *dirDisk) open() error {
 	}
 	d.id = identity{cluster: f.ClusterID(), member: f.Member, shards: f.Shards}
 	d.epochs = make([]atomic.Uint64, f.Shards)
+	d.space.DropBallast()
 	if err := errors.Join(d.o.fs.RemoveAll(d.o.path(embedded.SnapshotDir)), d.finishInstall()); err != nil {
 		return err
 	}
@@ -293,15 +297,28 @@ func metadata(p entryID, members *raftpb.ConfState) *raftpb.SnapshotMetadata {
 	return &raftpb.SnapshotMetadata{Index: &p.index, Term: &p.term, ConfState: members}
 }
 
-// Save implements disk. Save refuses entries once half of the reserve of free space is used,
-// because Pebble needs the other half. Save then still saves terms and votes.
+// admit returns an error if the disk has no room for entries of the given size. While the group takes all
+// commits, a replica stops at half of its reserve, and leaves the work to the others. Once the group is full,
+// only raises and deletions arrive, and the group needs the replica for them.
+func (d *dirDisk) admit(size int64) error {
+	if d.groupFull != nil && d.groupFull.Load() {
+		return d.space.Borrow(size, files.ForFullGroup)
+	}
+	if err := d.space.Check(size, files.ForReplication); err != nil {
+		return err
+	}
+	d.space.KeepBallast()
+	return nil
+}
+
+// Save implements disk. On a full disk, it refuses entries, but still saves terms and votes.
 func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 	size := int64(0)
 	for _, e := range entries {
 		size += entrySize(e)
 	}
 	if size > 0 {
-		if err := d.space.Check(size, 2); err != nil {
+		if err := d.admit(size); err != nil {
 			return err
 		}
 	}
@@ -321,7 +338,7 @@ func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync boo
 // Room returns an error if this replica should accept no more commits, because its disk is nearly
 // full or checkpoints are failing.
 func (d *dirDisk) Room() error {
-	if err := d.space.Check(0, 1); err != nil {
+	if err := d.space.Check(0, files.ForCommits); err != nil {
 		return err
 	}
 	db := d.acquire()

@@ -139,7 +139,8 @@
 //     replica behaves in the same way after 4 s if the log can be written but the state database
 //     cannot.
 //   - Disks are full: while a majority of the voters have no space beyond the reserve, commits
-//     are Refused with ErrDiskFull. Raises and reads continue.
+//     are Refused with ErrDiskFull. Raises and reads continue, and so do commits with a
+//     [storage.Shrinking] context.
 //   - A checksum in the log or the state database does not match, or a table is missing or
 //     truncated: the replica stops with ErrCorrupt, and Renew rebuilds the replica from the other
 //     replicas. If only lagging replicas need the corrupt entries, the lagging replicas get a

@@ -41,6 +41,9 @@ var (
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt
 
+	// errOnlyDeletions refuses a commit that does not shrink the store.
+	errOnlyDeletions = fmt.Errorf(`%w (%w): free some disk space, or delete data and run "quern store compact"`, ErrDiskFull, files.ErrFull)
+
 	// errSkipped is the result of a proposal that may be included in a snapshot that this replica
 	// has installed.
 	errSkipped = errors.New("replicated: this replica installed a snapshot while the write was pending")

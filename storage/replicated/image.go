@@ -179,7 +179,7 @@ func (d *dirDisk) receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r 
 		return err
 	}
 	o := d.o.states(d.id, arrivingDir)
-	o.Spare = func() error { return d.space.Check(0, 2) }
+	o.Spare = func() error { return d.space.Check(0, files.ForReplication) }
 	b, err := states.Build(o, d.id.shards)
 	if err != nil {
 		return err

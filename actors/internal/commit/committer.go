@@ -175,6 +175,7 @@ func (k *Committer) write(ctx context.Context) ([]storage.Verdict, time.Duration
 	verdicts := k.lanes.cfg.Store.Commit(ctx, k.batches)
 	took := time.Since(began)
 	k.lanes.cfg.Observe(took, len(k.group))
+	retryShrinking(ctx, k.lanes.cfg.Store, k.batches, verdicts)
 	clear(k.batches)
 	return verdicts, took
 }

@@ -87,7 +87,7 @@ func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActiv
 	for _, node := range nodes {
 		m.take(node)
 	}
-	m.answer.Findings = append(m.answer.GetFindings(), survey.unlistedFindings()...)
+	m.answer.Findings = survey.explainAbsent(m.answer.GetFindings())
 	m.answer.Points = m.hour(time.Now())
 	m.answer.Methods = sumMethods(nodes)
 	sumTroubles(m.answer)
@@ -175,22 +175,39 @@ func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
 	return nodes
 }
 
-// unlistedFindings returns the findings of the asker if the status does not list it as running. A node that
-// has not joined the cluster, or has been expelled from it, is the only one that knows why.
-func (s *Survey) unlistedFindings() (found []*quernv1.Finding) {
-	listed := slices.ContainsFunc(s.Status.GetNodes(), func(n *quernv1.ClusterNode) bool {
-		return n.GetNode() == s.Asker && n.GetState() != wire.StateUnreachable
+// lists reports whether the status lists a node as running.
+func (s *Survey) lists(node string) bool {
+	return slices.ContainsFunc(s.Status.GetNodes(), func(n *quernv1.ClusterNode) bool {
+		return n.GetNode() == node && n.GetState() != wire.StateUnreachable
 	})
-	if listed {
-		return nil
-	}
-	for _, r := range s.Reports {
-		if r.Node == s.Asker {
-			found = r.Activity.GetFindings()
+}
+
+// Absent returns the other nodes that the status lists only as unreachable.
+func (s *Survey) Absent() (absent []*quernv1.ClusterNode) {
+	for _, n := range s.Status.GetNodes() {
+		if n.GetNode() != s.Asker && !s.lists(n.GetNode()) {
+			absent = append(absent, n)
 		}
 	}
-	for _, f := range found {
-		f.Nodes = []string{s.Asker}
+	return absent
+}
+
+// explainAbsent adds the findings of the nodes that have reported although the status does not list them as
+// running. A node that has not joined the cluster, or has left it, is the only one that knows why, so its
+// findings replace the guess that it is down.
+func (s *Survey) explainAbsent(found []*quernv1.Finding) []*quernv1.Finding {
+	for _, r := range s.Reports {
+		own := r.Activity.GetFindings()
+		if len(own) == 0 || s.lists(r.Node) {
+			continue
+		}
+		found = slices.DeleteFunc(found, func(f *quernv1.Finding) bool {
+			return f.GetAlert() == nodeDown && slices.Contains(f.GetNodes(), r.Node)
+		})
+		for _, f := range own {
+			f.Nodes = []string{r.Node}
+		}
+		found = append(found, own...)
 	}
 	return found
 }

@@ -33,6 +33,8 @@ const (
 	failuresSecond = 1.0
 )
 
+const nodeDown = "QuernNodeDown"
+
 // findings is a list of problems.
 type findings []*quernv1.Finding
 
@@ -48,6 +50,7 @@ type Facts struct {
 	Activity     *quernv1.NodeActivity
 	View         *controller.View // nil for a standalone node
 	Store        StoreFacts
+	Shards       int // the number of shards that the node serves
 	PausedShards int
 	Runaways     []actors.Runaway
 	OldestHold   kind.Hold
@@ -68,6 +71,7 @@ type Facts struct {
 type StoreFacts struct {
 	Postgres     bool
 	Away         bool     // the store cannot be used
+	Stalled      bool     // it is away because its replica has stopped on a full disk
 	ReplicasAway int      // the number of replicas whose nodes are not running
 	Warnings     []string // the checks that the store cannot make
 
@@ -120,7 +124,11 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			"the time of grains is %v ahead of the node's clock: reminders run early", f.ClockLead.Round(time.Second))
 	}
 	if f.PausedShards > 0 {
-		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", f.PausedShards)
+		what := "all messages, reminders and tasks are paused" // without a number, because equal findings of several nodes are joined
+		if f.PausedShards < f.Shards {
+			what = "the messages, reminders and tasks of some shards are paused"
+		}
+		found.add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "%s", what)
 	}
 	if h := f.OldestHold; h.Seconds > longHold {
 		held := found.add(true, "QuernGrainHeld", `Find the node of the home with "quern cluster where", and bring back that node or its store. The hold then ends by itself.`,
@@ -154,10 +162,18 @@ func (f *Facts) findAccess(found *findings) {
 
 func (f *Facts) findStore(found *findings) {
 	s := f.Store
+	const freeSpace = `Free up space on the disk that holds the data directory, or delete data and then run "quern store compact".`
 	switch {
+	case s.Stalled:
+		found.add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory, and the node rejoins. Or delete "+
+			"data through the other nodes, and then start this node with an empty data directory.",
+			"the disk is full: the node has stopped copying the data, and owns no shards")
+	case s.HasDisk && s.Room <= 0:
+		found.add(true, "QuernDiskNearlyFull", freeSpace, "the disk is full: writes are rejected unless they remove data")
+	case s.HasDisk && s.Room < lowDiskSpace/20:
+		found.add(true, "QuernDiskNearlyFull", freeSpace, "the disk is nearly full: writes will be rejected after another %.0f MB", math.Ceil(s.Room/1e6))
 	case s.HasDisk && s.Room < lowDiskSpace:
-		found.add(true, "QuernDiskNearlyFull", "Free up space on the disk that holds the data directory. Do not restart the node, because it needs some free space to start.",
-			"the disk is nearly full: writes will be rejected after another %.1f GB", max(0, s.Room)/1e9)
+		found.add(true, "QuernDiskNearlyFull", freeSpace, "the disk is nearly full: writes will be rejected after another %.1f GB", s.Room/1e9)
 	case s.HasDisk && math.IsNaN(s.Room) && s.ReservesSpace:
 		found.add(false, "", "Monitor the disk by other means, or move the data directory to another file system.",
 			"the file system does not report its free space: the node cannot keep the disk from filling up")
@@ -166,12 +182,12 @@ func (f *Facts) findStore(found *findings) {
 	case s.Away && s.Postgres:
 		found.add(true, "QuernStoreAway", `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
 			"the store is unreachable, is read-only or may have lost commits: calls fail")
-	case s.Away:
+	case s.Away && !s.Stalled:
 		found.add(true, "QuernStoreAway", "Bring back a majority of the nodes, or repair the disk named in the log. The node then recovers automatically. No acknowledged write is lost.",
 			"the store is unreachable: calls fail with STORE_UNAVAILABLE")
 	}
 	if s.ReplicasAway > 0 {
-		found.add(false, "QuernReplicaAway", `Find the node with "quern cluster status" and restart it. If its disk is lost, use an empty data directory.`,
+		found.add(false, "QuernReplicaAway", `Find the node with "quern cluster status". Unless it reports a problem here, restart it. If its disk is lost, use an empty data directory.`,
 			"replicas that are down: %d", s.ReplicasAway)
 	}
 }
@@ -238,7 +254,7 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found findings) {
 	policies, kinds, up := make(map[string]bool), make(map[string]int), 0
 	for _, n := range s.GetNodes() {
 		if n.GetState() == wire.StateUnreachable {
-			down := found.add(true, "QuernNodeDown", "The other nodes take over its keys after 5 s. Check its process and the end of its log, then restart it with the same data.",
+			down := found.add(true, nodeDown, "The other nodes take over its keys after 5 s. Check its process and the end of its log, then restart it with the same data.",
 				"the node is not responding")
 			down.Nodes = []string{n.GetNode()}
 			continue

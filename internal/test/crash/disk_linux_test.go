@@ -1,4 +1,4 @@
-//go:build system
+//go:build system || long
 
 package crash
 
@@ -29,34 +29,39 @@ const (
 	service    = "small disk (tmpfs)"
 )
 
-// TestNodeOnFullDisk fills the disk of a running node. The test runs itself again in a new mount
-// namespace, so that the disk disappears when the process exits for any reason. The test does not
-// need root if user namespaces are allowed.
+// TestNodeOnFullDisk fills the disk of a running node.
 func TestNodeOnFullDisk(t *testing.T) {
 	t.Parallel()
+	withDisks(t, fullDisk, binaryEnv+"="+binary(t))
+}
+
+// withDisks runs a test again in a new mount namespace, so that its disks disappear when the process exits
+// for any reason. The test does not need root if user namespaces are allowed.
+func withDisks(t *testing.T, test func(*testing.T), env ...string) {
+	t.Helper()
 	if os.Getenv(mountedEnv) != "" {
-		fullDisk(t)
+		test(t)
 		return
 	}
 	if out, err := inNamespace(t, "-test.run=^TestMountProbe$").CombinedOutput(); err != nil {
 		testservice.Impossible(t, service, fmt.Sprintf("cannot mount a tmpfs: %v: %s", err, lastLine(out)))
 	}
-	cmd := inNamespace(t, "-test.run=^TestNodeOnFullDisk$", "-test.v")
-	cmd.Env = append(cmd.Env, binaryEnv+"="+binary(t))
+	cmd := inNamespace(t, "-test.run=^"+t.Name()+"$", "-test.v")
+	cmd.Env = append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
 	t.Logf("in a mount namespace:\n%s", out)
 	if err != nil {
 		t.Fatal(err)
 	}
-	testservice.Used(t, service, strconv.Itoa(diskMiB)+" MiB")
+	testservice.Used(t, service, "up to "+strconv.Itoa(diskMiB)+" MiB")
 }
 
-// TestMountProbe is run by TestNodeOnFullDisk to find out whether a disk can be mounted.
+// TestMountProbe is run by withDisks to find out whether a disk can be mounted.
 func TestMountProbe(t *testing.T) {
 	if os.Getenv(mountedEnv) == "" {
 		t.Skip("a part of TestNodeOnFullDisk")
 	}
-	mountDisk(t)
+	mountDisk(t, diskMiB)
 }
 
 // inNamespace returns a command that runs this test binary in a new mount namespace. If the user
@@ -75,13 +80,13 @@ func inNamespace(t *testing.T, args ...string) *exec.Cmd {
 }
 
 // mountDisk mounts a small disk that only this process and its children can see.
-func mountDisk(t *testing.T) string {
+func mountDisk(t *testing.T, mib int) string {
 	t.Helper()
 	if err := syscall.Mount("none", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		t.Fatalf("cannot make the mounts private: %v", err)
 	}
 	disk := t.TempDir()
-	if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprintf("size=%dm", diskMiB)); err != nil {
+	if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprintf("size=%dm", mib)); err != nil {
 		t.Fatalf("cannot mount: %v", err)
 	}
 	t.Cleanup(func() {
@@ -95,7 +100,7 @@ func mountDisk(t *testing.T) string {
 
 func fullDisk(t *testing.T) {
 	t.Helper()
-	disk := mountDisk(t)
+	disk := mountDisk(t, diskMiB)
 	data, filler := filepath.Join(disk, "data"), filepath.Join(disk, "filler")
 	node := serve(t, data)
 	first := ready(t, node)
@@ -125,14 +130,11 @@ func fullDisk(t *testing.T) {
 		t.Errorf("the node changed: %v, was %v", again, first)
 	}
 
-	// Fill the disk again, and this time kill the node while the disk is full.
+	// Fill the disk again, and this time kill and restart the node while the disk is full.
 	fill(t, filler)
 	adds.await(t, "refusals on a full disk", func(l *load) bool { return l.refusals > 100 })
 	node.Kill()
 	known := adds.finish()
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
 	node = serve(t, data)
 	acked, unknown := checkTallys(t, dial(t, ready(t, node).GRPC), known)
 	t.Logf("adds acknowledged: sum %d; unknown: sum %d", acked, unknown)

@@ -130,7 +130,12 @@ const MirrorDir = "backup.mirror"
 // IsAuxiliary reports whether name may appear in a data directory without being part of the
 // store's data.
 func IsAuxiliary(name string) bool {
-	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile || name == MirrorDir
+	switch name {
+	case "node.json", "replica.json", "replica.json.new", "lost+found", lockFile, MirrorDir, files.BallastFile:
+		return true
+	default:
+		return false
+	}
 }
 
 // Inspect returns the state of a directory and the names of the directory's entries. If the

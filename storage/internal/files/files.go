@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage"
 )
 
 var (
@@ -17,7 +19,7 @@ var (
 	// ErrNewer means that a later release wrote the data in a newer format.
 	ErrNewer = errors.New("storage: data has a newer format")
 	// ErrFull means that the disk has too little free space.
-	ErrFull = errors.New("storage: disk is full")
+	ErrFull = storage.ErrFull
 )
 
 // Corrupt returns an ErrCorrupt that names a file and an offset.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -24,6 +25,8 @@ type Space struct {
 	want int64 // the reserve; negative disables the check
 	log  *slog.Logger
 
+	ballast atomic.Uint32 // see ballast.go
+
 	mu      sync.Mutex
 	read    time.Time
 	free    uint64
@@ -39,12 +42,53 @@ const defaultMinFree = 256 << 20
 // means 256 MiB, but at most an eighth of the disk. A negative value disables the check.
 func NewSpace(fs vfs.FS, dir string, want int64, log *slog.Logger) *Space {
 	if want == 0 {
-		want = defaultMinFree
-		if usage, err := fs.GetDiskUsage(dir); err == nil {
-			want = min(want, int64(usage.TotalBytes/8))
-		}
+		want = DefaultReserve(fs, dir)
 	}
 	return &Space{fs: fs, dir: dir, want: want, log: log}
+}
+
+// DefaultReserve returns the default reserve of the disk that holds dir.
+func DefaultReserve(fs vfs.FS, dir string) int64 {
+	usage, err := fs.GetDiskUsage(dir)
+	if err != nil {
+		return defaultMinFree
+	}
+	return min(defaultMinFree, int64(usage.TotalBytes/8))
+}
+
+// Use is the purpose of a write. Each purpose may go further into the reserve than the one before.
+type Use int
+
+const (
+	// ForCommits leaves the whole reserve.
+	ForCommits Use = iota
+	// ForReplication is for data that other replicas have accepted.
+	ForReplication
+	// ForDeletions is for commits that shrink the store.
+	ForDeletions
+	// ForFullGroup is for data that other replicas have accepted while they take only deletions and raises.
+	ForFullGroup
+	// ForTables is for Pebble's tables, through which deletions free their space. The rest is for its MANIFEST.
+	ForTables
+)
+
+// working returns the part of the reserve that the store needs for its own work.
+func (s *Space) working() uint64 { return min(s.Reserve(), defaultMinFree) }
+
+// floor returns the number of bytes that a use must leave free.
+func (s *Space) floor(use Use) uint64 {
+	switch use {
+	case ForCommits:
+		return s.Reserve()
+	case ForReplication:
+		return s.Reserve() / 2
+	case ForDeletions:
+		return s.working() / 4
+	case ForFullGroup:
+		return s.working() / 6
+	default:
+		return s.working() / 8
+	}
 }
 
 // Reserve returns the number of bytes that must stay free.
@@ -60,9 +104,8 @@ func (s *Space) Room() float64 {
 	return max(0, float64(usage.AvailBytes)-float64(s.Reserve()))
 }
 
-// Check returns ErrFull if writing n more bytes would leave less free space than the reserve
-// divided by divisor.
-func (s *Space) Check(n int64, divisor uint64) error {
+// Check returns ErrFull if writing n more bytes would leave less free space than the use must leave.
+func (s *Space) Check(n int64, use Use) error {
 	if s.want < 0 {
 		return nil
 	}
@@ -81,14 +124,18 @@ func (s *Space) Check(n int64, divisor uint64) error {
 		}
 		s.unknown = err != nil
 	}
-	refused := !s.unknown && s.free < uint64(s.want)/divisor+uint64(n)
-	if divisor == 1 {
+	refused := !s.unknown && s.free < s.floor(use)+uint64(n)
+	if use == ForCommits {
 		s.logTransition(refused)
 	}
 	if !refused {
 		return nil
 	}
-	return fmt.Errorf("%w: %d bytes free in %s, %d bytes reserved: free some disk space", ErrFull, s.free, s.dir, uint64(s.want)/divisor)
+	remedy := "free some disk space"
+	if use == ForCommits {
+		remedy += `, or delete data and run "quern store compact"`
+	}
+	return fmt.Errorf("%w: %d bytes free in %s, %d bytes reserved: %s", ErrFull, s.free, s.dir, s.floor(use), remedy)
 }
 
 // logTransition logs when writes start to be refused and when space is available again. The

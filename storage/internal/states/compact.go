@@ -23,18 +23,27 @@ var ErrCompacted = errors.New("storage: reopening after a compaction")
 // compactPoll is the interval at which a compaction checks whether old tables are gone.
 const compactPoll = 20 * time.Millisecond
 
+// fullPatience is how long a checkpoint is awaited although Pebble reports a full disk. The report may be about
+// a large compaction, which the deletions in this very checkpoint will make small.
+const fullPatience = 20 * time.Second
+
 // AwaitCheckpoint waits until the tail that is frozen now, if any, is in Pebble.
 func (d *DB) AwaitCheckpoint(ctx context.Context) error {
+	patience := time.NewTimer(fullPatience)
+	defer patience.Stop()
+	patient := true
 	for f := d.tails.Load().frozen; ; {
 		wait, err := d.Room()
 		if f == nil || d.tails.Load().frozen != f {
 			return nil
 		}
-		if err != nil {
+		if err != nil && (!patient || !files.IsFull(err)) {
 			return fmt.Errorf("%w: %w", ErrBehind, err)
 		}
 		select {
 		case <-wait:
+		case <-patience.C:
+			patient = false
 		case <-d.stop:
 			return files.ErrStopped
 		case <-ctx.Done():

@@ -1,6 +1,11 @@
 package states
 
-import "github.com/quern-io/quern/internal/machine"
+import (
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/storage/internal/files"
+)
 
 const (
 	minTail = 1 << 20
@@ -12,8 +17,15 @@ const (
 
 // DefaultTail returns the default size at which a tail is frozen. The size is 32 MiB, but at most
 // 1/64 of the memory that this process may use, because tails can take four times that size in the
-// worst case.
-func DefaultTail() int64 { return tailFor(machine.FindMemory().Bytes) }
+// worst case. It is also at most 1/64 of the disk that holds dir, so that checkpoints and recoveries
+// fit into the reserve of free space.
+func DefaultTail(fs vfs.FS, dir string) int64 {
+	return min(tailFor(machine.FindMemory().Bytes), max(files.DefaultReserve(fs, dir)/8, minTail))
+}
+
+// baseBytes returns the size of Pebble's base level. One compaction may rewrite that whole level, so it must
+// fit into the reserve of free space too.
+func (o *Options) baseBytes() int64 { return max(files.DefaultReserve(o.FS, o.Dir)/4, 2*minTail) }
 
 // tailFor returns the default tail size for the given amount of memory. The argument is 0 if the
 // amount is unknown.

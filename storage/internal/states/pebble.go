@@ -90,7 +90,7 @@ func (d *DB) Open() error {
 		MemTableStopWritesThreshold: 1 << 10,
 		L0StopWritesThreshold:       1 << 20,
 		L0CompactionThreshold:       4,
-		LBaseMaxBytes:               64 << 20,
+		LBaseMaxBytes:               d.o.baseBytes(),
 		DisableTableStats:           true,
 		Logger:                      &pebbleLogger{d: d},
 		EventListener: &pebble.EventListener{

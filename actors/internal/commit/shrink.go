@@ -1,0 +1,80 @@
+package commit
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/storage"
+)
+
+// A store whose disk is full refuses commits while it still has a reserve of space. That reserve is for the
+// commits that leave less data than before, so that a full disk can be freed. Such commits are recognized by
+// their records, which covers every way of removing data, and costs nothing until a disk is full.
+
+// retryShrinking commits again the batches that were refused for lack of space although they shrink the store,
+// and replaces their verdicts.
+func retryShrinking(ctx context.Context, store storage.Store, batches []storage.Batch, verdicts []storage.Verdict) {
+	var again []storage.Batch
+	var at []int
+	for i := range verdicts {
+		v := &verdicts[i]
+		if v.Status == storage.Refused && errors.Is(v.Err, storage.ErrFull) && shrinks(ctx, store, &batches[i]) {
+			again = append(again, batches[i])
+			at = append(at, i)
+		}
+	}
+	if len(again) == 0 {
+		return
+	}
+	for i, v := range store.Commit(storage.Shrinking(ctx), again) {
+		verdicts[at[i]] = v
+	}
+}
+
+// shrinks reports whether a batch leaves fewer bytes of data than the store has, or adds no data at all. It
+// returns false if the store cannot be read.
+func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
+	latest := make(map[string]*storage.Record)
+	for i := range b.Records {
+		if r := &b.Records[i]; !isBookkeeping(r.Key) {
+			latest[string(r.Key)] = r
+		}
+	}
+	keys := make([][]byte, 0, len(latest))
+	for _, r := range latest {
+		keys = append(keys, r.Key)
+	}
+	growth := 0
+	err := store.Read(ctx, b.Shard, keys, func(i int, value []byte) {
+		key := keys[i]
+		if r := latest[string(key)]; r != nil && key[0] == record.TableDedup && !r.Delete {
+			delete(latest, string(key)) // a purge overwrites results, with records that may be a little larger
+			return
+		}
+		growth -= len(key) + len(value)
+	})
+	adds := false
+	for _, r := range latest {
+		if !r.Delete {
+			adds = true
+			growth += len(r.Key) + len(r.Value)
+		}
+	}
+	return err == nil && (growth < 0 || !adds)
+}
+
+var sessionPrefix = record.AppendKindPrefix(nil, record.TableState, session.KindName)
+
+// isBookkeeping reports whether a key belongs to the small records that a deletion may have to write.
+func isBookkeeping(key []byte) bool {
+	switch key[0] {
+	case record.TableTimer, record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken,
+		record.TablePause, record.TableShape, record.TableMarker, record.TableLineage, record.TableLost:
+		return true
+	default:
+		return bytes.HasPrefix(key, sessionPrefix)
+	}
+}
