@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/blocks"
 	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/passes"
@@ -44,6 +45,7 @@ type activation struct {
 	passes        passes.Passes
 	troubles      troubles.Table
 	sweep         sweep.Sweep
+	blocks        blocks.Set
 
 	owner *shard
 }
@@ -78,6 +80,7 @@ func (s *shard) replaceActivation() {
 	a.troubles.Init(troubleHost{shardHost{a}}, s.rt.troubles)
 	a.sweep.Init(sweepHost{shardHost{a}})
 	a.passes.Init(passHost{shardHost{a}}, s.rt.passes)
+	a.blocks.Init(shardHost{a}, s.screen.update)
 	s.activation = a
 	s.published.Store(a)
 }

@@ -3,6 +3,8 @@ package actors
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/workers"
 )
 
 // shardClock is a shard's own clock. The clock starts at the time of the last commit or at the wall
@@ -42,7 +44,7 @@ func (k *shardClock) start(last, trueOrigin int64) {
 
 // clockOrigin is the reference point for all monotonic times in this process. Such times are
 // negative in a testing/synctest bubble, so only 0 may stand for "no time".
-var clockOrigin = time.Now()
+var clockOrigin = workers.Origin
 
 // seen returns the shard's current time without caching it. Any goroutine may call it.
 func (k *shardClock) seen() int64 { return max(k.at(time.Since(clockOrigin)), k.floor.Load()) }

@@ -64,7 +64,7 @@ func (cs *collections) try(g *grain, c *call) {
 // fetch reads the keys that trials have found. It uses at most half of the call's remaining time, so that
 // the call does not miss its deadline for the sake of others.
 func (r *slowCall) fetch() {
-	ctx, cancel := context.WithTimeout(&r.slowContext, (r.until-time.Since(clockOrigin))/2)
+	ctx, cancel := context.WithTimeout(&r.Context, (r.Until-time.Since(clockOrigin))/2)
 	defer cancel()
 	r.entries.Fetch(ctx)
 }

@@ -59,6 +59,7 @@
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
 //	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
+//	screen*.go        whether and where a handler may run; internal/blocks and internal/hangs have the reasons
 //	watches*.go       watchers and their events
 //
 // The parts follow four rules, which the tests in internal/test/repo/arch check:
@@ -331,6 +332,12 @@
 // describes the design. The runtime gives the grain those turns while the outbox has room
 // (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
 // sends back receipts (subscriptions_receive.go).
+//
+// # Handlers that hang
+//
+// The watchdog takes the shard away from a handler that does not return (watchdog.go). The screen then sends that
+// handler off the shard, like one that has missed an entry, or refuses it (screen.go, waits_watch.go). The screen
+// also refuses what operators have blocked. A refused message waits; see mail_withheld.go.
 //
 // # Measurements
 //

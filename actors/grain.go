@@ -38,9 +38,6 @@ const (
 	dropped
 	// watched means that the grain has watchers, and therefore a topic.
 	watched
-	// quarantined means that a handler did not return, so calls are rejected for a while; see
-	// extra.lost.
-	quarantined
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
 	// mailOnly means that the grain is dirty only because its inbox or its collections have
@@ -90,8 +87,6 @@ type extra struct {
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters
 	spare   *waiters
-	// lost is set when a handler of the grain did not return.
-	lost *lostHandler
 	// slow is the handler of a busy grain, and busyCalls are the calls that wait for that handler
 	// to end.
 	// Invariant: slow is set if and only if the grain is busy. Otherwise no call waits.

@@ -128,9 +128,6 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		c.complete(err)
 		return
 	}
-	if g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
-		return
-	}
 	if (in.GetReceipt() != nil && hs.awaitResults(g, c, guarded)) || hs.awaitLoad(g, c, guarded, false) {
 		return
 	}

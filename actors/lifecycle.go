@@ -19,6 +19,7 @@ func (s *shard) beginActivation() {
 	s.shapes.start()
 	s.indexes.start()
 	s.transactions.start()
+	s.screen.start()
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
@@ -177,3 +178,6 @@ func (s *shard) endActivation(err error) {
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains
 }
+
+// detachedHandlerEnded runs on the goroutine of a handler from which the watchdog has taken the shard.
+func (s *shard) detachedHandlerEnded(last uint64) { s.watchdog.returned(last) }

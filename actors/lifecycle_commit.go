@@ -14,7 +14,7 @@ import (
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
-	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed()
+	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -58,6 +58,7 @@ func (s *shard) encode(f *commit.Buffer) error {
 	s.tasks.encode()        // after the states, for the same reason
 	s.shapes.encode(f)
 	s.decisions.Encode(f)
+	s.blocks.Encode(f)
 	return cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
 }
 
@@ -124,6 +125,7 @@ func (s *shard) committed() {
 	s.passes.Committed()
 	s.holds.committed()
 	s.decisions.Committed()
+	s.blocks.Committed()
 	if resumed := s.outbox.Committed(); resumed {
 		s.timers.Again()
 	}
@@ -145,6 +147,7 @@ func (s *shard) rollback(err error) {
 	s.shapes.rollback()
 	s.passes.Rollback()
 	s.decisions.Rollback()
+	s.blocks.Rollback()
 	s.subscriptions.rollback()
 	s.timers.Rollback()
 	s.sessions.rollback()

@@ -72,7 +72,7 @@ func (s *shard) rollbackGrain(g *grain, err error) {
 // for the grain. A session must also have been idle for sessionPinned. A grain that is costly to load
 // is evicted only to free memory.
 func (g *grain) evictable(now int64, forMemory bool) bool {
-	if g.is(loading | dirty | committing | quarantined | busy | held) {
+	if g.is(loading | dirty | committing | busy | held) {
 		return false
 	}
 	if x := g.extra; x != nil && (x.awaited() || x.collections.InUse()) {
@@ -98,7 +98,7 @@ func (x *extra) awaited() bool {
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
-		x.listing == nil && !x.awaited() && x.lost == nil && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
+		x.listing == nil && !x.awaited() && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
 		g.extra = nil
 	}
 }

@@ -209,7 +209,7 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })
-	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod()
+	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod() && !ib.messages[first].isBlocked()
 }
 
 // next returns the message to process now, or nil. The result is normally the first message that is

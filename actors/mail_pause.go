@@ -1,11 +1,6 @@
 package actors
 
-import (
-	"context"
-	"errors"
-
-	"github.com/quern-io/quern/failure"
-)
+import "context"
 
 // User-defined grains can be paused. Their messages, reminders and tasks then stay where they are,
 // while calls continue. Each shard stores the pause in a record, so that the pause also applies to later
@@ -17,30 +12,13 @@ import (
 // the paused shards. A message whose handler is already running is still applied. No attempt of a
 // task starts, and the results of running attempts wait.
 func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) {
-	return r.setPause(ctx, true)
+	return workOnShards(ctx, r.shards, pauseTurn{paused: true})
 }
 
 // ResumeGrains ends the pause that [Runtime.PauseGrains] began.
 func (r *Runtime) ResumeGrains(ctx context.Context) (shards []uint32, err error) {
 	r.mail.startsPaused.Store(false)
-	return r.setPause(ctx, false)
-}
-
-func (r *Runtime) setPause(ctx context.Context, paused bool) (shards []uint32, err error) {
-	w := NewWaiter(len(r.shards))
-	for i, s := range r.shards {
-		s.submitWork(0, "", pauseTurn{paused: paused}, w.For(i))
-	}
-	w.Wait(ctx)
-	for i, s := range r.shards {
-		switch _, e := w.Answer(i); {
-		case e == nil:
-			shards = append(shards, s.id)
-		case !errors.Is(e, failure.NotOwner) && !errors.Is(e, failure.Moving):
-			err = e
-		}
-	}
-	return shards, err
+	return workOnShards(ctx, r.shards, pauseTurn{paused: false})
 }
 
 // PausedShards returns the number of this node's shards whose grains are paused.

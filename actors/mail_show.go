@@ -128,39 +128,6 @@ func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 // id returns the ID under which operators see the message.
 func (msg *message) id() string { return record.MessageID(&msg.MessageRecord) }
 
-// messageInfo describes a message to callers.
-type messageInfo struct {
-	ID string `json:"id"`
-	// Status is "waiting", "reminder", "failed", "refused" or "sent". A task may also be "queued",
-	// which means that it waits for a slot, or "running". While the grains are paused, "paused"
-	// replaces every status except "failed", "refused" and "running".
-	Status  string          `json:"status"`
-	Method  string          `json:"method"`
-	From    string          `json:"from"`
-	To      string          `json:"to"`
-	Request json.RawMessage `json:"request,omitempty"`
-	Name    string          `json:"name,omitempty"`
-	SentAt  time.Time       `json:"sent_at"`
-	// DueAt is the time at which the message will be sent, or at which its handler will next run.
-	DueAt    *time.Time `json:"due_at,omitempty"`
-	Failures uint32     `json:"failures,omitempty"`
-	Why      string     `json:"why,omitempty"`
-	// Schedule is set for a periodic reminder, and Task is set for a task.
-	Schedule string    `json:"schedule,omitempty"`
-	Task     *taskInfo `json:"task,omitempty"`
-	// Omitted is set in the last element of an incomplete list, and is the number of missing messages.
-	Omitted int `json:"omitted,omitempty"`
-}
-
-// taskInfo describes the progress of a task to callers.
-type taskInfo struct {
-	// Attempt is the number of the latest attempt, or 0 if the task has not run yet.
-	Attempt     uint32 `json:"attempt"`
-	MaxAttempts uint32 `json:"max_attempts,omitempty"`
-	// Ended is true if only the handler that receives the task's result has yet to run.
-	Ended bool `json:"ended,omitempty"`
-}
-
 // A list of a grain's messages ends after listedAgenda messages or listedBytes of the agenda.
 const (
 	listedAgenda = 2000
@@ -193,9 +160,9 @@ func (ib *inbox) listed() []*message {
 
 // describeInbox describes the messages that wait at a grain, and the messages that the grain has
 // sent but that have not been delivered yet.
-func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
+func (ml *mail) describeInbox(g *grain, ib *inbox) []inspect.MessageInfo {
 	s := ml.shard
-	infos := []messageInfo{}
+	infos := []inspect.MessageInfo{}
 	listed := ib.listed()
 	for _, msg := range listed {
 		infos = append(infos, ml.describe(g, msg))
@@ -219,15 +186,15 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 	return infos
 }
 
-func (ml *mail) describe(g *grain, msg *message) messageInfo {
+func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 	s := ml.shard
-	one := messageInfo{
+	one := inspect.MessageInfo{
 		ID: msg.id(), Status: "waiting", Method: msg.GetKind() + "/" + msg.handler(), From: msg.GetFromKind() + "/" + msg.GetFromKey(),
 		To: msg.GetKind() + "/" + msg.GetKey(), Name: msg.GetName(), SentAt: time.UnixMilli(msg.GetSentAtMs()).UTC(), Failures: msg.GetFailures(), Why: msg.GetFailure(),
 	}
 	one.Schedule = msg.GetRepeat().GetSchedule()
 	if msg.GetTask() != nil {
-		one.Task = &taskInfo{msg.GetTask().GetAttempt(), msg.GetTask().GetMaxAttempts(), msg.GetTask().GetEnded()}
+		one.Task = &inspect.TaskInfo{Attempt: msg.GetTask().GetAttempt(), MaxAttempts: msg.GetTask().GetMaxAttempts(), Ended: msg.GetTask().GetEnded()}
 	}
 	switch {
 	case msg.queued() && s.tasks.running(msg.GetTask().GetTicket()):
@@ -251,7 +218,7 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 
 // selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has
 // no ID, the result lists the messages of the grain.
-func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []messageInfo {
+func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []inspect.MessageInfo {
 	var id string
 	if json.Unmarshal(request, &id) != nil || id == "" {
 		return ml.describeInbox(g, ib)
@@ -259,7 +226,7 @@ func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []messageIn
 	if msg := ib.find(id); msg != nil {
 		one := ml.describe(g, msg)
 		one.ID = id
-		return []messageInfo{one}
+		return []inspect.MessageInfo{one}
 	}
-	return []messageInfo{}
+	return []inspect.MessageInfo{}
 }

@@ -98,7 +98,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		}
 		msg.Failure = record.FailureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
-	if code == nil || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
+	if code == nil || ml.taskIsBlocked(g, msg) || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}

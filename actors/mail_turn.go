@@ -270,6 +270,8 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		refused = e
 	}
 	switch {
+	case isWithheld(err):
+		ml.withhold(g, msg, asFailure(err))
 	case refused != nil && msg.isEntry():
 		ml.countDelivered(msg)
 		s.subscriptions.refused(g, msg, refused)

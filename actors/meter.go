@@ -59,16 +59,29 @@ func (m *turnMeter) resume(r *slowCall) {
 	m.running = m.run.series != nil
 }
 
-// Starting implements kind.Observer.
-func (m *turnMeter) Starting(handler int) {
+// seriesOf returns a series of a handler of the current turn's kind.
+func (m *turnMeter) seriesOf(handler int) *meter.Series {
+	return m.shard.rt.methods.Series(m.first, handler, meter.SlotCall)
+}
+
+// runningSeries returns the series of the current run, or nil if there is none.
+func (m *turnMeter) runningSeries() *meter.Series {
+	if !m.running {
+		return nil
+	}
+	return m.run.series
+}
+
+// Starting implements kind.Observer. It never fails.
+func (m *turnMeter) Starting(handler int) error {
 	if m.call.trials.running {
-		return
+		return nil
 	}
 	if m.running { // the turn adopts the result of a slow handler
 		if m.call.finished {
 			m.shard.turnArg.Info = m.call.slow.inner.Info // its messages continue the handler's span
 		}
-		return
+		return nil
 	}
 	s, slot := m.shard, meter.SlotCall
 	if t := &s.turnArg; t.Message && t.Returned == nil && t.Result == nil {
@@ -87,6 +100,7 @@ func (m *turnMeter) Starting(handler int) {
 	if s.rt.traces(s.turnArg.Info) {
 		m.traceTurn()
 	}
+	return nil
 }
 
 func (m *turnMeter) startClock() {

@@ -38,7 +38,7 @@ func (m *turnMeter) traceTurn() {
 func (m *turnMeter) traceSlow(r *slowCall) {
 	if run := &r.measured; run.series != nil && m.shard.rt.traces(r.inner.Info) {
 		run.span, r.inner.Info = m.shard.startSpan(run.series, r.inner.Info, 0)
-		r.span = run.span
+		r.Span = run.span
 	}
 }
 
@@ -63,7 +63,7 @@ var errAbandoned = failure.New(failure.DeadlineExceeded, "the attempt was abando
 func (m *turnMeter) traceAttempt(a *attempt) {
 	if s := m.shard; s.rt.traces(a.run.Info) {
 		if of := s.rt.methods.Attempts(a.kindIndex, a.name); of != nil {
-			a.context.span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)
+			a.context.Span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)
 		}
 	}
 }

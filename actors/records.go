@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/owners"
@@ -23,7 +24,7 @@ type inspector = inspect.Inspector
 func (r *Runtime) newInspector() *inspector {
 	cfg := inspect.Config{
 		Node: inspectedNode{r}, Kinds: &r.catalog, Store: r.store, Unrecorded: &r.unrecorded,
-		Now: r.cfg.Now, Retention: r.cfg.Dedup.Retention, DecodeTimeout: lostAfter, Log: r.log,
+		Now: r.cfg.Now, Retention: r.cfg.Dedup.Retention, DecodeTimeout: hangs.LostAfter, Log: r.log,
 	}
 	if r.scattered() {
 		cfg.Owners = r.atOwners()

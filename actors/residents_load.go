@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/blocks"
 	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
@@ -23,6 +24,7 @@ type loadList struct {
 	lookups   []lookup
 	lookupErr error        // set by the loader
 	markers   *passes.Load // usually nil
+	blocks    *blocks.Load // usually nil
 }
 
 // want queues the read of a grain.

@@ -23,6 +23,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/lease"
@@ -244,6 +245,7 @@ type Runtime struct {
 	taskSlots  slots.Pool
 	passes     *passes.Node
 	troubles   *troubles.Node
+	hangs      *hangs.Node
 	unrecorded inspect.Unrecorded // see shapes
 
 	// These services work for the shards, on other goroutines.
@@ -329,6 +331,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.inspector = r.newInspector()
 	r.passes = r.newPasses(shards)
 	r.troubles = r.newTroubles(shards)
+	r.hangs = hangs.New(hangs.Config{Log: r.log, Processors: runtime.GOMAXPROCS(0), Now: cfg.Now})
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
 	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule, Unpaced: cfg.Now != nil}
@@ -466,6 +469,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		}
 		r.refuseDeferred(now)
 		r.mail.dispatcher.watch()
+		r.hangs.Sweep()
 		r.workers.Trim()
 		r.limitEntryCache()
 		r.activity.Adapt(now.Sub(clockOrigin))

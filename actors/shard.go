@@ -53,6 +53,7 @@ type lasting struct {
 	backlog  timers.Place
 	runaways runaways
 	watchdog watchdog
+	screen   screen
 	settlers settlers
 	locals   localValues
 
@@ -104,6 +105,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.numbers.init(s)
 	s.backlog.Init(rt.sweeper.backlog, s.box.post)
 	s.watchdog.init(s)
+	s.screen.init(s)
 	s.settlers.init(s)
 	s.locals.init(s)
 	s.replaceActivation()
@@ -241,9 +243,6 @@ func (s *shard) admit(c *call) {
 // dispatch runs the call's turn. If the grain must be loaded first, or is held or busy, dispatch
 // queues the call.
 func (s *shard) dispatch(g *grain, c *call) {
-	if g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
-		return
-	}
 	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
 	if s.residents.needsLoad(g, c.guard != nil, c.needs&needsInbox != 0) || looksUp {
 		c.noteWait()
@@ -253,7 +252,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if g.is(held) && !s.holds.admit(g, c) {
 		return
 	}
-	if g.is(busy) && c.work == nil && !c.readOnly && !c.finished {
+	if g.is(busy) && c.work == nil && !c.readOnly && !c.finished && !s.mail.dropsAtOnce(g, c) {
 		c.noteWait()
 		s.waits.awaitSlow(g, c)
 		return

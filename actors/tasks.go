@@ -163,7 +163,7 @@ func (ts *tasks) interrupt(a *attempt) {
 	if rt := ts.shard.rt; rt.stopsTasks() || rt.life.tasksEnd.Load() != nil {
 		cause = errTaskStopping
 	}
-	a.context.endWith(cause)
+	a.context.EndWith(cause)
 	ts.forget(a)
 }
 
@@ -181,7 +181,7 @@ func (ts *tasks) forget(a *attempt) {
 		a.inbox.attempts--
 	}
 	if a.stage == attemptRunning {
-		a.context.endWith(errTaskCanceled) // has no effect after tasks.interrupt
+		a.context.EndWith(errTaskCanceled) // has no effect after tasks.interrupt
 		time.AfterFunc(slowGrace, a.abandon)
 	} else {
 		a.releaseSlot(false)
@@ -308,7 +308,7 @@ func (ts *tasks) checkTrust(a *attempt, now int64) {
 }
 
 func (ts *tasks) checkDeadline(a *attempt, now int64) {
-	remaining := a.context.until - time.Since(clockOrigin)
+	remaining := a.context.Until - time.Since(clockOrigin)
 	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
 		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
 	}

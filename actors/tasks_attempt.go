@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -71,14 +72,14 @@ var (
 // attemptContext is the context of an attempt. Besides its deadline in real time, it ends when the
 // shard's clock reaches the attempt's deadline, because a test may simulate that clock.
 type attemptContext struct {
-	slowContext
+	workers.Context
 
 	expired atomic.Bool
 }
 
 // Err implements context.Context.
 func (c *attemptContext) Err() error {
-	err := c.slowContext.Err()
+	err := c.Context.Err()
 	if err != nil && c.expired.Load() {
 		return context.DeadlineExceeded
 	}
@@ -87,14 +88,14 @@ func (c *attemptContext) Err() error {
 
 func (c *attemptContext) expire() {
 	c.expired.Store(true)
-	c.endWith(context.DeadlineExceeded)
+	c.EndWith(context.DeadlineExceeded)
 }
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
 func (ts *tasks) newAttempt(line *slots.Line, kindIndex int, key string, ticket uint64) *attempt {
 	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex, line: line}
 	a.run.Key, a.run.Ticket = key, ticket
-	a.context.tellsCause = true
+	a.context.TellsCause = true
 	a.hasSlot.Store(true)
 	if ts.attempts == nil {
 		ts.attempts = make(map[uint64]*attempt)
@@ -184,7 +185,7 @@ func (ts *tasks) launch(a *attempt) {
 	a.stage = attemptRunning
 	a.since = time.Since(clockOrigin)
 	a.deadline = s.now() + a.timeout.Milliseconds()
-	a.launched, a.context.until = a.since, a.since+a.timeout
+	a.launched, a.context.Until = a.since, a.since+a.timeout
 	ts.sweepAt(a.deadline)
 	if a.message.GetTask().GetCrashes() > 0 {
 		a.trustedAt = s.now() + crashesForgotten
@@ -212,8 +213,8 @@ func (a *attempt) Work() {
 		if failed && returned && a.overran() {
 			err = a.timedOut(e.Message).After(e.RetryAfter)
 		}
-		a.context.span.End(err)
-		a.context.end()
+		a.context.Span.End(err)
+		a.context.End()
 		a.run.Locals.End()
 		a.releaseSlot(failed)
 		a.activation.owner.rt.taskSlots.Leave()
@@ -224,7 +225,7 @@ func (a *attempt) Work() {
 }
 
 func (a *attempt) overran() bool {
-	return a.context.expired.Load() || time.Since(clockOrigin) >= a.context.until
+	return a.context.expired.Load() || time.Since(clockOrigin) >= a.context.Until
 }
 
 func (a *attempt) timedOut(detail string) *failure.Error {
@@ -274,7 +275,7 @@ func (a *attempt) abandon() {
 	if !a.releaseSlot(true) {
 		return
 	}
-	a.context.span.End(errAbandoned) // the function may never return, and a second End has no effect
+	a.context.Span.End(errAbandoned) // the function may never return, and a second End has no effect
 	if !s.rt.life.stopping.Load() {
 		s.counts.abandoned.Add(1)
 		log := s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Abandoned)

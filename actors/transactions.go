@@ -147,9 +147,6 @@ func (tx *transactions) admit(c *call) {
 			continue
 		}
 		g := s.residents.find(st.KindIndex, st.Key)
-		if c.txn != nil && g.is(quarantined) && s.watchdog.refuseQuarantined(g, c) {
-			return
-		}
 		st.Grain, tx.items = g, append(tx.items, g)
 		in := st.Imported
 		looksUp := s.dedup.needsLookups(g, c, in.GetAnswers())

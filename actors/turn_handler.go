@@ -33,7 +33,8 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	}
 	defer func() {
 		if !returned && g.kind.detaches && !s.turnArg.Outside.Ended(last) {
-			_ = recover()      // discard any panic of the detached handler
+			_ = recover() // discard any panic of the detached handler
+			s.detachedHandlerEnded(last)
 			panic(kind.Lost{}) //nolint:forbidigo // another goroutine runs the shard now: see mailbox.drive
 		}
 		if !returned {

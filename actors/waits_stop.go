@@ -61,7 +61,7 @@ func (wt *waits) endSlow() {
 	for _, r := range wt.slow.running {
 		if !r.stopping && r.state.Load() == slowRuns {
 			r.over, r.stopping = min(r.over, now+stopGrace-slowGrace), true
-			r.end()
+			r.End()
 		}
 		wt.failBusy(r.grain, func(*call) error { return errStopping })
 	}

@@ -1,72 +1,53 @@
 package actors
 
 import (
-	"bytes"
 	"fmt"
 	"log/slog"
-	"runtime"
-	"sync/atomic"
+	"strings"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
 
 // A user's handler that does not return blocks its shard, and Go cannot stop a goroutine. The
-// sweeper therefore watches running handlers. A handler that takes longer than the threshold
-// slowHandler is logged. A handler that runs for the duration lostAfter is detached: the shard
+// sweeper therefore watches running handlers. A handler that runs for too long is detached: the shard
 // continues with the grain's state from before the turn, and whatever the handler still does has no
-// effect.
-
-const (
-	slowHandler = time.Second
-	lostAfter   = 5 * time.Second
-	// A grain whose handler was detached rejects calls for the duration firstQuarantine. That
-	// duration doubles with each further detached handler, up to maxQuarantine.
-	firstQuarantine = 5 * time.Second
-	maxQuarantine   = 5 * time.Minute
-)
+// effect. Package internal/hangs has the limits, and keeps that handler from blocking a shard again.
 
 // watchdog is the part that watches the running handler from the sweeper's goroutine. The watchdog
 // outlives activations, because the sweeper keeps using it from one activation to the next.
 type watchdog struct {
 	part
-	call  uint64       // the number of the handler run that was last seen
-	since atomic.Int64 // when that run was first seen, as the time since clockOrigin
+	timer hangs.Watchdog
+	wary  bool // the last result of hangs.Node.Wary of which the shard was told
 }
 
-// lostHandler records the handlers of a grain that did not return.
-type lostHandler struct {
-	method     string
-	quarantine time.Duration
-	until      int64 // by the shard's clock
+func (wd *watchdog) init(s *shard) {
+	wd.shard = s
+	wd.timer.Init(s.rt.hangs, s.turnArg.Outside)
 }
 
-// check logs or detaches a handler that runs for too long. The sweeper calls this method.
+// check detaches a handler that runs for too long. The sweeper calls this method.
 func (wd *watchdog) check(now time.Time) {
-	out := wd.shard.turnArg.Outside
-	running := out.Running()
-	if running == 0 {
-		return
+	s := wd.shard
+	if wary := s.rt.hangs.Wary(); wary != wd.wary {
+		wd.wary = wary
+		s.box.post(s.screen.update)
 	}
-	passed := now.Sub(clockOrigin)
-	if running != wd.call {
-		wd.call = running
-		wd.since.Store(int64(passed))
-		return
-	}
-	took := passed - time.Duration(wd.since.Load())
-	if took >= slowHandler {
-		out.Note(running)
-	}
-	if took >= lostAfter && out.Take(running) {
-		wd.loseHandler()
+	if run, after := wd.timer.Check(now.Sub(clockOrigin)); run != nil {
+		wd.loseHandler(run, after)
 	}
 }
+
+// returned is called when a detached handler ends; see hangs.Watchdog.Returned.
+func (wd *watchdog) returned(last uint64) { wd.timer.Returned(last) }
 
 // handlerWasLong logs a handler that blocked its shard for too long, once the handler has returned.
 func (wd *watchdog) handlerWasLong() {
-	took := time.Since(clockOrigin) - time.Duration(wd.since.Load())
+	took := wd.timer.Took(time.Since(clockOrigin))
 	method, key := wd.running()
 	wd.shard.rt.log.Warn(fmt.Sprintf("%s blocked its shard for %v; a handler that waits must take a *grains.SlowTurn", method, took.Round(100*time.Millisecond)), //nolint:sloglint // says what to do
 		slog.String("method", method), slog.String("key", key), slog.Duration("took", took))
@@ -98,41 +79,53 @@ func (c *call) runningMethod() string {
 	return methodName(c.method, c.command)
 }
 
+// handlerOf names the program's code that runs for a call. The series is nil unless that code is a declared
+// handler.
+func (s *shard) handlerOf(of *meter.Series, g *grain, c *call) hangs.Handler {
+	if of != nil {
+		return handlerOf(of)
+	}
+	h := hangs.Handler{Kind: s.rt.catalog.CurrentName(g.kind.kind.Name()), Method: s.runningMethod(c)}
+	h.Method = strings.TrimPrefix(strings.TrimPrefix(h.Method, h.Kind+"/"), g.kind.kind.Name()+"/")
+	return h
+}
+
 // loseHandler detaches the running handler and hands the shard to another goroutine.
-func (wd *watchdog) loseHandler() {
+func (wd *watchdog) loseHandler(run *hangs.Run, after time.Duration) {
 	s := wd.shard
+	defer s.box.takeOver()
 	method, key := wd.running()
 	c := s.current
 	s.current = nil
-	s.rt.log.Error(fmt.Sprintf("%s has been blocked in its turn for %v, possibly by a call to its own shard; use Send instead of such a call", method, lostAfter), //nolint:sloglint // as above
-		slog.String("method", method), slog.String("key", key),
-		slog.Duration("after", lostAfter), slog.String("stack", wd.stack()))
-	s.counts.panics.Add(1)
+	s.needsFlush = true
 	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
-	s.mail.endTurn()
 	s.collections.abandon()
 	s.effects.abandon()
-	if c != nil {
-		g := s.transactions.abandon()
-		switch {
-		case c.runner != nil:
-			g = c.runner.grain
-		case g == nil:
-			g = s.residents.lookup(c.kindIndex, c.key)
-		}
-		if g != nil {
-			wd.detach(g)
-			wd.quarantine(g.kind.grains.Get(g.key), method) // g may be a copy
-		}
-		why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, lostAfter, key)
-		s.meter.end(why)
-		if c.runner != nil {
-			s.abandonCommands(c, why)
-		} else {
-			c.complete(why)
-		}
+	if c == nil {
+		s.mail.endTurn()
+		return
 	}
-	s.box.takeOver()
+	g := s.transactions.abandon()
+	switch {
+	case c.runner != nil:
+		g = c.runner.grain
+	case g == nil:
+		g = s.residents.lookup(c.kindIndex, c.key)
+	}
+	if g != nil {
+		h := s.handlerOf(s.meter.runningSeries(), g, c)
+		s.rt.hangs.Abandon(run, hangs.Hang{Handler: h, Key: key, After: after, Func: ".(*shard).runHandler", Receiver: s})
+		wd.detach(g)
+	}
+	s.screen.update()
+	why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, after, key)
+	s.meter.end(why)
+	s.mail.abandonTurn(g, c)
+	if c.runner != nil {
+		s.abandonCommands(c, why)
+	} else {
+		c.complete(why)
+	}
 }
 
 // detach restores a grain's state from before the turn.
@@ -141,57 +134,4 @@ func (*watchdog) detach(g *grain) {
 		g.state = d.Detach()
 		g.kind.undo = g.kind.kind.New()
 	}
-}
-
-// quarantine makes a grain reject calls for a while.
-func (wd *watchdog) quarantine(g *grain, method string) {
-	s := wd.shard
-	x := g.extras()
-	if x.lost == nil {
-		x.lost = &lostHandler{quarantine: firstQuarantine / 2}
-	}
-	x.lost.method = method
-	x.lost.quarantine = min(2*x.lost.quarantine, maxQuarantine)
-	x.lost.until = s.now() + x.lost.quarantine.Milliseconds()
-	g.set(quarantined)
-	s.timers.SweepAt(x.lost.until)
-}
-
-// refuseQuarantined rejects a call while its grain is quarantined, and reports whether the call was
-// rejected. It lifts a quarantine that has expired.
-func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
-	s := wd.shard
-	remaining := g.extra.lost.until - s.now()
-	if remaining <= 0 {
-		g.clear(quarantined)
-		return false
-	}
-	if c.internal() {
-		s.timers.SweepAt(g.extra.lost.until)
-	}
-	if ib := g.inbox(); ib != nil && c.takesMessage() {
-		ib.called = false // the inbox's timer will schedule another turn
-	}
-	wait := time.Duration(remaining) * time.Millisecond
-	c.complete(failure.New(failure.Overloaded, "%s of %s did not return; the grain rejects calls for %v", g.extra.lost.method, g.key, wait).After(wait))
-	return true
-}
-
-// maxStacks limits the size of the goroutine dump that watchdog.stack searches.
-const maxStacks = 64 << 20
-
-// stack returns the stack of the goroutine that runs a turn of this shard.
-func (wd *watchdog) stack() string {
-	var all []byte
-	for size := 1 << 20; len(all) == cap(all) && size <= maxStacks; size *= 2 {
-		all = make([]byte, size)
-		all = all[:runtime.Stack(all, true)]
-	}
-	turn := fmt.Appendf(nil, ".(*shard).runHandler(%p", wd.shard)
-	for one := range bytes.SplitSeq(all, []byte("\n\n")) {
-		if bytes.Contains(one, turn) {
-			return string(one)
-		}
-	}
-	return "not found"
 }

@@ -1,6 +1,12 @@
 package actors
 
-import "github.com/quern-io/quern/internal/op"
+import (
+	"context"
+	"errors"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/op"
+)
 
 // work is a turn that the shard runs for itself, such as that of a timer or a message. It travels in a
 // call, and so obeys the rules of all calls: it waits for the epoch, for loads and for room in the
@@ -110,4 +116,23 @@ func (s *shard) hostWork(w work, done op.Completer) {
 	c := s.newWork(0, "", w, done)
 	c.hosts = true
 	s.submit(c, done)
+}
+
+// workOnShards submits w to some shards, and returns those that have done it. It is no error if the node
+// does not serve a shard.
+func workOnShards(ctx context.Context, all []*shard, w work) (done []uint32, err error) {
+	answers := NewWaiter(len(all))
+	for i, s := range all {
+		s.submitWork(0, "", w, answers.For(i))
+	}
+	answers.Wait(ctx)
+	for i, s := range all {
+		_, e := answers.Answer(i)
+		if e == nil {
+			done = append(done, s.id)
+		} else if !errors.Is(e, failure.NotOwner) && !errors.Is(e, failure.Moving) {
+			err = e
+		}
+	}
+	return done, err
 }

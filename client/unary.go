@@ -181,6 +181,22 @@ func (c *Client) Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigr
 	return out, c.ask(ctx, quernv1.MaintenanceService_Migrate_FullMethodName, in, out)
 }
 
+// Block keeps the handlers of a grain, or one method of a kind, from running; see MaintenanceService.
+func (c *Client) Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) error {
+	return c.ask(ctx, quernv1.MaintenanceService_Block_FullMethodName, in, new(quernv1.MaintenanceServiceBlockResponse))
+}
+
+// Unblock removes a block, if it exists; see MaintenanceService.
+func (c *Client) Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) error {
+	return c.ask(ctx, quernv1.MaintenanceService_Unblock_FullMethodName, in, new(quernv1.MaintenanceServiceUnblockResponse))
+}
+
+// ListBlocks returns all blocks; see MaintenanceService.
+func (c *Client) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
+	out := new(quernv1.MaintenanceServiceListBlocksResponse)
+	return out, c.ask(ctx, quernv1.MaintenanceService_ListBlocks_FullMethodName, new(quernv1.MaintenanceServiceListBlocksRequest), out)
+}
+
 // ListKinds returns the user-defined kinds of the connected node, with their methods; see
 // KindService.
 func (c *Client) ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error) {

@@ -36,6 +36,9 @@ func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply 
 	h := b.handler
 	t.Finished = s.sharedState.release
 	if err := s.prepare(t, h, nil); err != nil {
+		if errors.Is(err, kind.ErrContained) {
+			err = kind.ErrDeferred
+		}
 		return false, err
 	}
 	s.sharedState.enter(&b.turn, t)

@@ -84,13 +84,12 @@ func TestHandlersThatDoNotEnd(t *testing.T) {
 				if n, err := give.Call(t.Context(), r, "bob", 1); n != 1 || err != nil || time.Since(began) > 6*time.Second {
 					t.Errorf("a neighbour: %d, %v after %v", n, err, time.Since(began))
 				}
-				_, err := give.Call(t.Context(), r, "alice", 1)
+				_, err := call(t.Context(), r)
 				if !errors.Is(err, failure.Overloaded) || !strings.Contains(err.Error(), "of alice did not return; the grain rejects calls for ") {
-					t.Errorf("the grain at once: %v", err)
+					t.Errorf("the same method at once: %v", err)
 				}
-				time.Sleep(5 * time.Second)
 				if n, err := give.Call(t.Context(), r, "alice", 1); n != 6 || err != nil {
-					t.Errorf("the grain later: %d, %v", n, err)
+					t.Errorf("another method of the grain: %d, %v", n, err)
 				}
 				close(hold)
 				lost.Wait()

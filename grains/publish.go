@@ -18,6 +18,9 @@ import (
 // undeclared stands in for the method of a request that has no Go type.
 var undeclared method
 
+// noHandler stands in for the index of a handler, in a turn that runs none of the declared ones.
+const noHandler = -1
+
 // applyFanout runs a turn for one of the methods of package fanout.
 func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (changed bool, err error) {
 	h := s.sharedState
@@ -42,11 +45,11 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 		t.Seq = entry.GetSeq()
 		return s.Apply(t, inner, reply)
 	case fanout.MethodPublish:
-		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error {
+		return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
 			return h.publish(t, fanout.ParseJob(string(q.GetRequest())))
 		})
 	case fanout.MethodReceipts:
-		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
+		return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
 	default:
 		return false, h.unknownMethod(q)
 	}
@@ -202,14 +205,15 @@ func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error)
 	h, back := s.sharedState, *t.Returned
 	back.Name, t.Seq = "", entry.GetSeq()
 	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
+	index := noHandler
 	if r != nil {
 		declared = r.method
 		if err := s.upgradeEntry(t, h.feedOf(h.stored, entry.GetFeed(), declared), entry, inner); err != nil {
 			return false, err
 		}
-		t.Starting(h.refusalIndex(r))
+		index = h.refusalIndex(r)
 	}
-	return s.react(t, inner, declared, func(s *state, t *Turn, inner *command, _ *answer) error {
+	return s.react(t, inner, declared, index, func(s *state, t *Turn, inner *command, _ *answer) error {
 		_, p, err := h.openFeed(t, entry.GetFeed())
 		if err != nil { // UNKNOWN_METHOD would make the refusal wait for an operator
 			return failure.Wrap(err, failure.HandlerFailed, "%s", excerpt(err))

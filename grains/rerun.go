@@ -11,8 +11,8 @@ import (
 )
 
 // rerun is the second run of an ordinary handler whose first run needed entries that were not in
-// memory. A rerun has its own copies of the state, the request and the reply, so that it can run
-// off the shard. It implements kind.Rerun.
+// memory, or the only run of a handler that is contained. A rerun has its own copies of the state, the
+// request and the reply, so that it can run off the shard. It implements kind.Rerun.
 type rerun struct {
 	handle  encodedRun
 	writes  bool
@@ -27,11 +27,64 @@ type rerun struct {
 // runAgain undoes a turn that needed entries that were not in memory, and returns a rerun of its
 // handler. The argument named "writes" is true if the handler may change the grain.
 func (s *state) runAgain(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) error {
-	h, q := s.sharedState, encodedCommand(request)
 	s.Undo()
 	if err := s.Open(t); err != nil { // the state was lost, because the turn could not be undone
 		return err
 	}
+	return s.runOffShard(t, request, writes, handle)
+}
+
+// divert returns the result of a turn whose handler has not started because of err. That is a rerun if the
+// handler is contained, and otherwise err itself.
+//
+// Any of the program's code may have been the cause of the hang. The rerun therefore also decodes the state,
+// upgrades the request of a message, and calls the index functions. The turn that adopts its result decodes
+// and lists the state again, on the shard, but only after those functions have returned once.
+func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method, writes bool, handle encodedRun) error {
+	if err != kind.ErrContained { //nolint:errorlint // Starting returns it bare
+		return err
+	}
+	record := s.rare().record
+	if record == nil {
+		if err := s.Open(t); err != nil { // as in runAgain
+			return err
+		}
+	}
+	of, message, entry := s.sharedState.machine, t.Message, t.Seq != 0
+	return s.runOffShard(t, request, writes, func(own *state, t *Turn, q *command, a *answer) (err error) {
+		if message && !entry && !m.isCurrent(q) {
+			if q, err = m.currentCommand(q); err != nil {
+				return err
+			}
+		}
+		if message {
+			if err := m.checkMembers(q); err != nil {
+				return err
+			}
+		}
+		if record != nil {
+			read, err := of.decodeSupervised(t.turn, record)
+			if err != nil {
+				return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s cannot be read: %s", of.stored, t.key, excerpt(err))
+			}
+			own.take(read)
+		}
+		if err := handle(own, t, q, a); err != nil || !writes || t.deleted {
+			return err
+		}
+		for _, index := range of.indexes {
+			_ = catchPanic(func() error { // the adopting turn reports a panic
+				index.compute(own.value())
+				return nil
+			})
+		}
+		return nil
+	})
+}
+
+// runOffShard returns a rerun of a handler, or an error if the state cannot be copied.
+func (s *state) runOffShard(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) error {
+	h, q := s.sharedState, encodedCommand(request)
 	r, own := h.form.newRerun()
 	r.handle, r.writes = handle, writes
 	r.state, r.shard = own, t.Detached()

@@ -199,6 +199,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
 	case t.Message && !m.isCurrent(q):
+		if err := t.Starting(m.index); err != nil { // the upgrade belongs to the handler's run
+			return false, s.divert(t, err, request, m.method, m.write, m.encoded)
+		}
 		if q, err = s.upgradeMessage(t, m.method, encodedCommand(request)); err != nil {
 			return false, err
 		}
@@ -206,7 +209,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	}
 	switch err := s.prepare(t, m, q); {
 	case err != nil:
-		return false, err
+		return false, s.divert(t, err, request, m.method, m.write, m.encoded)
 	case t.Ended != nil:
 		return s.end(t, reply)
 	case m.slow != nil:
@@ -241,7 +244,9 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 		}
 	}
 	if m != s.sharedState.pages {
-		t.Starting(m.index)
+		if err := t.Starting(m.index); err != nil {
+			return err
+		}
 	}
 	if s.more != nil { // otherwise the state is open
 		if err := s.Open(t); err != nil {
@@ -359,15 +364,20 @@ func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())
 	}
-	t.Starting(h.refusalIndex(r))
 	back := t.Returned
-	return s.react(t, q, r.method, func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+	return s.react(t, q, r.method, h.refusalIndex(r), func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
 }
 
 // react runs a handler that receives the outcome of one of this grain's own requests. Such a
-// handler has no reply. The command holds that request, and m is its method.
-func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (changed bool, err error) {
+// handler has no reply. The command holds that request, and m is its method. The index is the
+// argument for kind.Turn.Starting, or noHandler.
+func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle encodedRun) (changed bool, err error) {
 	h := s.sharedState
+	if index != noHandler {
+		if err := t.Starting(index); err != nil {
+			return false, s.divert(t, err, q, m, true, handle)
+		}
+	}
 	if q, err = s.upgradeMessage(t, m, q); err != nil {
 		return false, err
 	}

@@ -332,6 +332,7 @@ func (s *state) taskEnded(t *kind.Turn, q *command) (changed bool, err error) {
 	if task == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no task %s", h.name, name)
 	}
-	t.Starting(h.taskIndex(task))
-	return s.react(t, q, task.method, func(s *state, t *Turn, q *command, _ *answer) error { return task.deliver(s, t, q, result) })
+	return s.react(t, q, task.method, h.taskIndex(task), func(s *state, t *Turn, q *command, _ *answer) error {
+		return task.deliver(s, t, q, result)
+	})
 }

@@ -171,6 +171,18 @@ func (*reached) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateReque
 	return nil, errReached
 }
 
+func (*reached) Block(context.Context, *quernv1.MaintenanceServiceBlockRequest) (*quernv1.MaintenanceServiceBlockResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockRequest) (*quernv1.MaintenanceServiceUnblockResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) ListBlocks(context.Context, *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return nil, errReached
 }
@@ -238,6 +250,9 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/Edit":          {"operate", "write bank.Account k"},
 	"MaintenanceService/Purge":         {"operate", "write bank.Account k"},
 	"MaintenanceService/Compact":       {"operate"},
+	"MaintenanceService/Block":         {"operate"},
+	"MaintenanceService/Unblock":       {"operate"},
+	"MaintenanceService/ListBlocks":    {"operate"},
 	"MaintenanceService/Migrate":       {"operate"},
 	"MaintenanceService/CountVersions": {"operate"},
 	"PeerService/Maintain":             nil,

@@ -49,6 +49,10 @@ type Admin interface {
 	CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error)
 	CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error)
 	Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error)
+	// Block, Unblock and ListBlocks implement those methods of MaintenanceService.
+	Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) (*quernv1.MaintenanceServiceBlockResponse, error)
+	Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) (*quernv1.MaintenanceServiceUnblockResponse, error)
+	ListBlocks(ctx context.Context, in *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error)
 }
 
 // admin gives every method of an Admin the signature of its procedure.

@@ -209,6 +209,18 @@ func (f *fake) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateReques
 	return new(quernv1.MaintenanceServiceMigrateResponse), nil
 }
 
+func (f *fake) Block(context.Context, *quernv1.MaintenanceServiceBlockRequest) (*quernv1.MaintenanceServiceBlockResponse, error) {
+	return new(quernv1.MaintenanceServiceBlockResponse), nil
+}
+
+func (f *fake) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockRequest) (*quernv1.MaintenanceServiceUnblockResponse, error) {
+	return new(quernv1.MaintenanceServiceUnblockResponse), nil
+}
+
+func (f *fake) ListBlocks(context.Context, *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
+	return new(quernv1.MaintenanceServiceListBlocksResponse), nil
+}
+
 func (f *fake) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return new(quernv1.KeyServiceGetResponse), nil
 }

@@ -97,6 +97,9 @@ var services = []service{
 		administered("maintenance", quernv1.MaintenanceService_Compact_FullMethodName, admin.CompactStore),
 		administered("maintenance", quernv1.MaintenanceService_CountVersions_FullMethodName, admin.CountVersions),
 		administered("maintenance", quernv1.MaintenanceService_Migrate_FullMethodName, admin.Migrate),
+		administered("maintenance", quernv1.MaintenanceService_Block_FullMethodName, admin.Block),
+		administered("maintenance", quernv1.MaintenanceService_Unblock_FullMethodName, admin.Unblock),
+		administered("maintenance", quernv1.MaintenanceService_ListBlocks_FullMethodName, admin.ListBlocks),
 		answered("maintenance", quernv1.MaintenanceService_Activity_FullMethodName, activity),
 	}},
 	{&quernv1.StoreService_ServiceDesc, []binding{

@@ -65,6 +65,9 @@ var audits = map[string]*Audit{
 	quernv1.MaintenanceService_Edit_FullMethodName:          {command: "edit", target: []string{"kind", "key"}},
 	quernv1.MaintenanceService_Compact_FullMethodName:       {command: "compact"},
 	quernv1.MaintenanceService_Migrate_FullMethodName:       {command: "migrate", target: []string{"kind"}, polls: pollsMigration},
+	quernv1.MaintenanceService_ListBlocks_FullMethodName:    nil,
+	quernv1.MaintenanceService_Block_FullMethodName:         {command: "block", target: []string{"kind", "key", "method"}},
+	quernv1.MaintenanceService_Unblock_FullMethodName:       {command: "unblock", target: []string{"kind", "key", "method"}},
 	quernv1.MaintenanceService_Backup_FullMethodName: {
 		command: "backup", target: []string{"folder"}, outcome: []string{"id", "done", "path"}, polls: pollsBackup,
 	},

@@ -118,6 +118,9 @@ var needs = map[string]*Need{
 	quernv1.MaintenanceService_Compact_FullMethodName:       {verb: operate},
 	quernv1.MaintenanceService_CountVersions_FullMethodName: {verb: operate},
 	quernv1.MaintenanceService_Migrate_FullMethodName:       {verb: operate},
+	quernv1.MaintenanceService_Block_FullMethodName:         {verb: operate},
+	quernv1.MaintenanceService_Unblock_FullMethodName:       {verb: operate},
+	quernv1.MaintenanceService_ListBlocks_FullMethodName:    {verb: operate},
 
 	quernv1.StoreService_Status_FullMethodName: {verb: operate},
 	quernv1.StoreService_Change_FullMethodName: {verb: operate, items: storeItem},

@@ -121,6 +121,16 @@ func (f *fake) Migrate(context.Context, *quernv1.MaintenanceServiceMigrateReques
 	return new(quernv1.MaintenanceServiceMigrateResponse), f.err
 }
 
+func (f *fake) Block(context.Context, *quernv1.MaintenanceServiceBlockRequest) error { return f.err }
+
+func (f *fake) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockRequest) error {
+	return f.err
+}
+
+func (f *fake) ListBlocks(context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
+	return new(quernv1.MaintenanceServiceListBlocksResponse), f.err
+}
+
 func (f *fake) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	return new(quernv1.TransferServiceExportResponse), f.err
 }

@@ -39,6 +39,9 @@ type grainCommands struct {
 	Migrate  grainMigrateCommand  `cmd:"" help:"Rewrite the states and entries of a kind that have earlier versions."`
 	Pause    grainPauseCommand    `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
 	Resume   grainResumeCommand   `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
+	Block    grainBlockCommand    `cmd:"" help:"Keep the handlers of a grain, or one method, from running on any node. Calls fail, and messages wait."`
+	Unblock  grainUnblockCommand  `cmd:"" help:"Remove a block."`
+	Blocks   grainBlocksCommand   `cmd:"" help:"List the blocked grains and methods."`
 	Kinds    grainKindsCommand    `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods and indexes."`
 }
 

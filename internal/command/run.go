@@ -90,6 +90,9 @@ type connection interface {
 	CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error)
 	CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error)
 	Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error)
+	Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) error
+	Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) error
+	ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error)
 	Close() error
 }
 

@@ -1,6 +1,9 @@
 package kind
 
-import "sync/atomic"
+import (
+	"errors"
+	"sync/atomic"
+)
 
 // Measured is a Kind whose handlers the runtime measures and traces.
 type Measured interface {
@@ -32,15 +35,27 @@ const (
 
 // Observer is the runtime's side of [Turn.Starting].
 type Observer interface {
-	Starting(handler int)
+	Starting(handler int) error
 }
+
+// ErrContained means that an ordinary handler has hung before, and must not run on the shard. The kind must
+// return a [Rerun] instead.
+var ErrContained = errors.New("kind: the handler must run off the shard")
+
+// ErrWithheld is the cause of the error with which the runtime refuses to run a handler, because that
+// handler is blocked or has hung. The request is not at fault.
+var ErrWithheld = errors.New("kind: the handler may not run now")
 
 // Starting tells the runtime which handler the turn is about to run; see [Measured]. The runtime may
 // then change the turn's fields, so the kind must call Starting before it copies those fields.
-func (t *Turn) Starting(handler int) {
+//
+// The handler must not run if Starting fails. The error is either [ErrContained], or a *failure.Error that
+// the turn must return.
+func (t *Turn) Starting(handler int) (err error) {
 	if t.Observer != nil {
-		t.Observer.Starting(handler)
+		err = t.Observer.Starting(handler)
 	}
+	return err
 }
 
 // Count is a counter that only the turns of one shard increase, and that any goroutine may read.

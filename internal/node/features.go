@@ -26,7 +26,7 @@ func (n *Node) timedCursors() bool {
 
 // releaseFeatures returns the features of this release; see docs/adr/0037-features.md.
 func releaseFeatures() cluster.Features {
-	return cluster.NewFeatures(append(actors.Features(), featureServers, featureTimedCursors)...)
+	return cluster.NewFeatures(append(actors.Features(), featureServers, featureTimedCursors, featureBlocks)...)
 }
 
 // UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never

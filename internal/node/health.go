@@ -101,6 +101,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	}
 	facts.Shards = len(n.servedShards())
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
+	facts.Hangs, facts.Blocks = n.runtime.Screened()
 	if m := n.clientMemory; m != nil {
 		facts.ClientBytes, facts.ClientLimit = m.Used(), m.Limit()
 	}

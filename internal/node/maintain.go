@@ -112,9 +112,13 @@ func (n *Node) allNodesRun() error {
 	return nil
 }
 
-// maintainShards has the owner of each shard carry out a command.
+// maintainShards has the owner of each shard carry out a command. The block of a grain concerns only one shard.
 func (n *Node) maintainShards(ctx context.Context, command *maintenance) error {
-	return n.onAllShards(ctx, func() ([]uint32, error) { return n.maintainHere(ctx, command) }, func(to cluster.Member) ([]uint32, error) {
+	count := n.info.Shards
+	if command.GetChangeBlock().GetKey() != "" {
+		count = 1
+	}
+	return n.onShards(ctx, count, func() ([]uint32, error) { return n.maintainHere(ctx, command) }, func(to cluster.Member) ([]uint32, error) {
 		return n.member.router.Maintain(ctx, to.Name, to.Addr, command)
 	})
 }
@@ -131,6 +135,8 @@ func (n *Node) maintainHere(ctx context.Context, in *maintenance) (shards []uint
 	case *quernv1.PeerServiceMaintainRequest_EndStreams:
 		n.handlers.EndStreams(command.EndStreams)
 		return nil, nil
+	case *quernv1.PeerServiceMaintainRequest_ChangeBlock:
+		return n.changeBlockHere(ctx, command.ChangeBlock)
 	default:
 		return nil, failure.New(failure.UnknownMethod, "node %s does not know this step of maintenance: upgrade it", n.cfg.Node)
 	}

@@ -22,14 +22,14 @@ func (n *Node) ResumeGrains(ctx context.Context) error { return n.setPause(ctx, 
 
 // setPause pauses or resumes every shard. The setting is stored, so it also applies to later owners.
 func (n *Node) setPause(ctx context.Context, resume bool) error {
-	return n.onAllShards(ctx, func() ([]uint32, error) { return n.setPauseHere(ctx, resume) }, func(to cluster.Member) ([]uint32, error) {
+	return n.onShards(ctx, n.info.Shards, func() ([]uint32, error) { return n.setPauseHere(ctx, resume) }, func(to cluster.Member) ([]uint32, error) {
 		return n.member.router.PauseShards(ctx, to.Name, to.Addr, resume)
 	})
 }
 
-// onAllShards calls all nodes repeatedly, until an owner has done the work for every shard. The functions do
+// onShards calls all nodes repeatedly, until owners have done the work for count shards. The functions do
 // the work on this node and on another one, and return the shards for which it is done.
-func (n *Node) onAllShards(ctx context.Context, here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) error {
+func (n *Node) onShards(ctx context.Context, count uint32, here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) error {
 	done := make(map[uint32]bool)
 	again := time.NewTicker(pauseAgain)
 	defer again.Stop()
@@ -41,7 +41,7 @@ func (n *Node) onAllShards(ctx context.Context, here func() ([]uint32, error), t
 		if e, ok := errors.AsType[*failure.Error](err); ok && !e.Retryable() && ctx.Err() == nil {
 			return err
 		}
-		remaining := int(n.info.Shards) - len(done)
+		remaining := int(count) - len(done)
 		if remaining <= 0 {
 			return nil
 		}
@@ -49,12 +49,12 @@ func (n *Node) onAllShards(ctx context.Context, here func() ([]uint32, error), t
 		case <-again.C:
 		case <-ctx.Done():
 			return failure.New(failure.DeadlineExceeded, "%d of %d shards could not be reached in time; repeat the call to finish: %v",
-				remaining, n.info.Shards, cmp.Or(err, ctx.Err()))
+				remaining, count, cmp.Or(err, ctx.Err()))
 		}
 	}
 }
 
-// onAllNodes is one pass of onAllShards.
+// onAllNodes is one pass of onShards.
 func (n *Node) onAllNodes(here func() ([]uint32, error), there func(cluster.Member) ([]uint32, error)) (shards []uint32, err error) {
 	if n.member == nil {
 		return here()

@@ -21,7 +21,7 @@ func (ms *Methods) WriteMetrics(w io.Writer) {
 	each := func(write func(of *Series, labels string)) {
 		for i := range ms.series {
 			if of := &ms.series[i]; now.runs(of) != [outcomes]uint64{} {
-				write(of, fmt.Sprintf("kind=%q,method=%q", of.kind, of.method))
+				write(of, fmt.Sprintf("kind=%q,method=%q", of.Kind, of.Method))
 			}
 		}
 	}
@@ -99,7 +99,7 @@ func (ms *Methods) Activity(at time.Duration) (all []*quernv1.MethodActivity) {
 			}
 			rate := func(outcome int) float64 { return float64(runs[outcome]-before[outcome]) / seconds }
 			all = append(all, &quernv1.MethodActivity{
-				Kind: of.kind, Method: of.method, Source: of.Source, Slow: of.Slow, StateBytes: stateBytes,
+				Kind: of.Kind, Method: of.Method, Source: of.Source, Slow: of.Slow, StateBytes: stateBytes,
 				Runs: runs[OutcomeOK] + runs[OutcomeRefused] + runs[OutcomeFailed], Refused: runs[OutcomeRefused], Failed: runs[OutcomeFailed],
 				Rate: rate(OutcomeOK) + rate(OutcomeRefused) + rate(OutcomeFailed), RefusedRate: rate(OutcomeRefused), FailedRate: rate(OutcomeFailed),
 				Handler: now.times[i].handler.since(&then.times[i].handler), Reply: now.times[i].reply.since(&then.times[i].reply),

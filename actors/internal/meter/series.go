@@ -91,8 +91,8 @@ type Series struct {
 	index    int // in Methods.series
 	Source   string
 	Sampler  stats.Sampler
-	kind     string
-	method   string
+	Kind     string
+	Method   string
 	Slow     bool
 	SpanName string
 
@@ -129,8 +129,8 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 	for i := range ms.series {
 		h, of := all[i/slots], &ms.series[i]
 		of.index = i
-		of.kind = h.Kind
-		of.method = h.Name
+		of.Kind = h.Kind
+		of.Method = h.Name
 		of.Source = sources[h.Role][i%slots]
 		of.Slow = h.Slow || of.Source == sourceTask
 		of.SpanName = "handle " + h.Kind + "/" + h.Name
@@ -165,7 +165,7 @@ func (ms *Methods) Series(firstSeries, handler, slot int) *Series {
 func (ms *Methods) Attempts(kindIndex int, task string) *Series {
 	k := &ms.kinds[kindIndex]
 	for i := k.firstSeries + slotAttempt; i < k.firstSeries+k.count; i += slots {
-		if of := &ms.series[i]; of.Source == sourceTask && of.method == task {
+		if of := &ms.series[i]; of.Source == sourceTask && of.Method == task {
 			return of
 		}
 	}

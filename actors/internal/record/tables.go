@@ -31,6 +31,7 @@ var tables = []struct {
 	{TableDecisions, HasValues}, // a decision says which holds have committed
 	{TableIndex, UserKindsOnly}, // its values follow from the states, and change in the same commits
 	{TableMarker, UserKindsOnly},
+	{TableBlocks, 0},
 	{TableGarbage, 0},
 	{TableLineage, 0},
 	{TableLost, 0},

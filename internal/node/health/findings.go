@@ -58,6 +58,8 @@ type Facts struct {
 	ClockLead    time.Duration // see actors.Runtime.ClockLead
 	Backlogs     []actors.Backlog
 	TaskBacklogs []actors.TaskBacklog
+	Hangs        []actors.Hang
+	Blocks       []actors.Block
 	Logged       []problem.Problem
 	// ClientBytes is the memory of connections, requests and watches. ClientLimit is 0 if it has no limit.
 	ClientBytes, ClientLimit int64
@@ -144,7 +146,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
 	pressure := slices.Concat(backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit))
-	return slices.Concat(found, pressure, findingsOf(f.Activity))
+	return slices.Concat(found, hangFindings(f.Hangs), blockFindings(f.Blocks), pressure, findingsOf(f.Activity))
 }
 
 func (f *Facts) findAccess(found *findings) {

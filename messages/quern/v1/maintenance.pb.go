@@ -21,6 +21,361 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// MaintenanceServiceBlockRequest must have a key, a method, or both.
+type MaintenanceServiceBlockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// If empty, the block applies to all grains of the kind.
+	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// A method or a task. If empty, the block applies to all handlers.
+	Method        string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceBlockRequest) Reset() {
+	*x = MaintenanceServiceBlockRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceBlockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceBlockRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceBlockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceBlockRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceBlockRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *MaintenanceServiceBlockRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceBlockRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceBlockRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+type MaintenanceServiceBlockResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceBlockResponse) Reset() {
+	*x = MaintenanceServiceBlockResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceBlockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceBlockResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceBlockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceBlockResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceBlockResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{1}
+}
+
+type MaintenanceServiceUnblockRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Method        string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceUnblockRequest) Reset() {
+	*x = MaintenanceServiceUnblockRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceUnblockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceUnblockRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceUnblockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceUnblockRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceUnblockRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MaintenanceServiceUnblockRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceUnblockRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *MaintenanceServiceUnblockRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+type MaintenanceServiceUnblockResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceUnblockResponse) Reset() {
+	*x = MaintenanceServiceUnblockResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceUnblockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceUnblockResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceUnblockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceUnblockResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceUnblockResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+}
+
+type MaintenanceServiceListBlocksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceListBlocksRequest) Reset() {
+	*x = MaintenanceServiceListBlocksRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceListBlocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceListBlocksRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceListBlocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceListBlocksRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceListBlocksRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
+}
+
+type MaintenanceServiceListBlocksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sorted by kind, key and method.
+	Blocks        []*ListedBlock `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceListBlocksResponse) Reset() {
+	*x = MaintenanceServiceListBlocksResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceListBlocksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceListBlocksResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceListBlocksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceListBlocksResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceListBlocksResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MaintenanceServiceListBlocksResponse) GetBlocks() []*ListedBlock {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+// ListedBlock describes a block.
+type ListedBlock struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Kind   string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key    string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Method string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	// When the block began, in Unix milliseconds.
+	SinceMs int64 `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// The number of shards that lack the block, because a call of Block or Unblock has not finished.
+	MissingShards uint32 `protobuf:"varint,5,opt,name=missing_shards,json=missingShards,proto3" json:"missing_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedBlock) Reset() {
+	*x = ListedBlock{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedBlock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedBlock) ProtoMessage() {}
+
+func (x *ListedBlock) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedBlock.ProtoReflect.Descriptor instead.
+func (*ListedBlock) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ListedBlock) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ListedBlock) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ListedBlock) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *ListedBlock) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *ListedBlock) GetMissingShards() uint32 {
+	if x != nil {
+		return x.MissingShards
+	}
+	return 0
+}
+
 type MaintenanceServicePurgeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -31,7 +386,7 @@ type MaintenanceServicePurgeRequest struct {
 
 func (x *MaintenanceServicePurgeRequest) Reset() {
 	*x = MaintenanceServicePurgeRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -43,7 +398,7 @@ func (x *MaintenanceServicePurgeRequest) String() string {
 func (*MaintenanceServicePurgeRequest) ProtoMessage() {}
 
 func (x *MaintenanceServicePurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[0]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -56,7 +411,7 @@ func (x *MaintenanceServicePurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServicePurgeRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePurgeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MaintenanceServicePurgeRequest) GetKind() string {
@@ -81,7 +436,7 @@ type MaintenanceServicePurgeResponse struct {
 
 func (x *MaintenanceServicePurgeResponse) Reset() {
 	*x = MaintenanceServicePurgeResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -93,7 +448,7 @@ func (x *MaintenanceServicePurgeResponse) String() string {
 func (*MaintenanceServicePurgeResponse) ProtoMessage() {}
 
 func (x *MaintenanceServicePurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[1]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -106,7 +461,7 @@ func (x *MaintenanceServicePurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServicePurgeResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePurgeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
 }
 
 type MaintenanceServiceEditRequest struct {
@@ -123,7 +478,7 @@ type MaintenanceServiceEditRequest struct {
 
 func (x *MaintenanceServiceEditRequest) Reset() {
 	*x = MaintenanceServiceEditRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -135,7 +490,7 @@ func (x *MaintenanceServiceEditRequest) String() string {
 func (*MaintenanceServiceEditRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceEditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[2]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -148,7 +503,7 @@ func (x *MaintenanceServiceEditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceEditRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceEditRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MaintenanceServiceEditRequest) GetKind() string {
@@ -187,7 +542,7 @@ type MaintenanceServiceEditResponse struct {
 
 func (x *MaintenanceServiceEditResponse) Reset() {
 	*x = MaintenanceServiceEditResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -199,7 +554,7 @@ func (x *MaintenanceServiceEditResponse) String() string {
 func (*MaintenanceServiceEditResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceEditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[3]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -212,7 +567,7 @@ func (x *MaintenanceServiceEditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceEditResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceEditResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{10}
 }
 
 type MaintenanceServiceCompactRequest struct {
@@ -226,7 +581,7 @@ type MaintenanceServiceCompactRequest struct {
 
 func (x *MaintenanceServiceCompactRequest) Reset() {
 	*x = MaintenanceServiceCompactRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -238,7 +593,7 @@ func (x *MaintenanceServiceCompactRequest) String() string {
 func (*MaintenanceServiceCompactRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[4]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -251,7 +606,7 @@ func (x *MaintenanceServiceCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceCompactRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCompactRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MaintenanceServiceCompactRequest) GetGraceMs() uint32 {
@@ -272,7 +627,7 @@ type MaintenanceServiceCompactResponse struct {
 
 func (x *MaintenanceServiceCompactResponse) Reset() {
 	*x = MaintenanceServiceCompactResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -284,7 +639,7 @@ func (x *MaintenanceServiceCompactResponse) String() string {
 func (*MaintenanceServiceCompactResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceCompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[5]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -297,7 +652,7 @@ func (x *MaintenanceServiceCompactResponse) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceCompactResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCompactResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MaintenanceServiceCompactResponse) GetStore() string {
@@ -325,7 +680,7 @@ type MaintenanceServiceCountVersionsRequest struct {
 
 func (x *MaintenanceServiceCountVersionsRequest) Reset() {
 	*x = MaintenanceServiceCountVersionsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +692,7 @@ func (x *MaintenanceServiceCountVersionsRequest) String() string {
 func (*MaintenanceServiceCountVersionsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceCountVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[6]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +705,7 @@ func (x *MaintenanceServiceCountVersionsRequest) ProtoReflect() protoreflect.Mes
 
 // Deprecated: Use MaintenanceServiceCountVersionsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCountVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MaintenanceServiceCountVersionsRequest) GetKind() string {
@@ -378,7 +733,7 @@ type MaintenanceServiceCountVersionsResponse struct {
 
 func (x *MaintenanceServiceCountVersionsResponse) Reset() {
 	*x = MaintenanceServiceCountVersionsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -390,7 +745,7 @@ func (x *MaintenanceServiceCountVersionsResponse) String() string {
 func (*MaintenanceServiceCountVersionsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceCountVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[7]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -403,7 +758,7 @@ func (x *MaintenanceServiceCountVersionsResponse) ProtoReflect() protoreflect.Me
 
 // Deprecated: Use MaintenanceServiceCountVersionsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceCountVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MaintenanceServiceCountVersionsResponse) GetCounts() []*VersionCount {
@@ -438,7 +793,7 @@ type VersionCount struct {
 
 func (x *VersionCount) Reset() {
 	*x = VersionCount{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -450,7 +805,7 @@ func (x *VersionCount) String() string {
 func (*VersionCount) ProtoMessage() {}
 
 func (x *VersionCount) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[8]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -463,7 +818,7 @@ func (x *VersionCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionCount.ProtoReflect.Descriptor instead.
 func (*VersionCount) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VersionCount) GetPlace() string {
@@ -512,7 +867,7 @@ type MaintenanceServiceMigrateRequest struct {
 
 func (x *MaintenanceServiceMigrateRequest) Reset() {
 	*x = MaintenanceServiceMigrateRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +879,7 @@ func (x *MaintenanceServiceMigrateRequest) String() string {
 func (*MaintenanceServiceMigrateRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceMigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[9]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +892,7 @@ func (x *MaintenanceServiceMigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceMigrateRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceMigrateRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MaintenanceServiceMigrateRequest) GetKind() string {
@@ -570,7 +925,7 @@ type MaintenanceServiceMigrateResponse struct {
 
 func (x *MaintenanceServiceMigrateResponse) Reset() {
 	*x = MaintenanceServiceMigrateResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +937,7 @@ func (x *MaintenanceServiceMigrateResponse) String() string {
 func (*MaintenanceServiceMigrateResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceMigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[10]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +950,7 @@ func (x *MaintenanceServiceMigrateResponse) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceMigrateResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceMigrateResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MaintenanceServiceMigrateResponse) GetShards() uint32 {
@@ -643,7 +998,7 @@ type MaintenanceServiceDiagnoseRequest struct {
 
 func (x *MaintenanceServiceDiagnoseRequest) Reset() {
 	*x = MaintenanceServiceDiagnoseRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +1010,7 @@ func (x *MaintenanceServiceDiagnoseRequest) String() string {
 func (*MaintenanceServiceDiagnoseRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[11]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +1023,7 @@ func (x *MaintenanceServiceDiagnoseRequest) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use MaintenanceServiceDiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MaintenanceServiceDiagnoseRequest) GetProfileSeconds() uint32 {
@@ -687,7 +1042,7 @@ type MaintenanceServiceDiagnoseResponse struct {
 
 func (x *MaintenanceServiceDiagnoseResponse) Reset() {
 	*x = MaintenanceServiceDiagnoseResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +1054,7 @@ func (x *MaintenanceServiceDiagnoseResponse) String() string {
 func (*MaintenanceServiceDiagnoseResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[12]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +1067,7 @@ func (x *MaintenanceServiceDiagnoseResponse) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use MaintenanceServiceDiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceDiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MaintenanceServiceDiagnoseResponse) GetFiles() []*DiagnosisFile {
@@ -732,7 +1087,7 @@ type DiagnosisFile struct {
 
 func (x *DiagnosisFile) Reset() {
 	*x = DiagnosisFile{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +1099,7 @@ func (x *DiagnosisFile) String() string {
 func (*DiagnosisFile) ProtoMessage() {}
 
 func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[13]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +1112,7 @@ func (x *DiagnosisFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisFile.ProtoReflect.Descriptor instead.
 func (*DiagnosisFile) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiagnosisFile) GetName() string {
@@ -786,7 +1141,7 @@ type MaintenanceServiceBackupRequest struct {
 
 func (x *MaintenanceServiceBackupRequest) Reset() {
 	*x = MaintenanceServiceBackupRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +1153,7 @@ func (x *MaintenanceServiceBackupRequest) String() string {
 func (*MaintenanceServiceBackupRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[14]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +1166,7 @@ func (x *MaintenanceServiceBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MaintenanceServiceBackupRequest) GetFolder() string {
@@ -845,7 +1200,7 @@ type MaintenanceServiceBackupResponse struct {
 
 func (x *MaintenanceServiceBackupResponse) Reset() {
 	*x = MaintenanceServiceBackupResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -857,7 +1212,7 @@ func (x *MaintenanceServiceBackupResponse) String() string {
 func (*MaintenanceServiceBackupResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[15]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -870,7 +1225,7 @@ func (x *MaintenanceServiceBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintenanceServiceBackupResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceBackupResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MaintenanceServiceBackupResponse) GetId() string {
@@ -923,7 +1278,7 @@ type MaintenanceServicePauseGrainsRequest struct {
 
 func (x *MaintenanceServicePauseGrainsRequest) Reset() {
 	*x = MaintenanceServicePauseGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1290,7 @@ func (x *MaintenanceServicePauseGrainsRequest) String() string {
 func (*MaintenanceServicePauseGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[16]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1303,7 @@ func (x *MaintenanceServicePauseGrainsRequest) ProtoReflect() protoreflect.Messa
 
 // Deprecated: Use MaintenanceServicePauseGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{23}
 }
 
 type MaintenanceServicePauseGrainsResponse struct {
@@ -959,7 +1314,7 @@ type MaintenanceServicePauseGrainsResponse struct {
 
 func (x *MaintenanceServicePauseGrainsResponse) Reset() {
 	*x = MaintenanceServicePauseGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1326,7 @@ func (x *MaintenanceServicePauseGrainsResponse) String() string {
 func (*MaintenanceServicePauseGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[17]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1339,7 @@ func (x *MaintenanceServicePauseGrainsResponse) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServicePauseGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServicePauseGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{24}
 }
 
 type MaintenanceServiceResumeGrainsRequest struct {
@@ -995,7 +1350,7 @@ type MaintenanceServiceResumeGrainsRequest struct {
 
 func (x *MaintenanceServiceResumeGrainsRequest) Reset() {
 	*x = MaintenanceServiceResumeGrainsRequest{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1362,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) String() string {
 func (*MaintenanceServiceResumeGrainsRequest) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[18]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1375,7 @@ func (x *MaintenanceServiceResumeGrainsRequest) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use MaintenanceServiceResumeGrainsRequest.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{25}
 }
 
 type MaintenanceServiceResumeGrainsResponse struct {
@@ -1031,7 +1386,7 @@ type MaintenanceServiceResumeGrainsResponse struct {
 
 func (x *MaintenanceServiceResumeGrainsResponse) Reset() {
 	*x = MaintenanceServiceResumeGrainsResponse{}
-	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1398,7 @@ func (x *MaintenanceServiceResumeGrainsResponse) String() string {
 func (*MaintenanceServiceResumeGrainsResponse) ProtoMessage() {}
 
 func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_maintenance_proto_msgTypes[19]
+	mi := &file_quern_v1_maintenance_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,14 +1411,33 @@ func (x *MaintenanceServiceResumeGrainsResponse) ProtoReflect() protoreflect.Mes
 
 // Deprecated: Use MaintenanceServiceResumeGrainsResponse.ProtoReflect.Descriptor instead.
 func (*MaintenanceServiceResumeGrainsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{26}
 }
 
 var File_quern_v1_maintenance_proto protoreflect.FileDescriptor
 
 const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"\n" +
-	"\x1aquern/v1/maintenance.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\"F\n" +
+	"\x1aquern/v1/maintenance.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\"^\n" +
+	"\x1eMaintenanceServiceBlockRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\"!\n" +
+	"\x1fMaintenanceServiceBlockResponse\"`\n" +
+	" MaintenanceServiceUnblockRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\"#\n" +
+	"!MaintenanceServiceUnblockResponse\"%\n" +
+	"#MaintenanceServiceListBlocksRequest\"U\n" +
+	"$MaintenanceServiceListBlocksResponse\x12-\n" +
+	"\x06blocks\x18\x01 \x03(\v2\x15.quern.v1.ListedBlockR\x06blocks\"\x8d\x01\n" +
+	"\vListedBlock\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x19\n" +
+	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\x12%\n" +
+	"\x0emissing_shards\x18\x05 \x01(\rR\rmissingShards\"F\n" +
 	"\x1eMaintenanceServicePurgeRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"!\n" +
@@ -1123,7 +1497,8 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"$MaintenanceServicePauseGrainsRequest\"'\n" +
 	"%MaintenanceServicePauseGrainsResponse\"'\n" +
 	"%MaintenanceServiceResumeGrainsRequest\"(\n" +
-	"&MaintenanceServiceResumeGrainsResponse2\x9d\b\n" +
+	"&MaintenanceServiceResumeGrainsResponse2\xcc\n" +
+	"\n" +
 	"\x12MaintenanceService\x12n\n" +
 	"\vPauseGrains\x12..quern.v1.MaintenanceServicePauseGrainsRequest\x1a/.quern.v1.MaintenanceServicePauseGrainsResponse\x12q\n" +
 	"\fResumeGrains\x12/.quern.v1.MaintenanceServiceResumeGrainsRequest\x1a0.quern.v1.MaintenanceServiceResumeGrainsResponse\x12_\n" +
@@ -1134,7 +1509,11 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"\x04Edit\x12'.quern.v1.MaintenanceServiceEditRequest\x1a(.quern.v1.MaintenanceServiceEditResponse\x12b\n" +
 	"\aCompact\x12*.quern.v1.MaintenanceServiceCompactRequest\x1a+.quern.v1.MaintenanceServiceCompactResponse\x12t\n" +
 	"\rCountVersions\x120.quern.v1.MaintenanceServiceCountVersionsRequest\x1a1.quern.v1.MaintenanceServiceCountVersionsResponse\x12b\n" +
-	"\aMigrate\x12*.quern.v1.MaintenanceServiceMigrateRequest\x1a+.quern.v1.MaintenanceServiceMigrateResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\aMigrate\x12*.quern.v1.MaintenanceServiceMigrateRequest\x1a+.quern.v1.MaintenanceServiceMigrateResponse\x12\\\n" +
+	"\x05Block\x12(.quern.v1.MaintenanceServiceBlockRequest\x1a).quern.v1.MaintenanceServiceBlockResponse\x12b\n" +
+	"\aUnblock\x12*.quern.v1.MaintenanceServiceUnblockRequest\x1a+.quern.v1.MaintenanceServiceUnblockResponse\x12k\n" +
+	"\n" +
+	"ListBlocks\x12-.quern.v1.MaintenanceServiceListBlocksRequest\x1a..quern.v1.MaintenanceServiceListBlocksResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_maintenance_proto_rawDescOnce sync.Once
@@ -1148,59 +1527,73 @@ func file_quern_v1_maintenance_proto_rawDescGZIP() []byte {
 	return file_quern_v1_maintenance_proto_rawDescData
 }
 
-var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_quern_v1_maintenance_proto_goTypes = []any{
-	(*MaintenanceServicePurgeRequest)(nil),          // 0: quern.v1.MaintenanceServicePurgeRequest
-	(*MaintenanceServicePurgeResponse)(nil),         // 1: quern.v1.MaintenanceServicePurgeResponse
-	(*MaintenanceServiceEditRequest)(nil),           // 2: quern.v1.MaintenanceServiceEditRequest
-	(*MaintenanceServiceEditResponse)(nil),          // 3: quern.v1.MaintenanceServiceEditResponse
-	(*MaintenanceServiceCompactRequest)(nil),        // 4: quern.v1.MaintenanceServiceCompactRequest
-	(*MaintenanceServiceCompactResponse)(nil),       // 5: quern.v1.MaintenanceServiceCompactResponse
-	(*MaintenanceServiceCountVersionsRequest)(nil),  // 6: quern.v1.MaintenanceServiceCountVersionsRequest
-	(*MaintenanceServiceCountVersionsResponse)(nil), // 7: quern.v1.MaintenanceServiceCountVersionsResponse
-	(*VersionCount)(nil),                            // 8: quern.v1.VersionCount
-	(*MaintenanceServiceMigrateRequest)(nil),        // 9: quern.v1.MaintenanceServiceMigrateRequest
-	(*MaintenanceServiceMigrateResponse)(nil),       // 10: quern.v1.MaintenanceServiceMigrateResponse
-	(*MaintenanceServiceDiagnoseRequest)(nil),       // 11: quern.v1.MaintenanceServiceDiagnoseRequest
-	(*MaintenanceServiceDiagnoseResponse)(nil),      // 12: quern.v1.MaintenanceServiceDiagnoseResponse
-	(*DiagnosisFile)(nil),                           // 13: quern.v1.DiagnosisFile
-	(*MaintenanceServiceBackupRequest)(nil),         // 14: quern.v1.MaintenanceServiceBackupRequest
-	(*MaintenanceServiceBackupResponse)(nil),        // 15: quern.v1.MaintenanceServiceBackupResponse
-	(*MaintenanceServicePauseGrainsRequest)(nil),    // 16: quern.v1.MaintenanceServicePauseGrainsRequest
-	(*MaintenanceServicePauseGrainsResponse)(nil),   // 17: quern.v1.MaintenanceServicePauseGrainsResponse
-	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 18: quern.v1.MaintenanceServiceResumeGrainsRequest
-	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 19: quern.v1.MaintenanceServiceResumeGrainsResponse
-	(*MaintenanceServiceActivityRequest)(nil),       // 20: quern.v1.MaintenanceServiceActivityRequest
-	(*MaintenanceServiceActivityResponse)(nil),      // 21: quern.v1.MaintenanceServiceActivityResponse
+	(*MaintenanceServiceBlockRequest)(nil),          // 0: quern.v1.MaintenanceServiceBlockRequest
+	(*MaintenanceServiceBlockResponse)(nil),         // 1: quern.v1.MaintenanceServiceBlockResponse
+	(*MaintenanceServiceUnblockRequest)(nil),        // 2: quern.v1.MaintenanceServiceUnblockRequest
+	(*MaintenanceServiceUnblockResponse)(nil),       // 3: quern.v1.MaintenanceServiceUnblockResponse
+	(*MaintenanceServiceListBlocksRequest)(nil),     // 4: quern.v1.MaintenanceServiceListBlocksRequest
+	(*MaintenanceServiceListBlocksResponse)(nil),    // 5: quern.v1.MaintenanceServiceListBlocksResponse
+	(*ListedBlock)(nil),                             // 6: quern.v1.ListedBlock
+	(*MaintenanceServicePurgeRequest)(nil),          // 7: quern.v1.MaintenanceServicePurgeRequest
+	(*MaintenanceServicePurgeResponse)(nil),         // 8: quern.v1.MaintenanceServicePurgeResponse
+	(*MaintenanceServiceEditRequest)(nil),           // 9: quern.v1.MaintenanceServiceEditRequest
+	(*MaintenanceServiceEditResponse)(nil),          // 10: quern.v1.MaintenanceServiceEditResponse
+	(*MaintenanceServiceCompactRequest)(nil),        // 11: quern.v1.MaintenanceServiceCompactRequest
+	(*MaintenanceServiceCompactResponse)(nil),       // 12: quern.v1.MaintenanceServiceCompactResponse
+	(*MaintenanceServiceCountVersionsRequest)(nil),  // 13: quern.v1.MaintenanceServiceCountVersionsRequest
+	(*MaintenanceServiceCountVersionsResponse)(nil), // 14: quern.v1.MaintenanceServiceCountVersionsResponse
+	(*VersionCount)(nil),                            // 15: quern.v1.VersionCount
+	(*MaintenanceServiceMigrateRequest)(nil),        // 16: quern.v1.MaintenanceServiceMigrateRequest
+	(*MaintenanceServiceMigrateResponse)(nil),       // 17: quern.v1.MaintenanceServiceMigrateResponse
+	(*MaintenanceServiceDiagnoseRequest)(nil),       // 18: quern.v1.MaintenanceServiceDiagnoseRequest
+	(*MaintenanceServiceDiagnoseResponse)(nil),      // 19: quern.v1.MaintenanceServiceDiagnoseResponse
+	(*DiagnosisFile)(nil),                           // 20: quern.v1.DiagnosisFile
+	(*MaintenanceServiceBackupRequest)(nil),         // 21: quern.v1.MaintenanceServiceBackupRequest
+	(*MaintenanceServiceBackupResponse)(nil),        // 22: quern.v1.MaintenanceServiceBackupResponse
+	(*MaintenanceServicePauseGrainsRequest)(nil),    // 23: quern.v1.MaintenanceServicePauseGrainsRequest
+	(*MaintenanceServicePauseGrainsResponse)(nil),   // 24: quern.v1.MaintenanceServicePauseGrainsResponse
+	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 25: quern.v1.MaintenanceServiceResumeGrainsRequest
+	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 26: quern.v1.MaintenanceServiceResumeGrainsResponse
+	(*MaintenanceServiceActivityRequest)(nil),       // 27: quern.v1.MaintenanceServiceActivityRequest
+	(*MaintenanceServiceActivityResponse)(nil),      // 28: quern.v1.MaintenanceServiceActivityResponse
 }
 var file_quern_v1_maintenance_proto_depIdxs = []int32{
-	8,  // 0: quern.v1.MaintenanceServiceCountVersionsResponse.counts:type_name -> quern.v1.VersionCount
-	13, // 1: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
-	16, // 2: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
-	18, // 3: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
-	14, // 4: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
-	11, // 5: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
-	20, // 6: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
-	0,  // 7: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
-	2,  // 8: quern.v1.MaintenanceService.Edit:input_type -> quern.v1.MaintenanceServiceEditRequest
-	4,  // 9: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
-	6,  // 10: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
-	9,  // 11: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
-	17, // 12: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
-	19, // 13: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
-	15, // 14: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
-	12, // 15: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
-	21, // 16: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
-	1,  // 17: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
-	3,  // 18: quern.v1.MaintenanceService.Edit:output_type -> quern.v1.MaintenanceServiceEditResponse
-	5,  // 19: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
-	7,  // 20: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
-	10, // 21: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
-	12, // [12:22] is the sub-list for method output_type
-	2,  // [2:12] is the sub-list for method input_type
-	2,  // [2:2] is the sub-list for extension type_name
-	2,  // [2:2] is the sub-list for extension extendee
-	0,  // [0:2] is the sub-list for field type_name
+	6,  // 0: quern.v1.MaintenanceServiceListBlocksResponse.blocks:type_name -> quern.v1.ListedBlock
+	15, // 1: quern.v1.MaintenanceServiceCountVersionsResponse.counts:type_name -> quern.v1.VersionCount
+	20, // 2: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
+	23, // 3: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
+	25, // 4: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
+	21, // 5: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
+	18, // 6: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
+	27, // 7: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
+	7,  // 8: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
+	9,  // 9: quern.v1.MaintenanceService.Edit:input_type -> quern.v1.MaintenanceServiceEditRequest
+	11, // 10: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
+	13, // 11: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
+	16, // 12: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
+	0,  // 13: quern.v1.MaintenanceService.Block:input_type -> quern.v1.MaintenanceServiceBlockRequest
+	2,  // 14: quern.v1.MaintenanceService.Unblock:input_type -> quern.v1.MaintenanceServiceUnblockRequest
+	4,  // 15: quern.v1.MaintenanceService.ListBlocks:input_type -> quern.v1.MaintenanceServiceListBlocksRequest
+	24, // 16: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
+	26, // 17: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
+	22, // 18: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
+	19, // 19: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
+	28, // 20: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
+	8,  // 21: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
+	10, // 22: quern.v1.MaintenanceService.Edit:output_type -> quern.v1.MaintenanceServiceEditResponse
+	12, // 23: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
+	14, // 24: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
+	17, // 25: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
+	1,  // 26: quern.v1.MaintenanceService.Block:output_type -> quern.v1.MaintenanceServiceBlockResponse
+	3,  // 27: quern.v1.MaintenanceService.Unblock:output_type -> quern.v1.MaintenanceServiceUnblockResponse
+	5,  // 28: quern.v1.MaintenanceService.ListBlocks:output_type -> quern.v1.MaintenanceServiceListBlocksResponse
+	16, // [16:29] is the sub-list for method output_type
+	3,  // [3:16] is the sub-list for method input_type
+	3,  // [3:3] is the sub-list for extension type_name
+	3,  // [3:3] is the sub-list for extension extendee
+	0,  // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_maintenance_proto_init() }
@@ -1215,7 +1608,7 @@ func file_quern_v1_maintenance_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_maintenance_proto_rawDesc), len(file_quern_v1_maintenance_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

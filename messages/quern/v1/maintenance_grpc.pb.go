@@ -29,6 +29,9 @@ const (
 	MaintenanceService_Compact_FullMethodName       = "/quern.v1.MaintenanceService/Compact"
 	MaintenanceService_CountVersions_FullMethodName = "/quern.v1.MaintenanceService/CountVersions"
 	MaintenanceService_Migrate_FullMethodName       = "/quern.v1.MaintenanceService/Migrate"
+	MaintenanceService_Block_FullMethodName         = "/quern.v1.MaintenanceService/Block"
+	MaintenanceService_Unblock_FullMethodName       = "/quern.v1.MaintenanceService/Unblock"
+	MaintenanceService_ListBlocks_FullMethodName    = "/quern.v1.MaintenanceService/ListBlocks"
 )
 
 // MaintenanceServiceClient is the client API for MaintenanceService service.
@@ -69,6 +72,14 @@ type MaintenanceServiceClient interface {
 	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
 	// the progress. The migration continues by itself, also after crashes and moves.
 	Migrate(ctx context.Context, in *MaintenanceServiceMigrateRequest, opts ...grpc.CallOption) (*MaintenanceServiceMigrateResponse, error)
+	// Block keeps the handlers of a grain, or one method of a kind, from running on all nodes. Calls
+	// fail with DENIED, while messages, reminders and tasks wait. Block returns once the block is
+	// durable. Repeating it is safe.
+	Block(ctx context.Context, in *MaintenanceServiceBlockRequest, opts ...grpc.CallOption) (*MaintenanceServiceBlockResponse, error)
+	// Unblock removes the block that has the same kind, key and method, if there is one.
+	Unblock(ctx context.Context, in *MaintenanceServiceUnblockRequest, opts ...grpc.CallOption) (*MaintenanceServiceUnblockResponse, error)
+	// ListBlocks returns all blocks.
+	ListBlocks(ctx context.Context, in *MaintenanceServiceListBlocksRequest, opts ...grpc.CallOption) (*MaintenanceServiceListBlocksResponse, error)
 }
 
 type maintenanceServiceClient struct {
@@ -179,6 +190,36 @@ func (c *maintenanceServiceClient) Migrate(ctx context.Context, in *MaintenanceS
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) Block(ctx context.Context, in *MaintenanceServiceBlockRequest, opts ...grpc.CallOption) (*MaintenanceServiceBlockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceBlockResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Block_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) Unblock(ctx context.Context, in *MaintenanceServiceUnblockRequest, opts ...grpc.CallOption) (*MaintenanceServiceUnblockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceUnblockResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_Unblock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) ListBlocks(ctx context.Context, in *MaintenanceServiceListBlocksRequest, opts ...grpc.CallOption) (*MaintenanceServiceListBlocksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceListBlocksResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_ListBlocks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MaintenanceServiceServer is the server API for MaintenanceService service.
 // All implementations must embed UnimplementedMaintenanceServiceServer
 // for forward compatibility.
@@ -217,6 +258,14 @@ type MaintenanceServiceServer interface {
 	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
 	// the progress. The migration continues by itself, also after crashes and moves.
 	Migrate(context.Context, *MaintenanceServiceMigrateRequest) (*MaintenanceServiceMigrateResponse, error)
+	// Block keeps the handlers of a grain, or one method of a kind, from running on all nodes. Calls
+	// fail with DENIED, while messages, reminders and tasks wait. Block returns once the block is
+	// durable. Repeating it is safe.
+	Block(context.Context, *MaintenanceServiceBlockRequest) (*MaintenanceServiceBlockResponse, error)
+	// Unblock removes the block that has the same kind, key and method, if there is one.
+	Unblock(context.Context, *MaintenanceServiceUnblockRequest) (*MaintenanceServiceUnblockResponse, error)
+	// ListBlocks returns all blocks.
+	ListBlocks(context.Context, *MaintenanceServiceListBlocksRequest) (*MaintenanceServiceListBlocksResponse, error)
 	mustEmbedUnimplementedMaintenanceServiceServer()
 }
 
@@ -256,6 +305,15 @@ func (UnimplementedMaintenanceServiceServer) CountVersions(context.Context, *Mai
 }
 func (UnimplementedMaintenanceServiceServer) Migrate(context.Context, *MaintenanceServiceMigrateRequest) (*MaintenanceServiceMigrateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Migrate not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Block(context.Context, *MaintenanceServiceBlockRequest) (*MaintenanceServiceBlockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Block not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) Unblock(context.Context, *MaintenanceServiceUnblockRequest) (*MaintenanceServiceUnblockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Unblock not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) ListBlocks(context.Context, *MaintenanceServiceListBlocksRequest) (*MaintenanceServiceListBlocksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBlocks not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) mustEmbedUnimplementedMaintenanceServiceServer() {}
 func (UnimplementedMaintenanceServiceServer) testEmbeddedByValue()                            {}
@@ -458,6 +516,60 @@ func _MaintenanceService_Migrate_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_Block_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceBlockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Block(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Block_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Block(ctx, req.(*MaintenanceServiceBlockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_Unblock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceUnblockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).Unblock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_Unblock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).Unblock(ctx, req.(*MaintenanceServiceUnblockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_ListBlocks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceListBlocksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).ListBlocks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_ListBlocks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).ListBlocks(ctx, req.(*MaintenanceServiceListBlocksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // MaintenanceService_ServiceDesc is the grpc.ServiceDesc for MaintenanceService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -504,6 +616,18 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Migrate",
 			Handler:    _MaintenanceService_Migrate_Handler,
+		},
+		{
+			MethodName: "Block",
+			Handler:    _MaintenanceService_Block_Handler,
+		},
+		{
+			MethodName: "Unblock",
+			Handler:    _MaintenanceService_Unblock_Handler,
+		},
+		{
+			MethodName: "ListBlocks",
+			Handler:    _MaintenanceService_ListBlocks_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -29,6 +29,7 @@ type PeerServiceMaintainRequest struct {
 	//	*PeerServiceMaintainRequest_Compact
 	//	*PeerServiceMaintainRequest_Migrate
 	//	*PeerServiceMaintainRequest_EndStreams
+	//	*PeerServiceMaintainRequest_ChangeBlock
 	Step          isPeerServiceMaintainRequest_Step `protobuf_oneof:"step"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -107,6 +108,15 @@ func (x *PeerServiceMaintainRequest) GetEndStreams() string {
 	return ""
 }
 
+func (x *PeerServiceMaintainRequest) GetChangeBlock() *BlockChange {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_ChangeBlock); ok {
+			return x.ChangeBlock
+		}
+	}
+	return nil
+}
+
 type isPeerServiceMaintainRequest_Step interface {
 	isPeerServiceMaintainRequest_Step()
 }
@@ -131,6 +141,11 @@ type PeerServiceMaintainRequest_EndStreams struct {
 	EndStreams string `protobuf:"bytes,4,opt,name=end_streams,json=endStreams,proto3,oneof"`
 }
 
+type PeerServiceMaintainRequest_ChangeBlock struct {
+	// Adds or removes a block in the receiver's shards.
+	ChangeBlock *BlockChange `protobuf:"bytes,5,opt,name=change_block,json=changeBlock,proto3,oneof"`
+}
+
 func (*PeerServiceMaintainRequest_EraseSessionsAfterMs) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_Compact) isPeerServiceMaintainRequest_Step() {}
@@ -138,6 +153,78 @@ func (*PeerServiceMaintainRequest_Compact) isPeerServiceMaintainRequest_Step() {
 func (*PeerServiceMaintainRequest_Migrate) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_EndStreams) isPeerServiceMaintainRequest_Step() {}
+
+func (*PeerServiceMaintainRequest_ChangeBlock) isPeerServiceMaintainRequest_Step() {}
+
+// BlockChange adds or removes a block; see MaintenanceService.Block.
+type BlockChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stored name of the kind.
+	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Method        string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	Blocked       bool   `protobuf:"varint,4,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockChange) Reset() {
+	*x = BlockChange{}
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockChange) ProtoMessage() {}
+
+func (x *BlockChange) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockChange.ProtoReflect.Descriptor instead.
+func (*BlockChange) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BlockChange) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *BlockChange) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *BlockChange) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *BlockChange) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
+}
 
 type PeerServiceMaintainResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -149,7 +236,7 @@ type PeerServiceMaintainResponse struct {
 
 func (x *PeerServiceMaintainResponse) Reset() {
 	*x = PeerServiceMaintainResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -161,7 +248,7 @@ func (x *PeerServiceMaintainResponse) String() string {
 func (*PeerServiceMaintainResponse) ProtoMessage() {}
 
 func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -174,7 +261,7 @@ func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceMaintainResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceMaintainResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PeerServiceMaintainResponse) GetShards() []uint32 {
@@ -206,7 +293,7 @@ type PeerServiceReadRequest struct {
 
 func (x *PeerServiceReadRequest) Reset() {
 	*x = PeerServiceReadRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +305,7 @@ func (x *PeerServiceReadRequest) String() string {
 func (*PeerServiceReadRequest) ProtoMessage() {}
 
 func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,7 +318,7 @@ func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PeerServiceReadRequest) GetShard() uint32 {
@@ -296,7 +383,7 @@ type PeerServiceReadResponse struct {
 
 func (x *PeerServiceReadResponse) Reset() {
 	*x = PeerServiceReadResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -308,7 +395,7 @@ func (x *PeerServiceReadResponse) String() string {
 func (*PeerServiceReadResponse) ProtoMessage() {}
 
 func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -321,7 +408,7 @@ func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerServiceReadResponse) GetRecords() []*CopiedRecord {
@@ -355,7 +442,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -367,7 +454,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -380,7 +467,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -400,7 +487,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -412,7 +499,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -425,7 +512,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -449,7 +536,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +548,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,7 +561,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -511,7 +598,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -523,7 +610,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -536,7 +623,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -572,7 +659,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +671,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +684,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -627,7 +714,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -639,7 +726,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -652,7 +739,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -698,7 +785,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +797,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +810,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -776,7 +863,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -788,7 +875,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -801,7 +888,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 type PeerServiceHighestRequest struct {
@@ -818,7 +905,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +917,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +930,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -877,7 +964,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +976,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +989,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -936,7 +1023,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1035,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1048,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1032,7 +1119,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1131,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1144,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1089,7 +1176,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1188,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1201,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1133,7 +1220,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1232,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1245,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1212,7 +1299,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1311,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1324,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
@@ -1275,7 +1362,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1374,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1387,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -1335,14 +1422,20 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\xb8\x01\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\xf4\x01\n" +
 	"\x1aPeerServiceMaintainRequest\x127\n" +
 	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
 	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
 	"\amigrate\x18\x03 \x01(\tH\x00R\amigrate\x12!\n" +
 	"\vend_streams\x18\x04 \x01(\tH\x00R\n" +
-	"endStreamsB\x06\n" +
-	"\x04step\"5\n" +
+	"endStreams\x12:\n" +
+	"\fchange_block\x18\x05 \x01(\v2\x15.quern.v1.BlockChangeH\x00R\vchangeBlockB\x06\n" +
+	"\x04step\"e\n" +
+	"\vBlockChange\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x18\n" +
+	"\ablocked\x18\x04 \x01(\bR\ablocked\"5\n" +
 	"\x1bPeerServiceMaintainResponse\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\"\xd2\x01\n" +
 	"\x16PeerServiceReadRequest\x12\x14\n" +
@@ -1452,67 +1545,69 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
-	(*PeerServiceMaintainResponse)(nil),    // 1: quern.v1.PeerServiceMaintainResponse
-	(*PeerServiceReadRequest)(nil),         // 2: quern.v1.PeerServiceReadRequest
-	(*PeerServiceReadResponse)(nil),        // 3: quern.v1.PeerServiceReadResponse
-	(*PeerServicePauseShardsRequest)(nil),  // 4: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 5: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 6: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 7: quern.v1.PeerServiceDescribeResponse
-	(*StuckInboxes)(nil),                   // 8: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 9: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 10: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 11: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 12: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 13: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 14: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 15: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 16: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 17: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 18: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 19: quern.v1.PeerBacklog
-	nil,                                    // 20: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 21: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*ClusterNode)(nil),                    // 22: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 23: quern.v1.NodeActivity
+	(*BlockChange)(nil),                    // 1: quern.v1.BlockChange
+	(*PeerServiceMaintainResponse)(nil),    // 2: quern.v1.PeerServiceMaintainResponse
+	(*PeerServiceReadRequest)(nil),         // 3: quern.v1.PeerServiceReadRequest
+	(*PeerServiceReadResponse)(nil),        // 4: quern.v1.PeerServiceReadResponse
+	(*PeerServicePauseShardsRequest)(nil),  // 5: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil), // 6: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),     // 7: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),    // 8: quern.v1.PeerServiceDescribeResponse
+	(*StuckInboxes)(nil),                   // 9: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 10: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 11: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 12: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 13: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 14: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 15: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 16: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 17: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 18: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 19: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                    // 20: quern.v1.PeerBacklog
+	nil,                                    // 21: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 22: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*ClusterNode)(nil),                    // 23: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 24: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	2,  // 0: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	15, // 1: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	20, // 2: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	22, // 3: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	23, // 4: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	8,  // 5: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	10, // 6: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	15, // 7: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	17, // 8: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	21, // 9: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	19, // 10: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	3,  // 11: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	9,  // 12: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	12, // 13: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	14, // 14: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	17, // 15: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	6,  // 16: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	4,  // 17: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	2,  // 18: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 19: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	11, // 20: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	13, // 21: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	16, // 22: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	18, // 23: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	7,  // 24: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	5,  // 25: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	3,  // 26: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	1,  // 27: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	20, // [20:28] is the sub-list for method output_type
-	12, // [12:20] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	1,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
+	3,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
+	16, // 2: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	21, // 3: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	23, // 4: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	24, // 5: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	9,  // 6: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	11, // 7: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	16, // 8: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	18, // 9: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	22, // 10: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	20, // 11: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	4,  // 12: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	10, // 13: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	13, // 14: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	15, // 15: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	18, // 16: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	7,  // 17: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	5,  // 18: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	3,  // 19: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 20: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	12, // 21: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	14, // 22: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	17, // 23: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	19, // 24: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	8,  // 25: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	6,  // 26: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	4,  // 27: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	2,  // 28: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	21, // [21:29] is the sub-list for method output_type
+	13, // [13:21] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1527,15 +1622,16 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_Compact)(nil),
 		(*PeerServiceMaintainRequest_Migrate)(nil),
 		(*PeerServiceMaintainRequest_EndStreams)(nil),
+		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[14].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -54,7 +54,7 @@ type PeerServiceClient interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(ctx context.Context, in *PeerServiceReadRequest, opts ...grpc.CallOption) (*PeerServiceReadResponse, error)
-	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(ctx context.Context, in *PeerServiceMaintainRequest, opts ...grpc.CallOption) (*PeerServiceMaintainResponse, error)
 }
 
@@ -171,7 +171,7 @@ type PeerServiceServer interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error)
-	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *PeerServiceMaintainRequest) (*PeerServiceMaintainResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }

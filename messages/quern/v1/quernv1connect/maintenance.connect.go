@@ -62,6 +62,15 @@ const (
 	// MaintenanceServiceMigrateProcedure is the fully-qualified name of the MaintenanceService's
 	// Migrate RPC.
 	MaintenanceServiceMigrateProcedure = "/quern.v1.MaintenanceService/Migrate"
+	// MaintenanceServiceBlockProcedure is the fully-qualified name of the MaintenanceService's Block
+	// RPC.
+	MaintenanceServiceBlockProcedure = "/quern.v1.MaintenanceService/Block"
+	// MaintenanceServiceUnblockProcedure is the fully-qualified name of the MaintenanceService's
+	// Unblock RPC.
+	MaintenanceServiceUnblockProcedure = "/quern.v1.MaintenanceService/Unblock"
+	// MaintenanceServiceListBlocksProcedure is the fully-qualified name of the MaintenanceService's
+	// ListBlocks RPC.
+	MaintenanceServiceListBlocksProcedure = "/quern.v1.MaintenanceService/ListBlocks"
 )
 
 // MaintenanceServiceClient is a client for the quern.v1.MaintenanceService service.
@@ -98,6 +107,14 @@ type MaintenanceServiceClient interface {
 	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
 	// the progress. The migration continues by itself, also after crashes and moves.
 	Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error)
+	// Block keeps the handlers of a grain, or one method of a kind, from running on all nodes. Calls
+	// fail with DENIED, while messages, reminders and tasks wait. Block returns once the block is
+	// durable. Repeating it is safe.
+	Block(context.Context, *v1.MaintenanceServiceBlockRequest) (*v1.MaintenanceServiceBlockResponse, error)
+	// Unblock removes the block that has the same kind, key and method, if there is one.
+	Unblock(context.Context, *v1.MaintenanceServiceUnblockRequest) (*v1.MaintenanceServiceUnblockResponse, error)
+	// ListBlocks returns all blocks.
+	ListBlocks(context.Context, *v1.MaintenanceServiceListBlocksRequest) (*v1.MaintenanceServiceListBlocksResponse, error)
 }
 
 // NewMaintenanceServiceClient constructs a client for the quern.v1.MaintenanceService service. By
@@ -171,6 +188,24 @@ func NewMaintenanceServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(maintenanceServiceMethods.ByName("Migrate")),
 			connect.WithClientOptions(opts...),
 		),
+		block: connect.NewClient[v1.MaintenanceServiceBlockRequest, v1.MaintenanceServiceBlockResponse](
+			httpClient,
+			baseURL+MaintenanceServiceBlockProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Block")),
+			connect.WithClientOptions(opts...),
+		),
+		unblock: connect.NewClient[v1.MaintenanceServiceUnblockRequest, v1.MaintenanceServiceUnblockResponse](
+			httpClient,
+			baseURL+MaintenanceServiceUnblockProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("Unblock")),
+			connect.WithClientOptions(opts...),
+		),
+		listBlocks: connect.NewClient[v1.MaintenanceServiceListBlocksRequest, v1.MaintenanceServiceListBlocksResponse](
+			httpClient,
+			baseURL+MaintenanceServiceListBlocksProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("ListBlocks")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -186,6 +221,9 @@ type maintenanceServiceClient struct {
 	compact       *connect.Client[v1.MaintenanceServiceCompactRequest, v1.MaintenanceServiceCompactResponse]
 	countVersions *connect.Client[v1.MaintenanceServiceCountVersionsRequest, v1.MaintenanceServiceCountVersionsResponse]
 	migrate       *connect.Client[v1.MaintenanceServiceMigrateRequest, v1.MaintenanceServiceMigrateResponse]
+	block         *connect.Client[v1.MaintenanceServiceBlockRequest, v1.MaintenanceServiceBlockResponse]
+	unblock       *connect.Client[v1.MaintenanceServiceUnblockRequest, v1.MaintenanceServiceUnblockResponse]
+	listBlocks    *connect.Client[v1.MaintenanceServiceListBlocksRequest, v1.MaintenanceServiceListBlocksResponse]
 }
 
 // PauseGrains calls quern.v1.MaintenanceService.PauseGrains.
@@ -278,6 +316,33 @@ func (c *maintenanceServiceClient) Migrate(ctx context.Context, req *v1.Maintena
 	return nil, err
 }
 
+// Block calls quern.v1.MaintenanceService.Block.
+func (c *maintenanceServiceClient) Block(ctx context.Context, req *v1.MaintenanceServiceBlockRequest) (*v1.MaintenanceServiceBlockResponse, error) {
+	response, err := c.block.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Unblock calls quern.v1.MaintenanceService.Unblock.
+func (c *maintenanceServiceClient) Unblock(ctx context.Context, req *v1.MaintenanceServiceUnblockRequest) (*v1.MaintenanceServiceUnblockResponse, error) {
+	response, err := c.unblock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListBlocks calls quern.v1.MaintenanceService.ListBlocks.
+func (c *maintenanceServiceClient) ListBlocks(ctx context.Context, req *v1.MaintenanceServiceListBlocksRequest) (*v1.MaintenanceServiceListBlocksResponse, error) {
+	response, err := c.listBlocks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // MaintenanceServiceHandler is an implementation of the quern.v1.MaintenanceService service.
 type MaintenanceServiceHandler interface {
 	// PauseGrains stops the delivery of messages and reminders on all nodes until ResumeGrains is
@@ -312,6 +377,14 @@ type MaintenanceServiceHandler interface {
 	// Migrate starts to rewrite the states and entries of a kind that have earlier versions, and reports
 	// the progress. The migration continues by itself, also after crashes and moves.
 	Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error)
+	// Block keeps the handlers of a grain, or one method of a kind, from running on all nodes. Calls
+	// fail with DENIED, while messages, reminders and tasks wait. Block returns once the block is
+	// durable. Repeating it is safe.
+	Block(context.Context, *v1.MaintenanceServiceBlockRequest) (*v1.MaintenanceServiceBlockResponse, error)
+	// Unblock removes the block that has the same kind, key and method, if there is one.
+	Unblock(context.Context, *v1.MaintenanceServiceUnblockRequest) (*v1.MaintenanceServiceUnblockResponse, error)
+	// ListBlocks returns all blocks.
+	ListBlocks(context.Context, *v1.MaintenanceServiceListBlocksRequest) (*v1.MaintenanceServiceListBlocksResponse, error)
 }
 
 // NewMaintenanceServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -381,6 +454,24 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 		connect.WithSchema(maintenanceServiceMethods.ByName("Migrate")),
 		connect.WithHandlerOptions(opts...),
 	)
+	maintenanceServiceBlockHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceBlockProcedure,
+		svc.Block,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Block")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceUnblockHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceUnblockProcedure,
+		svc.Unblock,
+		connect.WithSchema(maintenanceServiceMethods.ByName("Unblock")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceListBlocksHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceListBlocksProcedure,
+		svc.ListBlocks,
+		connect.WithSchema(maintenanceServiceMethods.ByName("ListBlocks")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.MaintenanceService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MaintenanceServicePauseGrainsProcedure:
@@ -403,6 +494,12 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 			maintenanceServiceCountVersionsHandler.ServeHTTP(w, r)
 		case MaintenanceServiceMigrateProcedure:
 			maintenanceServiceMigrateHandler.ServeHTTP(w, r)
+		case MaintenanceServiceBlockProcedure:
+			maintenanceServiceBlockHandler.ServeHTTP(w, r)
+		case MaintenanceServiceUnblockProcedure:
+			maintenanceServiceUnblockHandler.ServeHTTP(w, r)
+		case MaintenanceServiceListBlocksProcedure:
+			maintenanceServiceListBlocksHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -450,4 +547,16 @@ func (UnimplementedMaintenanceServiceHandler) CountVersions(context.Context, *v1
 
 func (UnimplementedMaintenanceServiceHandler) Migrate(context.Context, *v1.MaintenanceServiceMigrateRequest) (*v1.MaintenanceServiceMigrateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Migrate is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Block(context.Context, *v1.MaintenanceServiceBlockRequest) (*v1.MaintenanceServiceBlockResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Block is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) Unblock(context.Context, *v1.MaintenanceServiceUnblockRequest) (*v1.MaintenanceServiceUnblockResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.Unblock is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) ListBlocks(context.Context, *v1.MaintenanceServiceListBlocksRequest) (*v1.MaintenanceServiceListBlocksResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.ListBlocks is not implemented"))
 }

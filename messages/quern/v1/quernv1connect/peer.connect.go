@@ -72,7 +72,7 @@ type PeerServiceClient interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
-	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
 }
 
@@ -243,7 +243,7 @@ type PeerServiceHandler interface {
 	// Read returns records from a shard that the receiver owns, including all writes that it has
 	// acknowledged. Nodes that share a store do not use it.
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
-	// Maintain takes one step of MaintenanceService.Compact or Migrate on the receiver.
+	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
 }
 

@@ -1,0 +1,68 @@
+package blocks_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/quern-io/quern/actors/internal/blocks"
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host/hosttest"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
+)
+
+func load(t *testing.T, shard *hosttest.Shard) *blocks.Set {
+	t.Helper()
+	s := new(blocks.Set)
+	s.Init(shard, func() {})
+	s.Want()
+	l := s.NextLoad()
+	if err := l.Read(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.Install(l)
+	return s
+}
+
+func TestBlocksAreLimitedAndStored(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shard := hosttest.New(t)
+		s := load(t, shard)
+		for i := range blocks.Limit + 1 {
+			err := s.Change(record.Block{Kind: "Account", Key: fmt.Sprint(i)}, true)
+			if errors.Is(err, failure.Limit) != (i == blocks.Limit) {
+				t.Fatalf("block %d: %v", i, err)
+			}
+		}
+		var b commit.Buffer
+		s.Encode(&b)
+		if err := s.Change(record.Block{Kind: "Account", Key: "7"}, false); err != nil {
+			t.Fatal(err)
+		}
+		shard.Commit(b.Records...)
+		s.Committed()
+		s.Rollback() // discards only the removal
+		for _, all := range []record.Blocks{s.Current(), load(t, shard.Restart()).Current()} {
+			err := blocks.Refusal(all, "Account", record.Block{Kind: "Account", Key: "7", Method: "Pay"})
+			if len(all) != blocks.Limit || err == nil || !blocks.Caused(record.FailureText(err)) {
+				t.Errorf("there are %d blocks, and a call gets %v", len(all), err)
+			}
+		}
+	})
+}
+
+func TestDamagedRecordIsReported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shard := hosttest.New(t)
+		shard.Commit(storage.Record{Key: []byte{record.TableBlocks}, Value: []byte{9, 'x'}})
+		if s := load(t, shard); !s.Loaded() || !strings.Contains(shard.Logged(), "damaged") {
+			t.Errorf("the blocks are loaded: %t, and the log is %q", s.Loaded(), shard.Logged())
+		}
+	})
+}

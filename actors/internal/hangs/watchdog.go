@@ -1,0 +1,86 @@
+package hangs
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/internal/kind"
+)
+
+const (
+	// longAfter is the time after which a handler is logged for blocking its shard.
+	longAfter = time.Second
+	// LostAfter is the time after which the run of an ordinary handler is abandoned.
+	LostAfter = 5 * time.Second
+	// lostAgainAfter replaces LostAfter on a shard while any handler of the node is contained. Two hangs contain a
+	// whole kind, so a kind blocks a shard for at most the sum of the two durations.
+	lostAgainAfter = 3 * time.Second
+)
+
+// Watchdog times the calls that one shard makes into the program's code. All times are offsets from one
+// origin, which the caller chooses.
+type Watchdog struct {
+	node  *Node
+	calls *kind.Outside
+	call  uint64       // the number of the call that Check has last seen
+	since atomic.Int64 // when Check first saw that call
+
+	mu   sync.Mutex
+	lost []*lostRun // the calls that were taken and have not returned, in ascending order; guarded by mu
+}
+
+type lostRun struct {
+	Run
+	call uint64
+}
+
+// Init prepares a Watchdog.
+func (w *Watchdog) Init(n *Node, calls *kind.Outside) {
+	w.node = n
+	w.calls = calls
+}
+
+// Check takes the shard away from a call that has passed its limit, and returns that call's run and the limit. The
+// caller then owns the shard, and must abandon the run. Otherwise the run is nil. Only one goroutine may call Check.
+func (w *Watchdog) Check(now time.Duration) (_ *Run, limit time.Duration) {
+	running := w.calls.Running()
+	if running == 0 {
+		return nil, 0
+	}
+	if running != w.call {
+		w.call = running
+		w.since.Store(int64(now))
+		return nil, 0
+	}
+	if w.Took(now) >= longAfter {
+		w.calls.Note(running)
+	}
+	limit = LostAfter
+	if w.node.Wary() {
+		limit = lostAgainAfter
+	}
+	w.mu.Lock() // so that Returned finds the run, however soon the call returns
+	defer w.mu.Unlock()
+	if w.Took(now) < limit || !w.calls.Take(running) {
+		return nil, 0
+	}
+	run := &lostRun{call: running}
+	w.lost = append(w.lost, run)
+	return &run.Run, limit
+}
+
+// Took returns for how long the call that Check has last seen has been running.
+func (w *Watchdog) Took(now time.Duration) time.Duration { return now - time.Duration(w.since.Load()) }
+
+// Returned is called by the goroutine of a call that was taken, when that call ends. The argument is the number of
+// the last call before its turn.
+func (w *Watchdog) Returned(last uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if at := slices.IndexFunc(w.lost, func(run *lostRun) bool { return run.call > last }); at >= 0 {
+		w.node.End(&w.lost[at].Run)
+		w.lost = slices.Delete(w.lost, at, at+1)
+	}
+}

@@ -1,0 +1,78 @@
+package actors
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/keyspace"
+)
+
+// Block names the handlers that an operator blocks.
+type Block = record.Block
+
+// Hang describes a handler that has hung.
+type Hang = hangs.Report
+
+// start is called when the shard begins to serve. The blocks are reported even if no grain is called.
+func (sc *screen) start() {
+	if slices.ContainsFunc(sc.shard.rt.kinds, func(k kindInfo) bool { return k.userCode }) {
+		sc.load()
+	}
+}
+
+func (sc *screen) load() {
+	s := sc.shard
+	s.blocks.Want()
+	s.residents.nextLoad()
+	s.needsFlush = true
+}
+
+// ChangeBlock adds or removes a block in the shards that this node serves. It returns the shards in which
+// the change is durable. The block of a single grain concerns only that grain's shard.
+func (r *Runtime) ChangeBlock(ctx context.Context, b Block, blocked bool) (shards []uint32, err error) {
+	concerned := r.shards
+	if b.Key != "" {
+		concerned = r.shards[keyspace.Shard(b.Key, uint32(len(r.shards))):][:1]
+	}
+	return workOnShards(ctx, concerned, blockTurn{block: b, blocked: blocked})
+}
+
+// Screened returns the handlers that have hung, and the blocks of the shards that this node serves.
+func (r *Runtime) Screened() (hung []Hang, all []Block) {
+	found := make(record.Blocks)
+	for _, s := range r.shards {
+		maps.Copy(found, s.published.Load().blocks.Current())
+	}
+	for b := range found {
+		b.Kind = r.catalog.CurrentName(b.Kind)
+		all = append(all, b)
+	}
+	return r.hangs.Reports(), all
+}
+
+// blockTurn is the work that adds or removes a block.
+type blockTurn struct {
+	block   Block
+	blocked bool
+}
+
+func (blockTurn) needs() needs { return 0 }
+
+func (t blockTurn) turn(s *shard, _ *grain, c *call) {
+	if !s.blocks.Loaded() {
+		s.screen.load()
+		c.complete(failure.New(failure.Moving, "the shard has not read its blocks yet"))
+		return
+	}
+	if err := s.blocks.Change(t.block, t.blocked); err != nil {
+		c.complete(err)
+		return
+	}
+	c.epoch = s.ownership.epoch()
+	c.wrote = true
+	s.gate.answer(nil, dirty, c, nil)
+}

@@ -1,0 +1,57 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/actors"
+)
+
+// hangFindings names the handlers that do not return.
+func hangFindings(hangs []actors.Hang) (found findings) {
+	for _, h := range hangs {
+		what := fmt.Sprintf("%s did not return on %s, most recently at %s; abandoned runs: %d, of which %d are still running",
+			h.Handler, strings.Join(h.Keys, ", "), h.Last.UTC().Format("15:04 UTC"), h.Hangs, h.Running)
+		if h.Spins {
+			what += " and use processors"
+		}
+		if h.Refused {
+			what += "; the node rejects the method for all keys"
+		}
+		remedy := "The stack trace is in the log. Correct the program, or roll it back."
+		if h.Recent && h.Declared() {
+			remedy += fmt.Sprintf(` Until then, "quern grain block %s" stops the method, or only for one grain if you add the key.`, h.Handler)
+		}
+		if h.Running > 0 {
+			remedy += " Only a restart of the node ends the abandoned runs."
+		}
+		one := found.add(h.Recent || h.Spins || h.Refused, "QuernHandlerHangs", remedy, "%s", what)
+		if len(h.Keys) == 1 {
+			one.Kind, one.Key = h.Kind, h.Keys[0]
+		}
+	}
+	return found
+}
+
+// namedBlocks is the most blocks that a node names.
+const namedBlocks = 3
+
+// blockFindings reminds operators of their blocks.
+func blockFindings(blocks []actors.Block) (found findings) {
+	if len(blocks) == 0 {
+		return nil
+	}
+	names := make([]string, len(blocks))
+	for i, b := range blocks {
+		names[i] = fmt.Sprintf("%s/%s on %s", b.Kind, cmp.Or(b.Method, "*"), cmp.Or(b.Key, "all keys"))
+	}
+	slices.Sort(names)
+	if more := len(names) - namedBlocks; more > 0 {
+		names = append(names[:namedBlocks], fmt.Sprintf("and %d more", more))
+	}
+	found.add(false, "QuernGrainsBlocked", `"quern grain blocks" lists the blocks. If one is no longer needed, run "quern grain unblock".`,
+		"an operator has blocked %s: calls fail with DENIED, and messages wait", strings.Join(names, ", "))
+	return found
+}
