@@ -23,9 +23,10 @@ const (
 	receiptRefusal = failure.Refusal("TRANSACTION_RECEIPT")
 )
 
-// ID returns the idempotency key under which the receipt is stored.
+// ID returns the idempotency key under which the receipt is stored. Different transactions with one
+// idempotency key get different receipts, because the grain cannot tell whose result the home will store.
 func (r Receipt) ID() string {
-	sum := sha256.Sum256([]byte(strconv.Quote(r.Home) + r.IdempotencyKey))
+	sum := sha256.Sum256([]byte(strconv.FormatUint(r.Hash, 16) + strconv.Quote(r.Home) + r.IdempotencyKey))
 	return receiptPrefix + hex.EncodeToString(sum[:16])
 }
 

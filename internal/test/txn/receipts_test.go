@@ -142,6 +142,33 @@ func TestAPurgeSparesTheResultsOfLaterTransactions(t *testing.T) {
 	})
 }
 
+// The second transaction reaches bob before its home has stored the result of the first.
+func TestAPurgeErasesAResultWhoseKeyWasMisused(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		ask := func(refuses bool) error {
+			txn := handles.NewTxn(r, ann).IdempotencyKey("once")
+			address.In(txn, bob, refuses)
+			return txn.Commit(t.Context())
+		}
+		napped := start(func() error {
+			_, err := nap.Call(t.Context(), r, bob, 10*time.Millisecond)
+			return err
+		})
+		first := start(func() error { return ask(false) })
+		second := start(func() error { return ask(true) })
+		if err := errors.Join(<-napped, <-first); err != nil {
+			t.Fatal(err)
+		}
+		wantError(t, <-second, failure.IDReused, "")
+
+		write(r, erase, bob, none{})
+		wantError(t, ask(false), failure.Purged, "")
+		if n := r.secrets(); n != 0 {
+			t.Errorf("%d records have the address", n)
+		}
+	}, customers())
+}
+
 func TestAPurgeThatFailsErasesNoResult(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		if err := r.order(bob, false); err != nil {
