@@ -86,10 +86,7 @@ type StoreFacts struct {
 func (f *Facts) Findings() []*quernv1.Finding {
 	var found findings
 	f.findAccess(&found)
-	if v := f.View; v != nil && v.Skewed {
-		found.add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
-			"the clock is off by %.0f s: the node keeps its shards but acquires no new ones", v.Skew.Seconds())
-	}
+	f.findSickness(&found)
 	f.findStore(&found)
 	for _, c := range f.Certificates {
 		if c.EndsWithin(soon) {

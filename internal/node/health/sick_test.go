@@ -1,0 +1,49 @@
+package health
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/replicated"
+)
+
+// TestSickness checks that a sick node reports its cause once, and that no node steps aside for it.
+func TestSickness(t *testing.T) {
+	t.Parallel()
+	joining, lost := cluster.Member{State: cluster.Joining}, errors.New("no route")
+	for name, test := range map[string]struct {
+		view  controller.View
+		away  bool
+		want  string // matches the alerts, the texts and the remedies
+		takes bool
+	}{
+		"well":      {want: `^$`, takes: true},
+		"slow disk": {view: controller.View{Sick: replicated.ErrSlowDisk, Aside: true}, want: `^QuernNodeSick: the node has left.*slower.*replace the disk.*\n$`},
+		"denied":    {view: controller.View{Sick: cluster.ErrDenied}, want: `^QuernNodeSick: the node is sick.*Consul token.*\n$`},
+		"cut off":   {view: controller.View{Sick: lost, Aside: true}, away: true, want: `^QuernNodeSick: .*no route.*\nQuernStoreAway: .*\n$`},
+		"outage":    {view: controller.View{Sick: lost}, away: true, want: `^QuernStoreAway: .*\n$`},
+		"clock": {
+			view: controller.View{Self: joining, Skew: 10 * time.Second, Skewed: true, Sick: lost, Aside: true},
+			want: `^QuernClockOff: the clock is off by 10 s: the node leaves its shards.*\n$`,
+		},
+	} {
+		test.view.Fresh = true
+		facts := Facts{View: &test.view, Store: StoreFacts{Away: test.away}}
+		activity, text := &quernv1.NodeActivity{Findings: facts.Findings()}, ""
+		for _, f := range activity.GetFindings() {
+			text += fmt.Sprintf("%s: %s; %s\n", f.GetAlert(), f.GetWhat(), f.GetRemedy())
+		}
+		if !regexp.MustCompile(test.want).MatchString(text) || CanTakeShards(activity) != test.takes {
+			t.Errorf("%s: can take shards: %t; findings:\n%s", name, CanTakeShards(activity), text)
+		}
+	}
+	if CanTakeShards(nil) {
+		t.Error("a node that reports nothing can take shards")
+	}
+}
