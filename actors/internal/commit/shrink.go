@@ -39,7 +39,7 @@ func retryShrinking(ctx context.Context, store storage.Store, batches []storage.
 func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 	latest := make(map[string]*storage.Record)
 	for i := range b.Records {
-		if r := &b.Records[i]; !isBookkeeping(r.Key) {
+		if r := &b.Records[i]; !isBookkeeping(r) {
 			latest[string(r.Key)] = r
 		}
 	}
@@ -50,11 +50,17 @@ func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 	growth := 0
 	err := store.Read(ctx, b.Shard, keys, func(i int, value []byte) {
 		key := keys[i]
-		if r := latest[string(key)]; r != nil && key[0] == record.TableDedup && !r.Delete {
-			delete(latest, string(key)) // a purge overwrites results, with records that may be a little larger
-			return
+		switch r := latest[string(key)]; {
+		case r == nil || r.Delete:
+			growth -= len(key) + len(value)
+		case bytes.Equal(r.Value, value): // a grain's state is written with every change to its other records
+			delete(latest, string(key))
+		case key[0] == record.TableDedup: // a purge must get to erase a result, even with a larger record
+			delete(latest, string(key))
+			growth--
+		default:
+			growth -= len(key) + len(value)
 		}
-		growth -= len(key) + len(value)
 	})
 	adds := false
 	for _, r := range latest {
@@ -68,13 +74,16 @@ func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 
 var sessionPrefix = record.AppendKindPrefix(nil, record.TableState, session.KindName)
 
-// isBookkeeping reports whether a key belongs to the small records that a deletion may have to write.
-func isBookkeeping(key []byte) bool {
-	switch key[0] {
-	case record.TableTimer, record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken,
+// isBookkeeping reports whether a record is one of the small ones that a deletion may have to write. The end
+// of a purge counts as a deletion of data.
+func isBookkeeping(r *storage.Record) bool {
+	switch r.Key[0] {
+	case record.TableTimer:
+		return !r.Delete || !bytes.HasPrefix(r.Key, record.PurgeMarks())
+	case record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken,
 		record.TablePause, record.TableShape, record.TableMarker, record.TableLineage, record.TableLost:
 		return true
 	default:
-		return bytes.HasPrefix(key, sessionPrefix)
+		return bytes.HasPrefix(r.Key, sessionPrefix)
 	}
 }
