@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/internal/access"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
 
@@ -67,7 +68,8 @@ func TestAuditEveryWay(t *testing.T) {
 	protoregistry.GlobalFiles.RangeFilesByPackage("quern.v1", func(file protoreflect.FileDescriptor) bool {
 		for service := range each(file.Services()) {
 			for m := range each(service.Methods()) {
-				if access.AuditOf(procedureOf(m)) != nil {
+				// A list is logged only for a command that clears keys, which package command tests.
+				if access.AuditOf(procedureOf(m)) != nil && procedureOf(m) != quernv1.KeyService_List_FullMethodName {
 					audited++
 					check(m)
 				}

@@ -11,15 +11,24 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
-// submit runs a grain command through Backend.Submit instead of Invoke, so that the call can
-// return when ctx ends even if the handler never finishes.
+// submit runs a grain command, and adds it to the audit trail if it bypasses the grain's handlers.
 func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
+	if audit := access.AuditOfCommand(in); audit != nil {
+		return audited(audit, submitCommand)(ctx, c, e, in)
+	}
+	return submitCommand(ctx, c, e, in)
+}
+
+// submitCommand runs a grain command through Backend.Submit instead of Invoke, so that the call can
+// return when ctx ends even if the handler never finishes.
+func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
 	e = e.Reading(in)
 	s := &submitted{backend: c.cfg.Backend, ended: make(chan struct{})}
 	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}

@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -24,6 +26,10 @@ type Audit struct {
 	target, outcome []string
 	// polls, if set, reports whether a successful call has only asked for the progress of earlier work.
 	polls func(request, reply proto.Message) bool
+	// exempt, if set, reports whether a request neither changes nor copies data.
+	exempt func(request proto.Message) bool
+	// namesMessage is set for a command to a grain whose request is the ID of a message.
+	namesMessage bool
 }
 
 // audits has an entry for each method that does not simply call handlers, keyed by the method's full
@@ -33,7 +39,9 @@ var audits = map[string]*Audit{
 		command: "force-release", target: []string{"key"}, outcome: []string{"released"},
 	},
 
-	quernv1.KeyService_List_FullMethodName:    nil,
+	quernv1.KeyService_List_FullMethodName: {
+		command: "clear", target: []string{"kind", "prefix"}, outcome: []string{"keys"}, exempt: onlyLists,
+	},
 	quernv1.KeyService_Get_FullMethodName:     nil,
 	quernv1.KeyService_Find_FullMethodName:    nil,
 	quernv1.KeyService_Changes_FullMethodName: nil,
@@ -50,7 +58,7 @@ var audits = map[string]*Audit{
 
 	quernv1.TransferService_Compare_FullMethodName: nil,
 	quernv1.TransferService_Export_FullMethodName: {
-		command: "export", target: []string{"kind", "prefix"}, outcome: []string{"keys"},
+		command: "export", target: []string{"kind", "prefix"}, outcome: []string{"keys"}, exempt: exportsOnlyKeys,
 	},
 	quernv1.TransferService_Import_FullMethodName: {
 		command: "import", target: []string{"kind", "key", "keys", "overwrite", "epoch"}, outcome: []string{"failures"},
@@ -77,6 +85,31 @@ var audits = map[string]*Audit{
 }
 
 var messageResults = []string{"results.done", "results.gone", "results.failures"}
+
+// repairs has the built-in methods with which a command changes a grain without the grain's handlers.
+var repairs = map[string]*Audit{
+	handles.GrainDelete: {command: "delete", target: []string{"kind", "key"}},
+	handles.GrainRetry:  {command: "retry", namesMessage: true},
+	handles.GrainDrop:   {command: "drop", namesMessage: true},
+}
+
+// AuditOfCommand returns the Audit of a command to a grain, or nil if the command calls a handler or only reads.
+func AuditOfCommand(q *quernv1.GrainCommand) *Audit {
+	if !strings.HasPrefix(q.GetMethod(), "$") {
+		return nil
+	}
+	return repairs[q.GetMethod()]
+}
+
+func onlyLists(request proto.Message) bool {
+	q, _ := request.(*quernv1.KeyServiceListRequest)
+	return !q.GetClearing()
+}
+
+func exportsOnlyKeys(request proto.Message) bool {
+	q, _ := request.(*quernv1.TransferServiceExportRequest)
+	return q.GetKeysOnly()
+}
 
 func pollsMigration(request, _ proto.Message) bool {
 	q, _ := request.(*quernv1.MaintenanceServiceMigrateRequest)
@@ -106,6 +139,9 @@ func (a *Audit) Log(ctx context.Context, log *slog.Logger, c Call) {
 	if c.Err == nil && a.polls != nil && a.polls(c.Request, c.Reply) {
 		return
 	}
+	if a.exempt != nil && a.exempt(c.Request) {
+		return
+	}
 	result := "ok"
 	listed := maxListed
 	if c.Err != nil {
@@ -115,6 +151,11 @@ func (a *Audit) Log(ctx context.Context, log *slog.Logger, c Call) {
 		}
 	}
 	about := describeFields(c.Request, a.target, listed)
+	if q, ok := c.Request.(*quernv1.GrainCommand); ok && a.namesMessage {
+		var id string
+		_ = json.Unmarshal(q.GetRequest(), &id) // the call has failed if this does
+		about = append(about, slog.String("refs", describeRef(q.GetKind(), q.GetKey(), id)))
+	}
 	if c.Err == nil {
 		about = append(about, describeFields(c.Reply, a.outcome, listed)...)
 	}
@@ -177,9 +218,13 @@ func describeRefs(list protoreflect.List, limit int) string {
 		if !ok {
 			return ""
 		}
-		refs = append(refs, fmt.Sprintf("%q %q %q", clip(ref.GetKind()), clip(ref.GetKey()), clip(ref.GetId())))
+		refs = append(refs, describeRef(ref.GetKind(), ref.GetKey(), ref.GetId()))
 	}
 	return strings.Join(refs, ", ")
+}
+
+func describeRef(kind, key, id string) string {
+	return fmt.Sprintf("%q %q %q", clip(kind), clip(key), clip(id))
 }
 
 // clip shortens a text that is longer than any valid key.

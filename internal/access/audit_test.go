@@ -53,6 +53,9 @@ func TestEveryOperatorMethodIsClassified(t *testing.T) {
 		}
 		m := d.(protoreflect.MethodDescriptor)
 		line := auditLine(t, procedure, Call{Request: emptyMessage(t, m.Input()), Reply: emptyMessage(t, m.Output())})
+		if line == "" && procedure == quernv1.KeyService_List_FullMethodName {
+			line = auditLine(t, procedure, Call{Request: &quernv1.KeyServiceListRequest{Clearing: true}, Reply: emptyMessage(t, m.Output())})
+		}
 		if !strings.Contains(line, " user=anonymous result=ok") {
 			t.Errorf("%s logs %q", procedure, line)
 		}

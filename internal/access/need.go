@@ -220,13 +220,18 @@ func manyItem(request proto.Message, i int, kind string) (right, bool) {
 	return right{}, false
 }
 
-// listItem returns the right to read all keys with the request's prefix.
+// listItem returns the right to read all keys with the request's prefix, and to write them if they are to be removed.
 func listItem(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.KeyServiceListRequest)
 	if !ok {
 		return right{}, i == 0
 	}
-	return right{verb: read, kind: q.GetKind(), key: q.GetPrefix(), all: true}, i == 0
+	r := right{verb: read, kind: q.GetKind(), key: q.GetPrefix(), all: true}
+	if i == 1 && q.GetClearing() {
+		r.verb = write
+		return r, true
+	}
+	return r, i == 0
 }
 
 // queryItem returns the right to read all keys of the request's kind.

@@ -92,7 +92,7 @@ func (k *clearing) remove(ctx context.Context, a *app, c connection, kind string
 		shown.amount(what, int64(n), 0, "keys")
 		return failed
 	}
-	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix}) {
+	for one, err := range handles.Keys(ctx, clearingLister{c, !k.DryRun}, kind, handles.KeyOptions{Prefix: k.Prefix}) {
 		if err != nil {
 			return n, err
 		}
@@ -104,4 +104,18 @@ func (k *clearing) remove(ctx context.Context, a *app, c connection, kind string
 	}
 	err = flush()
 	return n, err
+}
+
+// clearingLister tells the node whether the keys are listed in order to be removed, which the node then adds to
+// its audit trail.
+type clearingLister struct {
+	handles.KeyLister
+
+	removes bool
+}
+
+// ListKeys implements handles.KeyLister.
+func (l clearingLister) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
+	in.Clearing = l.removes
+	return l.KeyLister.ListKeys(ctx, in)
 }

@@ -48,7 +48,8 @@ func (k *grainPurgeCommand) isStored(ctx context.Context, c connection) (bool, e
 	ctx, cancel := context.WithTimeout(ctx, k.Timeout/2) // leaves time for the purge
 	defer cancel()
 	read := func(ctx context.Context, after string) ([]*quernv1.KeyRecord, string, error) {
-		page, err := c.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: k.Kind, Prefix: k.Key, After: after, Limit: 1, Parts: true})
+		in := &quernv1.TransferServiceExportRequest{Kind: k.Kind, Prefix: k.Key, After: after, Limit: 1, Parts: true, KeysOnly: true}
+		page, err := c.ExportKeys(ctx, in)
 		return page.GetKeys(), page.GetNext(), err
 	}
 	for keys, err := range paging.Pages(ctx, read) {

@@ -26,6 +26,11 @@ func (s *Service) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExp
 	in.Limit = cmp.Or(in.GetLimit(), defaultPage)
 	began := s.cfg.Now().UnixMilli()
 	out, err := s.cfg.Runtime.ExportKeys(ctx, in)
+	if err == nil && in.GetKeysOnly() { // such a call is not in the audit trail
+		for i, one := range out.GetKeys() {
+			out.Keys[i] = &quernv1.KeyRecord{Key: one.GetKey()}
+		}
+	}
 	if err == nil {
 		out.BeganAtMs, out.EndedAtMs = began, s.cfg.Now().UnixMilli()
 		out.Epoch, out.StoreId = s.highestEpoch(), slices.Clone(s.cfg.Store.ClusterID[:])

@@ -283,8 +283,8 @@ func (o *operation) answer(err error) {
 		succeeded.Fail(e.Reason)
 		succeeded = nil
 	}
-	if o.spec.audit != nil {
-		o.audit(e)
+	if audit := o.spec.auditOf(o.op.Request); audit != nil {
+		o.audit(audit, e)
 	}
 	s.mu.Lock()
 	poll := o.waits && o.spec.method == handles.GrainPoll
