@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/server"
 )
 
@@ -14,7 +15,8 @@ import (
 // route refuses cookies from a page of another origin. It admits everyone else, so f must check the user.
 //
 // The request must be a POST with up to 1 MiB of JSON that has no unknown fields, and no null in place of a
-// number. An empty body is the zero value. The function may set headers, but must not write a body.
+// number. An empty body is the zero value. The function may set headers, but must not write a body. The request
+// counts against the node's memory for clients, and fails with OVERLOADED if that is used up.
 //
 // A refusal and any error from Quern reach the client as they would from a method. Another error is logged
 // with the default logger of package slog, and the client gets INTERNAL without the error's text. If f has
@@ -24,6 +26,6 @@ func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, err
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var in Q
 		r = r.WithContext(callinfo.CountWrites(r.Context()))
-		server.ServeJSON(w, r, &in, func() (any, error) { return f(w, r, in) })
+		server.ServeJSON(w, r, node.ClientMemory(), &in, func() (any, error) { return f(w, r, in) })
 	})
 }

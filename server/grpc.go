@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
 	"github.com/quern-io/quern/failure"
@@ -118,9 +119,12 @@ func (c *core) admitGRPC(ctx context.Context, e *admit.Endpoint, recv func() (si
 		return 0, e.Refuse(ctx, refused)
 	}
 	inflow := listen.InfoOf(ctx).Inflow
-	inflow.Await(use)
+	request := &listen.Request{End: func(why *failure.Error) bool { return endWaitingCall(ctx, why) }}
+	inflow.Await(use, request)
 	size, err := recv()
-	inflow.Received(size)
+	if refused := inflow.Received(size, request); refused != nil {
+		return listen.RequestBytes, e.Refuse(ctx, refused)
+	}
 	if err != nil {
 		return listen.RequestBytes, err
 	}
@@ -128,6 +132,13 @@ func (c *core) admitGRPC(ctx context.Context, e *admit.Endpoint, recv func() (si
 		return listen.RequestBytes, e.Refuse(ctx, refused)
 	}
 	return listen.RequestBytes + int64(size), nil
+}
+
+// endWaitingCall fails a call whose handler waits for its message, and reports whether it could. gRPC's own API
+// can only cancel such a call, without a reason, so this relies on a method of its transport.
+func endWaitingCall(ctx context.Context, why *failure.Error) bool {
+	call, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ WriteStatus(s *status.Status) error })
+	return ok && call.WriteStatus(wire.Status(why)) == nil
 }
 
 // errNoMethod returns the error for a method that no service implements.

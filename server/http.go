@@ -149,6 +149,7 @@ func TrustOrigins(next http.Handler, origins []string) http.Handler {
 }
 
 // ServeJSON implements quern.JSON. It decodes the request into the pointer in, and sends the result of run.
-func ServeJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
-	web.ServeJSON(w, r, in, run)
+// The memory may be nil.
+func ServeJSON(w http.ResponseWriter, r *http.Request, memory *Memory, in any, run func() (any, error)) {
+	web.ServeJSON(w, r, memory, in, run)
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -151,7 +152,7 @@ func TestClientsStayWithinTheirMemory(t *testing.T) {
 				return reasonOf(err)
 			}
 		}},
-		"gRPC upload": {20, "Unavailable", func(c *crowd) func() string {
+		"gRPC upload": {20, "code = ResourceExhausted desc = streams and request bodies", func(c *crowd) func() string {
 			client := quernv1.NewGrainServiceClient(c.grpc(func(conn net.Conn) net.Conn { return &stalling{Conn: conn} }))
 			return func() string {
 				_, err := client.Write(c.t.Context(), &quernv1.GrainCommand{Request: []byte(upload)})
@@ -237,4 +238,44 @@ func TestOperatorsGetInWhenCallsDoNot(t *testing.T) {
 			t.Errorf("an operator's command over gRPC failed: %v", err)
 		}
 	})
+}
+
+// TestOwnRoutesCountTheirBodies stalls uploads to a program's own route, which no listener of the node serves.
+func TestOwnRoutesCountTheirBodies(t *testing.T) {
+	t.Parallel()
+	for name, length := range map[string]int64{"declared": uploadBytes, "chunked": -1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				const clients = 8
+				memory := server.NewMemory(clientMemory)
+				stalled, leave := io.Pipe()
+				reasons := make(chan string, clients)
+				for range clients {
+					r := httptest.NewRequest(http.MethodPost, "/login", io.MultiReader(strings.NewReader(strings.Repeat(" ", uploadBytes-1)), stalled))
+					r.ContentLength = length
+					r.Header.Set("Content-Type", "application/json")
+					go func() {
+						w := httptest.NewRecorder()
+						server.ServeJSON(w, r, memory, new(struct{}), func() (any, error) { return 0, nil })
+						reasons <- w.Header().Get("Quern-Reason")
+					}()
+					synctest.Wait()
+				}
+				if used := memory.Used(); len(reasons) != clients-3 || used > clientMemory {
+					t.Errorf("%d of %d clients were refused, and the others use %d bytes", len(reasons), clients, used)
+				}
+				for range len(reasons) {
+					if reason := <-reasons; reason != "OVERLOADED" {
+						t.Errorf("a client was refused with %q", reason)
+					}
+				}
+				_ = leave.Close()
+				synctest.Wait()
+				if used := memory.Used(); used != 0 {
+					t.Errorf("%d bytes are in use after the clients have left", used)
+				}
+			})
+		})
+	}
 }

@@ -159,9 +159,9 @@ func (f *grpcFrames) Send(b []byte) error {
 // Recv implements wire.Stream.
 func (f *grpcFrames) Recv() ([]byte, error) {
 	var raw wire.GRPCFrame
-	f.inflow.Await(listen.Call)
+	f.inflow.Await(listen.Call, nil)
 	err := f.RecvMsg(&raw)
-	f.inflow.Received(len(raw.Bytes))
+	_ = f.inflow.Received(len(raw.Bytes), nil) // only requests are refused
 	if err != nil {
 		return nil, err
 	}

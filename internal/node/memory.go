@@ -1,19 +1,33 @@
 package node
 
 import (
-	"cmp"
+	"sync"
 
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/server"
 )
 
-// limitClients gives connections, requests and watches a quarter of the node's memory.
-func (n *Node) limitClients() {
-	limit := cmp.Or(n.env.ClientMemory, int64(machine.FindMemory().Bytes/4))
+// ClientMemory returns the quarter of the process's memory that is for connections, requests and watches, or nil if
+// the size of the memory is unknown. The nodes of a process and the program's own routes share it.
+func ClientMemory() *server.Memory { return processMemory() }
+
+var processMemory = sync.OnceValue(func() *server.Memory {
+	limit := int64(machine.FindMemory().Bytes / 4)
 	if limit == 0 {
+		return nil
+	}
+	return server.NewMemory(limit)
+})
+
+// limitClients limits the memory of the node's clients.
+func (n *Node) limitClients() {
+	memory := ClientMemory()
+	if n.env.ClientMemory != 0 {
+		memory = server.NewMemory(n.env.ClientMemory)
+	}
+	if memory == nil {
 		return
 	}
-	memory := server.NewMemory(limit)
 	n.clientMemory = memory
 	for name, value := range map[string]func() int64{
 		"quern_server_memory_bytes":       memory.Used,

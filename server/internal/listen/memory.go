@@ -110,6 +110,15 @@ type Inflow struct {
 	buffered int64 // the bytes of incomplete messages
 	taken    int64 // the part of buffered that is reserved in memory
 	closed   bool
+	requests map[*Request]struct{} // the receivers that wait for their call's only message
+}
+
+// Request is a gRPC call that waits for its only message. Nothing has run yet, so the call can be refused.
+type Request struct {
+	// End sends the call's status while the call waits. It reports whether that is possible.
+	End func(*failure.Error) bool
+
+	refused *failure.Error // guarded by Inflow.mu
 }
 
 // framingBytes is more than the HTTP/2 headers and control frames that go with a typical message, so
@@ -126,8 +135,9 @@ func (f *Inflow) Promote(u Use) {
 	f.use = max(f.use, u)
 }
 
-// Await records that a gRPC call begins to wait for a message. Received must follow.
-func (f *Inflow) Await(u Use) {
+// Await records that a gRPC call begins to wait for a message. Received must follow. r is nil
+// for a stream of messages.
+func (f *Inflow) Await(u Use, r *Request) {
 	if f == nil {
 		return
 	}
@@ -135,31 +145,67 @@ func (f *Inflow) Await(u Use) {
 	defer f.mu.Unlock()
 	f.use = max(f.use, u)
 	f.receivers.Add(1)
+	if r == nil {
+		return
+	}
+	if f.requests == nil {
+		f.requests = make(map[*Request]struct{})
+	}
+	f.requests[r] = struct{}{}
 }
 
-// Received records that a gRPC call has received a message of the given size, which is 0 if it has failed.
-func (f *Inflow) Received(size int) {
+// Received records that a gRPC call has received a message of the given size, which is 0 if it has failed. If
+// the request has been refused meanwhile, Received returns the reason, and the call must not run.
+func (f *Inflow) Received(size int, r *Request) *failure.Error {
 	if f == nil {
-		return
+		return nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.receivers.Add(-1)
 	_ = f.resize(f.estimate(-int64(size + size/framingBytes + framingBytes))) // cannot fail, because it frees memory
+	if r == nil {
+		return nil
+	}
+	delete(f.requests, r)
+	return r.refused
 }
 
-// arrived counts bytes that the connection has read. If there is no room for them, the connection must
-// be closed, because gRPC has no way to stop a single call that waits for its message.
+// arrived counts bytes that the connection has read. If there is no room for them, all calls that wait for a
+// message are ended, because it is unknown whose the bytes are. After an error, the connection must be closed.
 func (f *Inflow) arrived(n int) error {
 	if f == nil || f.receivers.Load() == 0 {
 		return nil
 	}
+	requests, refused := f.count(n)
+	if refused == nil {
+		return nil
+	}
+	ended := len(requests) > 0
+	for _, r := range requests {
+		ended = ended && r.End(refused)
+	}
+	if ended {
+		return nil
+	}
+	return fmt.Errorf("server: receive a message: %w", refused)
+}
+
+// count takes memory for n bytes. If that fails, it refuses the requests that wait, and returns them. It returns
+// none if a stream waits too, because a status would not tell the stream's client which operations have run.
+func (f *Inflow) count(n int) (requests []*Request, refused *failure.Error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if refused := f.resize(f.estimate(int64(n))); refused != nil {
-		return fmt.Errorf("server: receive a message: %w", refused)
+	refused = f.resize(f.estimate(int64(n)))
+	if refused == nil || int64(len(f.requests)) < f.receivers.Load() {
+		return nil, refused
 	}
-	return nil
+	for r := range f.requests {
+		r.refused = refused
+		requests = append(requests, r)
+	}
+	_ = f.resize(0) // cannot fail, because it frees memory
+	return requests, refused
 }
 
 // estimate returns the size of the incomplete gRPC messages after a change. The caller must hold f.mu.

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -19,28 +20,35 @@ func (rt *Routes) counted(connBytes int64, next http.Handler) http.Handler {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		use, declared := rt.useOf(r), max(0, r.ContentLength)
-		taken := listen.RequestBytes + bodyCopies*declared
-		if r.ProtoMajor == 1 {
-			taken += connBytes
-		}
-		refused := memory.Take(use.ForBody(declared), taken)
-		// A client that is refused must not leave its connection behind, and its body stays unread.
-		if r.ProtoMajor == 1 && (refused != nil || (use == listen.Always && memory.Short())) {
-			w.Header().Set("Connection", "close")
-		}
-		if refused != nil {
+		if refused := withMemory(w, r, memory, rt.useOf(r), connBytes, next); refused != nil {
 			writeError(w, r, connectFailure(refused))
-			return
 		}
-		defer memory.Release(taken)
-		if r.ContentLength < 0 {
-			body := &countedBody{ReadCloser: r.Body, memory: memory, use: use}
-			defer body.release()
-			r.Body = body
-		}
-		next.ServeHTTP(w, r)
 	})
+}
+
+// withMemory serves a request while it has memory for it, or returns the reason why it gets none.
+func withMemory(w http.ResponseWriter, r *http.Request, memory *listen.Memory, use listen.Use, connBytes int64, next http.Handler) *failure.Error {
+	declared := max(0, r.ContentLength)
+	taken := listen.RequestBytes + bodyCopies*declared
+	if r.ProtoMajor == 1 {
+		taken += connBytes
+	}
+	refused := memory.Take(use.ForBody(declared), taken)
+	// A client that is refused must not leave its connection behind, and its body stays unread.
+	if r.ProtoMajor == 1 && (refused != nil || (use == listen.Always && memory.Short())) {
+		w.Header().Set("Connection", "close")
+	}
+	if refused != nil {
+		return refused
+	}
+	defer memory.Release(taken)
+	if r.ContentLength < 0 {
+		body := &countedBody{ReadCloser: r.Body, memory: memory, use: use}
+		defer body.release()
+		r.Body = body
+	}
+	next.ServeHTTP(w, r)
+	return nil
 }
 
 func (rt *Routes) useOf(r *http.Request) listen.Use {
@@ -62,6 +70,8 @@ type countedBody struct {
 	memory *listen.Memory
 	use    listen.Use
 	size   int64 // the bytes for which memory has been taken
+	// refused is set if a read has failed for lack of memory.
+	refused *failure.Error
 }
 
 // Read implements io.Reader.
@@ -71,6 +81,7 @@ func (b *countedBody) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	if refused := b.memory.Take(b.use.ForBody(b.size+int64(n)), bodyCopies*int64(n)); refused != nil {
+		b.refused = refused
 		return 0, connectFailure(refused)
 	}
 	b.size += int64(n)

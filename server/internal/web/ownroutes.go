@@ -19,13 +19,14 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // maxJSONBytes limits the request of a program's own route.
 const maxJSONBytes = 1 << 20
 
 // position matches the prefix with which a transaction names the call that was refused.
-var position = regexp.MustCompile(`^operations\[\d+\]: `)
+var position = regexp.MustCompile(`^operations\[\d+\](: |$)`)
 
 // httpCookies is the header that tells the JavaScript module of new cookies, which scripts cannot see. The
 // module then reconnects its views, because their user may have changed.
@@ -33,8 +34,19 @@ const httpCookies = "Quern-Cookies"
 
 // ServeJSON serves a request to a program's own route. It decodes the body into the pointer in, calls run,
 // and sends the reply or the error in the same form as a method's. The request's context should count the
-// route's writes; see callinfo.CountWrites.
-func ServeJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
+// route's writes; see callinfo.CountWrites. The request counts against the memory, which may be nil.
+func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run func() (any, error)) {
+	refused := admit.TooLarge(maxJSONBytes)
+	if r.ContentLength <= maxJSONBytes {
+		serve := func(w http.ResponseWriter, r *http.Request) { serveJSON(w, r, in, run) }
+		refused = withMemory(w, r, memory, listen.Call, listen.ConnBytes, http.HandlerFunc(serve))
+	}
+	if refused != nil {
+		writeRouteError(w, r, refused, false)
+	}
+}
+
+func serveJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
 	reply, err := runJSON(w, r, in, run)
 	if w.Header().Get("Set-Cookie") != "" {
 		w.Header().Set(httpCookies, "changed")
@@ -90,6 +102,9 @@ func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, er
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxJSONBytes))
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		return nil, admit.TooLarge(maxJSONBytes)
+	}
+	if counted, ok := r.Body.(*countedBody); ok && counted.refused != nil {
+		return nil, counted.refused
 	}
 	if err == nil {
 		err = decodeStrictly(body, in)
