@@ -90,6 +90,15 @@ groups:
             A handler panicked. Its call failed and changed nothing. The log contains the stack trace. Fix the handler,
             or report a bug if it belongs to a built-in kind.
 
+      - alert: QuernHandlerHangs
+        expr: increase(quern_shard_handlers_abandoned_total[10m]) + quern_shard_handlers_hanging > 0
+        labels: {severity: page}
+        annotations:
+          summary: "a handler does not return on {{ $labels.instance }}"
+          description: >-
+            "quern top" names the method and the keys, and the log contains the stack trace. Correct the program, or stop the method
+            with "quern grain block". Only a restart of the node ends the runs that were abandoned.
+
       - alert: QuernCommitsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quern_shard_commit_seconds_bucket[5m]))) > 0.1
         for: 5m
@@ -173,6 +182,14 @@ groups:
           summary: "a transaction has held a grain on {{ $labels.instance }} for more than 20 s"
           description: >-
             "quern top" names the grain and the transaction's home. Bring back the home's node or its store.
+
+      - alert: QuernGrainsBlocked
+        expr: quern_shard_blocks > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "grains or methods of {{ $labels.instance }} have been blocked for an hour"
+          description: '"quern grain blocks" lists the blocks. If one is no longer needed, run "quern grain unblock".'
 
       - alert: QuernGrainsPaused
         expr: quern_shard_paused > 0

@@ -46,6 +46,8 @@ func TestMain(m *testing.M) {
 		os.Exit(adderMain(pay))
 	case bankRole:
 		bankMain()
+	case hangerRole:
+		hangerMain()
 	case tenantRole:
 		tenantMain()
 	}
