@@ -142,6 +142,9 @@ func (a *Audit) Log(ctx context.Context, log *slog.Logger, c Call) {
 	if a.exempt != nil && a.exempt(c.Request) {
 		return
 	}
+	if a.namesMessage && c.Forwarded { // one line of the first node may stand for a thousand of these
+		return
+	}
 	result := "ok"
 	listed := maxListed
 	if c.Err != nil {
