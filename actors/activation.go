@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/blocks"
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/passes"
@@ -45,6 +46,8 @@ type activation struct {
 	passes        passes.Passes
 	troubles      troubles.Table
 	sweep         sweep.Sweep
+	suspects      suspects
+	crashes       crashes.Ledger
 	blocks        blocks.Set
 
 	owner *shard
@@ -78,6 +81,8 @@ func (s *shard) replaceActivation() {
 	a.shapes.init(s)
 	a.indexes.init(s)
 	a.troubles.Init(troubleHost{shardHost{a}}, s.rt.troubles)
+	a.suspects.init(s)
+	a.crashes.Init(crashHost{shardHost{a}}, &s.rt.crashes)
 	a.sweep.Init(sweepHost{shardHost{a}})
 	a.passes.Init(passHost{shardHost{a}}, s.rt.passes)
 	a.blocks.Init(shardHost{a}, s.screen.update)

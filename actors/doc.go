@@ -58,6 +58,7 @@
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	shapes*.go        the shapes of the node's kinds, on their way into the store
 //	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
+//	suspects*.go      runs that may crash the process; internal/crashes has their marks
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
 //	screen*.go        whether and where a handler may run; internal/blocks and internal/hangs have the reasons
 //	watches*.go       watchers and their events
@@ -90,7 +91,7 @@
 //	            grainFreed
 //	commit      startCommit, encode, onVerdict, committed,     hasChanges
 //	            rollback
-//	call        proceed, rewind, complete
+//	call        turnInDoubt, proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
 // invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation

@@ -296,6 +296,14 @@ func (gt *gate) markDirty(g *grain) {
 	}
 }
 
+// markMailOnly adds a grain to the next commit, without its state unless that has changed.
+func (gt *gate) markMailOnly(g *grain) {
+	if !g.is(dirty) {
+		gt.markDirty(g)
+		g.set(mailOnly)
+	}
+}
+
 // markChanged marks a grain dirty. The second argument is the size that the state had before the
 // change. The function is small enough to be inlined, and does nothing in the common case of a
 // small state that is already dirty. The states of user-defined kinds are Sizers, so every change

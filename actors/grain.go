@@ -56,6 +56,8 @@ const (
 	listed
 	// held means that a transaction has reserved the grain, so even reads have to wait; see extra.hold.
 	held
+	// doubted means that the grain's handlers may need a mark before they run; see suspects.watch.
+	doubted
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through

@@ -148,13 +148,17 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if c.arrival.number != 0 && s.mail.runEarlierFirst(g, c) { // or a series of holds would starve the messages
 		return
 	}
+	if !s.suspects.admit(g, c, hc.steps) {
+		return
+	}
 	s.transactions.capture(g, c, k)
 	if k.missed() {
 		k, _, _ = hs.compose(c, hc)
 		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k), openedMessage{})
-		return
+	} else {
+		hs.captured(g, c, k, hc)
 	}
-	hs.captured(g, c, k, hc)
+	s.crashes.End()
 }
 
 // mayAwait reports whether a Prepare may wait for a held grain. One that has arrived twice would wait for

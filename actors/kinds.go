@@ -46,6 +46,11 @@ func newKindInfo(k Kind) kindInfo {
 	return info
 }
 
+// hasUserCode reports whether any of the kinds is user-defined.
+func (t kindTable) hasUserCode() bool {
+	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.userCode })
+}
+
 // methodName returns the name of a command's method for error and log messages. For a user-defined
 // kind, the name comes from the request.
 func methodName(procedure string, command proto.Message) string {

@@ -10,9 +10,9 @@ import "time"
 
 // beginActivation starts the features' background work when the shard begins to serve.
 func (s *shard) beginActivation() {
+	s.crashes.Start(s.clock.seen())
 	s.timers.Start()
 	s.outbox.Load()
-	s.mail.start()
 	s.troubles.Start()
 	s.tasks.start()
 	s.collections.start()
@@ -89,7 +89,10 @@ func (s *shard) ownershipInDoubt() {
 
 // handoverBegins is the features' last chance to store something for the next owner. The handover
 // may still be canceled.
-func (s *shard) handoverBegins() { s.tasks.expectInterruption() }
+func (s *shard) handoverBegins() {
+	s.tasks.expectInterruption()
+	s.crashes.Disarm()
+}
 
 // nodeStopping ends the work that could delay a shutdown indefinitely. Turns continue.
 func (s *shard) nodeStopping() {
@@ -98,6 +101,7 @@ func (s *shard) nodeStopping() {
 	s.tasks.stop()
 	s.holds.stop()
 	s.transactions.stop()
+	s.crashes.Disarm()
 }
 
 // tick posts the periodic work that is due. It runs on the sweeper's goroutine.
@@ -174,6 +178,8 @@ func (s *shard) endActivation(err error) {
 	s.passes.Reset()
 	s.transactions.reset()
 	s.holds.reset()
+	s.crashes.Reset()
+	s.suspects.reset()
 	s.waits.reset()
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

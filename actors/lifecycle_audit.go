@@ -49,6 +49,7 @@ func (s *shard) audit() string {
 	s.dedup.audit(a)
 	s.transactions.audit(a)
 	s.holds.audit(a)
+	s.suspects.audit(a)
 	a.note(s.outbox.Audit(s.gate.busy(), auditLimit))
 	s.mail.audit(a)
 	s.tasks.audit(a)

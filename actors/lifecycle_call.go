@@ -2,7 +2,19 @@ package actors
 
 import "google.golang.org/protobuf/proto"
 
-// This file has the events of a call after its turn; see lifecycle.go.
+// This file has the events of a call; see lifecycle.go.
+
+// turnInDoubt replaces shard.turn for a call whose handler may have crashed a node, or has run with a mark. A
+// stored result is always returned.
+func (s *shard) turnInDoubt(g *grain, c *call) {
+	if c.finished {
+		s.crashes.Resume(&c.slow.mark)
+	} else if c.work == nil && (c.idempotencyKey == "" || !s.dedup.hasResult(g, c)) && !s.suspects.admit(g, c, nil) {
+		return
+	}
+	s.turn(g, c)
+	s.crashes.End()
+}
 
 // proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
 // shard is known to have been its owner. The result is a reply, or a slow handler that may now start.

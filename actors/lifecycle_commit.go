@@ -58,6 +58,7 @@ func (s *shard) encode(f *commit.Buffer) error {
 	s.tasks.encode()        // after the states, for the same reason
 	s.shapes.encode(f)
 	s.decisions.Encode(f)
+	s.crashes.Encode(f)
 	s.blocks.Encode(f)
 	return cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
 }
@@ -125,6 +126,7 @@ func (s *shard) committed() {
 	s.passes.Committed()
 	s.holds.committed()
 	s.decisions.Committed()
+	s.crashes.Committed()
 	s.blocks.Committed()
 	if resumed := s.outbox.Committed(); resumed {
 		s.timers.Again()
@@ -147,6 +149,7 @@ func (s *shard) rollback(err error) {
 	s.shapes.rollback()
 	s.passes.Rollback()
 	s.decisions.Rollback()
+	s.crashes.Rollback()
 	s.blocks.Rollback()
 	s.subscriptions.rollback()
 	s.timers.Rollback()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -31,10 +32,8 @@ const (
 	inboxMessages = 100_000
 	inboxBytes    = 64 << 20
 	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
-	// After orderedFailures failures, later messages from the same sender may overtake the failed
-	// message.
 	lastRetry       = int64(5 * time.Minute / time.Millisecond)
-	orderedFailures = 10
+	orderedFailures = record.OrderedFailures
 )
 
 // mail is the part that sends messages and delivers them to grains. Waiting messages are kept in
@@ -64,8 +63,6 @@ type mail struct {
 	// The sweeper reads restingNext.
 	resting     []restingInbox
 	restingNext atomic.Int64
-	// activated is when the shard began to serve, according to the shard's clock.
-	activated int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
 }
@@ -84,11 +81,6 @@ type sharedMail struct {
 	notices      notices
 	backlogs     troubles.Backlogs
 	dispatcher   dispatcher
-}
-
-// start is called when the shard begins to serve.
-func (ml *mail) start() {
-	ml.activated = ml.shard.clock.seen()
 }
 
 // changed reports whether messages need a commit even if no grain is dirty.
@@ -180,6 +172,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.bytes = msg.measure() + sent.Size
 		if sent.Due <= s.now() {
 			msg.chain = ml.pace.chain
+			msg.doubt = s.crashes.OfSent(sent, msg.chain)
 		}
 		switch {
 		case sent.Due == 0:
@@ -330,10 +323,7 @@ func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
 		msg.change = len(ib.changed)
 		s.gate.charge(msg.bytes + len(msg.GetName()) + len(msg.GetFailure()))
 	}
-	if !g.is(dirty) {
-		s.gate.markDirty(g)
-		g.set(mailOnly)
-	}
+	s.gate.markMailOnly(g)
 }
 
 // scheduleTurn queues a call that processes the grain's next message, unless such a call is

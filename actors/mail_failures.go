@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"slices"
 	"sync"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -19,7 +18,7 @@ const ListedTroubles = troubles.Listed
 func (r *Runtime) newTroubles(shards int) *troubles.Node {
 	return troubles.NewNode(troubles.Config{
 		Shards: shards, Paused: r.mail.startsPaused.Load, Log: r.log,
-		HasInboxes: slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.userCode }),
+		HasInboxes: r.kinds.hasUserCode(),
 	})
 }
 
@@ -57,17 +56,8 @@ func (ml *mail) noteFailures(g *grain, ib *inbox) {
 // cannot name all of that shard's inboxes that have such a message.
 func (r *Runtime) StuckInboxes() []*quernv1.StuckInboxes { return r.troubles.StuckInboxes(r.Serving) }
 
-// logSuspect logs a message, only once, if the message was due before the shard was activated.
-func (ml *mail) logSuspect(g *grain, msg *message) {
-	if msg.firstDue() < ml.activated && !msg.logged {
-		msg.logged = true
-		ml.logOverdue("running an overdue message; if the node crashes now, restart it with --paused", g, msg)
-	}
-}
-
 func (ml *mail) logOverdue(text string, g *grain, msg *message) {
-	at := kind.Address{Kind: g.kind.kind.Name(), Key: g.key}
-	ml.shard.rt.troubles.LogOverdue(context.Background(), text, at, &msg.MessageRecord)
+	ml.shard.rt.troubles.LogOverdue(context.Background(), text, g.storedAddress(), &msg.MessageRecord)
 }
 
 // notice identifies a line about a kind or a method that a node logs only once.

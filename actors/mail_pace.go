@@ -94,10 +94,15 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	default:
 		return false
 	}
+	ib.deferTurn(c)
+	return true
+}
+
+// deferTurn makes c the inbox's next turn.
+func (ib *inbox) deferTurn(c *call) {
 	c.assign(inboxTurn{}) // the timer, if any, has been dealt with
 	ib.called = true
 	ib.caller = c
-	return true
 }
 
 // cycleIsOver counts a turn, and reports whether the message must wait for the next cycle.

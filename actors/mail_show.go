@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/record"
@@ -41,6 +42,14 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	var id string
 	if err := json.Unmarshal(command.GetRequest(), &id); err != nil {
 		return false, failure.New(failure.InvalidField, "the request must be a message ID in double quotes")
+	}
+	if id == crashes.CallsID && command.GetMethod() == handles.GrainRetry {
+		reply.Reply = []byte("{}")
+		err := s.crashes.Release(g.storedAddress())
+		if err == nil {
+			s.gate.markMailOnly(g) // so that the reply waits for the commit
+		}
+		return false, err
 	}
 	if msg := ib.find(id); msg != nil {
 		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
@@ -120,6 +129,7 @@ func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 		ml.route(msg.forward(), ib)
 		return
 	}
+	crashes.Unpark(&msg.MessageRecord)
 	msg.NextAtMs = max(1, ml.shard.now())
 	ml.markChanged(g, msg)
 	ml.scheduleTurn(index, g)
@@ -208,7 +218,7 @@ func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 	case msg.waitsToLeave(g) && msg.GetTask() == nil:
 		one.Status = "reminder"
 	}
-	if at := msg.GetNextAtMs(); at != 0 && !msg.queued() {
+	if at := msg.GetNextAtMs(); at != 0 && !msg.queued() && !crashes.Parked(&msg.MessageRecord) {
 		due := time.UnixMilli(at).UTC()
 		one.DueAt = &due
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -149,13 +150,18 @@ func (ml *mail) scheduleNext(g *grain, ib *inbox, c *call) {
 }
 
 // take runs the handler of a message, or adopts the changes of the message's slow handler if that
-// handler has ended. It returns false if the handler is slow and has yet to run; c must then not be
-// completed.
+// handler has ended. It returns false if the handler has yet to run, because it is slow or needs a mark; c must
+// then not be completed.
 func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
 	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
 		ml.scheduleNext(g, ib, c)
 		return true
+	}
+	if !c.finished && (g.is(doubted) || msg.doubt != crashes.Trusted || s.crashes.MayDoubt(&msg.MessageRecord)) {
+		if verdict := s.suspects.admitMessage(g, ib, msg, c); verdict != crashes.Proceed {
+			return verdict == crashes.Refuse
+		}
 	}
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
 	var opened openedMessage
@@ -166,7 +172,6 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 			msg.Failure = cmp.Or(msg.GetFailure(), "its handler did not return")
 			ml.markChanged(g, msg) // store the last failure, since this run may not return either
 		}
-		ml.logSuspect(g, msg)
 		opened = ml.beginRun(msg, c)
 		ib.update(msg)
 		if ml.isRunaway(msg) {
@@ -194,6 +199,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 			c = s.splitOff(c, inboxTurn{})
 		}
 		s.waits.beginSlow(g, c, waits, opened)
+		s.crashes.End()
 		return false
 	}
 	if c.finished {
@@ -207,6 +213,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	}
 	s.effects.apply(s, g, changed, before)
 	ml.pace.chain = 0
+	s.crashes.End()
 	ml.scheduleNext(g, ib, c)
 	if opened.value != nil {
 		opened.value.Close()

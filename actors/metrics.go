@@ -104,6 +104,7 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	}
 	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.troubles.Counts(); return float64(refused) })
 	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubles.Counts(); return float64(failing) })
+	set.NewGauge(metricPrefix+"crashing_calls", func() float64 { return float64(len(r.CrashingCalls())) })
 	set.NewGauge(metricPrefix+"backlogged_grains", func() float64 { return float64(r.mail.backlogs.Len()) })
 	set.NewGauge(metricPrefix+"held_grains", func() float64 { return float64(r.heldGrains()) })
 	set.NewGauge(metricPrefix+"oldest_hold_seconds", func() float64 { return r.OldestHold().Seconds })

@@ -152,7 +152,7 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	if index < 0 {
 		return r.fillUnserved(op)
 	}
-	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain {
+	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain && !op.Info.IsResent() {
 		c := r.pools.calls.get()
 		c.plain, c.userCode = true, r.kinds[index].userCode
 		c.kindIndex, c.readOnly = index, op.ReadOnly

@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/budget"
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/host"
@@ -106,6 +107,8 @@ type Config struct {
 	// Paused pauses the grains of each shard that this runtime activates, before any message is
 	// delivered. The grains stay paused until [Runtime.ResumeGrains] is called.
 	Paused bool
+	// CountsCrashes makes the shards find and stop the handlers that crash the process; see internal/crashes.
+	CountsCrashes bool
 	// Leased makes each shard serve only under a lease; see [Runtime.Serve]. A leased runtime
 	// rejects [Runtime.Activate].
 	Leased bool
@@ -245,6 +248,7 @@ type Runtime struct {
 	taskSlots  slots.Pool
 	passes     *passes.Node
 	troubles   *troubles.Node
+	crashes    crashes.Node
 	hangs      *hangs.Node
 	unrecorded inspect.Unrecorded // see shapes
 
@@ -320,6 +324,8 @@ func New(cfg Config) (*Runtime, error) {
 	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
+	r.crashes.Enabled = cfg.CountsCrashes && r.gated && r.kinds.hasUserCode()
+	r.crashes.Process = r.process
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.leases = lease.Rules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}

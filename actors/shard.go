@@ -260,6 +260,10 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if c.arrival.number != 0 && c.work == nil && !c.finished && s.mail.runEarlierFirst(g, c) {
 		return
 	}
+	if g.is(doubted) || c.finished || c.info.IsResent() {
+		s.turnInDoubt(g, c)
+		return
+	}
 	s.turn(g, c)
 }
 

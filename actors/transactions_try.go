@@ -3,13 +3,13 @@ package actors
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -220,6 +220,9 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 		}
 		o, in := holdOperation(s.rt.kinds[p.kindIndex].kind.Name(), p.key)
 		o.Info = c.info
+		if t.pause > 0 { // an earlier try got no reply
+			o.Info = c.info.AsResent()
+		}
 		in.Step = &quernv1.HoldRequest_Prepare{Prepare: request}
 		ops[i] = o
 	}
@@ -332,7 +335,7 @@ func (tx *transactions) prepared(t *transaction, try uint64, parties []*party, o
 			t.refuse(out.GetStep(), record.RefusalOf(out.GetRefusal()))
 		case err == nil:
 			t.first = cmp.Or(t.first, p)
-		case hinders(err):
+		case decisions.Hinders(err):
 			t.first, hindered = p, true
 		case failed == nil:
 			failed = blame(c.steps, int(p.steps[0]), err)
@@ -360,17 +363,6 @@ func (t *transaction) refuse(step uint32, err error) {
 	if t.refusal == nil || step < t.refusedStep {
 		t.refusal, t.refusedStep = err, step
 	}
-}
-
-// hinders reports whether an error only says that a party could not be reached in time. Such an error is
-// not the transaction's: the caller would look for another home, or take the outcome for unknown.
-func hinders(err error) bool {
-	for _, reason := range []failure.Reason{failure.NotOwner, failure.Moving, failure.Stopping, failure.Unreachable} {
-		if errors.Is(err, reason) {
-			return true
-		}
-	}
-	return failure.OutcomeOf(err) == failure.Unknown && !errors.Is(err, failure.Internal)
 }
 
 // pauseTries ends the try, and gives the call another turn after a pause. The pause lets a slow

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -45,7 +46,11 @@ func (tx *transactions) turn(own *grain, c *call) {
 			return
 		}
 	}
-	tx.decidingTurn(own, c)
+	called := slices.IndexFunc(c.steps, func(st Step) bool { return st.Call != nil && st.Grain != nil }) // in this turn
+	if called < 0 || s.suspects.admit(grainOf(&c.steps[called]), c, c.steps) {
+		tx.decidingTurn(own, c)
+		s.crashes.End()
+	}
 }
 
 // begin gives a transaction its age, its deadline and its ID.

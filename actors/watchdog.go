@@ -99,6 +99,7 @@ func (wd *watchdog) loseHandler(run *hangs.Run, after time.Duration) {
 	s.current = nil
 	s.needsFlush = true
 	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
+	s.crashes.Abandon()
 	s.collections.abandon()
 	s.effects.abandon()
 	if c == nil {

@@ -59,7 +59,7 @@ func TestStartPaused(t *testing.T) {
 	}
 }
 
-// TestOverdueMessagesAreLogged checks that a node logs a bounded number of overdue messages for
+// TestOverdueMessagesAreLogged checks that a paused node logs a bounded number of overdue messages for
 // each method at startup, and does not log messages that become due later.
 func TestOverdueMessagesAreLogged(t *testing.T) {
 	t.Parallel()
@@ -74,9 +74,9 @@ func TestOverdueMessagesAreLogged(t *testing.T) {
 		r.stop()
 		pass(time.Minute)
 		var log mailLog
-		newRigWith(t, actors.Config{Store: store, Logger: log.logger()}, s.kind())
+		newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
 		pass(3 * time.Minute)
-		if n := strings.Count(log.String(), "running an overdue message"); n != 20 || s.count("ring") != 51 {
+		if n := strings.Count(log.String(), "overdue message is waiting"); n != 20 || s.count("ring") != 0 {
 			t.Errorf("%d reminders have run, and %d are in the log:\n%s", s.count("ring"), n, &log)
 		}
 	})

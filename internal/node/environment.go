@@ -64,6 +64,9 @@ type Authority interface {
 }
 
 func (e Environment) withDefaults() Environment {
+	if e.FS == nil && e.Store == nil && e.Runtime == nil { // no handler causes the crashes of a simulated machine
+		e.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
+	}
 	if e.FS == nil {
 		e.FS = vfs.Default
 	}

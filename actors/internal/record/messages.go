@@ -13,6 +13,9 @@ import (
 // KeepsFailing is the number of failures at which a message needs an operator's attention.
 const KeepsFailing = 3
 
+// OrderedFailures is the number of failures after which later messages of the same sender may overtake a message.
+const OrderedFailures = 10
+
 // MessageID returns the ID under which operators see a message.
 func MessageID(m *storev1.MessageRecord) string {
 	return strconv.FormatUint(uint64(m.GetOriginShard()), 10) + "-" + strconv.FormatUint(m.GetOriginNumber(), 36)

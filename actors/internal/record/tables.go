@@ -32,6 +32,7 @@ var tables = []struct {
 	{TableIndex, UserKindsOnly}, // its values follow from the states, and change in the same commits
 	{TableMarker, UserKindsOnly},
 	{TableBlocks, 0},
+	{TableCrashes, 0},
 	{TableGarbage, 0},
 	{TableLineage, 0},
 	{TableLost, 0},

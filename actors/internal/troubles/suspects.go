@@ -11,11 +11,8 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// A handler can crash the process in ways that cannot be recovered, such as a stack overflow or a
-// panic in a goroutine that the handler started. The handler's message is then still stored, and is
-// overdue when the shard is next activated, here or on another node. Each overdue message is
-// therefore logged before its handler runs. If a node dies at startup, the last lines of the node's
-// log name the messages that may have caused the crash.
+// A node that starts paused logs its overdue messages, and any node logs the tasks that were running during a
+// crash. Those lines name the handlers that may have crashed the process.
 
 // suspectsLogged is the number of overdue messages that are logged at level Info, per method and
 // per minute. Further overdue messages are logged at level Debug, because many messages are overdue

@@ -61,6 +61,8 @@ type Facts struct {
 	Hangs        []actors.Hang
 	Blocks       []actors.Block
 	Logged       []problem.Problem
+	// CrashingCalls are refused because they have crashed nodes.
+	CrashingCalls []actors.CrashingCall
 	// ClientBytes is the memory of connections, requests and watches. ClientLimit is 0 if it has no limit.
 	ClientBytes, ClientLimit int64
 
@@ -136,6 +138,10 @@ func (f *Facts) Findings() []*quernv1.Finding {
 	}
 	if f.StuckPass != "" {
 		found.add(false, "", `Correct the grain or the program. The node tries again every minute, and "quern grain kinds" shows which indexes cannot be queried until then.`, "%s", f.StuckPass)
+	}
+	for _, c := range f.CrashingCalls {
+		crashing := found.add(true, "QuernCallCrashes", c.Remedy(), "a call of %s on %s/%s crashes the node, and is refused", c.Method, c.Kind, c.Key)
+		crashing.Kind, crashing.Key = c.Kind, c.Key
 	}
 	for _, r := range f.Runaways {
 		runaway := found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/actors"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -32,8 +33,28 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 		`List the messages with "quern grain list --stuck", then run "quern grain retry" or "quern grain drop".`)
 	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d",
 		`Run "quern grain list --stuck" to see the errors. Fix the handler, or run "quern grain drop".`)
+	found = append(found, parkedFindings(nodes)...)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
 		"shards whose messages have not been counted yet: %d", "The messages are being read from the store. Check again in a moment.")
+	return found
+}
+
+// namedParked is the number of parked messages that get a finding of their own.
+const namedParked = 5
+
+// parkedFindings names the messages that have crashed nodes.
+func parkedFindings(nodes []*quernv1.NodeActivity) (found findings) {
+	for _, node := range nodes {
+		for _, t := range node.GetTroubles() {
+			why, parked := strings.CutPrefix(t.GetWhy(), actors.ParkedText)
+			if parked && len(found) < namedParked {
+				f := found.add(true, alertMessages, `Fix the handler, and then run "quern grain retry --all --error CRASHES_NODE".`,
+					"a message to %s/%s crashes the node: %s", t.GetKind(), t.GetKey(), why)
+				f.Nodes = []string{node.GetNode()}
+				f.Kind, f.Key = t.GetKind(), t.GetKey()
+			}
+		}
+	}
 	return found
 }
 

@@ -48,6 +48,8 @@ func TestMain(m *testing.M) {
 		bankMain()
 	case hangerRole:
 		hangerMain()
+	case bombRole:
+		bombMain()
 	case tenantRole:
 		tenantMain()
 	}

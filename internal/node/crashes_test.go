@@ -1,0 +1,251 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+var (
+	detonate       = grains.Write[bool, int]("Mine", "Detonate")
+	detonateSlowly = grains.Write[bool, int]("Mine", "DetonateSlowly")
+	layMine        = grains.Write[string, int]("Mine", "Lay")
+	layMineSlowly  = grains.Write[string, int]("Mine", "LaySlowly")
+	readMine       = grains.Read[int, int]("Mine", "Count")
+)
+
+// minefield runs a node whose handlers can crash it. After such a crash, the store takes no commit until
+// the node has been replaced.
+type minefield struct {
+	t       *testing.T
+	n       *node.Node
+	store   *faultstore.Store
+	crashed atomic.Bool
+	defused atomic.Bool
+	crashes int
+}
+
+func (m *minefield) detonate(n *int, live bool) (int, error) {
+	if live && !m.defused.Load() {
+		m.store.OnCommit(faultstore.Refuse)
+		m.crashed.Store(true)
+		return 0, errors.New("the process has ended")
+	}
+	*n++
+	return *n, nil
+}
+
+func (m *minefield) open() {
+	lay := func(t *grains.Turn, how string) (int, error) {
+		switch how {
+		case "reminder":
+			detonate.Send(t, t.Key(), true, grains.After(time.Minute))
+		case "backlog":
+			for i := range 100 {
+				detonate.Send(t, "culprit", i == 70)
+			}
+		default:
+			detonate.Send(t, "culprit", true)
+		}
+		return 0, nil
+	}
+	mines := grains.New("Mine",
+		grains.OnWrite(detonate, func(n *int, _ *grains.Turn, live bool) (int, error) { return m.detonate(n, live) }),
+		grains.OnWrite(detonateSlowly, func(n *int, _ *grains.SlowTurn, live bool) (int, error) { return m.detonate(n, live) }),
+		grains.OnWrite(layMine, func(_ *int, t *grains.Turn, how string) (int, error) { return lay(t, how) }),
+		grains.OnWrite(layMineSlowly, func(_ *int, t *grains.SlowTurn, _ string) (int, error) {
+			detonate.Send(t, "culprit", true)
+			return 0, nil
+		}),
+		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
+	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{mines}, Logger: slog.New(slog.DiscardHandler)}
+	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes = true }}
+	var err error
+	m.n, err = node.OpenIn(m.t.Context(), cfg, env)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+// restart waits, and replaces the node if it has crashed by then.
+func (m *minefield) restart(after time.Duration) bool {
+	for end := time.Now().Add(after); time.Now().Before(end) && !m.crashed.Load(); {
+		time.Sleep(time.Second)
+	}
+	if !m.crashed.Load() {
+		return false
+	}
+	m.crashes++
+	if m.crashes > 3 {
+		m.t.Fatal("the node has crashed four times")
+	}
+	_ = m.n.Close(m.t.Context()) // the store refuses its commits
+	m.crashed.Store(false)
+	m.store.OnCommit(nil)
+	m.open()
+	return true
+}
+
+// call sends a call again after each crash that has left it without a result, as a client does.
+func (m *minefield) call(try func(context.Context, *node.Node) error) error {
+	ctx := m.t.Context()
+	for {
+		err := try(ctx, m.n)
+		if !m.restart(time.Second) || err == nil {
+			return err
+		}
+		ctx = callinfo.With(m.t.Context(), &callinfo.Info{Resent: true})
+	}
+}
+
+func (m *minefield) retry(id string) {
+	m.t.Helper()
+	m.defused.Store(true)
+	command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: handles.GrainRetry, Request: []byte(`"` + id + `"`), Encoding: quernv1.Encoding_ENCODING_JSON}
+	if err := m.n.Invoke(m.t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *minefield) wantCount(want int) {
+	m.t.Helper()
+	m.restart(5 * time.Second)
+	if got, err := readMine.Call(m.t.Context(), m.n, "culprit", 0); got != want || err != nil {
+		m.t.Fatalf("the grain has counted %d, %v; want %d", got, err, want)
+	}
+}
+
+func inMinefield(t *testing.T, name string, test func(*testing.T, *minefield)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			m := &minefield{t: t, store: faultstore.Durable(2)}
+			m.open()
+			defer func() { _ = m.n.Close(t.Context()) }()
+			time.Sleep(40 * time.Second) // so that the first crash finds no marks
+			test(t, m)
+		})
+	})
+}
+
+func TestCallThatCrashesTheNodeIsRefused(t *testing.T) {
+	t.Parallel()
+	inTxn := func(home string) func(context.Context, *node.Node) error {
+		return func(ctx context.Context, n *node.Node) error {
+			txn := handles.NewTxn(n, home)
+			detonate.In(txn, "culprit", true)
+			return txn.Commit(ctx)
+		}
+	}
+	for name, try := range map[string]func(context.Context, *node.Node) error{
+		"ordinary": func(ctx context.Context, n *node.Node) error {
+			_, err := detonate.Call(ctx, n, "culprit", true)
+			return err
+		},
+		"slow": func(ctx context.Context, n *node.Node) error {
+			_, err := detonateSlowly.Call(ctx, n, "culprit", true)
+			return err
+		},
+		"retried by the program": func(_ context.Context, n *node.Node) error {
+			_, err := detonate.Call(context.Background(), n, "culprit", true)
+			return err
+		},
+		"in the home": inTxn("culprit"),
+		"in a hold":   inTxn(elsewhere),
+	} {
+		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			err := m.call(try)
+			if !errors.Is(err, failure.HandlerFailed) || m.crashes != 3 || !strings.Contains(err.Error(), "has crashed nodes") {
+				t.Fatalf("after %d crashes, the call returned %v", m.crashes, err)
+			}
+			time.Sleep(40 * time.Second)
+			if _, err := detonate.Call(t.Context(), m.n, "culprit", false); err != nil {
+				t.Errorf("another request to the same method: %v", err)
+			}
+			if err := m.call(try); !errors.Is(err, failure.HandlerFailed) {
+				t.Errorf("an equal call returned %v", err)
+			}
+			if found := problemsOf(t, m.n); !strings.Contains(found, "Mine/Detonate") || !strings.Contains(found, "culprit") {
+				t.Errorf("the findings do not name the call: %s", found)
+			}
+			m.retry("calls")
+			if err := m.call(try); err != nil || strings.Contains(problemsOf(t, m.n), "crashes") {
+				t.Errorf("after the release, the call returned %v, or is still reported", err)
+			}
+			m.wantCount(2)
+		})
+	}
+}
+
+func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
+	t.Parallel()
+	lays := func(key, how string) func(context.Context, *node.Node) error {
+		return func(ctx context.Context, n *node.Node) error {
+			_, err := layMine.Call(ctx, n, key, how)
+			return err
+		}
+	}
+	for name, row := range map[string]struct {
+		lay           func(context.Context, *node.Node) error
+		before, after int // the harmless messages around the bad one
+	}{
+		"in the shard":   {lay: lays("culprit", "")},
+		"between shards": {lay: lays(elsewhere, "")},
+		"reminder":       {lay: lays("culprit", "reminder")},
+		"in a backlog":   {lay: lays(elsewhere, "backlog"), before: 70, after: 29},
+		"from a slow handler": {lay: func(ctx context.Context, n *node.Node) error {
+			_, err := layMineSlowly.Call(ctx, n, "culprit", "")
+			return err
+		}},
+		"from a hold": {lay: func(ctx context.Context, n *node.Node) error {
+			txn := handles.NewTxn(n, elsewhere).IdempotencyKey("once")
+			layMine.In(txn, "culprit", "")
+			return txn.Commit(ctx)
+		}},
+	} {
+		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			if err := m.call(row.lay); err != nil {
+				t.Fatal(err)
+			}
+			for restarted := true; restarted; {
+				restarted = m.restart(70 * time.Second)
+			}
+			m.wantCount(row.before)
+			m.restart(5 * time.Minute)
+			m.wantCount(row.before + row.after)
+			stuck, err := m.n.ListStuck(t.Context(), new(quernv1.MessageServiceListRequest))
+			if err != nil || len(stuck.GetMessages()) != 1 || !strings.Contains(stuck.GetMessages()[0].GetError(), "CRASHES_NODE: Mine/Detonate") {
+				t.Fatalf("after %d crashes, the stuck messages are %v, %v", m.crashes, stuck, err)
+			}
+			if found := problemsOf(t, m.n); !strings.Contains(found, "Mine/culprit crashes the node: Mine/Detonate") {
+				t.Errorf("the findings do not name the message: %s", found)
+			}
+			m.retry(stuck.GetMessages()[0].GetRef().GetId())
+			m.wantCount(row.before + row.after + 1)
+		})
+	}
+}
+
+// elsewhere is a key that is not in the shard of the key "culprit".
+var elsewhere = func() string {
+	key := "a"
+	for keyspace.Shard(key, 2) == keyspace.Shard("culprit", 2) {
+		key += "a"
+	}
+	return key
+}()
