@@ -357,7 +357,8 @@ func (ml *mail) refusalKept(g *grain, msg *message) {
 	s := ml.shard
 	s.counts.kept.Add(1)
 	why := record.RefusalOf(msg.GetRefusal())
-	s.rt.log.Warn(fmt.Sprintf("%s's %s to %s was refused (%s) and needs attention; see quern grain show", //nolint:sloglint // says what to look for
+	log := s.rt.troubles.Log("kept", msg.GetKind(), msg.GetMethod())
+	log.Warn(fmt.Sprintf("%s's %s to %s was refused (%s) and needs attention; see quern grain show", //nolint:sloglint // says what to look for
 		g.key, msg.GetMethod(), msg.GetKey(), cmp.Or(string(why.Refusal()), why.Reason.String())),
 		slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetKind()+"/"+msg.GetMethod()), slog.String("to", msg.GetKey()), slog.Any("err", why))
 }
@@ -371,7 +372,8 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	if n != 1 && n != orderedFailures {
 		return
 	}
-	log := s.rt.log.With(slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.String("from", msg.GetFromKey()))
+	log := s.rt.troubles.Log("failed", g.kind.kind.Name(), msg.GetMethod())
+	log = log.With(slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.String("from", msg.GetFromKey()))
 	if msg.awaitsMethod() {
 		log.Warn("message is waiting for a method that this node does not have")
 		return

@@ -115,7 +115,10 @@ func blame(steps []Step, i int, err error) error {
 		return failure.Wrap(err, failure.HandlerFailed, "%s[%d] cannot be part of a transaction; nothing was done", list, i-first)
 	}
 	named := *e
-	named.Message = fmt.Sprintf("%s[%d]: %s", list, i-first, e.Message)
+	named.Message = fmt.Sprintf("%s[%d]", list, i-first)
+	if e.Message != "" {
+		named.Message += ": " + e.Message
+	}
 	return &named
 }
 

@@ -80,7 +80,7 @@ func RefusalOf(r *storev1.Refusal) *failure.Error {
 // FailureText returns the text under which the error of a handler is stored.
 func FailureText(err error) string {
 	if e, ok := err.(*failure.Error); ok {
-		return e.Reason.String() + ": " + e.Message
+		return strings.TrimSuffix(e.Reason.String()+": "+e.Message, ": ")
 	}
 	return err.Error()
 }

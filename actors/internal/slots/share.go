@@ -1,6 +1,10 @@
 package slots
 
-import "time"
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/logquota"
+)
 
 const (
 	// shareFactor is how many slots a task may have for each one that it leaves free.
@@ -19,8 +23,8 @@ type Task struct {
 	// Kind and Name identify the task. Both are empty for the attempts whose task is unknown.
 	Kind, Name string
 
-	logs  [troubles]logQuota // each has its own mutex
-	lines [2]Line            // for first attempts and for retries
+	logs  [troubles]logquota.Quota // each has its own mutex
+	lines [2]Line                  // for first attempts and for retries
 	used  int
 	// spent is the number of credits that were missing at the time earned.
 	spent  float64

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/logquota"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/workers"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -40,6 +41,12 @@ type Node struct {
 	tables   []atomic.Pointer[Table] // of each shard's current activation
 	pending  chan struct{}           // signals that a survey is pending
 	suspects suspects
+	logs     logquota.Set
+}
+
+// Log returns the logger for one line about an event that an outage could cause for every message to a method.
+func (n *Node) Log(event, kind, method string) *slog.Logger {
+	return n.logs.Limit(logquota.Topic{Event: event, Kind: kind, Method: method}, n.cfg.Log)
 }
 
 // NewNode returns a Node. Surveys wait until Run is called.
