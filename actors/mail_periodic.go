@@ -33,7 +33,7 @@ const scheduleRetry = 60_000
 func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
 	s := ml.shard
 	named := ib.agenda.appendNamed(nil, sent.Name)
-	if len(named) != 1 || !named[0].hasTicksOf(sent, cmp.Or(sent.Ran.At, s.now())) {
+	if len(named) != 1 || !named[0].hasTicksOf(sent, cmp.Or(sent.Ran.At, s.clock.seen())) {
 		return false
 	}
 	msg, method := named[0], kind.TickPrefix+sent.Method
@@ -69,14 +69,14 @@ func (g *grain) hasSlowHandler(method string) bool {
 }
 
 // hasTicksOf reports whether the message is a periodic reminder that has the same future ticks as a
-// newly sent one.
+// newly sent one. The time must be that of a handler, which can be later than the time of its batch.
 func (msg *message) hasTicksOf(sent *kind.Message, now int64) bool {
 	if msg.GetRepeat().GetSchedule() != sent.Schedule || sent.Start == kind.StartAfresh {
 		return false
 	}
 	due := msg.GetDueAtMs()
-	if due == sent.Due {
-		return true
+	if due == sent.Due || sent.Start == kind.StartAnyTime { // sent.Due is then the next tick, as the handler has seen it
+		return due <= sent.Due
 	}
 	ticks, err := schedule.Parse(sent.Schedule)
 	if err != nil {
@@ -86,7 +86,7 @@ func (msg *message) hasTicksOf(sent *kind.Message, now int64) bool {
 	if second.After(ticks.Next(time.UnixMilli(now))) {
 		return false // one of the two reminders leaves out the next tick
 	}
-	return sent.Start == kind.StartAnyTime || ticks.Latest(first, second).Equal(second)
+	return ticks.Latest(first, second).Equal(second)
 }
 
 // beginTick moves a periodic reminder to the latest tick that is due, unless the handler has
