@@ -25,11 +25,6 @@ type watchdog struct {
 	wary  bool // the last result of hangs.Node.Wary of which the shard was told
 }
 
-func (wd *watchdog) init(s *shard) {
-	wd.shard = s
-	wd.timer.Init(s.rt.hangs, s.turnArg.Outside)
-}
-
 // check detaches a handler that runs for too long. The sweeper calls this method.
 func (wd *watchdog) check(now time.Time) {
 	s := wd.shard
@@ -37,13 +32,13 @@ func (wd *watchdog) check(now time.Time) {
 		wd.wary = wary
 		s.box.post(s.screen.update)
 	}
-	if run, after := wd.timer.Check(now.Sub(clockOrigin)); run != nil {
+	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, now.Sub(clockOrigin)); run != nil {
 		wd.loseHandler(run, after)
 	}
 }
 
 // returned is called when a detached handler ends; see hangs.Watchdog.Returned.
-func (wd *watchdog) returned(last uint64) { wd.timer.Returned(last) }
+func (wd *watchdog) returned(last uint64) { wd.timer.Returned(wd.shard.rt.hangs, last) }
 
 // handlerWasLong logs a handler that blocked its shard for too long, once the handler has returned.
 func (wd *watchdog) handlerWasLong() {

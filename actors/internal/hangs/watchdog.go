@@ -20,10 +20,8 @@ const (
 )
 
 // Watchdog times the calls that one shard makes into the program's code. All times are offsets from one
-// origin, which the caller chooses.
+// origin, which the caller chooses. The zero value is ready to use.
 type Watchdog struct {
-	node  *Node
-	calls *kind.Outside
 	call  uint64       // the number of the call that Check has last seen
 	since atomic.Int64 // when Check first saw that call
 
@@ -36,16 +34,10 @@ type lostRun struct {
 	call uint64
 }
 
-// Init prepares a Watchdog.
-func (w *Watchdog) Init(n *Node, calls *kind.Outside) {
-	w.node = n
-	w.calls = calls
-}
-
 // Check takes the shard away from a call that has passed its limit, and returns that call's run and the limit. The
 // caller then owns the shard, and must abandon the run. Otherwise the run is nil. Only one goroutine may call Check.
-func (w *Watchdog) Check(now time.Duration) (_ *Run, limit time.Duration) {
-	running := w.calls.Running()
+func (w *Watchdog) Check(n *Node, calls *kind.Outside, now time.Duration) (_ *Run, limit time.Duration) {
+	running := calls.Running()
 	if running == 0 {
 		return nil, 0
 	}
@@ -55,15 +47,15 @@ func (w *Watchdog) Check(now time.Duration) (_ *Run, limit time.Duration) {
 		return nil, 0
 	}
 	if w.Took(now) >= longAfter {
-		w.calls.Note(running)
+		calls.Note(running)
 	}
 	limit = LostAfter
-	if w.node.Wary() {
+	if n.Wary() {
 		limit = lostAgainAfter
 	}
 	w.mu.Lock() // so that Returned finds the run, however soon the call returns
 	defer w.mu.Unlock()
-	if w.Took(now) < limit || !w.calls.Take(running) {
+	if w.Took(now) < limit || !calls.Take(running) {
 		return nil, 0
 	}
 	run := &lostRun{call: running}
@@ -76,11 +68,11 @@ func (w *Watchdog) Took(now time.Duration) time.Duration { return now - time.Dur
 
 // Returned is called by the goroutine of a call that was taken, when that call ends. The argument is the number of
 // the last call before its turn.
-func (w *Watchdog) Returned(last uint64) {
+func (w *Watchdog) Returned(n *Node, last uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if at := slices.IndexFunc(w.lost, func(run *lostRun) bool { return run.call > last }); at >= 0 {
-		w.node.End(&w.lost[at].Run)
+		n.End(&w.lost[at].Run)
 		w.lost = slices.Delete(w.lost, at, at+1)
 	}
 }
