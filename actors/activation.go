@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/outbox"
+	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/actors/internal/sweep"
 	"github.com/quern-io/quern/actors/internal/timers"
@@ -25,6 +26,7 @@ import (
 type activation struct {
 	residents     residents
 	gate          gate
+	processors    overload.Shard[*queuedCall]
 	waits         waits
 	replies       replies
 	transitions   transitions
@@ -64,6 +66,7 @@ func (s *shard) replaceActivation() {
 	a.residents.init(s)
 	a.waits.init(s)
 	a.gate.init(s, a)
+	a.processors.Init(processorHost{a}, &s.rt.overload)
 	a.replies.init(s)
 	a.watches.init(s)
 	a.timers.Init(timerHost{shardHost{a}}, &s.backlog)

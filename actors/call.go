@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -67,14 +68,16 @@ type common struct {
 	// userCode is set if the handler belongs to the user's program and so may never return. Other
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
-	needs     needs // of the work; 0 for an operation
-	admitted  bool  // the call was admitted before it had to wait
-	wrote     bool  // the call's turn changed something, or must not be repeated for another reason
-	hosts     bool  // the submitting goroutine may run any handler
-	finished  bool  // the call's slow handler has finished; see rare.slow
-	numbered  bool  // the call's result was stored in its session, or replayed from the session
-	readOnly  bool  // the call must not change any state
-	reruns    uint8 // how often the call ran on a state that was then rolled back
+	needs     needs           // of the work; 0 for an operation
+	admitted  bool            // the call was admitted before it had to wait
+	wrote     bool            // the call's turn changed something, or must not be repeated for another reason
+	hosts     bool            // the submitting goroutine may run any handler
+	finished  bool            // the call's slow handler has finished; see rare.slow
+	numbered  bool            // the call's result was stored in its session, or replayed from the session
+	readOnly  bool            // the call must not change any state
+	reruns    uint8           // how often the call ran on a state that was then rolled back
+	granted   bool            // the call has waited for a processor, and has got one
+	place     overload.Number // in the queues for processors
 	kindIndex int
 	done      op.Completer // receives the result if no caller blocks on the call
 	grain     *grain       // the grain that the call keeps resident, or whose commit the call's reply waits for

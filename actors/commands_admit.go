@@ -14,7 +14,7 @@ import (
 // session or the idempotency key, if any, that keeps the result. Otherwise g is nil.
 func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g, client *grain, id string) {
 	b := r.slice.batch
-	if c.method == nil || b.replyBytes.Load() > batchReplies {
+	if c.method == nil || b.replyBytes.Load() > batchReplies || s.rt.overload.Costly(c.method.kind) {
 		return nil, nil, ""
 	}
 	allowed := readyFlags

@@ -106,7 +106,7 @@ func TestBlockedHandlerInABatch(t *testing.T) {
 		}
 		b.singles(handles.Session{}, sleeps(0)...)
 		for pause := range 20 {
-			synctest.Wait()
+			pass(3 * time.Second) // the kind must not become costly, or its commands would leave their batches
 			b.submit(b.batch(handles.Session{}, sleeps(0))).next(2)
 			pass(time.Duration(pause) * time.Millisecond / 2)
 			began, c := time.Now(), b.batch(handles.Session{}, sleeps(20*time.Millisecond))

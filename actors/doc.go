@@ -45,6 +45,7 @@
 //	ownership*.go     phase, epoch and lease; replies that wait for proof of ownership
 //	gate*.go          the next commit and the one in flight; replies that wait for them
 //	residents*.go     grains in memory, their loads and their eviction
+//	processors.go     calls and messages of costly kinds that wait for a processor; see internal/overload
 //	mail*.go          messages between grains: inboxes (not mailbox.go); internal/outbox has the outbox
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls and slow handlers
@@ -91,7 +92,7 @@
 //	            grainFreed
 //	commit      startCommit, encode, onVerdict, committed,     hasChanges
 //	            rollback
-//	call        turnInDoubt, proceed, rewind, complete
+//	call        intercept, turnInDoubt, proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
 // invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation
@@ -113,6 +114,8 @@
 //	count    limit             the calls wait for
 //	waiting  Config.WaitLimit  the epoch, a load, room in the next commit, a commit, or proof of ownership
 //	parked   Config.ParkLimit  a wake-up, a slow handler, or the end of a hold
+//
+// A call that waits for a processor is in neither count. Config.QueueLimit bounds those calls; see processors.go.
 //
 // A part with a queue adds the queue's length to the totals in its method audit, and empties the queue in
 // its method reset.

@@ -124,6 +124,9 @@ func (s *shard) tick(now time.Time) {
 		a.post(a.tasks.sweep)
 	}
 	s.watchdog.check(now)
+	if a.processors.SweepDue() {
+		a.post(a.processors.Sweep)
+	}
 	if a.waits.overdue(elapsed) {
 		a.post(a.waits.endOverdue)
 	}
@@ -146,7 +149,8 @@ func (s *shard) tick(now time.Time) {
 
 // quiet reports whether no call and no commit is in progress.
 func (s *shard) quiet() bool {
-	return s.waiting.len() == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle()
+	return s.waiting.len() == 0 && s.box.ready.n+s.box.yielded.n == 0 && !s.waits.anySlow() && s.replies.empty() && s.gate.idle() &&
+		!s.processors.Busy()
 }
 
 // inProgress reports whether the shard has work that will continue without further calls. The
@@ -182,6 +186,7 @@ func (s *shard) endActivation(err error) {
 	s.suspects.reset()
 	s.waits.reset()
 	s.collections.reset()
+	processorHost{s.activation}.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains
 }
 

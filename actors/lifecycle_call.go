@@ -16,6 +16,11 @@ func (s *shard) turnInDoubt(g *grain, c *call) {
 	s.crashes.End()
 }
 
+// intercept reports whether a feature has queued or failed a call that is about to run the user's handlers.
+func (s *shard) intercept(c *call) bool {
+	return (c.admitted || s.rt.overload.Active()) && processorHost{s.activation}.intercept(c)
+}
+
 // proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
 // shard is known to have been its owner. The result is a reply, or a slow handler that may now start.
 func (c *call) proceed(result error) {

@@ -255,7 +255,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 		return
 	}
 	ml.keep(g, ib, msg)
-	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) {
+	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) || s.rt.overload.Costly(index) {
 		ml.scheduleTurn(index, g)
 		return
 	}

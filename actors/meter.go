@@ -132,7 +132,9 @@ func (m *turnMeter) endRun(err error) {
 	if run.weight == 0 {
 		return
 	}
-	run.series.Ran(time.Since(clockOrigin)-run.began, run.weight)
+	took := time.Since(clockOrigin) - run.began
+	run.series.Ran(took, run.weight)
+	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, run.series.Slow || m.call.finished)
 	if run.series.Source == meter.SourceCall {
 		m.call.awaitReply(timedReply{run.series, run.weight})
 	}
@@ -179,6 +181,7 @@ func (m *turnMeter) handOver(r *slowCall) { r.measured = m.run }
 // startSlow notes that a slow handler starts now, so that its time excludes its wait at the gate.
 func (m *turnMeter) startSlow(r *slowCall, now time.Duration) {
 	r.measured.began = now
+	m.shard.rt.overload.StartsSlow()
 	m.traceSlow(r)
 }
 

@@ -90,6 +90,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	r.commits.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
 	r.commits.shards = histogram.Shards(set, metricPrefix+"commit_shards")
 	r.registerGauges(set)
+	r.overload.Register(set)
 	r.registerMethods(set)
 	return nil
 }

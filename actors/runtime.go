@@ -29,6 +29,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/actors/internal/passes"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/session"
@@ -80,7 +81,8 @@ type Config struct {
 	// grains. Zero means no further limit.
 	EntryCacheBytes int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
-	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
+	// examined yet, and also of those that wait for a processor. Further calls fail with OVERLOADED.
+	// Zero means 8,192.
 	QueueLimit int
 	// WaitLimit is the maximum number of calls per shard that wait for a load, for the shard's
 	// epoch or at the output gate. Further calls fail with OVERLOADED. Zero means 16,384.
@@ -245,6 +247,7 @@ type Runtime struct {
 	budget     budget.Budget
 	entries    sharedEntries
 	parked     nodeWaitCount // see Config.ParkLimit
+	overload   overload.Node
 	taskSlots  slots.Pool
 	passes     *passes.Node
 	troubles   *troubles.Node
@@ -340,7 +343,9 @@ func New(cfg Config) (*Runtime, error) {
 	r.hangs = hangs.New(hangs.Config{Log: r.log, Processors: runtime.GOMAXPROCS(0), Now: cfg.Now})
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
-	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.workers.Schedule, Unpaced: cfg.Now != nil}
+	name := func(i int) string { return r.catalog.CurrentName(r.kinds[i].kind.Name()) }
+	r.overload.Init(overload.Config{Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, Unpaced: cfg.Now != nil, Log: r.log})
+	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.overload.StartTasks, Unpaced: cfg.Now != nil}
 	for _, k := range r.kinds {
 		r.taskSlots.DeclareKind(r.catalog.CurrentName(k.kind.Name()), taskNames(k.kind))
 	}
@@ -480,6 +485,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.limitEntryCache()
 		r.activity.Adapt(now.Sub(clockOrigin))
 		r.methods.Tick(now.Sub(clockOrigin))
+		r.overload.Tick()
 		r.activity.EndPoint(now, r.totals)
 		for _, s := range r.shards {
 			s.tick(now)

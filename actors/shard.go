@@ -174,6 +174,10 @@ func (s *shard) handle(c *call) {
 		s.current = nil
 		return
 	}
+	if c.userCode && s.intercept(c) {
+		s.current = nil
+		return
+	}
 	if !s.gate.stalls() {
 		c.release()
 	}
@@ -206,7 +210,7 @@ func (s *shard) handle(c *call) {
 // path lets the call skip the checks in shard.handle, which would reach the same result.
 func (s *shard) fastPath(c *call) *grain {
 	if s.ownership.leased() || c.grain != nil || s.deadlinePassed(c) || c.abandoned() ||
-		!s.ownership.is(serving) || s.gate.full() || s.waiting.len() >= s.rt.cfg.WaitLimit {
+		!s.ownership.is(serving) || s.gate.full() || s.waiting.len() >= s.rt.cfg.WaitLimit || s.rt.overload.Costly(c.kindIndex) {
 		return nil
 	}
 	g := s.residents.lookup(c.kindIndex, c.key)

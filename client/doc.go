@@ -25,6 +25,10 @@
 // An idempotency key (handles.Counter.IdempotencyKey) also prevents a write from being applied
 // twice if your program retries the write itself, for example after the program restarts.
 //
+// If a node is overloaded, the client waits for the delay that the node names, plus a random time, and
+// gives up if the deadline would pass meanwhile. It tells the node about the operations whose contexts
+// have ended, so that the node need not run them.
+//
 // # Errors
 //
 // Operations return a *failure.Error, with the same reasons as on an embedded node. The client

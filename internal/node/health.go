@@ -101,6 +101,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	}
 	facts.Shards = len(n.servedShards())
 	facts.CrashingCalls = n.runtime.CrashingCalls()
+	facts.Overload = n.runtime.Overload()
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
 	facts.Hangs, facts.Blocks = n.runtime.Screened()
 	if m := n.clientMemory; m != nil {

@@ -50,9 +50,9 @@
 //	3  a ping, which a node sends to a silent client
 //	4  the response to a ping
 //
-// A client that closes its sending side is treated as disconnected: the node finishes the
-// operations that the client has started, and cancels the operations that are waiting. Half-closed
-// connections are therefore not supported.
+// A client that closes its sending side is treated as disconnected: the node cancels the
+// operations that are waiting, for example for a lock or a processor, and finishes the others.
+// Half-closed connections are therefore not supported.
 //
 // A record's length is checked before any memory is allocated for the record, and memory is
 // allocated only as the record's bytes arrive. Beyond the first 16 KiB, the buffer is at most

@@ -88,13 +88,14 @@ type measuredKind struct {
 
 // Series stands for the runs of one handler that have the same source.
 type Series struct {
-	index    int // in Methods.series
-	Source   string
-	Sampler  stats.Sampler
-	Kind     string
-	Method   string
-	Slow     bool
-	SpanName string
+	index     int // in Methods.series
+	KindIndex int
+	Source    string
+	Sampler   stats.Sampler
+	Kind      string
+	Method    string
+	Slow      bool
+	SpanName  string
 
 	mu    sync.Mutex // protects the field times, and serializes the sampler's methods
 	times seriesTimes
@@ -141,6 +142,9 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 	ms.counters = len(ms.series) * outcomes
 	for i := range ms.kinds {
 		if k := &ms.kinds[i]; k.count > 0 {
+			for j := range k.count {
+				ms.series[k.firstSeries+j].KindIndex = i
+			}
 			k.firstSize = ms.counters
 			ms.counters += sizeBuckets + 1
 		}

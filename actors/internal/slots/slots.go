@@ -20,6 +20,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/overload"
 )
 
 // Attempt is one run of a task's function.
@@ -33,7 +35,7 @@ type Waiter interface{ GrantSlot() }
 type Pool struct {
 	// Limit is the number of slots.
 	Limit int
-	// Go runs a function on another goroutine. It must not block.
+	// Go runs a function on another goroutine, possibly after a delay. It must not block.
 	Go func(func())
 	// Unpaced lets retries start without credits. A test that simulates time needs that.
 	Unpaced bool
@@ -93,10 +95,14 @@ func (p *Pool) keepSpare() {
 	}
 }
 
-// run runs attempts until none is ready.
+// run runs attempts until none is ready or a quantum has passed. The spare goroutine then takes the others.
 func (p *Pool) run() {
+	began := time.Now()
 	for a := p.nextReady(true); a != nil; a = p.nextReady(false) {
 		a.Work()
+		if time.Since(began) >= overload.Quantum {
+			return
+		}
 	}
 }
 

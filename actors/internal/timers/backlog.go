@@ -94,7 +94,7 @@ func (t *Table) endPage() {
 // fallBehind queues the shard for its next page, if there is one.
 func (t *Table) fallBehind() {
 	p := t.place
-	if t.cursor != nil && !p.queued && !t.reading && !t.shard.Stopping() {
+	if t.cursor != nil && !p.queued && !t.reading && !t.shard.Stopping() && !t.saturated() {
 		p.queued = true
 		p.backlog.behind <- p
 	}

@@ -40,6 +40,8 @@ type Shard interface {
 	MayFire() bool
 	// Crowded reports whether turns are queued or wait for the store, so that the next page should wait.
 	Crowded() bool
+	// Queued returns the number of timers that have fired, and whose turns wait for a processor.
+	Queued() int
 }
 
 // Table is the timer table of one activation. Its methods must be called in a turn, unless they say
@@ -149,7 +151,7 @@ func (t *Table) SweepAt(at int64) {
 // Sweep starts to read the timers that are due, or keeps the current sweep going.
 func (t *Table) Sweep() {
 	t.refused = false
-	if t.cursor == nil {
+	if t.cursor == nil && !t.saturated() {
 		t.startRead()
 		return
 	}
@@ -158,6 +160,9 @@ func (t *Table) Sweep() {
 		t.shard.FireAwaited()
 	}
 }
+
+// saturated reports whether a page of timers waits for a processor. Further timers then stay in the store.
+func (t *Table) saturated() bool { return t.shard.Queued() >= backlogPage }
 
 // startRead starts to read the next page.
 func (t *Table) startRead() {

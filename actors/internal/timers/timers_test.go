@@ -29,6 +29,7 @@ type shard struct {
 	fired   []record.TimerKey
 	awaited int // calls of FireAwaited
 	crowded bool
+	queued  int
 }
 
 // newBacklog returns a backlog that runs one page at a time.
@@ -63,6 +64,8 @@ func (s *shard) Fire(timer *record.TimerKey) {
 func (s *shard) FireAwaited()  { s.awaited++ }
 func (s *shard) MayFire() bool { return true }
 func (s *shard) Crowded() bool { return s.crowded }
+
+func (s *shard) Queued() int { return s.queued }
 
 func (s *shard) timer(key string, after time.Duration) record.TimerKey {
 	return record.TimerKey{Due: s.Now() + after.Milliseconds(), Class: record.TableState, Kind: "kind", Key: key}
@@ -137,6 +140,27 @@ func TestSweepKeepsACrowdedShardGoing(t *testing.T) {
 		s.sweep()
 		if len(s.fired) != 100 || s.awaited != 1 {
 			t.Errorf("%d timers have fired, and FireAwaited was called %d times; want 100 and 1", len(s.fired), s.awaited)
+		}
+	})
+}
+
+func TestTimersStayInTheStoreWhileAPageWaitsForProcessors(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newShard(t, newBacklog(t))
+		s.store(100)
+		for _, want := range []int{0, 16} {
+			s.queued = 128
+			s.sweep()
+			s.endBatch()
+			if len(s.fired) != want {
+				t.Fatalf("%d timers have fired, want %d", len(s.fired), want)
+			}
+			s.queued = 127
+			s.sweep()
+		}
+		if len(s.fired) != 100 {
+			t.Errorf("%d timers have fired in the end, want 100", len(s.fired))
 		}
 	})
 }

@@ -60,6 +60,7 @@ type Facts struct {
 	TaskBacklogs []actors.TaskBacklog
 	Hangs        []actors.Hang
 	Blocks       []actors.Block
+	Overload     *actors.Overload // may be nil
 	Logged       []problem.Problem
 	// CrashingCalls are refused because they have crashed nodes.
 	CrashingCalls []actors.CrashingCall
@@ -148,7 +149,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
-	pressure := slices.Concat(backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit))
+	pressure := slices.Concat(overloadFindings(f.Overload), backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit))
 	return slices.Concat(found, hangFindings(f.Hangs), blockFindings(f.Blocks), pressure, findingsOf(f.Activity))
 }
 

@@ -50,6 +50,17 @@ func backlogFindings(backlogs []actors.Backlog) (found findings) {
 	return found
 }
 
+// overloadFindings reports that the node sheds calls.
+func overloadFindings(o *actors.Overload) (found findings) {
+	const remedy = "Reduce the load, make the handlers faster, or add processors or nodes. " +
+		"If one key gets most of the calls, spread them over more keys, because a shard runs on one processor."
+	if o != nil {
+		found.add(true, "QuernOverloaded", remedy,
+			"the node is overloaded, and sheds calls that wait too long for a processor: the handlers of %s take %v per run", o.Kind, o.Took)
+	}
+	return found
+}
+
 // clientsFull is the part of the memory for clients above which a node soon refuses watches.
 const clientsFull = 0.7
 

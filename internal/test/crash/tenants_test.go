@@ -9,7 +9,7 @@ import (
 	program "github.com/quern-io/quern/serve"
 )
 
-// tenantRole is the role of a program that runs the kind Tenant.
+// tenantRole is the role of a program that runs the kind Tenant, and those of millKinds.
 const tenantRole = "tenant"
 
 var (
@@ -30,11 +30,12 @@ func tenantMain() {
 		}
 	}
 	count := func(results *int, _ *grains.Turn, _ grains.Result[int, int]) error { *results++; return nil }
-	program.Main(grains.New("Tenant",
+	tenant := grains.New("Tenant",
 		grains.OnWrite(startHanging, starts(hangingTask)),
 		grains.OnWrite(startInstant, starts(instantTask)),
 		grains.OnRead(countResults, func(results *int, _ *grains.View, _ struct{}) (int, error) { return *results, nil }),
 		grains.OnTask(hangingTask, func(t *grains.TaskTurn, _ int) (int, error) { <-t.Done(); return 0, t.Err() }, count),
 		grains.OnTask(instantTask, func(*grains.TaskTurn, int) (int, error) { return 0, nil }, count),
-	))
+	)
+	program.Main(append(millKinds(), tenant)...)
 }

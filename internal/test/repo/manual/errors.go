@@ -25,7 +25,7 @@ var reasons = []reasonText{
 	{failure.Internal, "Quern has a bug, or a record is damaged.", "Read the node's log and report the problem. Retry with the same idempotency key."},
 	{failure.Purged, "The call is a retry whose stored result has been [erased](../guide/erasure.md). It did not run again.", "Do not retry, and do not repeat the call under a new key."},
 
-	{failure.Overloaded, "A queue, a table or the disk is full. The message says which.", "Retry after the delay that the error gives, and reduce your load."},
+	{failure.Overloaded, "The node is [overloaded](overload.md), or a queue, a table or the disk is full. The message says which.", "Retry after the delay that the error gives, and reduce your load."},
 	{failure.ReadOnly, "An operator has made the cluster read-only.", "Retry once the cluster accepts writes again."},
 	{failure.IndexNotReady, "An index is still being built in some shard, so the query could miss grains. The message shows the progress, or names a grain that cannot be indexed.", "Retry. See [Rules for queries](queries.md#building-an-index)."},
 	{failure.TooManyFollowers, "The node or the connection has reached its limit of followers and watchers.", "Retry after the delay that the error gives, or raise `--max-followers`."},

@@ -1,0 +1,30 @@
+// Package overload divides a node's processors among calls, messages and tasks, and sheds the calls that
+// would be answered too late. It is part of Quern's engine; programs do not import it.
+//
+// # Costly kinds
+//
+// The limits on the numbers of calls also bound their waiting time, as long as handlers take microseconds.
+// A kind is costly while its handlers take 100 µs on average; see cost.go. Only the calls and messages of
+// costly kinds pass through this package, so other calls pay for one atomic load.
+//
+// # One queue
+//
+// If every shard ran such handlers as they came, the backlog would be in the Go scheduler and in the
+// buffers of sockets. Nobody could tell how long a call had waited there, and commits, leases and
+// replication would wait just as long. So the calls wait in a [Queue] of their shard, which stays free for
+// everything else. The [Scheduler] lets the shards run about a millisecond of handlers each, in rotation,
+// and only as fast as processors become free. Calls, messages and tasks get equal shares of the time.
+//
+// # Shedding
+//
+// A queued call is dropped if its caller has gone or its deadline has passed. Nothing else is shed until
+// calls have kept getting lost in that way, so a burst that fits its callers' deadlines is served in full.
+//
+// Once calls keep getting lost, the node is overloaded. A first-in, first-out queue would then serve each
+// call just as its caller gives up. So a call is shed when it has used half of its time, or has only a
+// second left, whichever is later. The time of a call without a deadline is the time after which other such
+// callers have recently left; see policy.go.
+//
+// Only the time in the queue counts, not a wait for a commit, a load, a lock or a hold. Messages and tasks
+// are never shed.
+package overload

@@ -1,0 +1,158 @@
+package overload
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// A tick is lossy if at least one of lossyShare calls has been lost.
+	lossyShare = 8
+	// The node is overloaded once lossy ticks outnumber the others by overloadedScore. No single event, such as
+	// a canceled batch, has that effect.
+	overloadedScore = 3
+	maxScore        = 10
+	// maxReserve is the most time that a call must have left to be run by an overloaded node.
+	maxReserve = time.Second
+	// A call counts as lost if it runs with less than an eighth of its time and less than maxNearMiss left,
+	// because its reply is likely to be late.
+	maxNearMiss = 100 * time.Millisecond
+	// minPatience is the least time that callers without deadlines are assumed to wait.
+	minPatience = 200 * time.Millisecond
+	// patienceTicks is how long an estimate of that time lasts. Shedding keeps callers from leaving, so the
+	// node must stop now and then to see whether they still do.
+	patienceTicks = 100
+	// See leavers.atEdge.
+	steadyWaits = 25 * time.Millisecond
+	edgeTicks   = 10
+)
+
+// A wait describes a queued call. Its times are offsets from one origin.
+type wait struct {
+	since    time.Duration
+	deadline time.Duration // 0 if there is none
+}
+
+// losses tracks whether calls keep getting lost.
+type losses struct {
+	ran, lost int // in the current tick
+	score     int
+}
+
+func lossy(lost, ran int) bool { return lost > 0 && lost*lossyShare >= lost+ran }
+
+// tick ends a tick. An overload ends at the latest when no call is queued.
+func (l *losses) tick(queued bool) {
+	switch {
+	case !queued:
+		l.score = 0
+	case lossy(l.lost, l.ran):
+		l.score = min(l.score+1, maxScore)
+	case l.ran > 0:
+		l.score = max(l.score-1, 0)
+	}
+	l.ran, l.lost = 0, 0
+}
+
+func (l *losses) overloaded() bool { return l.score >= overloadedScore }
+
+// leavers learns how long the callers without deadlines wait.
+type leavers struct {
+	// These fields describe the current tick.
+	left         int           // the callers who have gone
+	longest      time.Duration // the longest of their waits
+	served       time.Duration // the longest wait of a call that has run
+	servedBefore time.Duration // the same for the previous tick
+	// edge is the value of longest in the last tick in which a caller left, which was edgeAge ticks ago.
+	edge    time.Duration
+	edgeAge int
+	// patience is the estimate, or 0 if there is none. It lasts for ticksLeft more ticks.
+	patience  time.Duration
+	ticksLeft int
+}
+
+// atEdge reports whether calls steadily run after about the time at which others have left. Their replies
+// are then late, although few callers leave while their calls are queued. In a burst, the waits are not steady.
+func (l *leavers) atEdge() bool {
+	steady := (l.served - l.servedBefore).Abs() < steadyWaits
+	return l.edge > 0 && l.edgeAge < edgeTicks && steady && (l.served-l.edge).Abs() < l.edge/4
+}
+
+// tick ends a tick of l and of the losses of the same callers.
+func (l *leavers) tick(of *losses, queued bool) {
+	l.edgeAge++
+	if l.left > 0 {
+		l.edge, l.edgeAge = l.longest, 0
+	}
+	if l.atEdge() {
+		of.ran = 0
+	}
+	manyLeft := lossy(l.left, of.ran)
+	of.tick(queued)
+	switch {
+	case manyLeft && of.overloaded():
+		l.patience = max(l.longest, minPatience)
+		l.ticksLeft = patienceTicks
+	case queued && l.ticksLeft > 0:
+		l.ticksLeft--
+	default:
+		l.patience = 0
+	}
+	l.servedBefore = l.served
+	l.left = 0
+	l.longest, l.served = 0, 0
+}
+
+// policy decides which calls are shed. Calls with and without deadlines are judged apart, so that callers
+// with short deadlines cause no refusals for callers who wait for as long as it takes.
+type policy struct {
+	mu             sync.Mutex // guards all fields
+	timed, untimed losses
+	leavers        leavers
+}
+
+// sheds reports whether a call must leave the queue, and then counts it as lost. p.mu must be held.
+func (p *policy) sheds(now time.Duration, w wait, gone bool) bool {
+	waited := now - w.since
+	of := &p.timed
+	var lost bool
+	if w.deadline != 0 {
+		lost = gone || now >= w.deadline || (of.overloaded() && tooLate(waited, w.deadline-w.since))
+	} else {
+		l := &p.leavers
+		of = &p.untimed
+		lost = gone || (l.patience > 0 && tooLate(waited, l.patience))
+		if gone {
+			l.left++
+			l.longest = max(l.longest, waited)
+		}
+	}
+	if lost {
+		of.lost++
+	}
+	return lost
+}
+
+func tooLate(waited, allowed time.Duration) bool { return allowed-waited < min(allowed/2, maxReserve) }
+
+// run counts a call that gets a processor. p.mu must be held.
+func (p *policy) run(now time.Duration, w wait) {
+	switch {
+	case w.deadline == 0:
+		p.untimed.ran++
+		p.leavers.served = max(p.leavers.served, now-w.since)
+	case w.deadline-now < min((w.deadline-w.since)/8, maxNearMiss):
+		p.timed.lost++
+	default:
+		p.timed.ran++
+	}
+}
+
+// tick ends a tick, and reports whether the node is overloaded.
+func (p *policy) tick(queued bool) (overloaded bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.timed.tick(queued)
+	p.leavers.tick(&p.untimed, queued)
+	return p.timed.overloaded() || p.untimed.overloaded()
+}

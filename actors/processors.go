@@ -1,0 +1,115 @@
+package actors
+
+import (
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/overload"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/op"
+)
+
+// Overload describes an overload.
+type Overload = overload.Report
+
+// Overload returns nil unless the node has been overloaded within the last ten seconds.
+func (r *Runtime) Overload() *Overload { return r.overload.Report() }
+
+// queuedCall is a call that waits for a processor, and keeps its grains resident. It implements overload.Queued.
+type queuedCall call
+
+func (q *queuedCall) Gone() bool              { return (*call)(q).abandoned() || op.Gone(q.done) }
+func (q *queuedCall) Place() *overload.Number { return &q.place }
+func (q *queuedCall) Deadline() time.Duration { return time.Duration(q.deadline) }
+func (q *queuedCall) IsTimer() bool           { _, is := q.work.(*inboxTimer); return is }
+
+func (q *queuedCall) Shed() {
+	(*call)(q).release()
+	(*call)(q).complete(overload.ErrShed)
+}
+
+// processorHost implements overload.Host.
+type processorHost struct{ *activation }
+
+func (processorHost) Elapsed() time.Duration { return time.Since(clockOrigin) }
+func (h processorHost) Drive(event func())   { h.postAndHost(event, true) }
+
+func (h processorHost) Grant(q *queuedCall) time.Duration {
+	q.granted = true
+	h.owner.box.ready.push((*call)(q))
+	return h.cost((*call)(q))
+}
+
+// Overtakes keeps a message behind the calls that have waited for the same grain; see mail_arrival.go.
+func (h processorHost) Overtakes(message *queuedCall) bool {
+	g := h.residents.lookup(message.kindIndex, message.key)
+	if !(*call)(message).takesMessage() || g == nil || g.extra == nil || g.extra.pins == 0 {
+		return false
+	}
+	return h.processors.Calls().Contains(func(q *queuedCall) bool { return q.grain == g && q.arrival.number != 0 })
+}
+
+// intercept reports whether it has queued or failed a call whose turn has come.
+func (h processorHost) intercept(c *call) bool {
+	s, q, class := h.owner, (*queuedCall)(c), classOf(c)
+	switch {
+	case c.granted:
+		c.granted = false
+		return false
+	case c.arrival.number != 0 && c.work == nil && !c.finished && op.Gone(c.done): // it has waited for its grain
+		q.Shed()
+	case !s.rt.overload.Active() || h.cost(c) == 0:
+		return false
+	case class == overload.Calls && c.place == 0 && h.processors.Calls().Len() >= s.rt.cfg.QueueLimit:
+		c.release()
+		s.refuse(c, errShardFull)
+	default:
+		op.Queued(c.done)
+		h.processors.Add(class, q)
+	}
+	return true
+}
+
+// cost returns the estimated time of a call's handlers, or 0 if the call need not wait for a processor. The
+// built-in methods, which include the commands of operators, never do.
+func (h processorHost) cost(c *call) (cost time.Duration) {
+	node := &h.owner.rt.overload
+	named, ok := c.command.(interface{ GetMethod() string })
+	if !h.owner.ownership.is(serving) || c.finished || (ok && strings.HasPrefix(named.GetMethod(), "$")) {
+		return 0
+	}
+	if c.txn != nil {
+		for _, p := range c.txn.parties {
+			if p.hold != 0 && node.Costly(p.kindIndex) { // the transaction has been paced, and must end
+				return 0
+			}
+			cost = max(cost, node.Cost(p.kindIndex))
+		}
+		return cost
+	}
+	delivers := c.work != nil && classOf(c) == overload.Messages && c.needs&needsGrain == 0 // see mail.deliver
+	precedes := c.takesMessage() && c.arrival.number != 0                                   // see mail.runEarlierFirst
+	if delivers || precedes {
+		return 0
+	}
+	return node.Cost(c.kindIndex)
+}
+
+func classOf(c *call) overload.Class {
+	_, prepares := c.work.(*holdCall)
+	_, visits := c.command.(*kind.Visit)
+	if visits || (c.work != nil && !prepares) {
+		return overload.Messages
+	}
+	return overload.Calls
+}
+
+// reset passes the calls to the next activation.
+func (h processorHost) reset() {
+	var all waitQueue
+	h.processors.Clear(func(q *queuedCall) { all.add(&h.owner.waiting, (*call)(q)) })
+	h.owner.ownership.deferAll(&all)
+}
+
+// Queued implements timers.Shard.
+func (h timerHost) Queued() int { return h.processors.Timers() }

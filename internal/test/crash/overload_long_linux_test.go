@@ -1,0 +1,192 @@
+//go:build long
+
+package crash
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+)
+
+const (
+	millKeys     = 1000
+	millPatience = time.Second
+	overloadTime = 10 * time.Second
+)
+
+// A millCaller calls one grain of the kind Mill.
+type millCaller func(ctx context.Context, key string) error
+
+func callByClient(c *client.Client, m grains.WriteMethod[int, int]) millCaller {
+	return func(ctx context.Context, key string) error {
+		_, err := m.Call(ctx, c, key, 0)
+		return err
+	}
+}
+
+// callByHTTP returns a caller that does not tell the node its deadline, but hangs up.
+func callByHTTP(t *testing.T, addr string) millCaller {
+	t.Helper()
+	transport := &http.Transport{MaxIdleConnsPerHost: 1 << 14}
+	t.Cleanup(transport.CloseIdleConnections)
+	return func(ctx context.Context, key string) error {
+		request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/Mill/Grind?key="+key, strings.NewReader("0"))
+		if err != nil {
+			return err
+		}
+		request.Header.Set("Content-Type", "application/json")
+		response, err := transport.RoundTrip(request)
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		if response.StatusCode != http.StatusOK {
+			return errors.New(string(body))
+		}
+		return err
+	}
+}
+
+// once makes one call, and reports whether it was answered in time.
+func (call millCaller) once(ctx context.Context, i int) bool {
+	ctx, cancel := context.WithTimeout(ctx, millPatience)
+	defer cancel()
+	return call(ctx, fmt.Sprint("mill", i%millKeys)) == nil
+}
+
+// capacity returns the calls per second, and the number of calls, of callers that each wait for their reply.
+func (call millCaller) capacity(ctx context.Context) (perSecond, calls float64) {
+	const lasts = 3 * time.Second
+	var next, answered atomic.Int64
+	var callers sync.WaitGroup
+	began := time.Now()
+	for range 32 {
+		callers.Go(func() {
+			for time.Since(began) < lasts {
+				if call.once(ctx, int(next.Add(1))) {
+					answered.Add(1)
+				}
+			}
+		})
+	}
+	callers.Wait()
+	calls = float64(answered.Load())
+	return calls / time.Since(began).Seconds(), calls
+}
+
+// offer starts calls at a fixed rate. It returns how many were answered in time, and how long after the last
+// call the latency was normal again.
+func (call millCaller) offer(ctx context.Context, perSecond float64) (answered int, recovery time.Duration) {
+	var inTime atomic.Int64
+	var callers sync.WaitGroup
+	began := time.Now()
+	for started := 0; time.Since(began) < overloadTime; time.Sleep(2 * time.Millisecond) {
+		for ; float64(started) < perSecond*time.Since(began).Seconds(); started++ {
+			i := started
+			callers.Go(func() {
+				if call.once(ctx, i) {
+					inTime.Add(1)
+				}
+			})
+		}
+	}
+	ended := time.Now()
+	for quick := 0; quick < 3 && time.Since(ended) < time.Minute; quick++ {
+		sent := time.Now()
+		if !call.once(ctx, quick) || time.Since(sent) > 100*time.Millisecond {
+			quick = -1
+		}
+	}
+	recovery = time.Since(ended)
+	callers.Wait()
+	return int(inTime.Load()), recovery
+}
+
+// processorTime returns the processor time that a process has used, in clock ticks.
+func processorTime(t *testing.T, pid int) float64 {
+	t.Helper()
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, afterName, _ := strings.Cut(string(stat), ") ")
+	var user, system float64
+	if _, err := fmt.Sscan(strings.Join(strings.Fields(afterName)[11:13], " "), &user, &system); err != nil {
+		t.Fatal(err)
+	}
+	return user + system
+}
+
+func workOf(t *testing.T, c *client.Client) millWork {
+	t.Helper()
+	w, err := countWork.Call(t.Context(), c, "meter", struct{}{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+func TestOverloadedNodeAnswersAtItsCapacity(t *testing.T) {
+	for _, way := range []string{"http", "client", "slow"} {
+		t.Run(way, func(t *testing.T) {
+			n := serveTenants(t, "GOMAXPROCS=1")
+			c := dial(t, n.GRPC)
+			call := map[string]millCaller{
+				"http": callByHTTP(t, n.HTTP), "client": callByClient(c, grind), "slow": callByClient(c, grindSlowly),
+			}[way]
+			call.capacity(t.Context()) // loads the grains, so that the baseline is not too low
+			idle := processorTime(t, n.PID)
+			capacity, calls := call.capacity(t.Context())
+			perTick := calls / (processorTime(t, n.PID) - idle)
+			for _, factor := range []float64{3, 10} {
+				before, used := workOf(t, c).Calls, processorTime(t, n.PID)
+				answered, recovery := call.offer(t.Context(), factor*capacity)
+				byClock := float64(answered) / (capacity * overloadTime.Seconds())
+				byProcessor := float64(answered) / (perTick * (processorTime(t, n.PID) - used))
+				t.Logf("at %v times %.0f/s: %.2f of the capacity by processor time, and %.2f by the clock; %d of %d runs in time; normal after %v",
+					factor, capacity, byProcessor, byClock, answered, workOf(t, c).Calls-before, recovery.Round(time.Millisecond))
+				// On a busy machine, the node's share of a processor varies, so the figure by the clock is only a rough check.
+				if byProcessor < 0.8 || byClock < 0.5 || recovery > 2*time.Second {
+					t.Error("want at least 0.8 of the capacity, and normal latency within 2 s")
+				}
+			}
+			awaitProblem(t, n, "wait too long for a processor: the handlers of Mill")
+		})
+	}
+}
+
+func TestBacklogsShareTheProcessorWithCalls(t *testing.T) {
+	for name, backlog := range map[string]millWork{"reminders": {Reminders: 50}, "tasks": {Tasks: 50}} {
+		t.Run(name, func(t *testing.T) {
+			n := serveTenants(t, "GOMAXPROCS=1")
+			c := dial(t, n.GRPC)
+			call := callByClient(c, grind)
+			capacity, _ := call.capacity(t.Context())
+			for i := range 100 {
+				if _, err := queueWork.Call(t.Context(), c, fmt.Sprint("backlog", i), backlog); err != nil {
+					t.Fatal(err)
+				}
+			}
+			before := workOf(t, c)
+			answered, _ := call.offer(t.Context(), 3*capacity)
+			after := workOf(t, c)
+			background := after.Reminders + after.Tasks - before.Reminders - before.Tasks
+			t.Logf("with a capacity of %.0f/s, %d calls were answered in time, and %d %s ran", capacity, answered, background, name)
+			if least := int(capacity * overloadTime.Seconds() / 4); answered < least || background < least {
+				t.Errorf("want at least %d of each", least)
+			}
+		})
+	}
+}
