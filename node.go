@@ -152,6 +152,14 @@ func (n *Node) PauseGrains(ctx context.Context) error { return n.engine.PauseGra
 // import.
 func (n *Node) ResumeGrains(ctx context.Context) error { return n.engine.ResumeGrains(ctx) }
 
+// SetReadOnly makes all nodes of the cluster refuse writes with READ_ONLY, or accept them again. Messages,
+// reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. Once SetReadOnly
+// has succeeded, a backup has every write that the cluster has acknowledged. If it fails, some shards may
+// have the new setting, so repeat the call.
+func (n *Node) SetReadOnly(ctx context.Context, readOnly bool) error {
+	return n.engine.SetReadOnly(ctx, readOnly)
+}
+
 // Name returns the node's name.
 func (n *Node) Name() string { return n.engine.Name() }
 

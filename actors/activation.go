@@ -24,6 +24,8 @@ import (
 // Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
 // activation and delivers its result through [activation.post].
 type activation struct {
+	readOnly bool // every turn reads this copy of a block; see screen_readonly.go
+
 	residents     residents
 	gate          gate
 	processors    overload.Shard[*queuedCall]

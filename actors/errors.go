@@ -44,7 +44,8 @@ func isNoAnswer(err error) bool {
 	}
 	switch e.Reason {
 	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
-		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied:
+		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied,
+		failure.ReadOnly:
 		return true
 	default:
 		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare

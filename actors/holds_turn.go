@@ -131,6 +131,10 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if (in.GetReceipt() != nil && hs.awaitResults(g, c, guarded)) || hs.awaitLoad(g, c, guarded, false) {
 		return
 	}
+	if s.readOnly { // a home that has loaded no grain yet may not know
+		c.complete(errReadOnly)
+		return
+	}
 	if g.is(held | busy) {
 		patience := tryPatience
 		if in.GetAlone() {

@@ -64,7 +64,7 @@ func (ml *mail) forgetResting() {
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
-		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
+		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && !s.readOnly && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
 			ml.rest(g)
 			continue
 		}

@@ -113,6 +113,7 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"handlers_abandoned_total", func() float64 { total, _ := r.hangs.Counts(); return float64(total) })
 	set.NewGauge(metricPrefix+"handlers_hanging", func() float64 { _, running := r.hangs.Counts(); return float64(running) })
 	set.NewGauge(metricPrefix+"blocks", func() float64 { _, blocks := r.Screened(); return float64(len(blocks)) })
+	set.NewGauge(metricPrefix+"read_only", func() float64 { return float64(r.ReadOnlyShards()) })
 	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
 	set.NewGauge(metricPrefix+"followers", func() float64 { return float64(r.polls.Stats().Waiting) })
 	set.NewGauge(metricPrefix+"follower_reads_total", func() float64 { return float64(r.polls.Stats().Reads) })

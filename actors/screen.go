@@ -19,6 +19,7 @@ type screen struct{ part }
 // update puts the screen into the path of turns, or takes it out.
 func (sc *screen) update() {
 	s := sc.shard
+	sc.updateReadOnly()
 	if len(s.blocks.Current()) > 0 || s.rt.hangs.Wary() {
 		s.turnArg.Observer = sc
 	} else {

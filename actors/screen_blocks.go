@@ -3,7 +3,6 @@ package actors
 import (
 	"context"
 	"maps"
-	"slices"
 
 	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/record"
@@ -17,16 +16,9 @@ type Block = record.Block
 // Hang describes a handler that has hung.
 type Hang = hangs.Report
 
-// start is called when the shard begins to serve. The blocks are reported even if no grain is called.
+// start begins to read the blocks, which are reported even if no grain is called.
 func (sc *screen) start() {
-	if slices.ContainsFunc(sc.shard.rt.kinds, func(k kindInfo) bool { return k.userCode }) {
-		sc.load()
-	}
-}
-
-func (sc *screen) load() {
 	s := sc.shard
-	s.blocks.Want()
 	s.residents.nextLoad()
 	s.needsFlush = true
 }
@@ -47,6 +39,7 @@ func (r *Runtime) Screened() (hung []Hang, all []Block) {
 	for _, s := range r.shards {
 		maps.Copy(found, s.published.Load().blocks.Current())
 	}
+	delete(found, record.ReadOnly)
 	for b := range found {
 		b.Kind = r.catalog.CurrentName(b.Kind)
 		all = append(all, b)
@@ -64,7 +57,7 @@ func (blockTurn) needs() needs { return 0 }
 
 func (t blockTurn) turn(s *shard, _ *grain, c *call) {
 	if !s.blocks.Loaded() {
-		s.screen.load()
+		s.screen.start()
 		c.complete(failure.New(failure.Moving, "the shard has not read its blocks yet"))
 		return
 	}

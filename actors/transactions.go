@@ -195,6 +195,10 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 // eachTurn runs the turn of a call whose operations succeed or fail independently.
 func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	s := tx.shard
+	if s.readOnly {
+		c.complete(errReadOnly)
+		return
+	}
 	c.epoch, c.wrote = s.ownership.epoch(), true
 	for i := range c.steps {
 		st := &c.steps[i]

@@ -31,6 +31,10 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.abort()
 		return
 	}
+	if s.readOnly {
+		c.complete(errReadOnly)
+		return
+	}
 	if own != nil && tx.mayLackReceipt(t) {
 		t.refusal = nil
 	}

@@ -1,6 +1,8 @@
 package actors
 
 import (
+	"cmp"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -25,6 +27,9 @@ func (s *shard) turn(g *grain, c *call) {
 		if c.guard != nil {
 			err = s.effects.guard(s, g, c.guard) // a stale token is a result, like a handler's refusal
 		}
+	}
+	if s.readOnly {
+		err = cmp.Or(s.refuseWrite(g, c), err)
 	}
 	before := g.size()
 	if err == nil {
@@ -56,6 +61,20 @@ func (s *shard) turn(g *grain, c *call) {
 		return // a sender that has waited for nothing else waits for its receivers
 	}
 	s.gate.answer(g, flags, c, err)
+}
+
+// refuseWrite returns the error for an operation in a read-only shard, or nil if the operation may run.
+// The commands and the HTTP routes send even a method that only reads as a write.
+func (s *shard) refuseWrite(g *grain, c *call) error {
+	if _, visit := c.command.(*kind.Visit); visit || c.readOnly {
+		return nil
+	}
+	k, declares := g.kind.kind.(kind.Reader)
+	q, names := c.command.(interface{ GetMethod() string })
+	if declares && names && k.Reads(q.GetMethod()) {
+		return nil
+	}
+	return errReadOnly
 }
 
 // admitOperation reports whether c is an operation that has no result yet and may run. It deals

@@ -153,6 +153,12 @@ func (c *Client) ResumeGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_ResumeGrains_FullMethodName, &quernv1.MaintenanceServiceResumeGrainsRequest{}, new(quernv1.MaintenanceServiceResumeGrainsResponse))
 }
 
+// SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again; see MaintenanceService.
+func (c *Client) SetReadOnly(ctx context.Context, readOnly bool) error {
+	in := &quernv1.MaintenanceServiceSetReadOnlyRequest{ReadOnly: &readOnly}
+	return c.ask(ctx, quernv1.MaintenanceService_SetReadOnly_FullMethodName, in, new(quernv1.MaintenanceServiceSetReadOnlyResponse))
+}
+
 // Purge erases a grain of a user-defined kind; see MaintenanceService.
 func (c *Client) Purge(ctx context.Context, kind, key string) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Purge_FullMethodName, &quernv1.MaintenanceServicePurgeRequest{Kind: kind, Key: key}, new(quernv1.MaintenanceServicePurgeResponse))

@@ -116,6 +116,8 @@ func (*reached) CompareKeys(context.Context, *quernv1.TransferServiceCompareRequ
 	return nil, errReached
 }
 
+func (*reached) SetReadOnly(context.Context, bool) error { return errReached }
+
 func (*reached) PauseGrains(context.Context) error { return errReached }
 func (*reached) Activity(context.Context, *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
 	return nil, errReached
@@ -243,6 +245,7 @@ var rightsOf = map[string][]string{
 	"ClusterService/Routes":            {""},
 	"MaintenanceService/Backup":        {"operate"},
 	"ClusterService/SetNodeState":      {"operate"},
+	"MaintenanceService/SetReadOnly":   {"operate"},
 	"MaintenanceService/PauseGrains":   {"operate"},
 	"MaintenanceService/Diagnose":      {"operate"},
 	"MaintenanceService/Activity":      {"operate"},
@@ -303,6 +306,8 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 		q.Messages = refs
 	case *quernv1.MessageServiceDropRequest:
 		q.Messages = refs
+	case *quernv1.MaintenanceServiceSetReadOnlyRequest:
+		q.ReadOnly = new(true)
 	case *quernv1.TransferServiceCompareRequest:
 		q.Keys = records
 	case *quernv1.TransferServiceImportRequest:

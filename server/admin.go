@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/openapi"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -32,6 +33,8 @@ type Admin interface {
 	// ResumeGrains resumes the delivery.
 	PauseGrains(ctx context.Context) error
 	ResumeGrains(ctx context.Context) error
+	// SetReadOnly makes all nodes refuse writes, or accept them again.
+	SetReadOnly(ctx context.Context, readOnly bool) error
 	// ListStuck, RetryMessages and DropMessages implement MessageService.
 	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)
 	RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error)
@@ -89,6 +92,13 @@ func (a admin) PauseGrains(ctx context.Context, _ *quernv1.MaintenanceServicePau
 
 func (a admin) ResumeGrains(ctx context.Context, _ *quernv1.MaintenanceServiceResumeGrainsRequest) (*quernv1.MaintenanceServiceResumeGrainsResponse, error) {
 	return new(quernv1.MaintenanceServiceResumeGrainsResponse), a.Admin.ResumeGrains(ctx)
+}
+
+func (a admin) SetReadOnly(ctx context.Context, in *quernv1.MaintenanceServiceSetReadOnlyRequest) (*quernv1.MaintenanceServiceSetReadOnlyResponse, error) {
+	if in.ReadOnly == nil {
+		return nil, failure.New(failure.InvalidField, "read_only is missing: set it to true or false")
+	}
+	return new(quernv1.MaintenanceServiceSetReadOnlyResponse), a.Admin.SetReadOnly(ctx, in.GetReadOnly())
 }
 
 func clusterRoutes(ctx context.Context, c *core, in *quernv1.ClusterServiceRoutesRequest) (*quernv1.ClusterServiceRoutesResponse, error) {

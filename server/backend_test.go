@@ -153,6 +153,8 @@ func (f *fake) CompareKeys(context.Context, *quernv1.TransferServiceCompareReque
 	return new(quernv1.TransferServiceCompareResponse), nil
 }
 
+func (f *fake) SetReadOnly(context.Context, bool) error { return nil }
+
 func (f *fake) PauseGrains(context.Context) error { return nil }
 
 func (f *fake) Activity(context.Context, *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {

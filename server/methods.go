@@ -90,6 +90,7 @@ var services = []service{
 	{&quernv1.MaintenanceService_ServiceDesc, []binding{
 		administered("maintenance", quernv1.MaintenanceService_PauseGrains_FullMethodName, admin.PauseGrains),
 		administered("maintenance", quernv1.MaintenanceService_ResumeGrains_FullMethodName, admin.ResumeGrains),
+		administered("maintenance", quernv1.MaintenanceService_SetReadOnly_FullMethodName, admin.SetReadOnly),
 		administered("maintenance", quernv1.MaintenanceService_Backup_FullMethodName, admin.BackupStep),
 		administered("maintenance", quernv1.MaintenanceService_Diagnose_FullMethodName, admin.Diagnose),
 		administered("maintenance", quernv1.MaintenanceService_Purge_FullMethodName, admin.Purge),

@@ -61,11 +61,12 @@ var audits = map[string]*Audit{
 		command: "export", target: []string{"kind", "prefix"}, outcome: []string{"keys"}, exempt: exportsOnlyKeys,
 	},
 	quernv1.TransferService_Import_FullMethodName: {
-		command: "import", target: []string{"kind", "key", "keys", "overwrite", "epoch"}, outcome: []string{"failures"},
+		command: "import", target: []string{"kind", "key", "keys", "overwrite", "states_only", "epoch"}, outcome: []string{"failures"},
 	},
 
 	quernv1.MaintenanceService_Activity_FullMethodName:      nil,
 	quernv1.MaintenanceService_CountVersions_FullMethodName: nil,
+	quernv1.MaintenanceService_SetReadOnly_FullMethodName:   {command: "read-only", target: []string{"read_only"}},
 	quernv1.MaintenanceService_PauseGrains_FullMethodName:   {command: "pause"},
 	quernv1.MaintenanceService_ResumeGrains_FullMethodName:  {command: "resume"},
 	quernv1.MaintenanceService_Diagnose_FullMethodName:      {command: "debug"},

@@ -108,6 +108,7 @@ var needs = map[string]*Need{
 	quernv1.TransferService_Compare_FullMethodName: {verb: write, items: importItem, imports: true},
 	quernv1.TransferService_Import_FullMethodName:  {verb: write, items: importItem, imports: true},
 
+	quernv1.MaintenanceService_SetReadOnly_FullMethodName:   {verb: operate},
 	quernv1.MaintenanceService_PauseGrains_FullMethodName:   {verb: operate},
 	quernv1.MaintenanceService_ResumeGrains_FullMethodName:  {verb: operate},
 	quernv1.MaintenanceService_Backup_FullMethodName:        {verb: operate},

@@ -19,6 +19,7 @@ type clusterCommands struct {
 	Drain    drainCommand    `cmd:"" help:"Move a node's shards to other nodes. The node accepts no shards until it restarts or is uncordoned."`
 	Cordon   cordonCommand   `cmd:"" help:"Stop assigning new shards to a node, even after it restarts."`
 	Uncordon uncordonCommand `cmd:"" help:"Let a cordoned or drained node accept shards again."`
+	ReadOnly readOnlyCommand `cmd:"" help:"Make all nodes refuse writes, as before a last backup, or accept them again."`
 	Remove   removeCommand   `cmd:"" help:"Remove the replica of a permanently lost node, so that another node can become a voter."`
 }
 
@@ -45,6 +46,8 @@ type statusNode struct {
 	Enforced bool   `json:"access_enforced,omitempty"`
 	// ShardsPaused is the number of the node's shards in which message delivery is paused.
 	ShardsPaused uint32 `json:"shards_paused,omitempty"`
+	// ShardsReadOnly is the number of the node's shards that refuse writes.
+	ShardsReadOnly uint32 `json:"shards_read_only,omitempty"`
 	// Moves lists the shards that the node is handing over. Received summarizes the shards that
 	// the node received in the last few minutes.
 	Moves    []statusMove    `json:"moves,omitempty"`
@@ -100,7 +103,7 @@ func statusOf(s *quernv1.ClusterServiceStatusResponse) statusResult {
 	for _, n := range s.GetNodes() {
 		r.Nodes = append(r.Nodes, statusNode{
 			n.GetNode(), n.GetAddr(), n.GetState(), n.GetShards(), n.GetKinds(), n.GetAccess(), n.GetAccessEnforced(), n.GetShardsPaused(),
-			movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(),
+			n.GetShardsReadOnly(), movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(),
 		})
 	}
 	return r
@@ -152,9 +155,13 @@ func (a *app) printStatus(s statusResult) {
 	}
 	_ = t.Flush() // a.out has the error
 	a.printMoves(s.Nodes)
-	paused := uint32(0)
+	var paused, readOnly uint32
 	for _, n := range s.Nodes {
 		paused += n.ShardsPaused
+		readOnly += n.ShardsReadOnly
+	}
+	if readOnly > 0 {
+		fmt.Fprintf(a.stdout, "\n%d of %d shards are read-only: run quern cluster read-only off to accept writes\n", readOnly, s.ShardsTotal)
 	}
 	if paused > 0 {
 		fmt.Fprintf(a.stdout, "\ngrains are paused in %d of %d shards: run quern grain resume to deliver their messages\n", paused, s.ShardsTotal)

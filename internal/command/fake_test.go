@@ -141,6 +141,8 @@ func (f *fake) CompareKeys(context.Context, *quernv1.TransferServiceCompareReque
 
 func (f *fake) Shards() uint32 { return 256 }
 
+func (f *fake) SetReadOnly(context.Context, bool) error { return f.err }
+
 func (f *fake) PauseGrains(context.Context) error { return f.err }
 
 func (f *fake) Activity(context.Context) (*quernv1.MaintenanceServiceActivityResponse, error) {

@@ -89,6 +89,7 @@ type connection interface {
 	Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditRequest) error
 	CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error)
 	CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error)
+	SetReadOnly(ctx context.Context, readOnly bool) error
 	Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error)
 	Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) error
 	Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) error

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
@@ -38,13 +37,23 @@ func (n *Node) changeBlock(ctx context.Context, change *quernv1.BlockChange) err
 	if err := n.resolveBlock(change); err != nil {
 		return err
 	}
-	if n.member != nil && change.GetBlocked() {
-		nodes := n.member.seen().Nodes()
-		if at := slices.IndexFunc(nodes, func(m cluster.Member) bool { return !m.Features.Has(featureBlocks) }); at >= 0 {
-			return failure.New(failure.ConditionFailed, "node %s runs a release that ignores blocks: upgrade it, or use quern grain pause", nodes[at].Name)
-		}
+	if name := n.ignoresBlocks(); change.GetBlocked() && name != "" {
+		return failure.New(failure.ConditionFailed, "node %s runs a release that ignores blocks: upgrade it, or use quern grain pause", name)
 	}
 	return n.maintainShards(ctx, &maintenance{Step: &quernv1.PeerServiceMaintainRequest_ChangeBlock{ChangeBlock: change}})
+}
+
+// ignoresBlocks returns the name of a node whose release does not know blocks, or "".
+func (n *Node) ignoresBlocks() string {
+	if n.member == nil {
+		return ""
+	}
+	for _, m := range n.member.seen().Nodes() {
+		if !m.Features.Has(featureBlocks) {
+			return m.Name
+		}
+	}
+	return ""
 }
 
 // resolveBlock validates a change, and gives it the stored name of its kind. A block can be removed even if

@@ -96,6 +96,8 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	facts := health.Facts{
 		Activity: out, Store: n.storeFacts(), Certificates: n.certs.Expiries(),
 		AccessFileRefused: n.access.FileRefused(), AccessRemaining: n.access.Remaining(),
+		ReadOnlyShards: n.runtime.ReadOnlyShards(),
+
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 	}

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -137,6 +138,8 @@ func (n *Node) maintainHere(ctx context.Context, in *maintenance) (shards []uint
 		return nil, nil
 	case *quernv1.PeerServiceMaintainRequest_ChangeBlock:
 		return n.changeBlockHere(ctx, command.ChangeBlock)
+	case *quernv1.PeerServiceMaintainRequest_ReadOnly:
+		return n.runtime.ChangeBlock(ctx, actors.ReadOnly, command.ReadOnly)
 	default:
 		return nil, failure.New(failure.UnknownMethod, "node %s does not know this step of maintenance: upgrade it", n.cfg.Node)
 	}

@@ -38,6 +38,7 @@ func (m *member) describe(nodes []*quernv1.ClusterNode, ask describer) {
 				to.Access = reported.GetAccess()
 				to.AccessEnforced = reported.GetAccessEnforced()
 				to.ShardsPaused = reported.GetShardsPaused()
+				to.ShardsReadOnly = reported.GetShardsReadOnly()
 				to.AccessUnknown = false
 				to.Moves = reported.GetMoves()
 				to.MovesReceived = reported.GetMovesReceived()

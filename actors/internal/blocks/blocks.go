@@ -33,7 +33,6 @@ type Set struct {
 	// The store has the blocks stored, and the commit in flight writes the blocks committing, unless that is nil.
 	stored, committing record.Blocks
 	dirty              bool // the next commit writes the current blocks
-	wanted             bool
 }
 
 // Init prepares an empty Set. The function changed is called whenever other blocks are in effect.
@@ -50,6 +49,12 @@ func (s *Set) Current() record.Blocks {
 	return nil
 }
 
+// ReadOnly reports whether the block [record.ReadOnly] is in effect. Any goroutine may call it.
+func (s *Set) ReadOnly() bool {
+	_, found := s.Current()[record.ReadOnly]
+	return found
+}
+
 func (s *Set) apply(all record.Blocks) {
 	s.current.Store(&all)
 	s.changed()
@@ -57,9 +62,6 @@ func (s *Set) apply(all record.Blocks) {
 
 // Loaded reports whether the stored blocks have been read.
 func (s *Set) Loaded() bool { return s.current.Load() != nil }
-
-// Want makes the shard's loads read the blocks, until one of them has succeeded.
-func (s *Set) Want() { s.wanted = true }
 
 // Load is a read of the stored blocks.
 type Load struct {
@@ -69,7 +71,7 @@ type Load struct {
 
 // NextLoad returns the read that the shard's next load must include, or nil.
 func (s *Set) NextLoad() *Load {
-	if !s.wanted || s.Loaded() {
+	if s.Loaded() {
 		return nil
 	}
 	return &Load{shard: s.shard}
@@ -111,7 +113,7 @@ func (s *Set) Change(b record.Block, blocked bool) error {
 	if !blocked {
 		delete(next, b)
 	} else if _, known := next[b]; !known {
-		if len(next) >= Limit {
+		if len(next) >= Limit && b != record.ReadOnly {
 			return failure.New(failure.Limit, "too many blocks in shard %d: limit %d; block a method instead of single grains", s.shard.ID(), Limit)
 		}
 		next[b] = s.shard.Now()

@@ -19,7 +19,6 @@ func load(t *testing.T, shard *hosttest.Shard) *blocks.Set {
 	t.Helper()
 	s := new(blocks.Set)
 	s.Init(shard, func() {})
-	s.Want()
 	l := s.NextLoad()
 	if err := l.Read(t.Context()); err != nil {
 		t.Fatal(err)

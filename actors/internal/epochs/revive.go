@@ -18,8 +18,8 @@ import (
 const ReviveDelay = 3 * time.Second
 
 // Revive prepares a store that was rolled back, for example to a backup, for the next node that
-// opens the store. Revive pauses the grains and gives every shard an epoch that the store has never
-// reached ([Beyond]), so that future versions, fencing tokens and routes are higher than any
+// opens the store. Revive pauses the grains, makes them writable, and gives every shard an epoch that the store
+// has never reached ([Beyond]), so that future versions, fencing tokens and routes are higher than any
 // value that a client may still hold. No node may have the store open. If Revive fails, it can
 // safely be called again.
 //
@@ -67,6 +67,11 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		began := max(r.Time, now.UnixMilli())
 		lineage := storage.Record{Key: []byte{record.TableLineage}, Delete: true} // invalidates the cursors of changes
 		records := []storage.Record{paused, record.LostPeriod(r.Time, began), lineage}
+		blocks, err := writable(ctx, store, requests[i].Shard)
+		if err != nil {
+			return err
+		}
+		records = append(records, blocks...)
 		// The next restore uses this time to compute how far the epoch was ahead of the clock.
 		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: began, Records: records}
 	}
@@ -76,4 +81,18 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		}
 	}
 	return nil
+}
+
+// writable returns the records that make a read-only shard accept writes, and keep its other blocks.
+func writable(ctx context.Context, store storage.Store, shard uint32) ([]storage.Record, error) {
+	key := []byte{record.TableBlocks}
+	var blocks record.Blocks
+	err := store.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) {
+		blocks, _ = record.DecodeBlocks(value) // a damaged record blocks nothing
+	})
+	if _, readOnly := blocks[record.ReadOnly]; err != nil || !readOnly {
+		return nil, err
+	}
+	delete(blocks, record.ReadOnly)
+	return []storage.Record{{Key: key, Value: blocks.Append(nil), Delete: len(blocks) == 0}}, nil
 }

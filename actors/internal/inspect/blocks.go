@@ -24,6 +24,7 @@ func (ins *Inspector) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServi
 		if err != nil {
 			return nil, scanError(ctx, err)
 		}
+		delete(stored, record.ReadOnly)
 		for b, since := range stored {
 			listed := found[b]
 			if listed == nil {

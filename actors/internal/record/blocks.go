@@ -13,6 +13,9 @@ const TableBlocks = 'b'
 // means all grains, and an empty Method means all handlers.
 type Block struct{ Kind, Key, Method string }
 
+// ReadOnly is the block that makes a shard refuse all writes. It names no kind, and so blocks no handler by itself.
+var ReadOnly = Block{}
+
 // Blocks has the time at which each block began, in Unix milliseconds.
 type Blocks map[Block]int64
 

@@ -62,12 +62,21 @@ func eachEnclosed(envelope *storev1.MessageRecord, visit func(m *storev1.Message
 }
 
 // readOutboxes finds the messages in transit to grains of the kind. It also records whether any
-// shard is still delivering messages, that is, whether its grains are not paused.
+// shard is still delivering messages, that is, whether its grains are neither paused nor read-only.
 func (p *exporter) readOutboxes(ctx context.Context) error {
 	s := p.s
 	found, paused := make([]map[string][]inTransit, s.Shards), make([]bool, s.Shards)
 	err := s.eachShard(func(shard uint32) error {
-		err := s.Records.Read(ctx, shard, [][]byte{{record.TablePause}}, func(int, []byte) { paused[shard] = true })
+		err := s.Records.Read(ctx, shard, [][]byte{{record.TablePause}, {record.TableBlocks}}, func(i int, value []byte) {
+			if i == 0 {
+				paused[shard] = true
+				return
+			}
+			blocks, _ := record.DecodeBlocks(value) // a damaged record blocks nothing
+			if _, readOnly := blocks[record.ReadOnly]; readOnly {
+				paused[shard] = true
+			}
+		})
 		if err != nil {
 			return err
 		}

@@ -64,6 +64,8 @@ type Facts struct {
 	Logged       []problem.Problem
 	// CrashingCalls are refused because they have crashed nodes.
 	CrashingCalls []actors.CrashingCall
+	// ReadOnlyShards is the number of shards that refuse writes.
+	ReadOnlyShards int
 	// ClientBytes is the memory of connections, requests and watches. ClientLimit is 0 if it has no limit.
 	ClientBytes, ClientLimit int64
 
@@ -124,6 +126,10 @@ func (f *Facts) Findings() []*quernv1.Finding {
 			`If the node's clock is behind, correct it. Otherwise a clock was ahead earlier: wait for ten times the lead, or `+
 				`export the keys and import them into a new store with --allow-future-epoch. See "quern help clocks".`,
 			"the time of grains is %v ahead of the node's clock: reminders run early", f.ClockLead.Round(time.Second))
+	}
+	if f.ReadOnlyShards > 0 {
+		found.add(true, "QuernReadOnly", `Unless another store has replaced this one, run "quern cluster read-only off".`,
+			"an operator has made %d shards read-only: they refuse writes, and their messages wait", f.ReadOnlyShards)
 	}
 	if f.PausedShards > 0 {
 		what := "all messages, reminders and tasks are paused" // without a number, because equal findings of several nodes are joined

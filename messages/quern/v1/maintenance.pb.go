@@ -1414,6 +1414,87 @@ func (*MaintenanceServiceResumeGrainsResponse) Descriptor() ([]byte, []int) {
 	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{26}
 }
 
+type MaintenanceServiceSetReadOnlyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True to refuse writes, and false to accept them. The field is required.
+	ReadOnly      *bool `protobuf:"varint,1,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceSetReadOnlyRequest) Reset() {
+	*x = MaintenanceServiceSetReadOnlyRequest{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceSetReadOnlyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceSetReadOnlyRequest) ProtoMessage() {}
+
+func (x *MaintenanceServiceSetReadOnlyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceSetReadOnlyRequest.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceSetReadOnlyRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *MaintenanceServiceSetReadOnlyRequest) GetReadOnly() bool {
+	if x != nil && x.ReadOnly != nil {
+		return *x.ReadOnly
+	}
+	return false
+}
+
+type MaintenanceServiceSetReadOnlyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintenanceServiceSetReadOnlyResponse) Reset() {
+	*x = MaintenanceServiceSetReadOnlyResponse{}
+	mi := &file_quern_v1_maintenance_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintenanceServiceSetReadOnlyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintenanceServiceSetReadOnlyResponse) ProtoMessage() {}
+
+func (x *MaintenanceServiceSetReadOnlyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_maintenance_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintenanceServiceSetReadOnlyResponse.ProtoReflect.Descriptor instead.
+func (*MaintenanceServiceSetReadOnlyResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_maintenance_proto_rawDescGZIP(), []int{28}
+}
+
 var File_quern_v1_maintenance_proto protoreflect.FileDescriptor
 
 const file_quern_v1_maintenance_proto_rawDesc = "" +
@@ -1497,11 +1578,16 @@ const file_quern_v1_maintenance_proto_rawDesc = "" +
 	"$MaintenanceServicePauseGrainsRequest\"'\n" +
 	"%MaintenanceServicePauseGrainsResponse\"'\n" +
 	"%MaintenanceServiceResumeGrainsRequest\"(\n" +
-	"&MaintenanceServiceResumeGrainsResponse2\xcc\n" +
+	"&MaintenanceServiceResumeGrainsResponse\"V\n" +
+	"$MaintenanceServiceSetReadOnlyRequest\x12 \n" +
+	"\tread_only\x18\x01 \x01(\bH\x00R\breadOnly\x88\x01\x01B\f\n" +
 	"\n" +
+	"_read_only\"'\n" +
+	"%MaintenanceServiceSetReadOnlyResponse2\xbc\v\n" +
 	"\x12MaintenanceService\x12n\n" +
 	"\vPauseGrains\x12..quern.v1.MaintenanceServicePauseGrainsRequest\x1a/.quern.v1.MaintenanceServicePauseGrainsResponse\x12q\n" +
-	"\fResumeGrains\x12/.quern.v1.MaintenanceServiceResumeGrainsRequest\x1a0.quern.v1.MaintenanceServiceResumeGrainsResponse\x12_\n" +
+	"\fResumeGrains\x12/.quern.v1.MaintenanceServiceResumeGrainsRequest\x1a0.quern.v1.MaintenanceServiceResumeGrainsResponse\x12n\n" +
+	"\vSetReadOnly\x12..quern.v1.MaintenanceServiceSetReadOnlyRequest\x1a/.quern.v1.MaintenanceServiceSetReadOnlyResponse\x12_\n" +
 	"\x06Backup\x12).quern.v1.MaintenanceServiceBackupRequest\x1a*.quern.v1.MaintenanceServiceBackupResponse\x12e\n" +
 	"\bDiagnose\x12+.quern.v1.MaintenanceServiceDiagnoseRequest\x1a,.quern.v1.MaintenanceServiceDiagnoseResponse\x12e\n" +
 	"\bActivity\x12+.quern.v1.MaintenanceServiceActivityRequest\x1a,.quern.v1.MaintenanceServiceActivityResponse\x12\\\n" +
@@ -1527,7 +1613,7 @@ func file_quern_v1_maintenance_proto_rawDescGZIP() []byte {
 	return file_quern_v1_maintenance_proto_rawDescData
 }
 
-var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_quern_v1_maintenance_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_quern_v1_maintenance_proto_goTypes = []any{
 	(*MaintenanceServiceBlockRequest)(nil),          // 0: quern.v1.MaintenanceServiceBlockRequest
 	(*MaintenanceServiceBlockResponse)(nil),         // 1: quern.v1.MaintenanceServiceBlockResponse
@@ -1556,8 +1642,10 @@ var file_quern_v1_maintenance_proto_goTypes = []any{
 	(*MaintenanceServicePauseGrainsResponse)(nil),   // 24: quern.v1.MaintenanceServicePauseGrainsResponse
 	(*MaintenanceServiceResumeGrainsRequest)(nil),   // 25: quern.v1.MaintenanceServiceResumeGrainsRequest
 	(*MaintenanceServiceResumeGrainsResponse)(nil),  // 26: quern.v1.MaintenanceServiceResumeGrainsResponse
-	(*MaintenanceServiceActivityRequest)(nil),       // 27: quern.v1.MaintenanceServiceActivityRequest
-	(*MaintenanceServiceActivityResponse)(nil),      // 28: quern.v1.MaintenanceServiceActivityResponse
+	(*MaintenanceServiceSetReadOnlyRequest)(nil),    // 27: quern.v1.MaintenanceServiceSetReadOnlyRequest
+	(*MaintenanceServiceSetReadOnlyResponse)(nil),   // 28: quern.v1.MaintenanceServiceSetReadOnlyResponse
+	(*MaintenanceServiceActivityRequest)(nil),       // 29: quern.v1.MaintenanceServiceActivityRequest
+	(*MaintenanceServiceActivityResponse)(nil),      // 30: quern.v1.MaintenanceServiceActivityResponse
 }
 var file_quern_v1_maintenance_proto_depIdxs = []int32{
 	6,  // 0: quern.v1.MaintenanceServiceListBlocksResponse.blocks:type_name -> quern.v1.ListedBlock
@@ -1565,32 +1653,34 @@ var file_quern_v1_maintenance_proto_depIdxs = []int32{
 	20, // 2: quern.v1.MaintenanceServiceDiagnoseResponse.files:type_name -> quern.v1.DiagnosisFile
 	23, // 3: quern.v1.MaintenanceService.PauseGrains:input_type -> quern.v1.MaintenanceServicePauseGrainsRequest
 	25, // 4: quern.v1.MaintenanceService.ResumeGrains:input_type -> quern.v1.MaintenanceServiceResumeGrainsRequest
-	21, // 5: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
-	18, // 6: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
-	27, // 7: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
-	7,  // 8: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
-	9,  // 9: quern.v1.MaintenanceService.Edit:input_type -> quern.v1.MaintenanceServiceEditRequest
-	11, // 10: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
-	13, // 11: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
-	16, // 12: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
-	0,  // 13: quern.v1.MaintenanceService.Block:input_type -> quern.v1.MaintenanceServiceBlockRequest
-	2,  // 14: quern.v1.MaintenanceService.Unblock:input_type -> quern.v1.MaintenanceServiceUnblockRequest
-	4,  // 15: quern.v1.MaintenanceService.ListBlocks:input_type -> quern.v1.MaintenanceServiceListBlocksRequest
-	24, // 16: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
-	26, // 17: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
-	22, // 18: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
-	19, // 19: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
-	28, // 20: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
-	8,  // 21: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
-	10, // 22: quern.v1.MaintenanceService.Edit:output_type -> quern.v1.MaintenanceServiceEditResponse
-	12, // 23: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
-	14, // 24: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
-	17, // 25: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
-	1,  // 26: quern.v1.MaintenanceService.Block:output_type -> quern.v1.MaintenanceServiceBlockResponse
-	3,  // 27: quern.v1.MaintenanceService.Unblock:output_type -> quern.v1.MaintenanceServiceUnblockResponse
-	5,  // 28: quern.v1.MaintenanceService.ListBlocks:output_type -> quern.v1.MaintenanceServiceListBlocksResponse
-	16, // [16:29] is the sub-list for method output_type
-	3,  // [3:16] is the sub-list for method input_type
+	27, // 5: quern.v1.MaintenanceService.SetReadOnly:input_type -> quern.v1.MaintenanceServiceSetReadOnlyRequest
+	21, // 6: quern.v1.MaintenanceService.Backup:input_type -> quern.v1.MaintenanceServiceBackupRequest
+	18, // 7: quern.v1.MaintenanceService.Diagnose:input_type -> quern.v1.MaintenanceServiceDiagnoseRequest
+	29, // 8: quern.v1.MaintenanceService.Activity:input_type -> quern.v1.MaintenanceServiceActivityRequest
+	7,  // 9: quern.v1.MaintenanceService.Purge:input_type -> quern.v1.MaintenanceServicePurgeRequest
+	9,  // 10: quern.v1.MaintenanceService.Edit:input_type -> quern.v1.MaintenanceServiceEditRequest
+	11, // 11: quern.v1.MaintenanceService.Compact:input_type -> quern.v1.MaintenanceServiceCompactRequest
+	13, // 12: quern.v1.MaintenanceService.CountVersions:input_type -> quern.v1.MaintenanceServiceCountVersionsRequest
+	16, // 13: quern.v1.MaintenanceService.Migrate:input_type -> quern.v1.MaintenanceServiceMigrateRequest
+	0,  // 14: quern.v1.MaintenanceService.Block:input_type -> quern.v1.MaintenanceServiceBlockRequest
+	2,  // 15: quern.v1.MaintenanceService.Unblock:input_type -> quern.v1.MaintenanceServiceUnblockRequest
+	4,  // 16: quern.v1.MaintenanceService.ListBlocks:input_type -> quern.v1.MaintenanceServiceListBlocksRequest
+	24, // 17: quern.v1.MaintenanceService.PauseGrains:output_type -> quern.v1.MaintenanceServicePauseGrainsResponse
+	26, // 18: quern.v1.MaintenanceService.ResumeGrains:output_type -> quern.v1.MaintenanceServiceResumeGrainsResponse
+	28, // 19: quern.v1.MaintenanceService.SetReadOnly:output_type -> quern.v1.MaintenanceServiceSetReadOnlyResponse
+	22, // 20: quern.v1.MaintenanceService.Backup:output_type -> quern.v1.MaintenanceServiceBackupResponse
+	19, // 21: quern.v1.MaintenanceService.Diagnose:output_type -> quern.v1.MaintenanceServiceDiagnoseResponse
+	30, // 22: quern.v1.MaintenanceService.Activity:output_type -> quern.v1.MaintenanceServiceActivityResponse
+	8,  // 23: quern.v1.MaintenanceService.Purge:output_type -> quern.v1.MaintenanceServicePurgeResponse
+	10, // 24: quern.v1.MaintenanceService.Edit:output_type -> quern.v1.MaintenanceServiceEditResponse
+	12, // 25: quern.v1.MaintenanceService.Compact:output_type -> quern.v1.MaintenanceServiceCompactResponse
+	14, // 26: quern.v1.MaintenanceService.CountVersions:output_type -> quern.v1.MaintenanceServiceCountVersionsResponse
+	17, // 27: quern.v1.MaintenanceService.Migrate:output_type -> quern.v1.MaintenanceServiceMigrateResponse
+	1,  // 28: quern.v1.MaintenanceService.Block:output_type -> quern.v1.MaintenanceServiceBlockResponse
+	3,  // 29: quern.v1.MaintenanceService.Unblock:output_type -> quern.v1.MaintenanceServiceUnblockResponse
+	5,  // 30: quern.v1.MaintenanceService.ListBlocks:output_type -> quern.v1.MaintenanceServiceListBlocksResponse
+	17, // [17:31] is the sub-list for method output_type
+	3,  // [3:17] is the sub-list for method input_type
 	3,  // [3:3] is the sub-list for extension type_name
 	3,  // [3:3] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
@@ -1602,13 +1692,14 @@ func file_quern_v1_maintenance_proto_init() {
 		return
 	}
 	file_quern_v1_activity_proto_init()
+	file_quern_v1_maintenance_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_maintenance_proto_rawDesc), len(file_quern_v1_maintenance_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

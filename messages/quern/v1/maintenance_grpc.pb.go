@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	MaintenanceService_PauseGrains_FullMethodName   = "/quern.v1.MaintenanceService/PauseGrains"
 	MaintenanceService_ResumeGrains_FullMethodName  = "/quern.v1.MaintenanceService/ResumeGrains"
+	MaintenanceService_SetReadOnly_FullMethodName   = "/quern.v1.MaintenanceService/SetReadOnly"
 	MaintenanceService_Backup_FullMethodName        = "/quern.v1.MaintenanceService/Backup"
 	MaintenanceService_Diagnose_FullMethodName      = "/quern.v1.MaintenanceService/Diagnose"
 	MaintenanceService_Activity_FullMethodName      = "/quern.v1.MaintenanceService/Activity"
@@ -47,6 +48,10 @@ type MaintenanceServiceClient interface {
 	// ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or
 	// an import.
 	ResumeGrains(ctx context.Context, in *MaintenanceServiceResumeGrainsRequest, opts ...grpc.CallOption) (*MaintenanceServiceResumeGrainsResponse, error)
+	// SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again. Messages,
+	// reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. SetReadOnly
+	// returns once the setting and all earlier writes are durable.
+	SetReadOnly(ctx context.Context, in *MaintenanceServiceSetReadOnlyRequest, opts ...grpc.CallOption) (*MaintenanceServiceSetReadOnlyResponse, error)
 	// Backup writes a backup of the embedded store to a directory on the node. It responds within
 	// a second; call it again with the returned `id` until `done` is set. A backup that is not
 	// polled for 10 seconds is abandoned, and the next backup reuses its files.
@@ -104,6 +109,16 @@ func (c *maintenanceServiceClient) ResumeGrains(ctx context.Context, in *Mainten
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MaintenanceServiceResumeGrainsResponse)
 	err := c.cc.Invoke(ctx, MaintenanceService_ResumeGrains_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) SetReadOnly(ctx context.Context, in *MaintenanceServiceSetReadOnlyRequest, opts ...grpc.CallOption) (*MaintenanceServiceSetReadOnlyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintenanceServiceSetReadOnlyResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_SetReadOnly_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -233,6 +248,10 @@ type MaintenanceServiceServer interface {
 	// ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or
 	// an import.
 	ResumeGrains(context.Context, *MaintenanceServiceResumeGrainsRequest) (*MaintenanceServiceResumeGrainsResponse, error)
+	// SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again. Messages,
+	// reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. SetReadOnly
+	// returns once the setting and all earlier writes are durable.
+	SetReadOnly(context.Context, *MaintenanceServiceSetReadOnlyRequest) (*MaintenanceServiceSetReadOnlyResponse, error)
 	// Backup writes a backup of the embedded store to a directory on the node. It responds within
 	// a second; call it again with the returned `id` until `done` is set. A backup that is not
 	// polled for 10 seconds is abandoned, and the next backup reuses its files.
@@ -281,6 +300,9 @@ func (UnimplementedMaintenanceServiceServer) PauseGrains(context.Context, *Maint
 }
 func (UnimplementedMaintenanceServiceServer) ResumeGrains(context.Context, *MaintenanceServiceResumeGrainsRequest) (*MaintenanceServiceResumeGrainsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResumeGrains not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) SetReadOnly(context.Context, *MaintenanceServiceSetReadOnlyRequest) (*MaintenanceServiceSetReadOnlyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetReadOnly not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) Backup(context.Context, *MaintenanceServiceBackupRequest) (*MaintenanceServiceBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Backup not implemented")
@@ -368,6 +390,24 @@ func _MaintenanceService_ResumeGrains_Handler(srv interface{}, ctx context.Conte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MaintenanceServiceServer).ResumeGrains(ctx, req.(*MaintenanceServiceResumeGrainsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_SetReadOnly_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintenanceServiceSetReadOnlyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).SetReadOnly(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_SetReadOnly_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).SetReadOnly(ctx, req.(*MaintenanceServiceSetReadOnlyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -584,6 +624,10 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ResumeGrains",
 			Handler:    _MaintenanceService_ResumeGrains_Handler,
+		},
+		{
+			MethodName: "SetReadOnly",
+			Handler:    _MaintenanceService_SetReadOnly_Handler,
 		},
 		{
 			MethodName: "Backup",

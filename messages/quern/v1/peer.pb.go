@@ -29,6 +29,7 @@ type PeerServiceMaintainRequest struct {
 	//	*PeerServiceMaintainRequest_Compact
 	//	*PeerServiceMaintainRequest_Migrate
 	//	*PeerServiceMaintainRequest_EndStreams
+	//	*PeerServiceMaintainRequest_ReadOnly
 	//	*PeerServiceMaintainRequest_ChangeBlock
 	Step          isPeerServiceMaintainRequest_Step `protobuf_oneof:"step"`
 	unknownFields protoimpl.UnknownFields
@@ -108,6 +109,15 @@ func (x *PeerServiceMaintainRequest) GetEndStreams() string {
 	return ""
 }
 
+func (x *PeerServiceMaintainRequest) GetReadOnly() bool {
+	if x != nil {
+		if x, ok := x.Step.(*PeerServiceMaintainRequest_ReadOnly); ok {
+			return x.ReadOnly
+		}
+	}
+	return false
+}
+
 func (x *PeerServiceMaintainRequest) GetChangeBlock() *BlockChange {
 	if x != nil {
 		if x, ok := x.Step.(*PeerServiceMaintainRequest_ChangeBlock); ok {
@@ -141,6 +151,11 @@ type PeerServiceMaintainRequest_EndStreams struct {
 	EndStreams string `protobuf:"bytes,4,opt,name=end_streams,json=endStreams,proto3,oneof"`
 }
 
+type PeerServiceMaintainRequest_ReadOnly struct {
+	// Makes the receiver's shards read-only if it is true, and writable if it is false.
+	ReadOnly bool `protobuf:"varint,6,opt,name=read_only,json=readOnly,proto3,oneof"`
+}
+
 type PeerServiceMaintainRequest_ChangeBlock struct {
 	// Adds or removes a block in the receiver's shards.
 	ChangeBlock *BlockChange `protobuf:"bytes,5,opt,name=change_block,json=changeBlock,proto3,oneof"`
@@ -153,6 +168,8 @@ func (*PeerServiceMaintainRequest_Compact) isPeerServiceMaintainRequest_Step() {
 func (*PeerServiceMaintainRequest_Migrate) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_EndStreams) isPeerServiceMaintainRequest_Step() {}
+
+func (*PeerServiceMaintainRequest_ReadOnly) isPeerServiceMaintainRequest_Step() {}
 
 func (*PeerServiceMaintainRequest_ChangeBlock) isPeerServiceMaintainRequest_Step() {}
 
@@ -1422,13 +1439,14 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\xf4\x01\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x93\x02\n" +
 	"\x1aPeerServiceMaintainRequest\x127\n" +
 	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
 	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
 	"\amigrate\x18\x03 \x01(\tH\x00R\amigrate\x12!\n" +
 	"\vend_streams\x18\x04 \x01(\tH\x00R\n" +
-	"endStreams\x12:\n" +
+	"endStreams\x12\x1d\n" +
+	"\tread_only\x18\x06 \x01(\bH\x00R\breadOnly\x12:\n" +
 	"\fchange_block\x18\x05 \x01(\v2\x15.quern.v1.BlockChangeH\x00R\vchangeBlockB\x06\n" +
 	"\x04step\"e\n" +
 	"\vBlockChange\x12\x12\n" +
@@ -1622,6 +1640,7 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_Compact)(nil),
 		(*PeerServiceMaintainRequest_Migrate)(nil),
 		(*PeerServiceMaintainRequest_EndStreams)(nil),
+		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
 	file_quern_v1_peer_proto_msgTypes[15].OneofWrappers = []any{}

@@ -58,6 +58,15 @@ func (*Server) Log() string { return "" }
 // Standby is not supported on this platform.
 func (*Server) Standby(context.Context) (*Server, error) { return nil, errSystem }
 
+// BaseBackup always fails.
+func (*Server) BaseBackup(context.Context) (*Server, error) { return nil, errSystem }
+
+// RecoverTo always fails.
+func (*Server) RecoverTo(context.Context, string) error { return errSystem }
+
+// Archiving returns no settings.
+func Archiving() []string { return nil }
+
 // URLWith returns "".
 func (*Server) URLWith(*Server, ...string) string { return "" }
 

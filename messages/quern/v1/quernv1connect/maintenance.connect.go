@@ -39,6 +39,9 @@ const (
 	// MaintenanceServiceResumeGrainsProcedure is the fully-qualified name of the MaintenanceService's
 	// ResumeGrains RPC.
 	MaintenanceServiceResumeGrainsProcedure = "/quern.v1.MaintenanceService/ResumeGrains"
+	// MaintenanceServiceSetReadOnlyProcedure is the fully-qualified name of the MaintenanceService's
+	// SetReadOnly RPC.
+	MaintenanceServiceSetReadOnlyProcedure = "/quern.v1.MaintenanceService/SetReadOnly"
 	// MaintenanceServiceBackupProcedure is the fully-qualified name of the MaintenanceService's Backup
 	// RPC.
 	MaintenanceServiceBackupProcedure = "/quern.v1.MaintenanceService/Backup"
@@ -82,6 +85,10 @@ type MaintenanceServiceClient interface {
 	// ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or
 	// an import.
 	ResumeGrains(context.Context, *v1.MaintenanceServiceResumeGrainsRequest) (*v1.MaintenanceServiceResumeGrainsResponse, error)
+	// SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again. Messages,
+	// reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. SetReadOnly
+	// returns once the setting and all earlier writes are durable.
+	SetReadOnly(context.Context, *v1.MaintenanceServiceSetReadOnlyRequest) (*v1.MaintenanceServiceSetReadOnlyResponse, error)
 	// Backup writes a backup of the embedded store to a directory on the node. It responds within
 	// a second; call it again with the returned `id` until `done` is set. A backup that is not
 	// polled for 10 seconds is abandoned, and the next backup reuses its files.
@@ -138,6 +145,12 @@ func NewMaintenanceServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			httpClient,
 			baseURL+MaintenanceServiceResumeGrainsProcedure,
 			connect.WithSchema(maintenanceServiceMethods.ByName("ResumeGrains")),
+			connect.WithClientOptions(opts...),
+		),
+		setReadOnly: connect.NewClient[v1.MaintenanceServiceSetReadOnlyRequest, v1.MaintenanceServiceSetReadOnlyResponse](
+			httpClient,
+			baseURL+MaintenanceServiceSetReadOnlyProcedure,
+			connect.WithSchema(maintenanceServiceMethods.ByName("SetReadOnly")),
 			connect.WithClientOptions(opts...),
 		),
 		backup: connect.NewClient[v1.MaintenanceServiceBackupRequest, v1.MaintenanceServiceBackupResponse](
@@ -213,6 +226,7 @@ func NewMaintenanceServiceClient(httpClient connect.HTTPClient, baseURL string, 
 type maintenanceServiceClient struct {
 	pauseGrains   *connect.Client[v1.MaintenanceServicePauseGrainsRequest, v1.MaintenanceServicePauseGrainsResponse]
 	resumeGrains  *connect.Client[v1.MaintenanceServiceResumeGrainsRequest, v1.MaintenanceServiceResumeGrainsResponse]
+	setReadOnly   *connect.Client[v1.MaintenanceServiceSetReadOnlyRequest, v1.MaintenanceServiceSetReadOnlyResponse]
 	backup        *connect.Client[v1.MaintenanceServiceBackupRequest, v1.MaintenanceServiceBackupResponse]
 	diagnose      *connect.Client[v1.MaintenanceServiceDiagnoseRequest, v1.MaintenanceServiceDiagnoseResponse]
 	activity      *connect.Client[v1.MaintenanceServiceActivityRequest, v1.MaintenanceServiceActivityResponse]
@@ -238,6 +252,15 @@ func (c *maintenanceServiceClient) PauseGrains(ctx context.Context, req *v1.Main
 // ResumeGrains calls quern.v1.MaintenanceService.ResumeGrains.
 func (c *maintenanceServiceClient) ResumeGrains(ctx context.Context, req *v1.MaintenanceServiceResumeGrainsRequest) (*v1.MaintenanceServiceResumeGrainsResponse, error) {
 	response, err := c.resumeGrains.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// SetReadOnly calls quern.v1.MaintenanceService.SetReadOnly.
+func (c *maintenanceServiceClient) SetReadOnly(ctx context.Context, req *v1.MaintenanceServiceSetReadOnlyRequest) (*v1.MaintenanceServiceSetReadOnlyResponse, error) {
+	response, err := c.setReadOnly.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -352,6 +375,10 @@ type MaintenanceServiceHandler interface {
 	// ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or
 	// an import.
 	ResumeGrains(context.Context, *v1.MaintenanceServiceResumeGrainsRequest) (*v1.MaintenanceServiceResumeGrainsResponse, error)
+	// SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again. Messages,
+	// reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. SetReadOnly
+	// returns once the setting and all earlier writes are durable.
+	SetReadOnly(context.Context, *v1.MaintenanceServiceSetReadOnlyRequest) (*v1.MaintenanceServiceSetReadOnlyResponse, error)
 	// Backup writes a backup of the embedded store to a directory on the node. It responds within
 	// a second; call it again with the returned `id` until `done` is set. A backup that is not
 	// polled for 10 seconds is abandoned, and the next backup reuses its files.
@@ -404,6 +431,12 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 		MaintenanceServiceResumeGrainsProcedure,
 		svc.ResumeGrains,
 		connect.WithSchema(maintenanceServiceMethods.ByName("ResumeGrains")),
+		connect.WithHandlerOptions(opts...),
+	)
+	maintenanceServiceSetReadOnlyHandler := connect.NewUnaryHandlerSimple(
+		MaintenanceServiceSetReadOnlyProcedure,
+		svc.SetReadOnly,
+		connect.WithSchema(maintenanceServiceMethods.ByName("SetReadOnly")),
 		connect.WithHandlerOptions(opts...),
 	)
 	maintenanceServiceBackupHandler := connect.NewUnaryHandlerSimple(
@@ -478,6 +511,8 @@ func NewMaintenanceServiceHandler(svc MaintenanceServiceHandler, opts ...connect
 			maintenanceServicePauseGrainsHandler.ServeHTTP(w, r)
 		case MaintenanceServiceResumeGrainsProcedure:
 			maintenanceServiceResumeGrainsHandler.ServeHTTP(w, r)
+		case MaintenanceServiceSetReadOnlyProcedure:
+			maintenanceServiceSetReadOnlyHandler.ServeHTTP(w, r)
 		case MaintenanceServiceBackupProcedure:
 			maintenanceServiceBackupHandler.ServeHTTP(w, r)
 		case MaintenanceServiceDiagnoseProcedure:
@@ -515,6 +550,10 @@ func (UnimplementedMaintenanceServiceHandler) PauseGrains(context.Context, *v1.M
 
 func (UnimplementedMaintenanceServiceHandler) ResumeGrains(context.Context, *v1.MaintenanceServiceResumeGrainsRequest) (*v1.MaintenanceServiceResumeGrainsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.ResumeGrains is not implemented"))
+}
+
+func (UnimplementedMaintenanceServiceHandler) SetReadOnly(context.Context, *v1.MaintenanceServiceSetReadOnlyRequest) (*v1.MaintenanceServiceSetReadOnlyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.MaintenanceService.SetReadOnly is not implemented"))
 }
 
 func (UnimplementedMaintenanceServiceHandler) Backup(context.Context, *v1.MaintenanceServiceBackupRequest) (*v1.MaintenanceServiceBackupResponse, error) {

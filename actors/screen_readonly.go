@@ -1,0 +1,42 @@
+package actors
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+)
+
+// A read-only shard has the block record.ReadOnly. It refuses each write at the last moment before the write
+// would take effect, so the commit that stores the block follows every write that the shard will ever
+// acknowledge. Retries still get their stored results. Messages and tasks wait as in a pause.
+//
+// The shard goes on committing what no caller waits for and a restored store would do too: it ends the holds
+// of decided transactions, expires states, builds indexes and keeps sessions.
+
+var errReadOnly = failure.New(failure.ReadOnly,
+	`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
+
+// ReadOnly is the block that makes a shard refuse writes. Once [Runtime.ChangeBlock] has added it, all
+// earlier writes are durable too.
+var ReadOnly = record.ReadOnly
+
+// ReadOnlyShards returns the number of this node's shards that refuse writes.
+func (r *Runtime) ReadOnlyShards() (n int) {
+	for _, s := range r.shards {
+		if s.published.Load().blocks.ReadOnly() {
+			n++
+		}
+	}
+	return n
+}
+
+// updateReadOnly copies the setting into the activation, where turns look for it.
+func (sc *screen) updateReadOnly() {
+	s := sc.shard
+	readOnly := s.blocks.ReadOnly()
+	if s.readOnly && !readOnly {
+		s.timers.Again() // finds the messages that have waited
+	}
+	s.readOnly = readOnly
+}
