@@ -142,7 +142,7 @@ func TestOrderlyEndsAreNoCrashes(t *testing.T) {
 func TestSlowSuspectsShareTheSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		var runs []crashes.Run
-		for _, key := range strings.Split("abcdefghijklmnopqrst", "") {
+		for key := range strings.SplitSeq("abcdefghijklmnopqrst", "") {
 			runs = append(runs, resent(key))
 		}
 		r = r.suspect(runs...)

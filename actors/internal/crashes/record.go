@@ -63,7 +63,7 @@ func (l *Ledger) load() {
 				l.shard.ReadFailed("cannot load the record of crashes; retrying", err)
 				l.timer = l.after(retryAfter, l.load)
 			case damage != nil:
-				l.shard.Log().Error("record of crashes ignored", slog.Any("shard", l.shard.ID()), slog.Any("err", damage), host.Damaged)
+				l.shard.Log().ErrorContext(ctx, "record of crashes ignored", slog.Any("shard", l.shard.ID()), slog.Any("err", damage), host.Damaged)
 				l.install(storedLedger{})
 				l.change()
 			default:
