@@ -116,6 +116,25 @@ func (b *Bucket) List(ctx context.Context, dir string, recursive bool) (map[stri
 	return sizes, nil
 }
 
+// Walk calls yield for the keys that begin with dir and sort after the given text, in ascending order, until
+// yield returns false. It keeps one page of the listing in memory.
+func (b *Bucket) Walk(ctx context.Context, dir, after string, yield func(key string) bool) error {
+	options := minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: true, FetchOwner: new(false)}
+	if after > dir {
+		options.StartAfter = b.fullKey(after)
+	}
+	for o := range b.client.ListObjectsIter(ctx, b.at.Bucket, options) {
+		if o.Err != nil {
+			return b.explain(ctx, "list", dir, o.Err)
+		}
+		key := strings.TrimPrefix(o.Key, b.fullKey(""))
+		if key > after && !strings.HasSuffix(key, "/") && !yield(key) {
+			return nil
+		}
+	}
+	return ctx.Err() // the library ends such a listing early without an error
+}
+
 // Delete deletes an object if it exists.
 func (b *Bucket) Delete(ctx context.Context, key string) error {
 	err := b.explain(ctx, "delete", key, b.client.RemoveObject(ctx, b.at.Bucket, b.fullKey(key), minio.RemoveObjectOptions{}))

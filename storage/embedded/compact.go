@@ -14,7 +14,8 @@ import (
 )
 
 // Compact implements storage.Compacter. It ends with a recovery, which replaces the journal's files and
-// Pebble's MANIFEST, and for which other calls wait. It returns the same errors as Snapshot.
+// Pebble's MANIFEST, and for which other calls wait. It returns storage.ErrLogKept, or the same errors
+// as Snapshot.
 func (s *Store) Compact(ctx context.Context) error {
 	select {
 	case s.snapshots <- struct{}{}: // a snapshot has links to the old tables
@@ -47,7 +48,7 @@ func (s *Store) compact(ctx context.Context) error {
 	if old, err = s.lockWrite(ctx, 2*s.o.TailBytes); err != nil { // so that no commit becomes unclear
 		return err
 	}
-	number := old.journal.Number()
+	number, next := old.journal.Number(), old.journal.Next()
 	old.Fail(states.ErrCompacted)
 	<-s.write
 	g, err := s.acquire(ctx)
@@ -55,7 +56,7 @@ func (s *Store) compact(ctx context.Context) error {
 		return err
 	}
 	defer g.Release()
-	return errors.Join(g.directory.Erase(number+1), g.Tidy(ctx, manifests))
+	return errors.Join(g.eraseJournal(ctx, number+1, next), g.Tidy(ctx, manifests))
 }
 
 // DropMirror deletes the copy that [Mirror] keeps in a data directory, if there is one. It returns

@@ -35,6 +35,9 @@
 // has everything that was committed when the snapshot was requested. Before the goroutine writes
 // any later commit, it makes Pebble hard-link Pebble's table files into another directory.
 //
+// With Options.KeepLog, checkpoints and recoveries leave the older journal files until a reader of the
+// log has passed them, up to 32 times TailBytes. The files go sooner if the disk nears its reserve.
+//
 // # Journal format
 //
 // Package storage/internal/journal defines the format of files and frames, and package
@@ -120,7 +123,8 @@
 //     16 more bytes per key once the shard has been scanned. With the defaults, the two tails use
 //     about 128 MiB at worst and typically 32 to 64 MiB.
 //   - The journal consists of at most three files, including the spare file, each at most as large
-//     as a tail, plus one increment of GrowBytes. A recovery adds one more file.
+//     as a tail, plus one increment of GrowBytes. A recovery adds one more file, and
+//     Options.KeepLog adds the kept ones.
 //   - A recovery reads at most two journal files and writes at most one record for each distinct
 //     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger

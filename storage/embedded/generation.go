@@ -43,7 +43,7 @@ func newGeneration(s *Store) *generation {
 		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {
-			g.directory.Drop(f.Log)
+			g.release(f.Log)
 			s.metrics.checkpoint.Update(took.Seconds())
 		},
 		Written: s.o.hooks.written,
@@ -89,6 +89,9 @@ func (s *Store) openGeneration() (g *generation, err error) {
 	if err := g.Pin(); err != nil {
 		return g, err
 	}
+	if s.o.KeepLog { // the rewritten file may need the space of the kept files
+		g.release(found.first)
+	}
 	active, err := g.rewrite(old, rows, position.Seq, &found)
 	if err != nil {
 		return g, err
@@ -120,7 +123,8 @@ func (g *generation) rewrite(old *states.Tail, rows []payload.Row, position uint
 	}
 	// A file that cannot be deleted is harmless: the rewritten file replaces all older files, so
 	// they are never read again. The next generation retries the deletion.
-	g.directory.Clear(found.all)
+	g.directory.DropSpare()
+	g.release(h.Number)
 	return w.tail, nil
 }
 

@@ -66,6 +66,8 @@ type Options struct {
 	// CacheBytes is the size of Pebble's block cache. The default is 128 MiB, but between 1/32 and
 	// 1/16 of the memory that this process may use.
 	CacheBytes int64
+	// KeepLog keeps journal files for a reader of the log, also across restarts; see [Store.KeepLog].
+	KeepLog bool
 	// RetryMin and RetryMax bound the delay between attempts to recover. The defaults are 20 ms and
 	// 1 s.
 	RetryMin, RetryMax time.Duration

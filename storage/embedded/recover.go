@@ -2,20 +2,29 @@ package embedded
 
 import (
 	"errors"
+	"time"
 
 	"github.com/quern-io/quern/storage/internal/states"
 	"github.com/quern-io/quern/storage/internal/wake"
 )
 
-// supervise recovers the store whenever it breaks, until Close.
+// supervise recovers the store whenever it breaks, and trims the kept log, until Close.
 func (s *Store) supervise() {
 	defer close(s.supervised)
+	var trim <-chan time.Time
+	if s.o.KeepLog {
+		ticker := time.NewTicker(trimEvery)
+		defer ticker.Stop()
+		trim = ticker.C
+	}
 	for {
 		select {
 		case <-s.closing:
 			return
 		case <-s.broken:
 			s.recover()
+		case <-trim:
+			s.trimLog()
 		}
 	}
 }

@@ -16,8 +16,8 @@ type replayed struct {
 	// last is the last journal file, and the field "end" is the offset after its last intact frame.
 	last journal.File
 	end  int64
-	// all holds the paths of all journal files.
-	all []string
+	// first is the number of the first file that was replayed.
+	first uint64
 }
 
 // replayer replays the journal of a data directory.
@@ -38,13 +38,11 @@ func (r *replayer) run() (replayed, error) {
 	if err != nil {
 		return found, err
 	}
-	for _, f := range all {
-		found.all = append(found.all, f.Path)
-	}
 	all, err = r.needed(all)
 	if err != nil {
 		return found, err
 	}
+	found.first = all[0].Number
 	for i, f := range all {
 		until := uint64(0)
 		if i+1 < len(all) {

@@ -28,6 +28,8 @@ type Snapshot struct {
 	Dir string
 	// Reserve is the number of bytes on the disk that must stay free for the store.
 	Reserve uint64
+	// Position is the number of the last entry of the store's log that the snapshot includes.
+	Position uint64
 	// Mirror is the copy from which [Mirror] took the snapshot, or nil. It is open until Close.
 	Mirror *Store
 
@@ -85,6 +87,7 @@ func (n *Snapshot) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.Position = position
 	in := &journal.Directory{FS: fsys, Dir: fsys.PathJoin(n.Dir, journalDir), Cluster: info.ClusterID}
 	if err := fsys.MkdirAll(in.Dir, 0o750); err != nil {
 		return err

@@ -35,6 +35,8 @@ type Store struct {
 	// snapshots holds a value while a snapshot is open.
 	snapshots chan struct{}
 
+	kept keptLog
+
 	// The channel broken holds at most one signal for the supervisor.
 	broken chan struct{}
 	// closing is closed when Close is called, supervised when the supervisor exits, and done when
@@ -100,6 +102,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		write:   make(chan struct{}, 1), broken: make(chan struct{}, 1), snapshots: make(chan struct{}, 1),
 		closing: make(chan struct{}), supervised: make(chan struct{}), done: make(chan struct{}),
 	}
+	s.kept.busy = make(chan struct{}, 1)
 	s.mu.changed = make(chan struct{})
 	s.metrics.room(o.Metrics, s.Room)
 	if err := s.start(); err != nil {

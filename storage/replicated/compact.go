@@ -12,7 +12,7 @@ import (
 )
 
 // Compact implements storage.Compacter, for this replica's directory. It drops the log, so a replica that
-// lags behind may need a snapshot afterwards. It returns the same errors as Snapshot.
+// lags behind may need a snapshot afterwards. It returns storage.ErrLogKept, or the same errors as Snapshot.
 func (s *Store) Compact(ctx context.Context) error {
 	bounded, end, err := s.begin(ctx)
 	if err != nil {
@@ -60,14 +60,18 @@ func (d *dirDisk) eraseLog(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	last := l.lastIndex()
 	number, err := l.rotate()
 	<-d.saving
+	if err == nil {
+		err = d.awaitReader(ctx, last)
+	}
 	for err == nil {
 		var flushed uint64
 		if flushed, err = d.checkpoint(ctx); err != nil {
 			break
 		}
-		l.drop(flushed, 0)
+		l.drop(l.unneeded(flushed), 0)
 		if l.firstFile() >= number {
 			return l.directory.Erase(number)
 		}

@@ -94,7 +94,8 @@
 // then sends its data to the replicas that join. Starting with one member ensures that replicas
 // without the data cannot elect a leader among themselves.
 //
-// Snapshot produces backups, which have the format of the embedded store.
+// Snapshot produces backups, which have the format of the embedded store. ReadLog serves their
+// continuous form; see logged.go.
 //
 // # Barriers
 //

@@ -76,6 +76,10 @@ type entryLog struct {
 	applied uint64
 	// pinned lists the indexes of open snapshots; the entries after those indexes are kept.
 	pinned []uint64
+	// If keeps is set, the entries after kept are kept too; see Store.KeepLog. That does not
+	// apply while tight is set, which means that the disk is close to its reserve.
+	kept         uint64
+	keeps, tight bool
 }
 
 // logFile is one file of the log. Its field named "last" identifies the entry that precedes the
@@ -430,6 +434,9 @@ func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	}
 	if total <= pinnedFactor*l.o.keepBytes && keep > 0 {
 		flushed = min(flushed, slices.Min(append(l.pinned, flushed)))
+		if l.keeps && !l.tight {
+			flushed = min(flushed, l.kept)
+		}
 	}
 	n := 0
 	for ; n+1 < len(l.files) && l.files[n+1].last.index <= flushed && total > keep; n++ {

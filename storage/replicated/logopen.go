@@ -35,7 +35,7 @@ func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 // result named "damage" gives the reason.
 func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (l *entryLog, damage, err error) {
 	l = &entryLog{o: o, directory: directory, log: log, applied: position}
-	directory.Clear(nil)
+	directory.DropSpare()
 	all, err := directory.Files()
 	if err != nil {
 		return nil, nil, err

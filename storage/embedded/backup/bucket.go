@@ -13,24 +13,21 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
 // Bucket is a store of objects, such as a part of an S3 bucket. An object must become visible as a
 // whole, and reads and listings must reflect every write that has returned.
 type Bucket interface {
-	// String returns the bucket's URL.
-	String() string
-	Put(ctx context.Context, key string, content io.ReaderAt, size int64) error
-	// Get returns fs.ErrNotExist if the object does not exist.
-	Get(ctx context.Context, key string) (io.ReadCloser, error)
+	segments.Place
+
 	// List returns the sizes of the objects whose keys begin with dir. Unless recursive is set, it
 	// omits the keys that have further slashes. List visits the keys in ascending order. The size is
 	// negative if the listing shows that the object is in an archive, from which it cannot be read.
 	List(ctx context.Context, dir string, recursive bool) (map[string]int64, error)
 	// Archived reports whether an object is in an archive although List has returned its size.
 	Archived(ctx context.Context, key string) (bool, error)
-	// Delete succeeds if the object does not exist.
-	Delete(ctx context.Context, key string) error
 }
 
 // Suffixes and prefixes of the keys in a bucket; see doc.go.
@@ -152,7 +149,7 @@ func FindIn(ctx context.Context, fsys vfs.FS, b Bucket, name string) (*Backup, e
 	if err != nil {
 		return nil, err
 	}
-	finished := c.finished()
+	finished, named := c.finished(), name != ""
 	switch {
 	case name != "" && !slices.Contains(finished, name):
 		return nil, fmt.Errorf("%w at %s: it has been deleted, or its upload did not finish", ErrNone, urlOf(b, name))
@@ -168,5 +165,7 @@ func FindIn(ctx context.Context, fsys vfs.FS, b Bucket, name string) (*Backup, e
 	if l == nil {
 		return nil, err
 	}
-	return newBackup(fsys, b, urlOf(b, name), l), err
+	found := newBackup(fsys, b, urlOf(b, name), l)
+	found.named = named
+	return found, err
 }

@@ -125,6 +125,18 @@ func (b *bucket) List(_ context.Context, dir string, recursive bool) (map[string
 	}
 }
 
+func (b *bucket) Walk(_ context.Context, dir, after string, yield func(string) bool) error {
+	if err := b.request("list", dir); err != nil {
+		return err
+	}
+	for _, key := range slices.Sorted(maps.Keys(b.objects)) {
+		if strings.HasPrefix(key, dir) && key > after && !yield(key) {
+			break
+		}
+	}
+	return nil
+}
+
 func (*bucket) Archived(context.Context, string) (bool, error) { return false, nil }
 
 func (b *bucket) Delete(_ context.Context, key string) error {

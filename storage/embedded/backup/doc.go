@@ -9,6 +9,7 @@
 //	  journal/ states/      the rest of the data directory
 //	unfinished/             an interrupted backup; the next backup reuses its files
 //	pruned/                 an old backup that is being deleted
+//	log/                    with continuous backup, the store's log; see package segments
 //	LOCK                    held by the process that is writing or deleting a backup
 //
 // A backup contains the store as it was after one commit; see [embedded.Snapshot].
@@ -31,6 +32,7 @@
 //	NAME.manifest           a manifest, in which each entry names the backup that uploaded the file
 //	NAME.done               the mark of a finished upload
 //	files/NAME/states/…     the files that this backup uploaded; later backups may share them
+//	log/…                   as in a directory
 //
 // NAME is the start time and a random tag, as in 2026-01-31T03-00-00Z-k3j5h2a7, so no object is
 // ever overwritten. A backup exists while it has both its manifest and its mark.

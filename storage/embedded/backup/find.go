@@ -26,6 +26,8 @@ type Backup struct {
 	fs     vfs.FS
 	bucket Bucket // nil if the backup is in fs
 	list   *list
+	// named is set if the backup was asked for by its own name, and not as the newest one.
+	named bool
 	// archived is set by shelf.inspect if some of the files are in an archive.
 	archived bool
 }
@@ -54,6 +56,7 @@ func Find(fsys vfs.FS, dir string) (*Backup, error) {
 	switch {
 	case err == nil:
 		b := newBackup(fsys, nil, dir, l)
+		b.named = true
 		if l.whole {
 			return b, nil
 		}
@@ -66,7 +69,11 @@ func Find(fsys vfs.FS, dir string) (*Backup, error) {
 		return nil, err
 	}
 	if len(all) > 0 {
-		return Find(fsys, fsys.PathJoin(dir, all[len(all)-1]))
+		b, err := Find(fsys, fsys.PathJoin(dir, all[len(all)-1]))
+		if b != nil {
+			b.named = false
+		}
+		return b, err
 	}
 	if _, err := fsys.Stat(fsys.PathJoin(dir, unfinished)); err == nil {
 		return nil, fmt.Errorf("%w in %s: the only backup is incomplete; run quern backup again to resume it", ErrNone, dir)

@@ -13,6 +13,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
 const (
@@ -52,6 +54,11 @@ type header struct {
 	// release 0.2.0.
 	Source string `json:"source,omitempty"`
 	Node   string `json:"node,omitempty"`
+	// The remaining fields are set if the store's log is kept beside the backup; see package segments.
+	// The backup has the commits of the chain up to Position, all of which were made by TakenAt.
+	Chain    string    `json:"log,omitempty"`
+	Position uint64    `json:"position,omitempty"`
+	TakenAt  time.Time `json:"taken_at,omitzero"`
 }
 
 // sameStore reports whether two backups were made by the same store, and not merely by stores
@@ -139,6 +146,9 @@ func parseList(r io.Reader, path string) (*list, error) {
 		case n == 0:
 			if err := json.Unmarshal(line, &l.header); err != nil || l.Version < 1 {
 				return nil, fmt.Errorf("%w: %s has no valid manifest header", ErrDamaged, path)
+			}
+			if l.Chain != "" && !segments.IsChain(l.Chain) && l.Version <= extendedVersion {
+				return nil, fmt.Errorf("%w: %s names the log %q, which cannot exist", ErrDamaged, path, l.Chain)
 			}
 			if l.Version > extendedVersion {
 				return nil, fmt.Errorf("%w: %s has version %d, but this binary supports up to %d: use a newer quern", ErrNewer, path, l.Version, extendedVersion)

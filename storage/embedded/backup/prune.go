@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
 // pruned is the name that a backup's directory has while it is being deleted.
@@ -50,9 +51,10 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 }
 
 // Prune deletes the store's backups that are older than its newest keep good backups, and returns
-// their number. It never deletes the backups of another store, nor those of release 0.2.0, which do
-// not say which copy of a store wrote them. It deletes nothing if keep is not positive. Prune may
-// be interrupted, and may run while other processes write or prune.
+// their number. It also deletes the part of the log that only those backups needed. It never deletes
+// the backups of another store, nor those of release 0.2.0, which do not say which copy of a store wrote
+// them. It deletes nothing if keep is not positive. Prune may be interrupted,
+// and may run while other processes write or prune.
 func Prune(ctx context.Context, store storage.Info, o Options, keep int) (deleted int, err error) {
 	if o = o.withDefaults(); keep <= 0 {
 		return 0, nil
@@ -70,16 +72,24 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 	}
 	own := o.headerOf(store)
 	var old []string
+	var oldest segments.Point // the earliest point of a backup that stays
+	logged := false           // an old backup has a point
 	for _, name := range slices.Backward(s.names()) {
 		b, good, err := s.inspect(ctx, name)
 		switch {
 		case err != nil:
 			return 0, err
 		case b == nil || b.list.Source != own.Source || !own.sameStore(&b.list.header):
+			continue
 		case keep == 0:
 			old = append(old, name)
+			logged = logged || b.list.Chain != ""
+			continue
 		case good:
 			keep--
+		}
+		if b.Point().Source() == own.source() && (oldest.Chain == "" || b.Point().Before(oldest)) {
+			oldest = b.Point()
 		}
 	}
 	for _, name := range slices.Backward(old) {
@@ -88,7 +98,14 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 		}
 		deleted++
 	}
-	return deleted, s.sweep(ctx)
+	err = s.sweep(ctx)
+	switch {
+	case oldest.Chain != "":
+		err = errors.Join(err, segments.Prune(ctx, o.place(), oldest))
+	case logged && o.Chain == "": // the log has been turned off
+		err = errors.Join(err, segments.Remove(ctx, o.place(), own.source()))
+	}
+	return deleted, err
 }
 
 func openShelf(ctx context.Context, o Options) (shelf, error) {

@@ -47,6 +47,8 @@ type Options struct {
 	TakeOver bool
 	// Node is the name of the node that writes the backup.
 	Node string
+	// Chain, if not empty, names the chain of segments that the store's log continues.
+	Chain string
 	// Progress, if set, is called repeatedly while the backup runs.
 	Progress func(Progress)
 	// Gentle throttles the backup, so that most disk and CPU time remains for other work.
@@ -139,6 +141,10 @@ func (w *writer) withSnapshot(ctx context.Context, write func() error) (err erro
 		return err
 	}
 	defer func() { err = errors.Join(err, w.snapshot.Close()) }()
+	if w.Chain != "" {
+		w.header.Chain, w.header.Position = w.Chain, w.snapshot.Position
+		w.header.TakenAt = time.Now().UTC().Add(time.Millisecond - 1).Truncate(time.Millisecond)
+	}
 	if w.Extended != nil {
 		if extended, err := w.Extended(ctx, w.snapshot); err != nil {
 			return fmt.Errorf("backup: %w", err)

@@ -211,12 +211,8 @@ func (f *Directory) drop(number uint64) {
 	f.spare.Store(state)
 }
 
-// Clear deletes the given files, and any spare file that an earlier process left behind.
-func (f *Directory) Clear(paths []string) {
-	for _, path := range append(paths, f.path(spareName)) {
-		_ = f.FS.Remove(path)
-	}
-}
+// DropSpare deletes any spare file that an earlier process left behind.
+func (f *Directory) DropSpare() { _ = f.FS.Remove(f.path(spareName)) }
 
 // Erase is like Drop, but also deletes the spare file, and returns an error unless the files are gone for good.
 func (f *Directory) Erase(number uint64) error {

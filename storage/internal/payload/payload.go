@@ -168,6 +168,12 @@ func CutBatch(b []byte) (batch Batch, rest []byte, ok bool) {
 	}, b[at:], true
 }
 
+// HasBatches reports whether a payload begins with a batch.
+func HasBatches(payload []byte) bool { return len(payload) > 0 && payload[0] == kindBatch }
+
+// IsEnd reports whether a payload consists of the entry End.
+func IsEnd(payload []byte) bool { return len(payload) == 1 && payload[0] == End }
+
 // Visitor receives the entries of a payload in order. If a method returns an error, the walk
 // stops. Offsets are relative to the start of the payload.
 type Visitor interface {

@@ -1,0 +1,94 @@
+package moment
+
+import (
+	"strings"
+	"testing"
+	"time"
+	_ "time/tzdata"
+)
+
+func berlin(tb testing.TB) time.Time {
+	tb.Helper()
+	zone, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return time.Date(2026, 11, 1, 15, 0, 0, 0, zone) // 14:00 UTC
+}
+
+func TestParse(t *testing.T) {
+	t.Parallel()
+
+	for text, want := range map[string]string{
+		"14:02":                         "2026-11-01T13:02:00Z",
+		" Today  at 14:02:30 ":          "2026-11-01T13:02:30Z",
+		"yesterday 23:59":               "2026-10-31T22:59:00Z",
+		"2:02 PM":                       "2026-11-01T13:02:00Z",
+		"12:05am":                       "2026-10-31T23:05:00Z",
+		"0:05":                          "2026-10-31T23:05:00Z",
+		"13:02 UTC":                     "2026-11-01T13:02:00Z",
+		"2026-07-01 14:02":              "2026-07-01T12:02:00Z",
+		"2026-07-01T14:02:03.250Z":      "2026-07-01T14:02:03.25Z",
+		"2026-07-01 14:02:03,123456789": "2026-07-01T12:02:03.123456789Z",
+		"2026-07-01 14:02:03-05":        "2026-07-01T19:02:03Z",
+		"2026-07-01 14:02 +0530":        "2026-07-01T08:32:00Z",
+		"2026-10-25T02:30:00+01:00":     "2026-10-25T01:30:00Z",
+		"2026-10-25 03:00":              "2026-10-25T02:00:00Z",
+		"10m ago":                       "2026-11-01T13:50:00Z",
+		"1h30m ago":                     "2026-11-01T12:30:00Z",
+		"2 days, 1.5 hours ago":         "2026-10-30T12:30:00Z",
+	} {
+		got, err := Parse(text, berlin(t))
+		if err != nil || got.UTC().Format(time.RFC3339Nano) != want {
+			t.Errorf("Parse(%q) = %v, %v; want %s", text, got.UTC(), err, want)
+		}
+	}
+}
+
+func TestParseRefuses(t *testing.T) {
+	t.Parallel()
+
+	for text, want := range map[string]string{
+		"":                       "not a time",
+		"1769868120":             "not a time",
+		"10m":                    "not a time",
+		"15:01":                  "in the future",
+		"2026-10-31":             "a day is ambiguous",
+		"01/02/2026 14:02":       "day and month is ambiguous",
+		"2:02":                   "write 02 or 14",
+		"14:02 pm":               "no hour 14 pm",
+		"14:02 CST":              "zone CST",
+		"14:02 +25:00":           "no zone has",
+		"24:00":                  "no such date",
+		"2026-02-30 14:02":       "no such date",
+		"2026-10-25 02:30":       "write 2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00",
+		"2026-03-29 02:30":       "skipped that time",
+		"0001-01-01T00:00:00Z":   "before 1970",
+		"999999999 days ago":     "before 1970",
+		"1 month ago":            "not a duration",
+		"-5m ago":                "not a duration",
+		"2026-07-01 14:02 UTC+2": "not a time",
+	} {
+		got, err := Parse(text, berlin(t))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Parse(%q) = %v, %v; want an error with %q", text, got, err, want)
+		}
+	}
+}
+
+// FuzzParse checks that every accepted time is in the past, and survives Format.
+func FuzzParse(f *testing.F) {
+	f.Add("2026-07-01T14:02:03.250+02:00")
+	f.Add("1h 5s ago")
+	now := berlin(f)
+	f.Fuzz(func(t *testing.T, text string) {
+		got, err := Parse(text, now)
+		if err != nil {
+			return
+		}
+		again, err := Parse(Format(got), now)
+		if got.After(now) || err != nil || again.UnixMilli() != got.UnixMilli() {
+			t.Errorf("Parse(%q) = %v, which is read back as %v, %v", text, got, again, err)
+		}
+	})
+}
