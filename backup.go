@@ -13,6 +13,12 @@ type Backup = node.Backup
 // RestoreOptions configure how a backup is restored.
 type RestoreOptions = node.RestoreOptions
 
+// RestoreHistory describes what a restore has done with the log of a continuous backup.
+type RestoreHistory = backups.History
+
+// RestorePeriod is a range of times that can be restored, including both ends.
+type RestorePeriod = backups.Period
+
 // Backup writes a backup of the node's store to a new subdirectory of dir while the node keeps
 // serving. The backup is a consistent snapshot as of one moment, and contains every write that
 // was acknowledged before the call. Table files that are already in the previous backup
@@ -40,6 +46,9 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 // is the path or the s3:// URL of either one backup or a directory of backups, of which the newest
 // is used. RestoreData verifies the whole backup and reports any damaged files. The data directory
 // must be empty or not exist.
+//
+// If the backups were written with Config.BackupContinuous, RestoreData replays their log up to
+// RestoreOptions.At. If it cannot reach that time, its error names the last time that it can reach.
 //
 // The restored store's epochs, and therefore its fencing tokens and versions, are higher than any
 // that the lost store could have reached. To ensure that the epochs are higher, RestoreData waits

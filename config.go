@@ -146,6 +146,9 @@ type Config struct {
 	// BackupKeep is the number of backups to keep in BackupDir. Older ones are deleted after each
 	// successful backup to BackupDir. By default all backups are kept.
 	BackupKeep int
+	// BackupContinuous also copies all commits to BackupDir, once a second, so that any time since the
+	// oldest backup there can be restored. It needs the embedded or the replicated store.
+	BackupContinuous bool
 	// Kinds are the user-defined kinds of grains that the node serves; see package grains.
 	Kinds []*grains.Kind
 	// Interceptors wrap each call, watch and follow that this node receives from a client, through a

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -21,3 +22,14 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 // EpochBeyond returns an epoch that no other copy of a store can have reached by now, given that the store
 // had an epoch at a time.
 func EpochBeyond(epoch uint64, at, now time.Time) uint64 { return epochs.Beyond(epoch, at, now) }
+
+// PurgeMarks returns the prefix of the keys that purges write. Each purge writes one such key.
+func PurgeMarks() []byte { return record.PurgeMarks() }
+
+// RepeatPurge returns the record that makes the shard's next owner repeat the purge that has written a key.
+func RepeatPurge(mark []byte) storage.Record { return storage.Record{Key: record.RepeatMark(mark)} }
+
+// RepeatedPurges returns the range of the keys of those records. The purge deletes its record.
+func RepeatedPurges() (from, to []byte) {
+	return record.RepeatMarks(), record.PrefixEnd(record.RepeatMarks())
+}

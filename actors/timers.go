@@ -85,6 +85,10 @@ func (s *shard) runDue(kindIndex int, t *record.TimerKey) {
 		s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
 		return
 	}
+	if t.Class == record.TableDedup && t.Due == record.RepeatDue {
+		s.queue(kindIndex, t.Key, (*repeatedPurge)(t), nil)
+		return
+	}
 	s.queue(kindIndex, t.Key, (*dueTimer)(t), nil)
 }
 

@@ -12,16 +12,18 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/moment"
 )
 
 type restoreCommand struct {
 	Data   string   `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" local:"" help:"The data directory to create. It must be empty or not exist yet."`
 	Store  string   `env:"QUERN_STORE" placeholder:"STORE" help:"URL of an empty PostgreSQL store (postgres://…) to restore the backup to, instead of a data directory. Without a backup, the command prepares a store that you have restored with psql: it checks the store, increases its epochs and pauses message delivery."`
 	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
-	DryRun bool     `help:"Verify the whole backup without restoring it."`
+	At     string   `placeholder:"TIME" help:"The time to restore from a continuous backup, such as 14:02, '2026-01-31 14:02:30 UTC' or '10m ago' (default: the latest time)."`
+	DryRun bool     `help:"Verify the whole backup without restoring it, and print the times that can be restored."`
 	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
 	format
-	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
+	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used, and its log if it has one. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
 }
 
 // restored is the --json output of a restore.
@@ -32,6 +34,22 @@ type restored struct {
 	// Records is the number of records in a PostgreSQL store.
 	Records int64 `json:"records,omitempty"`
 	DryRun  bool  `json:"dry_run"`
+	*restoredLog
+}
+
+// restoredLog is the part of that output that describes the log; see quern.RestoreHistory.
+type restoredLog struct {
+	At         time.Time        `json:"at"`
+	Replayed   int64            `json:"commits_replayed"`
+	LeftOut    int64            `json:"commits_left_out"`
+	Purges     int64            `json:"purges_repeated"`
+	Incomplete bool             `json:"later_log_incomplete"`
+	Periods    []restoredPeriod `json:"restorable,omitempty"`
+}
+
+type restoredPeriod struct {
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
 }
 
 // resumeHint is printed after every restore.
@@ -50,20 +68,24 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 		}
 		k.Store = "" // the flag takes precedence over the environment
 	}
+	at, err := k.time()
+	if err != nil {
+		return err
+	}
 	others, err := k.others()
 	switch {
 	case err != nil:
 		return err
 	case !k.postgres() && !slices.Contains([]string{"", "embedded", "replicated", "memory"}, k.Store):
 		return cli.Usagef("--store: must be a URL that starts with postgres://; to restore to a data directory, use only --data")
-	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0:
+	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0 && k.At == "":
 		return k.prepare(ctx, a)
 	case k.Backup == "":
 		return cli.Usagef("missing <backup>: pass a backup, or a directory of backups")
 	}
 	line := newProgress(a.stderr)
 	defer line.clear()
-	o := quern.RestoreOptions{DryRun: k.DryRun, Progress: func(what string, done, total int64) { line.amount(what, done, total, "B") }}
+	o := quern.RestoreOptions{At: at, DryRun: k.DryRun, Progress: func(what string, done, total int64) { line.amount(what, done, total, "B") }}
 	if k.Skip {
 		o.Damaged = func(err error) {
 			line.clear()
@@ -82,28 +104,78 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	if !k.DryRun {
 		a.audit(ctx, "restore", cmp.Or(b.Path, k.Backup), to, err)
 	}
+	if !k.JSON {
+		printPeriods(a, b.History)
+	}
 	if err != nil {
 		return interrupted(ctx, err)
 	}
-	made := b.MadeAt.Local()
+	k.report(a, b)
+	return nil
+}
+
+// time returns the time in --at, or zero without that flag.
+func (k *restoreCommand) time() (time.Time, error) {
+	if k.At == "" {
+		return time.Time{}, nil
+	}
+	at, err := moment.Parse(k.At, time.Now())
+	if err != nil {
+		return at, cli.Usagef("--at %q: %v", k.At, err)
+	}
+	return at, nil
+}
+
+// printPeriods prints the times that can be restored, if they are known.
+func printPeriods(a *app, h *quern.RestoreHistory) {
+	if h == nil {
+		return
+	}
+	for _, p := range h.Periods {
+		if p.From.Equal(p.To) {
+			fmt.Fprintf(a.stdout, "can restore %s\n", moment.Format(p.From))
+		} else {
+			fmt.Fprintf(a.stdout, "can restore any time from %s to %s\n", moment.Format(p.From), moment.Format(p.To))
+		}
+	}
+}
+
+// report prints the result of a successful restore.
+func (k *restoreCommand) report(a *app, b quern.Backup) {
+	made := b.MadeAt.Local().Format(time.DateTime)
+	result := restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun}
+	at, commits := made, ""
+	if h := b.History; h != nil {
+		at = moment.Format(h.At)
+		commits = fmt.Sprintf("Commits replayed: %d. Commits left out: %d. Purges to be repeated: %d.\n", h.Replayed, h.LeftOut, h.Purges)
+		result.restoredLog = &restoredLog{At: h.At, Replayed: h.Replayed, LeftOut: h.LeftOut, Purges: h.Purges, Incomplete: h.Incomplete}
+		for _, p := range h.Periods {
+			result.Periods = append(result.Periods, restoredPeriod(p))
+		}
+		if h.Incomplete {
+			fmt.Fprintln(a.stderr, "quern: the later log has a gap or is damaged: more commits may be left out, and their purges are not repeated")
+		}
+	}
 	if b.Replica {
 		fmt.Fprintln(a.stderr, "quern: the last writes may be missing: this node may not have received them before the other nodes were lost")
 	}
 	switch {
 	case k.JSON:
-		a.printJSON(restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun})
+		a.printJSON(result)
 	case k.DryRun:
-		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made.Format(time.DateTime))
+		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made)
+		if b.History != nil {
+			fmt.Fprintf(a.stdout, "A restore would go to %s.\n%s", at, commits)
+		}
 	case k.postgres():
 		fmt.Fprintf(a.stdout, "Restored the PostgreSQL store to its state at %s. In a cluster, run consul kv delete -recurse quern/CLUSTER/ with "+
-			"your cluster's name before you start the nodes.\n%s\n", made.Format(time.DateTime), resumeHint)
+			"your cluster's name before you start the nodes.\n%s%s\n", at, commits, resumeHint)
 	case b.Replica:
 		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
 			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)
 	default:
-		fmt.Fprintf(a.stdout, "Restored %s to its state at %s. In a cluster, start this node first.\n%s\n", k.Data, made.Format(time.DateTime), resumeHint)
+		fmt.Fprintf(a.stdout, "Restored %s to its state at %s. In a cluster, start this node first.\n%s%s\n", k.Data, at, commits, resumeHint)
 	}
-	return nil
 }
 
 func (k *restoreCommand) postgres() bool {

@@ -43,6 +43,8 @@ type topResult struct {
 	// Troubled is the number of grains whose messages failed or were refused, including the grains
 	// that are not listed in Messages.
 	Troubled uint64 `json:"troubled_grains"`
+	// BackupLag is the lag of the continuous backup in seconds, if there is one.
+	BackupLag *float64 `json:"backup_lag,omitempty"`
 }
 
 type topFinding struct {
@@ -99,6 +101,11 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 	}
 	for _, f := range a.GetFindings() {
 		r.Findings = append(r.Findings, topFinding{f.GetUrgent(), f.GetAlert(), f.GetNodes(), f.GetWhat(), f.GetRemedy()})
+	}
+	for _, n := range a.GetStatus().GetNodes() {
+		if b := n.GetBackups(); b != nil && b.LagSeconds != nil && (r.BackupLag == nil || b.GetLagSeconds() < *r.BackupLag) {
+			r.BackupLag = b.LagSeconds
+		}
 	}
 	if points := a.GetPoints(); len(points) > 0 {
 		r.Median, r.Slowest = points[len(points)-1].GetMedian(), points[len(points)-1].GetSlowest()
@@ -230,7 +237,11 @@ func (r topResult) write(w io.Writer, rows int) {
 	if r.Slowest > 0 {
 		fmt.Fprintf(w, ", p50 %s, p99 %s", seconds(r.Median), seconds(r.Slowest))
 	}
-	fmt.Fprintf(w, "; %d of %d shards served\n\n", r.Status.ShardsOwned, r.Status.ShardsTotal)
+	fmt.Fprintf(w, "; %d of %d shards served\n", r.Status.ShardsOwned, r.Status.ShardsTotal)
+	if r.BackupLag != nil {
+		fmt.Fprintf(w, "the continuous backup is %.1f s behind\n", *r.BackupLag)
+	}
+	fmt.Fprintln(w)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tSTATE\tSHARDS\tPER SECOND\tP99\tWAITING\tGRAINS")
 	for i, n := range r.Nodes[:min(len(r.Nodes), rows)] {

@@ -24,6 +24,8 @@ type Backup struct {
 	Bytes, NewBytes int64
 	// Replica is true if the source of a restore was a cluster node's replica instead of a backup.
 	Replica bool
+	// History is nil, except after a restore to a time or from the target of a continuous backup.
+	History *backups.History
 }
 
 // RestoreOptions holds the options of quern.RestoreData.
@@ -36,13 +38,17 @@ type RestoreOptions struct {
 	// Progress, if not nil, is called repeatedly, first while the backup is checked and then while
 	// the backup is restored.
 	Progress func(what string, done, total int64)
+	// At is the time to restore, which needs a continuous backup. By default a restore goes to the latest
+	// time, or to the time of the backup if it is given one specific backup.
+	At time.Time
 }
 
 // newBackups returns the service that backs up the node's store, which must be open.
 func (n *Node) newBackups() *backups.Service {
 	return backups.New(backups.Config{
 		Target: n.backupTarget, Every: n.cfg.BackupEvery, Keep: n.cfg.BackupKeep, Secure: n.cfg.Secure,
-		Store: n.store, Source: n.backupSource, FS: n.env.FS, DataDir: n.cfg.DataDir, MinFreeBytes: n.cfg.MinFreeBytes,
+		Continuous: n.cfg.BackupContinuous,
+		Store:      n.store, Source: n.backupSource, FS: n.env.FS, DataDir: n.cfg.DataDir, MinFreeBytes: n.cfg.MinFreeBytes,
 		Node: n.cfg.Node, Clustered: n.member != nil, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Nodes: func(ctx context.Context) []*quernv1.ClusterNode { return n.status(ctx).GetNodes() },
 	})

@@ -116,6 +116,8 @@ func TestBadBackupSettings(t *testing.T) {
 		{Config{Store: postgres, BackupDir: "x"}, "need DataDir"},
 		{Config{BackupEvery: time.Hour}, "set BackupDir"},
 		{Config{BackupKeep: 1}, "set BackupDir"},
+		{Config{BackupContinuous: true}, "set BackupDir"},
+		{Config{Store: postgres, BackupDir: "x", BackupContinuous: true}, "needs the embedded or the replicated store"},
 		{Config{BackupDir: "x", BackupEvery: time.Millisecond}, "at least 1s"},
 		{Config{BackupDir: "x", BackupKeep: -1}, "must not be negative"},
 		{Config{BackupDir: "s3://id:hush@bucket"}, "must not contain an access key"},

@@ -40,6 +40,7 @@ type members struct {
 	clocks   [6]wrongClock // indexed by node number
 	shared   storage.Store // if set, the store of the nodes that start from now on
 	kinds    []*grains.Kind
+	adjust   func(*node.Config) // may be nil
 	provider trace.TracerProvider
 	now      func() time.Time // the clock for grains; nil selects the bubble's clock
 }
@@ -75,11 +76,15 @@ func smallReplica(o *replicated.Options) { o.Limits.LogFileBytes = 64 << 10 }
 func (w *members) open(number int, features cluster.Features) (*process, error) {
 	ip := fmt.Sprint("10.0.0.", number)
 	p := &process{host: w.network.Host(ip), client: w.consul.Connect("c", 0)}
-	var err error
-	p.Node, err = node.OpenIn(w.Context(), node.Config{
+	cfg := node.Config{
 		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
 		Kinds: w.kinds, TracerProvider: w.provider,
-	}, node.Environment{
+	}
+	if w.adjust != nil {
+		w.adjust(&cfg)
+	}
+	var err error
+	p.Node, err = node.OpenIn(w.Context(), cfg, node.Environment{
 		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
 		Replica:   smallReplica,
 		TimeOfDay: w.clocks[number].now,

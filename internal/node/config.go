@@ -67,6 +67,7 @@ type Config struct {
 	BackupDir               string
 	BackupEvery             time.Duration
 	BackupKeep              int
+	BackupContinuous        bool
 	Kinds                   []*grains.Kind
 	Interceptors            []grains.Interceptor
 	Paused                  bool
@@ -186,10 +187,12 @@ func (c Config) validate() error {
 
 // validateBackups checks the settings that concern backups.
 func (c Config) validateBackups() error {
-	used := c.BackupDir != "" || c.BackupEvery != 0 || c.BackupKeep != 0
+	used := c.BackupDir != "" || c.BackupEvery != 0 || c.BackupKeep != 0 || c.BackupContinuous
 	switch {
 	case used && c.Store == StoreMemory:
 		return errors.New("backups require a durable store, but the memory store keeps data only while the process runs")
+	case c.BackupContinuous && c.postgres():
+		return backups.ErrNoLog
 	case used && c.DataDir == "":
 		return backups.ErrNoMirror
 	case c.BackupEvery != 0 && c.BackupEvery < backups.MinEvery:
@@ -197,7 +200,7 @@ func (c Config) validateBackups() error {
 	case c.BackupKeep < 0:
 		return fmt.Errorf("invalid number of backups to keep %d: must not be negative", c.BackupKeep)
 	case used && c.BackupDir == "":
-		return errors.New("BackupEvery and BackupKeep need a target: set BackupDir")
+		return errors.New("BackupEvery, BackupKeep and BackupContinuous need a target: set BackupDir")
 	default:
 		return nil
 	}

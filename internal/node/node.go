@@ -172,7 +172,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	}
 	return embedded.Open(ctx, embedded.Options{
 		Dir: cfg.DataDir, FS: n.env.FS, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes,
-		Logger: cfg.Logger, Metrics: cfg.Metrics, BeforeCreate: canListen,
+		Logger: cfg.Logger, Metrics: cfg.Metrics, BeforeCreate: canListen, KeepLog: cfg.BackupContinuous,
 	})
 }
 
@@ -222,6 +222,9 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	if err := n.claim(ctx); err != nil {
 		return err
+	}
+	if n.info.Durable && n.runtime.PausedShards() > 0 { // as after every restore
+		backups.AwaitPurges(ctx, n.store)
 	}
 	return n.listen(ctx, backend{n}, n)
 }
@@ -341,6 +344,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if n.runtime != nil {
 		errs = append(errs, n.runtime.Stop(ctx))
 	}
+	n.backups.FinishLog(ctx)
 	errs = append(errs, n.store.Close(ctx))
 	if n.member != nil {
 		n.member.replica.Close()

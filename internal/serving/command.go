@@ -66,6 +66,7 @@ type Command struct {
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"or-bucket" help:"Directory or s3://BUCKET/PREFIX in which the node stores backups (default: none, which disables backups of the running node)."`
 	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
 	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
+	Continuous    bool          `name:"backup-continuous" env:"QUERN_BACKUP_CONTINUOUS" help:"Also copy all commits to --backup-dir, once a second, so that any time since the oldest backup can be restored."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
@@ -275,7 +276,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		Interceptors: k.Interceptors,
 		AcceptTypes:  k.AcceptTypes,
 		Paused:       k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
-		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep, TaskGrace: k.TaskGrace,
+		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep, BackupContinuous: k.Continuous, TaskGrace: k.TaskGrace,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -322,6 +323,8 @@ func (k *Command) checkBackups() error {
 		flag = "--backup-every"
 	case k.BackupKeep != 0:
 		flag = "--backup-keep"
+	case k.Continuous:
+		flag = "--backup-continuous"
 	case k.BackupDir != "":
 		flag = "--backup-dir"
 	default:
@@ -332,6 +335,8 @@ func (k *Command) checkBackups() error {
 		return cli.Usagef("%s: requires a durable store, but --store memory keeps data only while the process runs", flag)
 	case k.BackupEvery != 0 && k.BackupEvery < time.Second:
 		return cli.Usagef("--backup-every %v: must be at least 1s", k.BackupEvery)
+	case k.Continuous && k.postgres():
+		return cli.Usagef("--backup-continuous: requires the embedded or the replicated store; on PostgreSQL, archive the server's write-ahead log")
 	case k.BackupKeep < 0:
 		return cli.Usagef("--backup-keep %d: must not be negative", k.BackupKeep)
 	case k.BackupDir == "":

@@ -106,6 +106,8 @@ func TestServeRefusesWhatCannotWork(t *testing.T) {
 		{"--cluster c", "--cluster c: requires --consul", 2},
 		{"--backup-every 1h", "--backup-every: requires --backup-dir", 2},
 		{"--backup-keep 3", "--backup-keep: requires --backup-dir", 2},
+		{"--backup-continuous", "--backup-continuous: requires --backup-dir", 2},
+		{"--backup-dir b --backup-continuous --store postgres://127.0.0.1:1/d", "--backup-continuous: requires the embedded or", 2},
 		{"--backup-dir b --backup-every 10ms", "--backup-every 10ms: must be at least 1s", 2},
 		{"--backup-dir b --backup-keep=-1", "--backup-keep -1: must not be negative", 2},
 		{"--backup-dir b --backup-every 1h --store memory", "--backup-every: requires a durable store", 2},

@@ -64,7 +64,7 @@ func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[strin
 // before the call have left the store, in the shards of all nodes.
 func (ins *Inspector) AwaitSweeps(ctx context.Context) error {
 	for shard := range ins.shards {
-		for _, prefix := range [][]byte{record.PurgeMarks(), {record.TableGarbage}} {
+		for _, prefix := range [][]byte{record.RepeatMarks(), record.PurgeMarks(), {record.TableGarbage}} {
 			if err := ins.awaitDeletion(ctx, shard, prefix); err != nil {
 				return failure.Wrap(err, failure.StoreUnavailable,
 					"shard %d may still have deleted data to remove; check that a node with the program serves it: %v",

@@ -19,6 +19,20 @@ func PurgeMarks() []byte {
 	return append(binary.BigEndian.AppendUint64([]byte{TableTimer}, PurgeDue), TableDedup)
 }
 
+// RepeatDue is the due time of the timer with which a restore asks for a purge that it has left out. The
+// timer's class is TableDedup. Earlier releases delete such a timer without purging.
+const RepeatDue = 2
+
+// RepeatMarks returns the prefix of the keys of those timers.
+func RepeatMarks() []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{TableTimer}, RepeatDue), TableDedup)
+}
+
+// RepeatMark returns the key of the timer that repeats the purge with the given [PurgeMark].
+func RepeatMark(purgeMark []byte) []byte {
+	return append(RepeatMarks(), bytes.TrimPrefix(purgeMark, PurgeMarks())...)
+}
+
 // ErrPurged takes the place of an erased result.
 var ErrPurged = failure.New(failure.Purged, "the call has run before and was not run again, but its result has been erased")
 

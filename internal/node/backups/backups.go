@@ -1,7 +1,8 @@
 // Package backups decides when and where a node's store is backed up, and restores backups.
 //
-// A [Service] writes the backups of a running node, on request and on a schedule. [WriteOffline] and
-// the functions that restore need no node. Package storage/embedded/backup defines the format.
+// A [Service] writes the backups of a running node, on request and on a schedule, and ships the node's
+// log. [WriteOffline] and the functions that restore need no node. Packages storage/embedded/backup and
+// storage/embedded/segments define the formats.
 package backups
 
 import (
@@ -33,6 +34,8 @@ type Config struct {
 	Every  time.Duration // 0 means no schedule
 	Keep   int           // 0 keeps all backups
 	Secure bool          // remote buckets must use TLS
+	// Continuous ships the log of Store, which must be a storage.Logged, to Target.
+	Continuous bool
 
 	Store        storage.Store
 	Source       func() (string, error) // returns backup.Options.Source
@@ -52,6 +55,8 @@ type Service struct {
 	cfg   Config
 	state targetState
 
+	continuous *continuous // nil without Config.Continuous
+
 	unschedule  func()        // nil until the schedule has started
 	unscheduled chan struct{} // closed when the schedule has exited
 	// chosen is true if the previous step found that it was this node's turn, but did not take it.
@@ -63,7 +68,11 @@ type Service struct {
 }
 
 // New returns a Service that follows no schedule until it is started.
-func New(cfg Config) *Service { return &Service{cfg: cfg} }
+func New(cfg Config) *Service {
+	s := &Service{cfg: cfg}
+	s.continuous = s.newContinuous()
+	return s
+}
 
 // Info describes a completed backup. It mirrors node.Backup, which documents the fields.
 type Info struct {
@@ -71,6 +80,7 @@ type Info struct {
 	MadeAt          time.Time
 	Bytes, NewBytes int64
 	Replica         bool
+	History         *History
 }
 
 // backedUp is a store that Quern can back up.
@@ -141,9 +151,16 @@ func (s *Service) backUp(ctx context.Context, store backedUp, target Target, sch
 	}
 	defer release()
 	o.TakeOver = !scheduled
+	logged := own && s.continuous != nil
+	if logged {
+		o.Chain = s.continuous.Chain(ctx)
+	}
 	made, added, err := write(ctx, store, o, progress)
 	if err != nil {
 		return Info{}, err
+	}
+	if logged {
+		s.continuous.BackedUp(made.Point())
 	}
 	if own {
 		state.update(func() {

@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,32 +31,59 @@ type RestoreOptions struct {
 	DryRun   bool
 	Damaged  func(error)
 	Progress func(what string, done, total int64)
+	At       time.Time
 }
+
+// History describes what a restore has done with the log of a continuous backup. Package quern has an
+// alias for it, and for Period.
+type History struct {
+	// At is the time that was restored. It is zero if the restore has failed.
+	At time.Time
+	// Replayed counts the commits between the backup and that time, and LeftOut counts those after it.
+	Replayed, LeftOut int64
+	// Purges counts the purges that were left out. A node repeats them when it starts on the store.
+	Purges int64
+	// Incomplete is set if the log after that time has a gap or is damaged. LeftOut and Purges may then
+	// be too low.
+	Incomplete bool
+	// Periods lists the times that can be restored, in order. Only a dry run sets it.
+	Periods []Period
+}
+
+// Period is a range of times, including both ends.
+type Period struct{ From, To time.Time }
 
 // Restore restores a backup into a data directory in fsys; see quern.RestoreData.
 func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
+	r := restorer{RestoreOptions: o, fsys: fsys, data: data}
 	if localpath.IsBucket(from) {
-		return restoreFromBucket(ctx, fsys, from, data, o)
+		return r.fromBucket(ctx, from)
 	}
-	if former, ok := replica.Holds(fsys, from); ok {
+	former, isReplica := replica.Holds(fsys, from)
+	switch {
+	case isReplica && !o.At.IsZero():
+		return Info{}, fmt.Errorf("%w: %s is a replica, which has only its latest state: pass the target of a continuous backup to restore a time", ErrConfig, from)
+	case isReplica:
 		return recoverReplica(ctx, fsys, from, data, former, o.DryRun)
 	}
 	b, err := backup.Find(fsys, from)
-	if b == nil {
-		return Info{}, err
-	}
-	if err == nil { // a restore links tables without reading them
-		err = b.Check(ctx, o.progress("check"))
-	}
-	if err == nil && !o.DryRun {
-		return describe(b, 0), b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
-	}
-	return describe(b, 0), salvage(ctx, fsys, b, data, o, err)
+	return r.restore(ctx, b, err)
 }
 
-// restoreFromBucket restores the backup at an s3:// URL, or the newest backup below it. The files
-// are verified while they are downloaded.
-func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
+// restorer is the state of one restore of a backup.
+type restorer struct {
+	RestoreOptions
+
+	fsys vfs.FS
+	data string
+	// inBucket is set if the files are verified while they are downloaded.
+	inBucket bool
+	plan     *backup.Plan // nil if the target has no log
+	history  *History     // nil if plan is
+}
+
+// fromBucket restores the backup at an s3:// URL, or the newest backup below it.
+func (r *restorer) fromBucket(ctx context.Context, from string) (Info, error) {
 	at, err := s3.Parse(from)
 	if err != nil {
 		return Info{}, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -69,30 +97,93 @@ func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o Re
 		return Info{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	defer bucket.Close()
-	b, err := backup.FindIn(ctx, fsys, bucket, name)
-	switch {
-	case b == nil:
-		return Info{}, err
-	case err != nil:
-	case o.DryRun:
-		err = b.Check(ctx, o.progress("check"))
-	default:
-		err = b.Restore(ctx, data, o.progress("restore"), reviveIn(fsys, data))
+	r.inBucket = true
+	b, err := backup.FindIn(ctx, r.fsys, bucket, name)
+	return r.restore(ctx, b, err)
+}
+
+// restore takes the results of finding a backup, and restores that backup or a better one.
+func (r *restorer) restore(ctx context.Context, b *backup.Backup, damage error) (Info, error) {
+	if b == nil {
+		return Info{}, damage
 	}
-	return describe(b, 0), salvage(ctx, fsys, b, data, o, err)
+	err := r.makePlan(ctx, b)
+	if r.plan != nil && r.plan.Base != b {
+		b, damage = r.plan.Base, nil
+	}
+	info := describe(b, 0)
+	info.History = r.history
+	if err != nil {
+		return info, err
+	}
+	err = damage
+	if err == nil && (r.DryRun || !r.inBucket) { // a restore links tables without reading them
+		err = b.Check(ctx, r.progress("check"))
+	}
+	switch {
+	case err == nil && r.DryRun:
+		err = r.replay(ctx, nil)
+	case err == nil:
+		err = b.Restore(ctx, r.data, r.progress("restore"), r.prepare)
+	}
+	return info, r.salvage(ctx, b, err)
+}
+
+// makePlan sets r.plan and r.history.
+func (r *restorer) makePlan(ctx context.Context, b *backup.Backup) (err error) {
+	r.plan, err = b.Plan(ctx, r.At)
+	if r.plan == nil {
+		return err
+	}
+	r.history = new(History)
+	if !r.DryRun {
+		return err
+	}
+	periods, listErr := r.plan.Periods(ctx)
+	for _, p := range periods {
+		r.history.Periods = append(r.history.Periods, Period(p))
+	}
+	return cmp.Or(err, listErr)
+}
+
+// replay applies the log to a store, or only verifies the log if the store is nil.
+func (r *restorer) replay(ctx context.Context, s storage.Store) error {
+	if r.plan == nil {
+		return nil
+	}
+	out, err := r.plan.Replay(ctx, s, purges)
+	if err != nil {
+		return err
+	}
+	*r.history = History{
+		At: out.At, Replayed: out.Replayed, LeftOut: out.LeftOut, Purges: out.Purges, Incomplete: out.Incomplete,
+		Periods: r.history.Periods,
+	}
+	return nil
+}
+
+// prepare turns the store of a backup into one that a node can use.
+func (r *restorer) prepare(ctx context.Context, s storage.Store) error {
+	if err := r.replay(ctx, s); err != nil {
+		return err
+	}
+	if err := revive(ctx, s); err != nil {
+		return err
+	}
+	return replica.MarkRestored(r.fsys, r.data)
 }
 
 // salvage restores the readable records of a backup if the given error means that the backup is
 // damaged and the options ask for it. Otherwise it returns the error.
-func salvage(ctx context.Context, fsys vfs.FS, b *backup.Backup, data string, o RestoreOptions, err error) error {
+func (r *restorer) salvage(ctx context.Context, b *backup.Backup, err error) error {
 	switch {
 	case !errors.Is(err, backup.ErrDamaged):
 		return err
-	case o.DryRun || o.Damaged == nil:
+	case r.DryRun || r.Damaged == nil:
 		return fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
 	}
-	o.Damaged(err)
-	return b.Salvage(ctx, data, o.Damaged, reviveIn(fsys, data))
+	r.Damaged(err)
+	return b.Salvage(ctx, r.data, r.Damaged, r.prepare)
 }
 
 func (o RestoreOptions) progress(what string) func(backup.Progress) {
@@ -125,16 +216,6 @@ func sameDir(a, b string) bool {
 	one, errA := os.Stat(a)
 	other, errB := os.Stat(b)
 	return a == b || (errA == nil && errB == nil && os.SameFile(one, other))
-}
-
-// reviveIn returns a function like revive that also marks a data directory as restored.
-func reviveIn(fsys vfs.FS, data string) func(context.Context, storage.Store) error {
-	return func(ctx context.Context, s storage.Store) error {
-		if err := revive(ctx, s); err != nil {
-			return err
-		}
-		return replica.MarkRestored(fsys, data)
-	}
 }
 
 // revive prepares a restored store for use, and blocks until a node can safely open the store.

@@ -65,6 +65,9 @@ func (s *Service) Status() *quernv1.BackupStatus {
 	if err := cmp.Or(state.err, state.pruneErr); err != nil {
 		out.Error = err.Error()
 	}
+	if s.continuous != nil {
+		s.continuous.describe(out)
+	}
 	return out
 }
 
@@ -106,6 +109,11 @@ func (s *Service) Start(ctx context.Context) {
 		s.cfg.Metrics.NewGauge(name, value)
 	}
 	s.cfg.Metrics.GetOrCreateCounter("quern_backup_failures_total")
+	s.startShipping(ctx)
+	var wanted chan struct{}
+	if s.continuous != nil {
+		wanted = s.continuous.wanted
+	}
 	ctx, s.unschedule = context.WithCancel(context.WithoutCancel(ctx))
 	s.unscheduled = make(chan struct{})
 	go func() {
@@ -115,6 +123,8 @@ func (s *Service) Start(ctx context.Context) {
 		for {
 			select {
 			case <-next.C:
+				next.Reset(s.cycle(ctx, store))
+			case <-wanted:
 				next.Reset(s.cycle(ctx, store))
 			case <-ctx.Done():
 				return
@@ -134,6 +144,12 @@ func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 			s.failed(err)
 		}
 		return s.pause()
+	}
+	if s.continuous != nil && s.continuous.NeedsBackup() { // the node that ships the log has the turn
+		if !s.backUpOnSchedule(ctx, store) {
+			return s.pause()
+		}
+		return MinEvery / 4
 	}
 	own := s.Status()
 	age, turn := backupAge(own), ""

@@ -83,7 +83,8 @@ func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActiv
 	defer cancel()
 	survey := m.Survey(ctx, m.lastPoint)
 	nodes, status := survey.nodes(), survey.Status
-	m.answer = &quernv1.MaintenanceServiceActivityResponse{Status: status, Nodes: nodes, Findings: clusterFindings(status)}
+	found := append(clusterFindings(status), logFindings(status.GetNodes())...)
+	m.answer = &quernv1.MaintenanceServiceActivityResponse{Status: status, Nodes: nodes, Findings: found}
 	for _, node := range nodes {
 		m.take(node)
 	}

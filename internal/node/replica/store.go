@@ -24,6 +24,7 @@ var _ interface {
 	storage.Lagging
 	storage.Surveyor
 	storage.Compacter
+	storage.Logged
 	backup.Store
 	Clock(ctx context.Context) (time.Time, error)
 } = (*renewable)(nil)
@@ -92,6 +93,19 @@ func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 
 // Compact implements storage.Compacter.
 func (r *renewable) Compact(ctx context.Context) error { return r.Load().Compact(ctx) }
+
+// LogEnd implements storage.Logged.
+func (r *renewable) LogEnd(ctx context.Context) (storage.Position, error) {
+	return r.Load().LogEnd(ctx)
+}
+
+// ReadLog implements storage.Logged.
+func (r *renewable) ReadLog(ctx context.Context, from storage.Position, yield func(uint64, []byte) bool) (storage.Position, error) {
+	return r.Load().ReadLog(ctx, from, yield)
+}
+
+// KeepLog implements storage.Logged.
+func (r *renewable) KeepLog(after uint64) { r.Load().KeepLog(after) }
 
 // Clock returns the store's time, with which the node compares its own clock.
 func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Load().Clock(ctx) }

@@ -92,7 +92,7 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	testcert.New(t, "test").Issue(t, "localhost").Write(t, dir, "node")
 	users := testcert.Replace(t, filepath.Join(dir, "access.yaml"), []byte("users: {ann: {certificate: ann, until: 2999-12-31, rights: [operate]}}"))
 	lone, err := quern.Open(t.Context(), quern.Config{
-		DataDir: t.TempDir(), BackupDir: t.TempDir(), Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: []*grains.Kind{purses()},
+		DataDir: t.TempDir(), BackupDir: t.TempDir(), BackupContinuous: true, Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: []*grains.Kind{purses()},
 		TLSCert: filepath.Join(dir, "node.crt"), TLSKey: filepath.Join(dir, "node.key"), AllowPlaintext: true,
 	})
 	if err != nil {

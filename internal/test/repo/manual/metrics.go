@@ -28,6 +28,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 
 	{"quern_backup_age_seconds", "", "time since the start of the newest complete backup in the node's `--backup-dir`, or `+Inf` if there is none; in a cluster, take the minimum"},
 	{"quern_backup_interval_seconds", "", "the value of `--backup-every`, or 0 without a schedule"},
+	{"quern_backup_lag_seconds", "", "with `--backup-continuous`, the age of the latest moment that the node knows to be restorable; in a cluster, take the minimum"},
+	{"quern_backup_gaps_total", "", "gaps that the node has found in the continuous backup"},
 	{"quern_backup_failures_total", "", "failed attempts to read or write `--backup-dir`"},
 
 	{"quern_store_open", "", "1 while the store is available; 0 while it is unreachable or recovering"},
