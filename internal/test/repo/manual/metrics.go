@@ -86,6 +86,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_subscriptions_ended_total", "", "subscriptions that ended because of a refusal, their lag, a missing entry or the deletion of their publisher"},
 	{"quern_shard_subscription_entries_total", "", "entries of feeds that subscribers applied or refused"},
 	{"quern_shard_refused_grains", "", "grains that currently hold a refused message for which they have no handler"},
+	{"quern_shard_crashing_calls", "", "calls that are refused because their handlers have crashed nodes"},
 	{"quern_shard_failing_grains", "", "grains with a message that has failed at least three times"},
 	{"quern_shard_transactions_total", "", "[transactions](../guide/transactions.md) that have committed, counted at their homes"},
 	{"quern_shard_transactions_with_holds_total", "", "those of them that have held grains"},
