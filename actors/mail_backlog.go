@@ -4,11 +4,13 @@ import (
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
 )
 
 // A backlog at one grain slows the senders to that grain, and no other grain. Once an inbox is nearly
-// full, the calls on this node that send to it fail with OVERLOADED, and their callers back off. Once it is
-// full, further messages return to their senders, where they count against those senders' limits.
+// full, the calls that send to it fail with OVERLOADED, and their callers back off. Other nodes learn of it
+// from their next delivery. Once it is full, further messages return to their senders, where they count
+// against those senders' limits.
 
 // slowingFullness is the fullness of an inbox from which calls may not send to it.
 const slowingFullness = 0.75
@@ -48,10 +50,11 @@ func (ml *mail) forgetBacklog(g *grain) {
 	}
 }
 
-// refuseBacklogged returns an error if a message is due now at a grain of this node whose inbox is nearly full.
+// refuseBacklogged returns an error if a message is due now at a grain whose inbox is nearly full.
 func (ml *mail) refuseBacklogged(sent []kind.Message) error {
 	rt := ml.shard.rt
-	if rt.mail.backlogs.Len() == 0 {
+	remote := &rt.mail.dispatcher.backlogs
+	if rt.mail.backlogs.Len() == 0 && remote.Len() == 0 {
 		return nil
 	}
 	for i := range sent {
@@ -60,12 +63,24 @@ func (ml *mail) refuseBacklogged(sent []kind.Message) error {
 		if one.Cancel || one.Due != 0 || index < 0 {
 			continue
 		}
-		to := rt.mail.backlogs.Find(kind.Address{Kind: rt.kinds[index].kind.Name(), Key: one.Key})
-		if to.Slows {
-			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why", to.Messages, to.Kind, to.Key)
+		to := kind.Address{Kind: rt.kinds[index].kind.Name(), Key: one.Key}
+		waiting := remote.Messages(keyspace.Shard(to.Key, uint32(len(rt.shards))), to)
+		if here := rt.mail.backlogs.Find(to); here.Slows {
+			waiting = here.Messages
+		}
+		if waiting > 0 {
+			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why",
+				waiting, rt.catalog.CurrentName(to.Kind), to.Key)
 		}
 	}
 	return nil
+}
+
+// askForBacklogs sends an empty delivery to each shard of another node that has not reported its backlogs lately.
+func (dp *dispatcher) askForBacklogs() {
+	for _, shard := range dp.backlogs.Due() {
+		dp.remote.Go(func() { _ = dp.carry(shard, &delivery{origin: shard}) }) // without news, the backlogs are forgotten
+	}
 }
 
 // Backlog describes a grain at which many messages wait.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/outbox"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Package internal/outbox keeps the messages to other shards. This file connects it to the inboxes of their
@@ -16,8 +17,8 @@ import (
 type Carrier interface {
 	// Carry returns once the messages are durable at the destination shard. Each message is an
 	// encoded MessageRecord. Carry returns an error if it cannot confirm that the messages are
-	// durable.
-	Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) error
+	// durable. The first result includes the grains of that shard that slow their senders.
+	Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error)
 }
 
 // outgoing is an entry of a shard's outbox.

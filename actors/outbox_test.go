@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -86,7 +87,11 @@ type switchedCarrier struct {
 	carried []int
 }
 
-func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, messages [][]byte) error {
+func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error) {
+	return nil, c.carry(messages)
+}
+
+func (c *switchedCarrier) carry(messages [][]byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.open {

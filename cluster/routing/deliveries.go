@@ -37,20 +37,25 @@ type deliveryQueue struct {
 type queuedDelivery struct {
 	request *quernv1.PeerServiceDeliverRequest
 	bytes   int
-	result  chan error // has room for the result
+	result  chan deliveryResult // has room for the result
+}
+
+type deliveryResult struct {
+	backlogs []*quernv1.PeerBacklog
+	err      error
 }
 
 // Carry delivers messages between grains to the owner of the destination shard; see
 // actors.Carrier.
-func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) error {
+func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error) {
 	owner := r.table.at(to).peer
 	if owner == nil {
-		return r.notOwner(to)
+		return nil, r.notOwner(to)
 	}
 	d := queuedDelivery{
 		request: &quernv1.PeerServiceDeliverRequest{Shard: to, FromShard: from, Numbers: numbers, Messages: messages},
 		bytes:   deliveryOverhead,
-		result:  make(chan error, 1),
+		result:  make(chan deliveryResult, 1),
 	}
 	for _, message := range messages {
 		d.bytes += deliveryOverhead + len(message)
@@ -61,7 +66,8 @@ func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, m
 	case owner.deliveries.add(d):
 		go owner.sendDeliveries(ctx)
 	}
-	return <-d.result
+	result := <-d.result
+	return result.backlogs, result.err
 }
 
 // add queues a delivery, and reports whether the caller must start a goroutine that empties the queue.
@@ -124,15 +130,17 @@ func (p *peer) deliver(ctx context.Context, all []queuedDelivery) {
 	p.deliveries.shared.Store(out.GetTakesMore())
 	for i, d := range all {
 		failed, found := out.GetFailures()[uint32(i)]
+		var result deliveryResult
 		switch {
 		case err != nil:
-			d.result <- err
+			result.err = err
 		case found:
-			d.result <- failure.New(failure.Unreachable, "node %s has not confirmed the messages: %s", p.node, failed)
+			result.err = failure.New(failure.Unreachable, "node %s has not confirmed the messages: %s", p.node, failed)
 		case i > 0 && !out.GetTakesMore():
-			d.result <- failure.New(failure.Unreachable, "node %s has been restarted with an earlier release", p.node)
+			result.err = failure.New(failure.Unreachable, "node %s has been restarted with an earlier release", p.node)
 		default:
-			d.result <- nil
+			result.backlogs = out.GetBacklogs()
 		}
+		d.result <- result
 	}
 }

@@ -19,7 +19,7 @@ func carryAll(t *testing.T, from *node, n int) []error {
 	errs := make([]error, n)
 	var all sync.WaitGroup
 	for i := range errs {
-		all.Go(func() { errs[i] = from.Carry(t.Context(), 1, uint32(i), nil, nil) })
+		all.Go(func() { _, errs[i] = from.Carry(t.Context(), 1, uint32(i), nil, nil) })
 	}
 	all.Wait()
 	return errs
@@ -96,7 +96,10 @@ func TestSlowDeliveryDelaysNoOther(t *testing.T) {
 	})))
 	carryAll(t, a, 1)
 	first := make(chan error, 1)
-	go func() { first <- a.Carry(t.Context(), 1, slow, nil, nil) }()
+	go func() {
+		_, err := a.Carry(t.Context(), 1, slow, nil, nil)
+		first <- err
+	}()
 	<-arrived
 	if err := carryAll(t, a, 1)[0]; err != nil || len(first) > 0 {
 		t.Errorf("the second delivery: %v; the first has ended before it: %t", err, len(first) > 0)

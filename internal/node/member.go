@@ -138,7 +138,7 @@ func (m *member) witness() storage.Witness {
 }
 
 // Carry implements actors.Carrier.
-func (m *member) Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) error {
+func (m *member) Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error) {
 	return m.router.Carry(ctx, to, from, numbers, messages)
 }
 
