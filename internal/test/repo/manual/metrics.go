@@ -108,6 +108,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_task_queues_waiting", "", "queues of tasks that are waiting for a slot; a shard has one for each task, and one for its retries"},
 	{"quern_shard_task_backlog_seconds", "kind, method", "how long attempts of a task have been waiting without a break; the labels are empty for tasks that an earlier release has queued"},
 	{"quern_shard_blocks", "", "blocks of grains and methods in this node's shards; see `quern grain blocks`"},
+	{"quern_shard_read_only", "", "shards of this node that refuse writes until `quern cluster read-only off`"},
 	{"quern_shard_paused", "", "shards of this node whose messages are paused until `quern grain resume`"},
 	{"quern_shard_restarts_total", "", "shard restarts caused by a bug"},
 	{"quern_shard_expired_lease_replies_total", "", "cluster: replies that were withheld because the shard's lease had expired"},
