@@ -112,7 +112,7 @@ func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	s.counts.panics.Add(1)
 	method := s.runningMethod(c)
-	s.rt.troubles.Log("panicked", g.kind.kind.Name(), method).Error("handler panicked",
+	s.rt.log.Error("handler panicked",
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)

@@ -16,9 +16,8 @@ import (
 func TestOutageDoesNotFloodTheLog(t *testing.T) {
 	t.Parallel()
 	for line, handler := range map[string]func(*grains.Turn) error{
-		"message failed":   fails,
-		"needs attention":  func(*grains.Turn) error { return failure.Refusal("CLOSED") },
-		"handler panicked": func(*grains.Turn) error { panic("down") },
+		"message failed":  fails,
+		"needs attention": func(*grains.Turn) error { return failure.Refusal("CLOSED") },
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
@@ -35,7 +34,7 @@ func TestOutageDoesNotFloodTheLog(t *testing.T) {
 				if n := strings.Count(log.String(), line); n > 11 || n < 10 {
 					t.Errorf("the log has %d such lines, want 10 at once and then one in 10 s", n)
 				}
-				if line != "handler panicked" && !strings.Contains(log.String(), "omitted=20") {
+				if !strings.Contains(log.String(), "omitted=20") {
 					t.Errorf("the log does not say how many lines it lacks:\n%s", &log)
 				}
 			})
