@@ -90,7 +90,7 @@ func (l *Load) Read(ctx context.Context) error {
 		return host.Unreadable(err)
 	}
 	if broken != nil { // otherwise the shard could serve nobody, and no command could repair it
-		l.shard.Log().Error("the record of a shard's blocks is damaged; its grains are not blocked", slog.Any("shard", l.shard.ID()),
+		l.shard.Log().ErrorContext(ctx, "the record of a shard's blocks is damaged; its grains are not blocked", slog.Any("shard", l.shard.ID()),
 			problem.Recent(`Repeat the commands "quern grain block". Blocking or unblocking any method replaces the record.`))
 		found = record.Blocks{}
 	}
