@@ -55,6 +55,9 @@
 // programs have different indexes, so each change of the program builds one and removes another. A follower
 // of the changes must end up equal to the grains, and must be told of a restore or an import.
 //
+// One worker blocks and unblocks grains. In a third of the plans, its calls, messages, reminders and transactions
+// also reach a handler that hangs. An abandoned run must leave no trace, and no message may be lost.
+//
 // One worker makes messages get stuck, and then lists, drops and retries them.
 //
 // Some calls belong to sampled traces. Every span must end, and the metrics and the spans of a method

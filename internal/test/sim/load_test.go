@@ -60,6 +60,7 @@ func newLoad(w *world) *load {
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w},
+		&sleepers{world: w, blocked: make(map[string]bool)},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
