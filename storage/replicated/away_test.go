@@ -48,7 +48,7 @@ func (g *trio) close() {
 func (g *trio) start(i int) {
 	o := g.options
 	o.Logger = logger()
-	o.now = func() time.Time { return time.Now().Add(time.Duration(g.ahead[i].Load())) }
+	o.TimeOfDay = func() time.Time { return time.Now().Add(time.Duration(g.ahead[i].Load())) }
 	g.stores[i] = g.network.open(g, g.disks[i], o)
 }
 

@@ -39,9 +39,9 @@ type Options struct {
 	// Before is an optional hook that is called before each stage of work on the disk. No lock is
 	// held, so a simulation may block in the hook to model a slow machine.
 	Before func(Stage)
-
-	// now returns the time of day. Tests replace it.
-	now func() time.Time
+	// TimeOfDay is the machine's clock, which [Store.Clock] compares with those of the other replicas. Nil means
+	// the system's clock.
+	TimeOfDay func() time.Time
 }
 
 // Stage is one kind of disk work that a replica does; see Options.Before.
@@ -78,8 +78,8 @@ func (o Options) withDefaults() Options {
 	o.Patience = cmp.Or(o.Patience, 5*time.Second)
 	o.Tick = cmp.Or(o.Tick, 100*time.Millisecond)
 	o.LostAfter = cmp.Or(o.LostAfter, 10*time.Minute)
-	if o.now == nil {
-		o.now = func() time.Time { return clock.TimeOfDay(time.Now()) }
+	if o.TimeOfDay == nil {
+		o.TimeOfDay = func() time.Time { return clock.TimeOfDay(time.Now()) }
 	}
 	return o
 }

@@ -57,7 +57,7 @@ type connKey struct {
 
 func newTransport(id identity, d disk, o *Options) *transport {
 	return &transport{
-		id: id, disk: d, dial: o.Dial, log: o.Logger, now: o.now,
+		id: id, disk: d, dial: o.Dial, log: o.Logger, now: o.TimeOfDay,
 		queues: map[connKey]chan *raftpb.Message{}, conns: map[net.Conn]struct{}{},
 		filling: map[uint64]bool{}, fillPause: map[uint64]time.Duration{},
 	}

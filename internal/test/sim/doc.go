@@ -93,6 +93,11 @@
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
 // the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
 //
+// If the seed plus one is a multiple of 9, the time of day is wrong in most plans, also on a standalone node. All
+// clocks jump forward or back and return, one clock is apart by up to a year, or the clocks start ten minutes
+// slow and are corrected one by one. The time of a grain must never go back, must not follow a clock that is far
+// apart, and must become right again. Reminders may be early by the jump; all other checks apply unchanged.
+//
 // # A standalone node
 //
 // Seeds from 10000000000 on have one node, on the embedded or the memory store. Such a run costs a
@@ -135,6 +140,6 @@
 // The store of several servers is a model that returns the same results as postgres.Spread. Its moves
 // copy no records, and its servers lose no commits.
 //
-// PostgreSQL itself, TLS, HTTP, clock skew and TCP flow control are not simulated. Package
+// PostgreSQL itself, TLS, HTTP, the rates of clocks and TCP flow control are not simulated. Package
 // internal/test/cluster tests these aspects with real processes.
 package sim

@@ -67,6 +67,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
 	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
+	add(func(p plan) bool { return p.has(&jumpForward) && !p.has(&correctClock) }, followedClock)
 	add(func(plan) bool { return true }, calmStop, movedMoney)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{

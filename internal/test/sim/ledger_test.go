@@ -70,6 +70,7 @@ func (l *ledger) operate(k *worker) {
 		method, o.To = save, oneOf(k.dice, l.vaults...)
 	case 4, 5:
 		method, o.Takes = remind, time.Millisecond+k.upTo(oneOf(k.dice, time.Second, 15*time.Second))
+		o.Lead = l.world.lead()
 	}
 	l.record(l.orders, o.ID, k.write(call(method)))
 }

@@ -62,6 +62,9 @@ func newLoad(w *world) *load {
 		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w},
 		&sleepers{world: w, blocked: make(map[string]bool)},
 	}
+	if w.wrongClocks {
+		l.workloads = append(l.workloads, newSundials(w))
+	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}

@@ -39,6 +39,7 @@ type machine struct {
 	// This flag is true if the next process will run the newer program.
 	upgraded atomic.Bool
 	disk     *disk
+	wall     wallClock
 
 	mu      sync.Mutex // guards the fields below
 	process *process   // the latest process
@@ -137,13 +138,13 @@ func (m *machine) start() {
 func (p *process) kinds() []*grains.Kind {
 	w, upgraded := p.world, p.upgraded.Load()
 	if w.standalone != nil {
-		return program(upgraded)
+		return append(program(upgraded), sundialKind())
 	}
 	release := w.release.Load()
 	return append(program(upgraded),
 		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(),
-		w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
+		sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
@@ -206,12 +207,13 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 	}
 	return node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
-		EntryCacheBytes: w.entryCache, Seed: p.seed,
+		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
 			o.Limits = w.replica
 			o.LostAfter = w.lostAfter
 			o.Before = p.before
+			o.TimeOfDay = p.wall.now
 		},
 	})
 }

@@ -37,6 +37,8 @@ type plan struct {
 	ampleMemory bool
 	// faultyRelease is true if the run ends with a faulty release and its fix.
 	faultyRelease bool
+	// wrongClocks is true if the first phase has faults of the time of day.
+	wrongClocks bool
 	// slowsDisk is true if one disk becomes slow after the other faults; see world.checkSlowDisk.
 	slowsDisk bool
 }
@@ -164,6 +166,11 @@ func drawPlan(seed uint64) plan {
 	if reshards && p.secondSchedule == nil && p.dedup.Retention == 0 {
 		p.newShards = oneOf(own, slices.DeleteFunc([]uint32{1, 2, 4, 8, 16, 64}, func(n uint32) bool { return n == p.shards })...)
 		p.secondSchedule = drawSchedule(own, faults, stormTime/8)
+	}
+	// The model of several servers has no clock, a new store starts its time anew, and a brief retention would
+	// end with every jump.
+	if seed%9 == 8 && !laned && p.newShards == 0 && p.dedup.Retention == 0 {
+		p.addClockFaults(stormTime)
 	}
 	slices.SortFunc(p.schedule, byTime)
 	return p

@@ -40,6 +40,7 @@ type account struct {
 	Wired, Deposits []int
 	// The due time of each pending reminder.
 	Reminders map[int]time.Time
+	Lead      time.Duration // from the orders of the reminders
 	Wrong     []string
 }
 
@@ -51,6 +52,7 @@ type order struct {
 	Times int           // how many payments to send
 	Via   string        // the teller that handles a wire transfer
 	Takes time.Duration // the duration of a teller's work, or a reminder's delay
+	Lead  time.Duration // the most by which a reminder may be early, because clocks are wrong
 }
 
 // A payment is a message. For each pair of grains, Number counts up from 1. A payment with Number
@@ -249,6 +251,7 @@ func (a *account) remind(t *grains.Turn, o order) (none, error) {
 		a.Reminders = make(map[int]time.Time)
 	}
 	a.Reminders[o.ID] = t.Now().Add(o.Takes)
+	a.Lead = o.Lead
 	ring.Send(t, t.Key(), o.ID, grains.After(o.Takes))
 	return none{}, a.debit(o, 0)
 }
@@ -259,7 +262,7 @@ func (a *account) ring(t *grains.Turn, id int) (none, error) {
 	switch due, set := a.Reminders[id]; {
 	case !set:
 		a.wrong("reminder %d came twice, or was never set", id)
-	case t.Now().Before(due) || time.Until(due) > 2*time.Millisecond:
+	case t.Now().Before(due) || time.Until(due) > a.Lead+2*time.Millisecond:
 		a.wrong("reminder %d came %v early, and %v by the grain's clock", id, time.Until(due), due.Sub(t.Now()))
 	}
 	a.expect(t, strconv.Itoa(id), t.Key())

@@ -96,6 +96,9 @@ func drawStandalonePlan(seed uint64) plan {
 	if seed%16 == 9 {
 		p.secondSchedule = drawStandaloneSchedule(d, p)
 	}
+	if seed%9 == 8 {
+		p.addClockFaults(standaloneStorm)
+	}
 	return p
 }
 
@@ -177,6 +180,9 @@ func newStandaloneLoad(w *world) *load {
 		l.clients = append(l.clients, w.connectStandalone())
 	}
 	l.workloads = []workload{newCounters(w), &registers{world: w, workers: 6}}
+	if w.wrongClocks {
+		l.workloads = append(l.workloads, newSundials(w))
+	}
 	if w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow {
 		l.workloads = append(l.workloads, &queues{world: w})
 	} else {

@@ -39,7 +39,7 @@ type batchBackend interface {
 func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.Node, error) {
 	s := p.world.standalone
 	cfg.Consul, cfg.Cluster = "", ""
-	env := node.Environment{FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer}
+	env := node.Environment{FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer, TimeOfDay: p.wall.now}
 	if s.bug.kind != nil {
 		env.Runtime = func(c *actors.Config) {
 			for i, k := range c.Kinds {

@@ -51,6 +51,7 @@ type world struct {
 	release    atomic.Int32 // the release of the magazines that new processes run
 	refuses    atomic.Bool  // new processes must refuse to start with that release
 	storming   atomic.Bool
+	clocks     claim // held by the fault that changes the time of day
 
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
@@ -68,12 +69,15 @@ func simulate(p plan, output io.Writer) report {
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
 	w.replies.encoded = make(map[handles.Session]string)
+	w.clocks = newClaim()
 	w.modems.world = w
 	w.chores.world = w
 	w.depots.world = w
 	w.servers = newServers(w)
 	for i := range w.maxNodes {
-		w.machines = append(w.machines, newMachine(w, i))
+		m := newMachine(w, i)
+		m.wall.unset.Store(p.has(&correctClock))
+		w.machines = append(w.machines, m)
 	}
 	if w.standalone != nil {
 		w.runStandalone()
