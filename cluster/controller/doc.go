@@ -152,7 +152,7 @@
 //
 //   - It may not acquire shards, for example because of its clock, and lacks one that is assigned to it.
 //   - It is sick, and a ready member has been well for 5 s (Config.Well). A problem that all nodes share
-//     therefore moves no shard.
+//     therefore moves no shard. If the store is not shared, the node must also serve no shard.
 //
 // A node is sick if Config.Sick says so, or if it cannot acquire shards for any reason. To find that out, a
 // node that has waited too long for a shard rehearses an acquisition every second, with values that change

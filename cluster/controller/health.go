@@ -277,7 +277,8 @@ func (c *core) mayStepAside() bool {
 		unwanted := func(shard int) bool { return !c.want[shard] }
 		return c.status.state() == cluster.Cordoned && c.othersReady() && c.hasAssigned(unwanted)
 	}
-	return c.health.peerFor >= asideAfter && c.othersReady()
+	risksStates := !c.ctl.cfg.Shared && c.shardsServed() > 0 // a move that fails halfway would lose them
+	return c.health.peerFor >= asideAfter && c.othersReady() && !risksStates
 }
 
 // isNeeded reports whether this node may acquire shards, and no other node accepts them.

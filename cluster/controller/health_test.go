@@ -209,6 +209,21 @@ func TestCannotAcquire(t *testing.T) {
 	}
 }
 
+// TestSickNodeKeepsItsStates checks that a node that cannot release its locks keeps the only copy of its states.
+func TestSickNodeKeepsItsStates(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, false, func(w *testCluster) {
+		w.lookEvery = 50 * time.Millisecond
+		a := w.start("a")
+		w.settle(10*time.Second, a)
+		b := w.start("b")
+		w.settle(10*time.Second, a, b)
+		b.plant(&b.writeErr, cluster.ErrDenied)
+		b.plant(&b.sick, errPlanted)
+		w.stays(20*time.Second, a, b)
+	})
+}
+
 // anyShard returns a shard that the node serves.
 func (n *node) anyShard() uint32 {
 	v := n.controller.View()
