@@ -212,13 +212,24 @@ groups:
             Look for "backup" in the nodes' logs, or run "quern backup" to see the error. If backups take longer than
             --backup-every, raise it.
 
+      - alert: QuernNodeSick
+        # QuernStoreAway reports a node that cannot use the store.
+        expr: quern_lease_sick == 1 unless quern_store_open == 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has a slow disk, or cannot acquire shards"
+          description: >-
+            The node leaves its shards to healthy nodes, if there are any, and returns by itself once it is repaired.
+            "quern top" gives the cause and the remedy.
+
       - alert: QuernClockOff
         expr: abs(quern_lease_clock_ahead_seconds) > 5
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
-          description: The node keeps its shards but accepts no new ones. Correct its clock or the database server's clock.
+          description: The node accepts no shards, and gives up all once it loses one. Correct its clock or the database server's clock.
 
       - alert: QuernStoredTimeAhead
         expr: quern_shard_clock_ahead_seconds > 10
