@@ -13,11 +13,11 @@ import (
 
 // slowAfterLoad gives the disks the sync times, in milliseconds, and lets each of those replicas commit for
 // the given time. It returns the indexes of the replicas that were slow at the end.
-func (g *trio) slowAfterLoad(d time.Duration, syncTimes map[int]time.Duration) (slow []int) {
+func (g *trio) slowAfterLoad(d time.Duration, syncTimes map[int]int) (slow []int) {
 	g.Helper()
 	var writers sync.WaitGroup
 	for i, ms := range syncTimes {
-		g.disks[i].syncTime.Store(int64(ms * time.Millisecond))
+		g.disks[i].syncTime.Store(int64(time.Duration(ms) * time.Millisecond))
 		writers.Go(func() {
 			for end := time.Now().Add(d); time.Now().Before(end); pass(time.Duration(150+70*i) * time.Millisecond) {
 				if _, err := g.stores[i].Raise(g.Context(), []storage.Raise{{Shard: 1}}); err != nil {
@@ -39,25 +39,25 @@ func (g *trio) slowAfterLoad(d time.Duration, syncTimes map[int]time.Duration) (
 func TestSlow(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		syncTimes []time.Duration // of the leader and the followers that are running, in milliseconds
-		slow      int             // an index in syncTimes, or -1
+		syncTimes []int // of the leader and the followers that are running, in milliseconds
+		slow      int   // an index in syncTimes, or -1
 	}{
-		"the leader":            {[]time.Duration{400, 2, 2}, 0},
-		"a follower":            {[]time.Duration{2, 400, 2}, 1},
-		"a little":              {[]time.Duration{1, 20, 1}, -1},
-		"all":                   {[]time.Duration{400, 400, 400}, -1},
-		"all, unequally":        {[]time.Duration{300, 500, 400}, -1},
-		"a majority":            {[]time.Duration{2, 400, 400}, -1},
-		"a needed leader":       {[]time.Duration{400, 2}, -1},
-		"a needed follower":     {[]time.Duration{2, 400}, -1},
-		"among slow disks, too": {[]time.Duration{40, 40, 800}, 2},
+		"the leader":            {[]int{400, 2, 2}, 0},
+		"a follower":            {[]int{2, 400, 2}, 1},
+		"a little":              {[]int{1, 20, 1}, -1},
+		"all":                   {[]int{400, 400, 400}, -1},
+		"all, unequally":        {[]int{300, 500, 400}, -1},
+		"a majority":            {[]int{2, 400, 400}, -1},
+		"a needed leader":       {[]int{400, 2}, -1},
+		"a needed follower":     {[]int{2, 400}, -1},
+		"among slow disks, too": {[]int{40, 40, 800}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				g := startTrio(t, Options{})
 				leader := g.leader()
-				syncTimes := make(map[int]time.Duration)
+				syncTimes := make(map[int]int)
 				for i, ms := range test.syncTimes {
 					syncTimes[(leader+i)%3] = ms
 				}
@@ -100,7 +100,7 @@ func TestSlowAfterHangs(t *testing.T) {
 			pass(6 * time.Second)
 			g.disks[own].hang.Store(nil)
 			close(hang)
-			if slow := g.slowAfterLoad(3*time.Second, map[int]time.Duration{own: 0}); !slices.Equal(slow, want) {
+			if slow := g.slowAfterLoad(3*time.Second, map[int]int{own: 0}); !slices.Equal(slow, want) {
 				t.Errorf("%v are slow, want %v", slow, want)
 			}
 		}
