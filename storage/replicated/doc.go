@@ -135,6 +135,8 @@
 //   - There is no majority: after Options.Patience, a commit that never reached a leader is
 //     Refused and will never be written. Any other commit is Unclear. Raises, confirmations
 //     and reads that need a barrier fail with ErrNoMajority.
+//   - A disk is much slower than a majority's: Slow reports it, and the replica goes on. Its node
+//     decides whether to give up its shards, and the leadership with Yield; see lag.go.
 //   - A write fails or hangs: the write is retried until it succeeds. In the meantime, the replica
 //     acknowledges and applies nothing, and transfers the leadership if it is the leader. The
 //     replica behaves in the same way after 4 s if the log can be written but the state database
