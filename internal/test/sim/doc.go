@@ -85,6 +85,9 @@
 // In a quarter of the other plans, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
 //
+// If the seed leaves a remainder of 1 when divided by 3, the faults include an overload. A crowd calls a few grains
+// whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
+//
 // If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
 // excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
 // After the faults, the shards of a crashed node must be served again within seconds.

@@ -59,7 +59,7 @@ func newLoad(w *world) *load {
 		l.ledger, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
-		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w},
+		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w}, &w.mills,
 		&sleepers{world: w, blocked: make(map[string]bool)},
 	}
 	if w.wrongClocks {

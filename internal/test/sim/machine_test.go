@@ -143,7 +143,7 @@ func (p *process) kinds() []*grains.Kind {
 	release := w.release.Load()
 	return append(program(upgraded),
 		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
-		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), vaultKind(),
+		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
 		sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }
 

@@ -146,6 +146,10 @@ func drawPlan(seed uint64) plan {
 		p.budget = 1 << 30
 		p.dedup.FilterBytes = 0
 	}
+	if seed%3 == 1 && p.dedup.Retention != briefRetention {
+		crowd := newDice(seed, 11)
+		p.schedule = append(p.schedule, event{at: crowd.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: crowd.IntN(1 << 10)})
+	}
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
 	p.slowsDisk = seed%4 == 2 && !laned

@@ -44,6 +44,7 @@ type world struct {
 	chores   chores
 	stops    stops
 	depots   depots
+	mills    mills
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
 	clock      atomic.Int64
@@ -73,6 +74,7 @@ func simulate(p plan, output io.Writer) report {
 	w.modems.world = w
 	w.chores.world = w
 	w.depots.world = w
+	w.mills.world = w
 	w.servers = newServers(w)
 	for i := range w.maxNodes {
 		m := newMachine(w, i)
