@@ -156,6 +156,15 @@ groups:
             "quern grain list --stuck" lists the messages and their errors. Then run "quern grain retry" or
             "quern grain drop".
 
+      - alert: QuernCallCrashes
+        expr: quern_shard_crashing_calls > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} refuses a call whose handler has crashed nodes"
+          description: >-
+            "quern top" names the kind, the method and the key. Fix the handler, and then run
+            "quern grain retry KIND KEY calls".
+
       - alert: QuernTasksWait
         expr: quern_shard_task_backlog_seconds > 10
         for: 5m

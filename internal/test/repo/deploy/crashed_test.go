@@ -1,0 +1,40 @@
+//go:build system
+
+package deploy
+
+import (
+	"context"
+	"testing"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/grains"
+	engine "github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+// openCrashed opens a node whose store says that the previous process ended while a suspect ran alone.
+func openCrashed(t *testing.T) *engine.Node {
+	t.Helper()
+	const marks = `{"entries":[{"id":"1","kind":"Fault","key":"k","method":"Fault/Break","lost":2,"marked":true,"alone":true}]}`
+	store := faultstore.Durable(1)
+	if _, err := store.Raise(t.Context(), []storage.Raise{{Epoch: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	last := storage.Batch{Epoch: 1, Records: []storage.Record{{Key: []byte("u"), Value: []byte(marks)}}}
+	if err := store.Commit(t.Context(), []storage.Batch{last})[0].Err; err != nil {
+		t.Fatal(err)
+	}
+	cfg := engine.Config{Store: engine.StoreMemory, Kinds: []*grains.Kind{faults(nil)}, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"}
+	env := engine.Environment{Store: store, Runtime: func(c *actors.Config) { c.CountsCrashes = true }}
+	node, err := engine.OpenIn(t.Context(), cfg, env)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := node.Close(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
+	return node
+}
