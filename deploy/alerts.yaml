@@ -71,6 +71,15 @@ groups:
           summary: "{{ $labels.instance }} fails {{ $value | humanize }} calls per second with {{ $labels.reason }}"
           description: '"quern help errors" explains each reason, and the log shows the cause.'
 
+      - alert: QuernOverloaded
+        expr: quern_shard_shedding > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} sheds calls that wait too long for a processor"
+          description: >-
+            "quern top" names the kind. Reduce the load, make its handlers faster, or add processors or nodes.
+
       - alert: QuernConsulAway
         expr: sum by (job, instance) (rate(quern_authority_errors_total[1m])) > 1
         for: 1m

@@ -208,6 +208,22 @@ func (m member) turnClock(t *testing.T) {
 	}
 }
 
+// overload makes more calls for a second than the node can answer in time, and returns the error of one of them.
+func overload(ctx context.Context, n *quern.Node) error {
+	errs := make([]error, 200)
+	var callers sync.WaitGroup
+	for i := range errs {
+		callers.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
+			defer cancel()
+			_, errs[i] = dawdles.Call(ctx, n, "k", 0)
+		})
+		time.Sleep(5 * time.Millisecond)
+	}
+	callers.Wait()
+	return errs[len(errs)/2]
+}
+
 // TestAlertsFire causes the condition of each alert and checks that the alert fires.
 func TestAlertsFire(t *testing.T) {
 	t.Parallel()
@@ -215,6 +231,7 @@ func TestAlertsFire(t *testing.T) {
 	lone, access := openLone(t)
 	full := open(t, quern.Config{DataDir: t.TempDir(), Shards: 8, MinFreeBytes: 2 * room(t)})
 	m := openMember(t)
+	busy := open(t, quern.Config{Store: quern.StoreMemory, Shards: 1, Kinds: []*grains.Kind{faults(func() { time.Sleep(20 * time.Millisecond) })}})
 	gone := open(t, quern.Config{Store: quern.StoreMemory, Shards: 8})
 	forgetful := open(t, quern.Config{Store: quern.StoreMemory, Consul: m.consul.Addr(), Cluster: "forgetful", Shards: 8})
 	crowded := openCrowded(t)
@@ -222,6 +239,7 @@ func TestAlertsFire(t *testing.T) {
 	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openAhead(t), openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}
+	nodes = append(nodes, busy.HTTPAddr())
 	if err := gone.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -250,6 +268,7 @@ func TestAlertsFire(t *testing.T) {
 		"QuernCommitsSlow":      func(ctx context.Context) error { _, err := m.node.Counter("k").Add(ctx, 1); return err },
 		"QuernCallsFail":        func(ctx context.Context) error { return post(ctx, full.HTTPAddr()) },
 		"QuernClientMemoryFull": func(ctx context.Context) error { return stallUploads(ctx, t, crowded.HTTPAddr()) },
+		"QuernOverloaded":       func(ctx context.Context) error { return overload(ctx, busy) },
 		"QuernMemoryTight": func(ctx context.Context) error {
 			names := make([]string, 10_000)
 			for i := range names {
