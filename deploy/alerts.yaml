@@ -241,6 +241,17 @@ groups:
             The node leaves its shards to healthy nodes, if there are any, and returns by itself once it is repaired.
             "quern top" gives the cause and the remedy.
 
+      - alert: QuernBackupLags
+        # Only the node that ships the log knows the exact lag.
+        expr: min by (job, namespace) (quern_backup_lag_seconds) > 30
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the recent writes of {{ $labels.job }} cannot be restored"
+          description: >-
+            "quern top" gives the reason. Check that the target (--backup-dir) is reachable and fast enough. At the
+            start and after a gap, wait for the backup that is being written.
+
       - alert: QuernClockOff
         expr: abs(quern_lease_clock_ahead_seconds) > 5
         for: 1m

@@ -136,6 +136,7 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 	node = open(t, quern.Config{
 		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
 		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access, BackupDir: filepath.Join(cert, "backups"), BackupEvery: time.Minute,
+		BackupContinuous: true,
 	})
 	node.Metrics().RegisterMetricsWriter(func(io.Writer) { scrapes.Add(1) })
 	return node, access
