@@ -209,6 +209,14 @@ groups:
           summary: "grains or methods of {{ $labels.instance }} have been blocked for an hour"
           description: '"quern grain blocks" lists the blocks. If one is no longer needed, run "quern grain unblock".'
 
+      - alert: QuernReadOnly
+        expr: quern_shard_read_only > 0
+        for: 15m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has refused writes for 15 minutes, because an operator has made it read-only"
+          description: 'Unless another store has replaced this one, run "quern cluster read-only off".'
+
       - alert: QuernGrainsPaused
         expr: quern_shard_paused > 0
         for: 1h

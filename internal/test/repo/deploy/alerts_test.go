@@ -250,6 +250,9 @@ func TestAlertsFire(t *testing.T) {
 	if err := forgetful.PauseGrains(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	if err := forgetful.SetReadOnly(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
 	testcert.Replace(t, access, []byte("users: nobody knows"))
 	m.turnClock(t)
 	holdForever(t, lone)
