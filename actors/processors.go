@@ -12,8 +12,8 @@ import (
 // Overload describes an overload.
 type Overload = overload.Report
 
-// Overload returns nil unless the node has been overloaded within the last ten seconds.
-func (r *Runtime) Overload() *Overload { return r.overload.Report() }
+// OverloadOf returns nil unless the node has been overloaded within the last ten seconds.
+func OverloadOf(r *Runtime) *Overload { return r.overload.Report() }
 
 // queuedCall is a call that waits for a processor, and keeps its grains resident. It implements overload.Queued.
 type queuedCall call

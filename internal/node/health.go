@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -103,7 +104,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	}
 	facts.Shards = len(n.servedShards())
 	facts.CrashingCalls = n.runtime.CrashingCalls()
-	facts.Overload = n.runtime.Overload()
+	facts.Overload = actors.OverloadOf(n.runtime)
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
 	facts.Hangs, facts.Blocks = n.runtime.Screened()
 	if m := n.clientMemory; m != nil {
