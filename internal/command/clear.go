@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"errors"
 	"strconv"
 
 	"github.com/quern-io/quern/client"
@@ -117,5 +118,10 @@ type clearingLister struct {
 // ListKeys implements handles.KeyLister.
 func (l clearingLister) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
 	in.Clearing = l.removes
-	return l.KeyLister.ListKeys(ctx, in)
+	page, err := l.KeyLister.ListKeys(ctx, in)
+	if l.removes && errors.Is(err, failure.Denied) { // the user may still have the right to write each key that exists
+		in.Clearing = false
+		return l.KeyLister.ListKeys(ctx, in)
+	}
+	return page, err
 }
