@@ -9,12 +9,6 @@ import (
 	"github.com/quern-io/quern/internal/op"
 )
 
-// Overload describes an overload.
-type Overload = overload.Report
-
-// OverloadOf returns nil unless the node has been overloaded within the last ten seconds.
-func OverloadOf(r *Runtime) *Overload { return r.overload.Report() }
-
 // queuedCall is a call that waits for a processor, and keeps its grains resident. It implements overload.Queued.
 type queuedCall call
 

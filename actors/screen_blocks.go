@@ -2,9 +2,7 @@ package actors
 
 import (
 	"context"
-	"maps"
 
-	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/keyspace"
@@ -12,9 +10,6 @@ import (
 
 // Block names the handlers that an operator blocks.
 type Block = record.Block
-
-// Hang describes a handler that has hung.
-type Hang = hangs.Report
 
 // start begins to read the blocks, which are reported even if no grain is called.
 func (sc *screen) start() {
@@ -31,20 +26,6 @@ func (r *Runtime) ChangeBlock(ctx context.Context, b Block, blocked bool) (shard
 		concerned = r.shards[keyspace.Shard(b.Key, uint32(len(r.shards))):][:1]
 	}
 	return workOnShards(ctx, concerned, blockTurn{block: b, blocked: blocked})
-}
-
-// Screened returns the handlers that have hung, and the blocks of the shards that this node serves.
-func (r *Runtime) Screened() (hung []Hang, all []Block) {
-	found := make(record.Blocks)
-	for _, s := range r.shards {
-		maps.Copy(found, s.published.Load().blocks.Current())
-	}
-	delete(found, record.ReadOnly)
-	for b := range found {
-		b.Kind = r.catalog.CurrentName(b.Kind)
-		all = append(all, b)
-	}
-	return r.hangs.Reports(), all
 }
 
 // blockTurn is the work that adds or removes a block.

@@ -21,16 +21,6 @@ var errReadOnly = failure.New(failure.ReadOnly,
 // earlier writes are durable too.
 var ReadOnly = record.ReadOnly
 
-// ReadOnlyShards returns the number of this node's shards that refuse writes.
-func (r *Runtime) ReadOnlyShards() (n int) {
-	for _, s := range r.shards {
-		if s.published.Load().blocks.ReadOnly() {
-			n++
-		}
-	}
-	return n
-}
-
 // updateReadOnly copies the setting into the activation, where turns look for it.
 func (sc *screen) updateReadOnly() {
 	s := sc.shard

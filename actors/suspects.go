@@ -80,12 +80,3 @@ func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) cra
 	}
 	return verdict
 }
-
-// CrashingCall is a call that a shard refuses, because it has crashed nodes.
-type CrashingCall = crashes.Run
-
-// ParkedText begins the error of a message that has crashed nodes.
-const ParkedText = crashes.ParkedText
-
-// CrashingCalls returns the calls that this node refuses because they have crashed nodes.
-func (r *Runtime) CrashingCalls() []CrashingCall { return r.crashes.Convicted() }

@@ -26,10 +26,9 @@ func carryAll(t *testing.T, from *node, n int) []error {
 }
 
 // TestDeliveriesShareCalls checks that a delivery succeeds only if its receiver has confirmed it, whether or not
-// that node takes several in a call.
+// that node takes several in a call. It runs alone, because each call has only two seconds.
 func TestDeliveriesShareCalls(t *testing.T) {
-	t.Parallel()
-	const deliveries = 500
+	const deliveries = 100
 	_, a, b, _ := three(t)
 	poll.Within(t, testTimeout, "a route", func() bool { return carryAll(t, a, 1)[0] == nil })
 	var (

@@ -493,9 +493,8 @@ func try(key, owner string) *handles.Operation {
 
 // TestTriesKeepToTheWindow checks that a non-waiting Acquire counts against the window like any
 // other operation. Acquires that exceed the owner's window are queued, and do not break the
-// stream.
+// stream. The test runs alone, because a stream also breaks if its peer is silent for seconds.
 func TestTriesKeepToTheWindow(t *testing.T) {
-	t.Parallel()
 	const tries, window = 6000, 4096
 	_, a, b, _ := three(t)
 	begun := make(chan hung, tries)
@@ -504,20 +503,23 @@ func TestTriesKeepToTheWindow(t *testing.T) {
 	for i := range tries {
 		a.Submit(try(keyOf(1, i), strconv.Itoa(i)), time.Time{}, completer(func(_ uint64, err error) { ended <- err }))
 	}
-	var first []hung
-	for range window {
-		first = append(first, <-begun)
-	}
-	for _, h := range first {
-		h.done.Completed(1, nil)
-	}
-	for range tries - window {
-		h := <-begun
-		h.done.Completed(1, nil)
-	}
-	for range tries {
-		if err := <-ended; err != nil {
-			t.Fatalf("a stream broke: %v", err)
+	var waiting []hung
+	for begins, ends := 0, 0; ends < tries; {
+		select {
+		case h := <-begun:
+			begins++
+			waiting = append(waiting, h)
+		case err := <-ended:
+			if err != nil {
+				t.Fatalf("a stream broke: %v", err)
+			}
+			ends++
+		}
+		if begins >= window {
+			for _, h := range waiting {
+				h.done.Completed(1, nil)
+			}
+			waiting = nil
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -97,16 +96,12 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	facts := health.Facts{
 		Activity: out, Store: n.storeFacts(), Certificates: n.certs.Expiries(),
 		AccessFileRefused: n.access.FileRefused(), AccessRemaining: n.access.Remaining(),
-		ReadOnlyShards: n.runtime.ReadOnlyShards(),
-
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 	}
 	facts.Shards = len(n.servedShards())
-	facts.CrashingCalls = n.runtime.CrashingCalls()
-	facts.Overload = actors.OverloadOf(n.runtime)
+	facts.Containment = n.runtime.Containment()
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
-	facts.Hangs, facts.Blocks = n.runtime.Screened()
 	if m := n.clientMemory; m != nil {
 		facts.ClientBytes, facts.ClientLimit = m.Used(), m.Limit()
 	}

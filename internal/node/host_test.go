@@ -88,7 +88,7 @@ func TestHandlersOnTheReader(t *testing.T) {
 				if err := <-bad; !errors.Is(err, c.want) {
 					t.Errorf("the bad call: got %v, want %v", err, c.want)
 				}
-				time.Sleep(5 * time.Second) // also until the kind is no longer costly
+				time.Sleep(11 * time.Minute) // until the kind is neither contained nor costly
 				wantStep(true)
 			})
 		})

@@ -67,7 +67,7 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 		}
 	}
 	to.ShardsPaused = uint32(n.runtime.PausedShards())
-	to.ShardsReadOnly = uint32(n.runtime.ReadOnlyShards())
+	to.ShardsReadOnly = uint32(n.runtime.Containment().ReadOnlyShards)
 	to.Backups = n.backups.Status()
 	if n.access != nil {
 		to.Access, to.AccessEnforced = n.access.Policy().Version, n.access.Enforced()

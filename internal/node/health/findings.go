@@ -47,6 +47,8 @@ func (f *findings) add(urgent bool, alert, remedy, what string, about ...any) *q
 
 // Facts describe the current state of one node.
 type Facts struct {
+	actors.Containment
+
 	Activity     *quernv1.NodeActivity
 	View         *controller.View // nil for a standalone node
 	Store        StoreFacts
@@ -58,14 +60,7 @@ type Facts struct {
 	ClockLead    time.Duration // see actors.Runtime.ClockLead
 	Backlogs     []actors.Backlog
 	TaskBacklogs []actors.TaskBacklog
-	Hangs        []actors.Hang
-	Blocks       []actors.Block
-	Overload     *actors.Overload // may be nil
 	Logged       []problem.Problem
-	// CrashingCalls are refused because they have crashed nodes.
-	CrashingCalls []actors.CrashingCall
-	// ReadOnlyShards is the number of shards that refuse writes.
-	ReadOnlyShards int
 	// ClientBytes is the memory of connections, requests and watches. ClientLimit is 0 if it has no limit.
 	ClientBytes, ClientLimit int64
 

@@ -1,0 +1,51 @@
+package actors
+
+import (
+	"maps"
+
+	"github.com/quern-io/quern/actors/internal/crashes"
+	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/overload"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// Containment describes what keeps calls from running on a node.
+type Containment struct {
+	Hangs          []Hang
+	CrashingCalls  []CrashingCall
+	Blocks         []Block
+	ReadOnlyShards int
+	// Overload is nil unless the node has been overloaded within the last ten seconds.
+	Overload *Overload
+}
+
+// Hang describes a handler that has hung.
+type Hang = hangs.Report
+
+// CrashingCall is a call that a shard refuses, because it has crashed nodes.
+type CrashingCall = crashes.Run
+
+// Overload describes the calls that a node has shed.
+type Overload = overload.Report
+
+// ParkedText begins the error of a message that has crashed nodes.
+const ParkedText = crashes.ParkedText
+
+// Containment reports on this node and on the shards that it serves.
+func (r *Runtime) Containment() Containment {
+	c := Containment{Hangs: r.hangs.Reports(), CrashingCalls: r.crashes.Convicted(), Overload: r.overload.Report()}
+	found := make(record.Blocks)
+	for _, s := range r.shards {
+		blocks := &s.published.Load().blocks
+		maps.Copy(found, blocks.Current())
+		if blocks.ReadOnly() {
+			c.ReadOnlyShards++
+		}
+	}
+	delete(found, record.ReadOnly)
+	for b := range found {
+		b.Kind = r.catalog.CurrentName(b.Kind)
+		c.Blocks = append(c.Blocks, b)
+	}
+	return c
+}
