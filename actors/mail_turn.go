@@ -136,7 +136,7 @@ func (ml *mail) scheduleResidents() {
 	s := ml.shard
 	for g := range s.residents.all {
 		ib := g.inbox()
-		if ib != nil && ib.read && !g.standsIn() && ib.next(s.now()) != nil {
+		if ib != nil && !g.standsIn() && ib.next(s.now()) != nil {
 			ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
 		}
 	}
