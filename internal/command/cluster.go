@@ -19,7 +19,7 @@ type clusterCommands struct {
 	Drain    drainCommand    `cmd:"" help:"Move a node's shards to other nodes. The node accepts no shards until it restarts or is uncordoned."`
 	Cordon   cordonCommand   `cmd:"" help:"Stop assigning new shards to a node, even after it restarts."`
 	Uncordon uncordonCommand `cmd:"" help:"Let a cordoned or drained node accept shards again."`
-	ReadOnly readOnlyCommand `cmd:"" help:"Make all nodes refuse writes, as before a last backup, or accept them again."`
+	ReadOnly readOnlyCommand `cmd:"" name:"read-only" help:"Make all nodes refuse writes, as before a last backup, or accept them again."`
 	Remove   removeCommand   `cmd:"" help:"Remove the replica of a permanently lost node, so that another node can become a voter."`
 }
 

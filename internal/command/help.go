@@ -18,7 +18,7 @@ var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "queries", "live", "web", "go", "http",
 	"testing", "types", "erasure", "production",
 	"concepts", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"replication", "servers", "backup", "clocks", "upgrade", "formats", "benchmarks", "architecture",
+	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have

@@ -33,7 +33,7 @@ func TestTop(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, test := range []struct{ flag, has, lacks string }{
-		{"--lines=5", `(?s)non-urgent problems: 1.*n1: messages.*quern grain resume.*8 of 8 shards.*looked-at +counter`, "\x1b"},
+		{"--lines=5", `(?s)non-urgent problems: 1.*n1: all messages.*quern grain resume.*8 of 8 shards.*looked-at +counter`, "\x1b"},
 		{"--writes", `\$'written\\x1b\[2J' +counter`, "looked-at"},
 		{"--lines=1", `operations per second`, "p50 -"},
 		{"--json", `^{"well":false,"findings":\[{"urgent":false,"alert":"QuernGrainsPaused"`, "null"},
