@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/problem"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -138,10 +139,13 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 	}
 	err := failure.New(failure.OutcomeUnknown, "the node crashed or failed during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
 	if state.GetCrashes() >= maxCrashes {
-		ml.taskLog(g, msg).Error("task was ended because it may be crashing the node", slog.Any("err", err))
+		ml.taskLog(g, msg).Error("task was ended because it may be crashing the node", slog.Any("err", err),
+			problem.Recent("Fix the task, and then start it again."))
 		ml.endTask(g, msg, nil, err)
 		return false
 	}
+	ml.taskLog(g, msg).Error("task is delayed because it may be crashing the node", slog.Any("err", err),
+		problem.Recent(`Fix the task. Until then, "quern grain block KIND/TASK" stops its attempts.`))
 	msg.Failure = record.FailureText(err)
 	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry.Milliseconds(), lastRetry))
 	return false

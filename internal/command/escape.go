@@ -6,6 +6,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/quern-io/quern/internal/shell"
 )
 
 // Keys, owners and values can contain arbitrary text from any user, including control characters
@@ -13,15 +15,13 @@ import (
 // field of its own. Shells and "quern txn" read that form back as the same bytes. All other
 // terminal output goes through escapeControls.
 
-const quoteStart = "$'"
-
 // printable formats a field for a line or a table. It returns plain text unchanged, and quotes
 // anything else.
 func printable(text string) string {
-	if utf8.ValidString(text) && !strings.ContainsFunc(text, isInvisible) && !strings.HasPrefix(text, quoteStart) {
+	if utf8.ValidString(text) && !strings.ContainsFunc(text, isInvisible) && !strings.HasPrefix(text, shell.QuoteStart) {
 		return text
 	}
-	return quoted(text)
+	return shell.Quote(text)
 }
 
 // cell formats a field for a list. If the output is not a terminal, unprintable characters become
@@ -40,10 +40,10 @@ func (o *output) cell(text string) string {
 
 // printableLines is like printable, but allows the value to span several lines.
 func printableLines(text string) string {
-	if lines := strings.ReplaceAll(text, "\r\n", "\n"); escapeControls(lines) == lines && !strings.HasPrefix(text, quoteStart) {
+	if lines := strings.ReplaceAll(text, "\r\n", "\n"); escapeControls(lines) == lines && !strings.HasPrefix(text, shell.QuoteStart) {
 		return lines
 	}
-	return quoted(text)
+	return shell.Quote(text)
 }
 
 func isInvisible(r rune) bool { return !strconv.IsPrint(r) }
@@ -54,35 +54,11 @@ func isControl(r rune) bool {
 	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 }
 
-// escaped is a list of the characters that have a one-letter escape, and escapeLetters lists those
-// letters.
-const escaped, escapeLetters = "\n\r\t\\'", `nrt\'`
-
-// quoted returns text in the $'…' syntax of bash, zsh and POSIX.1-2024.
-func quoted(text string) string {
-	b := []byte(quoteStart)
-	for text != "" {
-		r, size := utf8.DecodeRuneInString(text)
-		switch short := strings.IndexRune(escaped, r); {
-		case short >= 0:
-			b = append(b, '\\', escapeLetters[short])
-		case isInvisible(r), r == utf8.RuneError && size == 1:
-			for _, c := range []byte(text[:size]) {
-				b = fmt.Appendf(b, `\x%02x`, c)
-			}
-		default:
-			b = append(b, text[:size]...)
-		}
-		text = text[size:]
-	}
-	return string(b) + "'"
-}
-
-// cutQuoted unquotes the first word of text if that word is in the syntax of [quoted], and also
+// cutQuoted unquotes the first word of text if that word is in the syntax of [shell.Quote], and also
 // returns the rest of text. A word such as $'abc', which contains no backslash, is left alone:
 // such a word counts as a dollar sign followed by an ordinary quoted string.
 func cutQuoted(text string) (word, rest string, err error) {
-	rest, found := strings.CutPrefix(text, quoteStart)
+	rest, found := strings.CutPrefix(text, shell.QuoteStart)
 	if at := strings.IndexAny(rest, `\'`); !found || at < 0 || rest[at] == '\'' {
 		return "", text, nil
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -32,7 +33,10 @@ func blockArguments(kind, key, method string) string {
 	if method != "" {
 		kind += "/" + method
 	}
-	return printable(strings.TrimSuffix(kind+" "+key, " "))
+	if key == "" {
+		return shell.Arguments(kind)
+	}
+	return shell.Arguments(kind, key)
 }
 
 type grainBlockCommand struct {

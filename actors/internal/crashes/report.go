@@ -3,11 +3,12 @@ package crashes
 import (
 	"cmp"
 	"encoding/binary"
-	"fmt"
 	"hash/fnv"
 	"log/slog"
 	"slices"
 	"strconv"
+
+	"github.com/quern-io/quern/internal/shell"
 )
 
 // CallsID stands for the convicted calls of a grain where operators give the ID of a message.
@@ -27,7 +28,7 @@ func (r *Run) Identify(a, b uint64) {
 
 // Remedy tells an operator what to do about a convicted call.
 func (r *Run) Remedy() string {
-	return fmt.Sprintf("Fix the handler, and then run: quern grain retry %s %q %s", r.Kind, r.Key, CallsID)
+	return "Fix the handler, and then run: quern grain retry " + shell.Arguments(r.Kind, r.Key, CallsID)
 }
 
 // Convicted returns the calls that the node's shards refuse. Any goroutine may call it.

@@ -51,7 +51,7 @@ func blockFindings(blocks []actors.Block) (found findings) {
 	if more := len(names) - namedBlocks; more > 0 {
 		names = append(names[:namedBlocks], fmt.Sprintf("and %d more", more))
 	}
-	found.add(false, "QuernGrainsBlocked", `"quern grain blocks" lists the blocks. If one is no longer needed, run "quern grain unblock".`,
+	found.add(false, "QuernGrainsBlocked", `"quern grain blocks" lists the blocks. If one is no longer needed, pass its arguments to "quern grain unblock".`,
 		"an operator has blocked %s: calls fail with DENIED, and messages wait", strings.Join(names, ", "))
 	return found
 }

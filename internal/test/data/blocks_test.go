@@ -117,6 +117,7 @@ func TestRefusedCommitUndoesABlock(t *testing.T) {
 		if _, err := d.Unblock(ctx, &quernv1.MaintenanceServiceUnblockRequest{Kind: "Parcel", Key: "k"}); err == nil {
 			t.Error("the block was removed without a commit")
 		}
+		pass(time.Second) // the last try may have begun at the deadline
 		d.store.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
 		pass(time.Second)
 		_, err := weigh.Call(t.Context(), d, "k", 0)
