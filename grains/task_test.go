@@ -1,9 +1,11 @@
 package grains_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime"
 	"slices"
 	"strings"
@@ -263,7 +265,9 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantResults("out")
 	})
 	inBubble(t, "by ten crashes", func(t *testing.T) {
-		e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Timeout(time.Hour))})
+		log := new(bytes.Buffer)
+		config := actors.Config{Logger: slog.New(slog.NewTextHandler(log, nil))}
+		e := newErrands(t, config, steps{"start": starts("in", grains.Timeout(time.Hour))})
 		e.run("k", "start")
 		for number := 1; number <= 10; number++ {
 			if number > 3 {
@@ -275,6 +279,9 @@ func TestInterruptedTask(t *testing.T) {
 		}
 		e.wantNoAttempt()
 		e.wantResults("OUTCOME_UNKNOWN")
+		if n := strings.Count(log.String(), `remedy="Fix the task`); n != 8 {
+			t.Errorf("%d crashes were reported as problems, want all but the first two", n)
+		}
 	})
 	for name, between := range map[string]func(e *errands, number int){
 		"by crashes between shutdowns": func(e *errands, number int) { e.restart(); e.wantAttempt(number + 1); e.crash() },

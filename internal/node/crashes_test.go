@@ -103,14 +103,12 @@ func (m *minefield) restart(after time.Duration) bool {
 
 // call sends a call again after each crash that has left it without a result, as a client does.
 func (m *minefield) call(try func(context.Context, *node.Node) error) error {
-	ctx := m.t.Context()
-	for {
-		err := try(ctx, m.n)
-		if !m.restart(time.Second) || err == nil {
-			return err
-		}
-		ctx = callinfo.With(m.t.Context(), &callinfo.Info{Resent: true})
+	resent := callinfo.With(m.t.Context(), &callinfo.Info{Resent: true})
+	err := try(m.t.Context(), m.n)
+	for m.restart(time.Second) && err != nil {
+		err = try(resent, m.n)
 	}
+	return err
 }
 
 func (m *minefield) retry(id string) {

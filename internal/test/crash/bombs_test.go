@@ -40,7 +40,7 @@ func endProcess(way string) {
 		os.Exit(3)
 	case "stack":
 		debug.SetMaxStack(16 << 20)
-		recurse(0)
+		os.Exit(recurse(0))
 	case "fatal":
 		new(sync.Mutex).Unlock()
 	case "goroutine":

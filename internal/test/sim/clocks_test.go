@@ -49,8 +49,8 @@ func (c *wallClock) now() time.Time {
 	return time.Now().Round(0).Add(off)
 }
 
-// addClockFaults adds faults of clocks to the first phase, which has the given length.
-func (p *plan) addClockFaults(length time.Duration) {
+// withClockFaults returns the plan with faults of clocks in its first phase, which has the given length.
+func (p plan) withClockFaults(length time.Duration) plan {
 	d := newDice(p.seed, 3)
 	p.wrongClocks = true
 	kinds := []*fault{&jumpForward, &jumpBack}
@@ -67,6 +67,7 @@ func (p *plan) addClockFaults(length time.Duration) {
 		})
 	}
 	slices.SortFunc(p.schedule, byTime)
+	return p
 }
 
 // lead returns the most by which the time of a shard may be ahead of the true time.

@@ -174,7 +174,7 @@ func drawPlan(seed uint64) plan {
 	// The model of several servers has no clock, a new store starts its time anew, and a brief retention would
 	// end with every jump.
 	if seed%9 == 8 && !laned && p.newShards == 0 && p.dedup.Retention == 0 {
-		p.addClockFaults(stormTime)
+		p = p.withClockFaults(stormTime)
 	}
 	slices.SortFunc(p.schedule, byTime)
 	return p

@@ -97,7 +97,7 @@ func drawStandalonePlan(seed uint64) plan {
 		p.secondSchedule = drawStandaloneSchedule(d, p)
 	}
 	if seed%9 == 8 {
-		p.addClockFaults(standaloneStorm)
+		p = p.withClockFaults(standaloneStorm)
 	}
 	return p
 }

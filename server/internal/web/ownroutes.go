@@ -56,7 +56,7 @@ func serveJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, 
 		return
 	}
 	w.Header().Set("Content-Type", jsonType)
-	_, _ = w.Write(reply) //nolint:gosec // the reply is JSON, and the write fails only if the client has gone
+	_, _ = w.Write(reply) // the write fails only if the client has gone
 }
 
 // routeFailure returns the error of a route as its client gets it.
