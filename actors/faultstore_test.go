@@ -37,7 +37,7 @@ func newFaultStoreOf(shards uint32) *faultStore {
 	f := &faultStore{Store: faultstore.Durable(shards), began: make(chan struct{}, math.MaxInt32)}
 	f.OnCommit(f.commit)
 	f.OnRead(func(call faultstore.Read) error {
-		if read := f.current().read; read != nil {
+		if read := f.current().read; read != nil && !call.OfBlocks() {
 			if err := read(call.Shard); err != nil {
 				return err
 			}

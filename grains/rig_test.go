@@ -102,7 +102,7 @@ func ruledStore(next func() storage.Status) *faultstore.Store {
 func failReads(store *faultstore.Store) *atomic.Bool {
 	fails := new(atomic.Bool)
 	store.OnRead(func(read faultstore.Read) error {
-		if fails.Swap(false) {
+		if !read.OfBlocks() && fails.Swap(false) {
 			return errBroken
 		}
 		return read.Do()

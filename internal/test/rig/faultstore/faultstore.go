@@ -117,6 +117,10 @@ type Read struct {
 // Do passes the call to the wrapped store.
 func (r Read) Do() error { return r.inner.Read(r.Context, r.Shard, r.Keys, r.Found) }
 
+// OfBlocks reports whether the call reads a shard's blocks. Each shard does that in the background when it begins
+// to serve, so a hook that is meant for the next load of a grain must let the call pass.
+func (r Read) OfBlocks() bool { return len(r.Keys) == 1 && string(r.Keys[0]) == "b" }
+
 // OnRead sets the hook of Read.
 func (s *Store) OnRead(hook func(Read) error) { s.read.set(hook) }
 
