@@ -106,7 +106,7 @@ linters:
       # These functions are the bodies of tests, not helpers.
       - path: _test\.go
         linters: [thelper]
-        source: (inBubble|inEachProtocol|inEachWay|inMinefield|inPress|withDevices)\(|^func test[A-Z]
+        source: (inBubble|inDepot|inEachProtocol|inEachWay|inMill|inMinefield|inPress|withDevices)\(|^func test[A-Z]
       # A loop may do all of its work in its header.
       - linters: [revive]
         text: empty-block
