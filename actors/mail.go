@@ -111,10 +111,13 @@ func (ml *mail) reset() {
 // continues by itself.
 func (ml *mail) busy() bool { return ml.pace.resting > 0 }
 
-// awaitInbox queues a call to run again once its grain's inbox has been loaded.
+// awaitInbox queues a call to run again once its grain's inbox has been loaded, or else the outbox.
 func (ml *mail) awaitInbox(g *grain, c *call) {
 	s := ml.shard
 	c.rewind(s.rt)
+	if ib := g.inbox(); ib != nil && ib.read && ml.awaitOutbox(c) {
+		return
+	}
 	s.residents.needsLoad(g, false, true)
 	g.extras().loadWaiters.add(&s.waiting, c)
 	s.needsFlush = true

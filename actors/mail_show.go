@@ -23,7 +23,7 @@ import (
 func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	s := ml.shard
 	ib := g.inbox()
-	if ib == nil || !ib.read {
+	if ib == nil || !ib.read || !s.outbox.Loaded() { // the outbox has the grain's sent messages, and the pause
 		return false, errInboxUnread
 	}
 	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
