@@ -275,7 +275,7 @@ func (l *Ledger) Extend() Extension {
 	return Extension{entry: e}
 }
 
-// Resume makes the mark that of the current turn, which adopts the handler's changes. [Ledger.End] must follow.
+// Resume gives the mark to the current turn, which adopts the handler's changes. [Ledger.End] must follow.
 func (l *Ledger) Resume(x *Extension) {
 	if x.entry != nil && !x.ended {
 		l.current = x.entry

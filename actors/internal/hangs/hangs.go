@@ -50,7 +50,7 @@ type Handler struct{ Kind, Method string }
 
 func (h Handler) String() string { return h.Kind + "/" + h.Method }
 
-// Declared reports whether the name can be that of a handler that a program has declared. Other names stand
+// Declared reports whether the name can belong to a handler that a program has declared. Other names stand
 // for the program's code that the runtime calls by itself, as when it computes indexes or shows a state.
 func (h Handler) Declared() bool {
 	return !strings.ContainsAny(h.Method, "$ ") && h.Method != "" && h.Method[0] != '/'

@@ -45,7 +45,7 @@ func (c *cost) add(took time.Duration, weight float64) (change int32) {
 	return c.judge()
 }
 
-// tick ages the figures. The result is that of add.
+// tick ages the figures. Like add, it returns 1, -1 or 0.
 func (c *cost) tick() (change int32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

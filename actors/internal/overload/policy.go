@@ -30,7 +30,7 @@ const (
 // A wait describes a queued call. Its times are offsets from one origin.
 type wait struct {
 	since    time.Duration
-	deadline time.Duration // 0 if there is none
+	deadline time.Duration // 0 if the call has no deadline
 }
 
 // losses tracks whether calls keep getting lost.
@@ -66,7 +66,7 @@ type leavers struct {
 	// edge is the value of longest in the last tick in which a caller left, which was edgeAge ticks ago.
 	edge    time.Duration
 	edgeAge int
-	// patience is the estimate, or 0 if there is none. It lasts for ticksLeft more ticks.
+	// patience is the estimate, or 0 without an estimate. It lasts for ticksLeft more ticks.
 	patience  time.Duration
 	ticksLeft int
 }

@@ -53,7 +53,7 @@ func (q *Queue[C]) Contains(match func(C) bool) bool {
 }
 
 // Add queues a call, and returns the call's number, which is new if the given one is zero. A zero deadline
-// means that there is none.
+// means that the call has no deadline.
 func (q *Queue[C]) Add(c C, number Number, now, deadline time.Duration) Number {
 	at := len(q.entries)
 	if number != 0 {
