@@ -118,8 +118,8 @@ type KeyRecord struct {
 	UploadId string `protobuf:"bytes,10,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
 	Part     uint32 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"`
 	// If set in an import's last part, the key fails with CONDITION_FAILED unless the grain's state and
-	// collections are still those for which Compare has returned this version. Only grains of
-	// user-defined kinds have versions.
+	// collections are still those for which Compare has returned this version. Locks have no
+	// versions.
 	ExpectedVersion []byte `protobuf:"bytes,12,opt,name=expected_version,json=expectedVersion,proto3" json:"expected_version,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
