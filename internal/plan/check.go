@@ -163,9 +163,12 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 }
 
 // guarded checks a field that is allowed to hold an invalid value for as long as the encoding
-// omits the field. The field's old value may be invalid, so if any part of the field has changed,
-// the whole field must be validated.
+// omits the field. If the field's old value may have been omitted, and any part of the field has
+// changed, the whole field must be validated.
 func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
+	if old != nil && f.shallow && !f.omit(old) && !f.omit(p) {
+		return c.value(f.node, p, old, ref)
+	}
 	// A field that is not stored can also decide whether the struct around it is omitted.
 	if old != nil && !c.differs(f.node, p, old, ref) && f.omit(p) == f.omit(old) {
 		return nil
@@ -217,7 +220,7 @@ func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error)
 		if !n.base64 {
 			err = c.elements(n.elem, h.data, h.len, was)
 		} else if bits(h.data, uintptr(h.len)) != bits(was.values, uintptr(was.count)) {
-			c.growth += 2*h.len + delimiters
+			c.growth += 2*max(0, h.len-was.count) + delimiters // only the length decides the size
 		}
 	default:
 		err = c.entries(n, p, was)
@@ -238,27 +241,35 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 	if c.depth > maxDepth {
 		return tooDeep()
 	}
-	aligned := true // the remaining elements are probably unchanged
-	j := 0          // the first old element that is not paired yet
-	for i := 0; i < count; i++ {
-		if run := min(count-i, was.count-j); aligned && n.plain && run > 0 && n.sameAll(n.at(p, i), n.at(was.values, j), run) {
-			i, j, aligned = i+run-1, j+run, false
+	a := alignment{elem: n, data: p, count: count, was: was}
+	i, j := 0, 0 // the first new and the first old element that are not paired yet
+	for i < count {
+		if run := c.untouchedRun(&a, i, j); run > 0 {
+			i += run
+			j += run
 			continue
 		}
-		at, old := n.at(p, i), unsafe.Pointer(nil)
-		if j < was.count && c.untouched(n, at, n.at(was.values, j), was.first+j) {
-			j, aligned = j+1, false
-			continue
+		shift := count - i
+		if j < was.count {
+			shift = a.shift(i, j)
 		}
-		skip := counterpart(n, p, i, count, was, j)
-		if aligned = skip != 0; aligned {
+		if shift < 0 {
 			c.growth += delimiters
+			j -= shift
 		}
-		if skip >= 0 {
-			old, j = n.at(was.values, j+skip), j+skip+1
+		if shift <= 0 {
+			if err := c.value(n, n.at(p, i), n.at(was.values, j), was.first+j*n.refs); err != nil {
+				return err
+			}
+			i++
+			j++
 		}
-		if err := c.value(n, at, old, was.first+(j-1)*n.refs); err != nil {
-			return err
+		for ; shift > 0; shift-- {
+			c.growth += delimiters
+			if err := c.value(n, n.at(p, i), nil, 0); err != nil {
+				return err
+			}
+			i++
 		}
 	}
 	c.depth--
@@ -268,23 +279,17 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 	return nil
 }
 
-// counterpart guesses which element of the snapshot corresponds to element i. The result is the
-// offset of the snapshot's element from j, or -1 if element i is new. A wrong guess only costs
-// time.
-func counterpart(n *node, p unsafe.Pointer, i, count int, was block, j int) int {
-	const lookAhead = 8
-	if j >= was.count {
-		return -1
+// untouchedRun returns how many elements from i on are certainly unchanged.
+func (c *checker) untouchedRun(a *alignment, i, j int) (run int) {
+	n := a.elem
+	if n.plain {
+		return a.run(i, j)
 	}
-	for skip := range min(lookAhead, was.count-j) {
-		if n.same(n.at(p, i), n.at(was.values, j+skip)) {
-			return skip
-		}
+	most := min(a.count-i, a.was.count-j)
+	for run < most && c.untouched(n, n.at(a.data, i+run), n.at(a.was.values, j+run), a.was.first+j+run) {
+		run++
 	}
-	if i+1 < count && n.same(n.at(p, i+1), n.at(was.values, j)) {
-		return -1
-	}
-	return 0
+	return run
 }
 
 func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {

@@ -193,6 +193,7 @@ func (c *compiler) compileMember(f reflect.StructField, t tag) field {
 		out.omit = func(p unsafe.Pointer) bool { return (empty != nil && empty(p)) || zero(p) }
 		k := out.node.kind
 		out.guarded = k == kindStruct || k == kindArray || k == kindMarshaler || hasIsZero(f.Type)
+		out.shallow = k != kindMarshaler && !hasIsZero(f.Type)
 	}
 	return out
 }

@@ -155,6 +155,8 @@ type field struct {
 	// guarded is true if the field is allowed to hold an unencodable value for as long as the
 	// encoding omits the field.
 	guarded bool
+	// shallow is true if omit follows no reference, and so gives the right answer for a shallow copy.
+	shallow bool
 }
 
 // use identifies a node by its type and its mode.
