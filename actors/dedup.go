@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/filter"
 	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/results"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
@@ -32,6 +33,8 @@ type dedup struct {
 	repeated map[keyID]bool
 	// unlimited is set once the cluster has allowed featureManyResults.
 	unlimited bool
+	// limited is set if a member of the cluster lacked that feature at the latest lookup.
+	limited bool
 }
 
 func (d *dedup) audit(a *audit) {
@@ -52,12 +55,13 @@ type dedupTable struct {
 	scan    *resultScan    // nil if no scan is in progress
 	// total summarizes the grain's records. The summary is incomplete until a scan has seen all
 	// records.
-	total tally
+	total results.Tally
+	pace  results.Pace
 
 	// The next commit deletes the expired records, and then writes the changed ones.
 	expired []string
 	changed []*dedupEntry
-	timers  dedupTimers
+	timers  results.Timers
 	// markChanged is set if the next commit writes or deletes the mark of a purge; see dedup_purge.go.
 	purge       purgePhase
 	markChanged bool
@@ -274,9 +278,9 @@ func (d *dedup) keep(e *dedupEntry, r *record.Result) error {
 func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	s, t := d.shard, e.table
 	if e.record == nil {
-		t.total.add(at, len(encoded))
+		t.total.Add(at, len(encoded))
 	} else {
-		t.total.bytes += max(0, len(encoded)-len(e.record))
+		t.total.Bytes += max(0, len(encoded)-len(e.record))
 	}
 	if t.filter != nil {
 		t.filter.Add(e.id)
@@ -287,7 +291,7 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	e.record = encoded
 	e.users++
 	t.changed = append(t.changed, e)
-	t.timers.want(at + d.retention())
+	t.timers.Want(at + d.retention())
 	s.gate.markDirty(t.grain)
 	s.gate.charge(recordOverhead + len(t.grain.key) + len(e.id) + len(encoded))
 }

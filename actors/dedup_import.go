@@ -42,10 +42,10 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 			}
 		}
 		if d.imports(t, a) {
-			after.add(a.GetRecord().GetAtMs(), proto.Size(a.GetRecord()))
+			after.Add(a.GetRecord().GetAtMs(), proto.Size(a.GetRecord()))
 		}
 	}
-	if after.count > t.total.count && after.farExceeds(d.shard.rt.cfg.Dedup.Loadable) {
+	if after.Count > t.total.Count && after.FarExceeds(d.shard.rt.cfg.Dedup.Loadable) {
 		return d.useFeature()
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -50,35 +49,18 @@ func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
 }
 
 // Earlier releases load all results of a grain together. They keep at most loadableResults
-// results, with a total size of loadableBytes, and make room by removing those older than
+// results, with a total size of 16 MiB, and make room by removing those older than
 // loadableMinAge. A grain that grows past these limits uses featureManyResults. If a member of the
 // cluster lacks that feature, the grain follows the rules of the earlier releases.
 const (
 	loadableResults = 10_000
-	loadableBytes   = 16 << 20
 	loadableMinAge  = int64(10 * time.Minute / time.Millisecond)
 )
 
-// A tally holds the number, total size and age of a set of stored results.
-type tally struct {
-	count, bytes int
-	oldest       int64 // the time of the oldest result, or 0 if there is none
-}
-
-func (n *tally) add(at int64, bytes int) {
-	n.count++
-	n.bytes += bytes
-	n.oldest = host.Earlier(n.oldest, at)
-}
-
-// reaches reports whether the records have reached the limits of earlier releases.
-func (n *tally) reaches(limit int) bool { return n.count >= limit || n.bytes >= loadableBytes }
-
-// farExceeds reports whether the records exceed the limits of earlier releases by more than an
-// eighth. This margin lets calls continue while the cluster records the feature, or while a scan
-// makes room.
-func (n *tally) farExceeds(limit int) bool {
-	return n.count > limit+limit/8 || n.bytes > loadableBytes+loadableBytes/8
+// counts reports whether a grain's results must be counted at once, because the limits of earlier releases
+// apply. Otherwise the tally follows the scan's pace, which finds a grain at those limits within their margin.
+func (d *dedup) counts(t *dedupTable) bool {
+	return d.limited && t.filter == nil && (t.scan == nil || !t.scan.seen.Reaches(d.shard.rt.cfg.Dedup.Loadable))
 }
 
 // useFeature returns nil if grains may exceed the limits of earlier releases.
@@ -96,18 +78,18 @@ func (d *dedup) useFeature() error {
 // merely still recording that feature.
 func (d *dedup) makeRoom(t *dedupTable) error {
 	limit := d.shard.rt.cfg.Dedup.Loadable
-	if !t.total.reaches(limit) {
+	if !t.total.Reaches(limit) {
 		return nil
 	}
 	why := d.useFeature()
-	far := t.total.farExceeds(limit)
+	far := t.total.FarExceeds(limit)
 	if !errors.Is(why, failure.StateTooNew) {
 		if far {
 			return why
 		}
 		return nil
 	}
-	now, oldest := d.shard.now(), t.total.oldest
+	now, oldest := d.shard.now(), t.total.Oldest
 	if oldest <= now-loadableMinAge {
 		d.removeEarly(t, min(oldest+(now-oldest)/8, now-loadableMinAge))
 		if !far {

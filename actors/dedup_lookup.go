@@ -1,15 +1,10 @@
 package actors
 
-import (
-	"context"
-
-	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/record"
-)
+import "github.com/quern-io/quern/actors/internal/record"
 
 // lookup is a request to read the record of one idempotency key. The shard reads these records
-// when it loads grains, so all lookups that are requested during one load are combined in the
-// next. An entry without a key stands for the mark of a purge.
+// together with the states of grains, so all lookups that are requested during one load are combined
+// in the next. An entry without a key stands for the mark of a purge.
 type lookup struct {
 	entry  *dedupEntry
 	record []byte // set by the loader; nil if there is no record
@@ -39,33 +34,23 @@ func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	return !e.known || mayBePurging
 }
 
-// readResults reads the records of lookups from the store.
-func (r shardReader) readResults(ctx context.Context, lookups []lookup) error {
-	if len(lookups) == 0 {
-		return nil
+// key returns the key of the record. Any goroutine may call it.
+func (l *lookup) key() []byte {
+	g := l.entry.table.grain
+	if l.entry.id == "" {
+		return record.PurgeMark(g.kind.kind.Name(), g.key)
 	}
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
-	keys := make([][]byte, len(lookups))
-	for i, l := range lookups {
-		g := l.entry.table.grain
-		if l.entry.id == "" {
-			keys[i] = record.PurgeMark(g.kind.kind.Name(), g.key)
-		} else {
-			keys[i] = append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
-		}
-	}
-	err := r.store.Read(ctx, r.shard, keys, func(i int, value []byte) { lookups[i].record = append([]byte{}, value...) })
-	if err != nil {
-		return host.Unreadable(err)
-	}
-	return nil
+	return append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
 }
 
 // lookedUp installs the records that were read, and resumes the calls that waited for them. If the
 // read has failed with err, lookedUp fails those calls instead.
 func (d *dedup) lookedUp(lookups []lookup, err error) {
+	if len(lookups) == 0 {
+		return
+	}
 	s := d.shard
+	d.limited = !d.unlimited && s.rt.cfg.LacksFeature(featureManyResults)
 	for _, l := range lookups {
 		if l.entry.id == "" {
 			d.markLookedUp(l.entry.table, l.record != nil, err)
@@ -86,7 +71,9 @@ func (d *dedup) lookedUp(lookups []lookup, err error) {
 			s.residents.failLoad(g, err)
 		default:
 			s.residents.resumeLoaded(g)
-			d.advanceFilter(t)
+			if l.entry.id != "" {
+				d.advanceFilter(t)
+			}
 		}
 	}
 }

@@ -59,9 +59,7 @@ func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 			return left
 		}
 		for _, n := range []int{each, each / 4} {
-			for range 20 { // build the filter: each lookup adds a page, unless one is being read
-				send(1, 1)
-			}
+			send(each/10, 100) // these lookups pay for the filter
 			before := b.Lookups()
 			if left, reads := send(n, 100), b.Lookups()-before; left > n/100 || reads > n/100 {
 				t.Errorf("of %d new keys, %d left their batches and %d were looked up; want at most 1%%", n, left, reads)
@@ -87,6 +85,11 @@ func TestKeyedCommandsShareResultsWithOperations(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start()
+		for id := range lookupsBeforeAScan {
+			if _, err := b.counter("a").Once("warm"+strconv.Itoa(id)).Add(t.Context(), 0); err != nil {
+				t.Fatal(err)
+			}
+		}
 		b.wantOnce(t, 0, 1)
 		if _, err := b.Settle(t.Context(), b.shardOf("a")); err != nil {
 			t.Fatal(err)
@@ -134,8 +137,10 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 		synctest.Wait()
 		ahead.Store(int64(24 * time.Hour))
 		release := holdScans(store)
-		r.wantOnce(t, 2, 2) // starts the pass
-		synctest.Wait()
+		for range lookupsBeforeAScan {
+			r.wantOnce(t, 2, 2)
+			synctest.Wait()
+		}
 		r.wantOnce(t, 1, 3)
 		r.wantOnce(t, 3, 4)
 		release()
@@ -231,6 +236,7 @@ func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Er
 	t.Helper()
 	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
 		c.Dedup = actors.DedupLimits{Loadable: 16, Page: 5}
+		c.LacksFeature = func(string) bool { return answer.Load() != nil && answer.Load().Reason == failure.StateTooNew }
 		c.UseFeature = func(string) error {
 			uses.Add(1)
 			if answer.Load() != nil {

@@ -58,7 +58,7 @@ func (d *dedup) beginPurge(t *dedupTable) {
 	t.purge = purging
 	if p := t.scan; p != nil {
 		p.cursor, p.reading = "", false
-		p.filter, p.seen = d.newFilter(t), tally{}
+		p.filter, p.seen = d.newFilter(t), results.Tally{}
 	}
 	d.requestPage(t)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/results"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -31,7 +32,7 @@ func (d *dedup) keepReceipt(g *grain, home string, of *quernv1.HoldReceipt) {
 	e.known = true
 	e.users++
 	defer e.release()
-	at := d.shard.now() + transactionLimit.Milliseconds() + d.retention()/scansPerRetention
+	at := d.shard.now() + transactionLimit.Milliseconds() + d.retention()/results.ScansPerRetention
 	_ = d.keep(e, &record.Result{At: at, KeptFor: of.GetKeptFor(), Refusal: receipt.Refusal()}) // its strings have been validated
 }
 

@@ -23,7 +23,7 @@ type resultScan struct {
 	// cursor is the idempotency key at which the next page starts.
 	cursor string
 	filter *filter.Filter
-	seen   tally
+	seen   results.Tally
 	// removeUntil, if not 0, makes the scan delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
@@ -37,7 +37,7 @@ type resultScan struct {
 // note adds a surviving record to the scan's filter and tally.
 func (p *resultScan) note(id string, at int64, bytes int) {
 	p.filter.Add(id)
-	p.seen.add(at, bytes)
+	p.seen.Add(at, bytes)
 }
 
 // pageQueue holds the tables whose scans wait for a page. A shard has one read of pages in progress
@@ -64,11 +64,20 @@ func (d *dedup) busy() bool { return d.pages.inProgress || len(d.pages.waiting) 
 // backedUp reports whether many scans wait for a page.
 func (d *dedup) backedUp() bool { return len(d.pages.waiting) >= pagesQueued }
 
-// advanceFilter is called after a lookup, and requests the next page if the grain has no filter
-// yet. Each lookup advances the scan by at most one page, so a grain with many results pays for
-// building a filter only if it keeps needing lookups.
+// hurries reports whether anything but the filter waits for a grain's scan, which then does not keep to
+// its pace.
+func (d *dedup) hurries(t *dedupTable) bool {
+	return t.purge == purging || t.timers.Waiting() || (t.scan != nil && t.scan.removeUntil != 0) || d.counts(t)
+}
+
+// advanceFilter is called after a lookup. If the grain has no filter yet, it requests the next page once
+// that is due.
 func (d *dedup) advanceFilter(t *dedupTable) {
-	if t.filter == nil && !d.backedUp() {
+	if t.filter != nil {
+		return
+	}
+	t.pace.LookedUp()
+	if !d.backedUp() && (d.counts(t) || t.pace.Due(d.shard.rt.cfg.Dedup.Page)) {
 		d.requestPage(t)
 	}
 }
@@ -96,7 +105,7 @@ func (d *dedup) requestPage(t *dedupTable) {
 }
 
 func (d *dedup) newFilter(t *dedupTable) *filter.Filter {
-	return filter.New(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)
+	return filter.New(t.total.Count, d.shard.rt.cfg.Dedup.FilterBytes)
 }
 
 // keepForPage keeps an entry in memory until the current read finishes, because the page may
@@ -135,6 +144,9 @@ func (d *dedup) startPages() {
 		pages[i] = results.Page{
 			Kind: t.grain.kind.kind.Name(), Key: t.grain.key, From: t.scan.cursor,
 			Until: max(d.expiredUntil(), t.scan.removeUntil), Erases: t.purge == purging,
+		}
+		if !d.hurries(t) {
+			pages[i].Limit = t.pace.Limit()
 		}
 	}
 	q.waiting = slices.Delete(q.waiting, 0, len(tables))
@@ -188,10 +200,11 @@ func (d *dedup) pageArrived(t *dedupTable, page *results.Page) {
 // abandonScan ends a scan that cannot continue. The grain's timers are still stored, and will start
 // another scan.
 func (d *dedup) abandonScan(t *dedupTable) {
-	if len(t.timers.fired) > 0 || t.purge == purging {
+	if t.timers.Waiting() || t.purge == purging {
 		d.shard.timers.SweepAt(d.shard.now() + time.Second.Milliseconds())
 	}
-	t.scan, t.timers.fired = nil, nil
+	t.scan = nil
+	t.timers.Abandon()
 }
 
 // applyPage deletes the page's records that are due for deletion. It adds all other records in the
@@ -226,9 +239,9 @@ func (d *dedup) applyPage(t *dedupTable, page *results.Page) {
 		return
 	}
 	p.cursor = page.Next
-	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), host.Earlier(t.total.oldest, p.seen.oldest)}
-	counting := !d.unlimited && !p.seen.reaches(d.shard.rt.cfg.Dedup.Loadable) // makeRoom needs the tally
-	if counting || page.Erases || len(t.timers.fired) > 0 || p.removeUntil != 0 {
+	t.total.Include(p.seen)
+	t.pace.Read(len(page.Records))
+	if d.hurries(t) || t.pace.Due(d.shard.rt.cfg.Dedup.Page) {
 		d.requestPage(t)
 	}
 }
@@ -237,7 +250,7 @@ func (d *dedup) applyPage(t *dedupTable, page *results.Page) {
 func (d *dedup) expire(t *dedupTable, r *results.Result) {
 	s := d.shard
 	if t.filter != nil { // otherwise the tally does not include the record
-		t.total.count, t.total.bytes = max(0, t.total.count-1), max(0, t.total.bytes-r.Bytes)
+		t.total.Remove(r.Bytes)
 	}
 	t.expired = append(t.expired, r.ID)
 	s.gate.markDirty(t.grain)

@@ -159,6 +159,9 @@ type Config struct {
 	// the function has returned nil for a feature, it must always return nil for that feature. If
 	// UseFeature is nil, every feature may be used.
 	UseFeature func(name string) error
+	// LacksFeature reports whether a member lacks a feature. Unlike UseFeature, it does not make the cluster
+	// record the feature. It must not block, and is nil if no member lacks any.
+	LacksFeature func(name string) bool
 	// RestrictsImport reports whether only operators may make an import. The node that has received the
 	// import cannot know that if it lacks the kind. RestrictsImport may be nil.
 	RestrictsImport func(request proto.Message) bool
@@ -219,6 +222,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.UseFeature == nil {
 		c.UseFeature = func(string) error { return nil }
+	}
+	if c.LacksFeature == nil {
+		c.LacksFeature = func(string) bool { return false }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -567,6 +567,7 @@ func TestKeptRepliesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, newFaultStore(), withTransactions, func(c *actors.Config) {
 			c.UseFeature = func(string) error { return failure.New(failure.StateTooNew, "a node lacks it") }
+			c.LacksFeature = func(string) bool { return true }
 		})
 		for i := range 15 {
 			if _, err := r.entry("{x}"+strconv.Itoa(i)).Put(t.Context(), make([]byte, 64<<10), handles.PutOptions{}); err != nil {

@@ -132,8 +132,10 @@ func TestStoredRepliesAreUpgraded(t *testing.T) {
 		s := newStall(t)
 		pay := grains.Write[int, int]("Stall", "Pay").UpgradeReply(grains.UpgradeValue(1, addTax))
 		s.deploy(s.kind(grains.OnWrite(pay, func(*int, *grains.Turn, int) (int, error) { return 5, nil })))
-		if _, err := s.raw("Stall", "Pay", "k", "first", 0, "1"); err != nil {
-			t.Fatal(err)
+		for _, id := range []string{"first", "second", "third"} {
+			if _, err := s.raw("Stall", "Pay", "k", id, 0, "1"); err != nil {
+				t.Fatal(err)
+			}
 		}
 		pass(time.Second) // for the grain's filter
 		list, done := s.submitBatch(func(int, *op.Command) {}, &quernv1.GrainCommand{Key: "k", IdempotencyKey: "id", Kind: "Stall", Method: "Pay", Request: []byte("1")})

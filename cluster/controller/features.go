@@ -45,6 +45,15 @@ func (ctl *Controller) UseFeature(name string) error {
 	return fmt.Errorf("%w: %s", ErrFeaturePending, name)
 }
 
+// Lacks reports whether UseFeature would return ErrFeatureLacking. It records nothing.
+func (ctl *Controller) Lacks(name string) bool {
+	v := ctl.View()
+	if !ctl.cfg.Member.Features.Has(name) {
+		return true
+	}
+	return !v.Record.Features.Has(name) && errors.Is(v.allHave(cluster.NewFeatures(name)), ErrFeatureLacking)
+}
+
 // Supports reports whether all known nodes support a feature now. Unless the feature is recorded, a
 // node that lacks it can still join. The result is false until the members have been read.
 func (v *View) Supports(name string) bool {

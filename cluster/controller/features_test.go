@@ -49,6 +49,9 @@ func (w *testCluster) use(n *node) {
 
 func (w *testCluster) wantLacking(n *node, who string) {
 	w.Helper()
+	if !n.controller.Lacks(feeds) {
+		w.Errorf("the feature is not lacking, although %s lacks it", who)
+	}
 	if err := n.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeatureLacking) || !strings.Contains(err.Error(), ": "+who+" ") {
 		w.Fatalf("the use returned %v, want an error that names %s", err, who)
 	}
@@ -85,7 +88,7 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				// downgrade still works.
 				c := w.startWith("c", feeds)
 				w.settle(10*time.Second, a, b, c)
-				if !b.controller.View().Supports(feeds) {
+				if !b.controller.View().Supports(feeds) || b.controller.Lacks(feeds) {
 					w.Error("the feature is not supported although all nodes have it")
 				}
 				w.wantRecorded("")

@@ -60,6 +60,15 @@ func (n *Node) UseFeature(name string) error {
 	}
 }
 
+// lacksFeature implements actors.Config.LacksFeature.
+func (n *Node) lacksFeature(name string) bool {
+	if n.member == nil {
+		return !n.env.Features.Has(name)
+	}
+	ctl := n.member.controller.Load()
+	return ctl == nil || ctl.Lacks(name)
+}
+
 // recordingTimeout is how long operations wait for the cluster to record a feature. It is shorter
 // than the time for which the router holds an operation, so that callers learn the real cause.
 const recordingTimeout = 3 * time.Second

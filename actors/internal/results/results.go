@@ -2,6 +2,7 @@
 //
 // A page says which results are due for deletion, and what a purge leaves of the others. A result that belongs
 // to a message is due only once that message is known to be gone. The reader changes nothing in its own shard.
+// A grain's [Timers] and its [Pace] say when its pages are read.
 package results
 
 import (
@@ -28,6 +29,7 @@ type Page struct {
 	From      string // the first idempotency key
 	Until     int64  // the results up to this time are due for deletion
 	Erases    bool   // the grain has been purged
+	Limit     int    // the most records, or 0 if only the limits of a read apply
 
 	// The reader sets the fields below.
 	Read    bool // false if the earlier pages had already reached the size limit of one read
@@ -91,7 +93,7 @@ func (r *Reader) scan(ctx context.Context, pages []Page) {
 		p.Read = true
 		p.Err = r.Store.Scan(ctx, r.Shard, from, record.PrefixEnd(prefix), func(key, value []byte) bool {
 			id := string(key[len(prefix):])
-			if records == 0 || bytes <= 0 {
+			if records == 0 || bytes <= 0 || (p.Limit > 0 && len(p.Records) == p.Limit) {
 				p.Next = id
 				return false
 			}

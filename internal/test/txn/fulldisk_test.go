@@ -105,6 +105,7 @@ func TestReadsOfHeldCountersAndEntriesOnAFullDisk(t *testing.T) {
 		r.deploy(ledger())
 		r.want(entries, map[string]int{bob: 505})
 
+		pass(time.Second) // the commits that follow a start must not count
 		r.refuseShard(1, 1)
 		txn = handles.NewTxn(r, ann)
 		txn.CounterAdd(bob, 5)
