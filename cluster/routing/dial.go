@@ -29,13 +29,14 @@ var errTLS = errors.New("routing: TLS connection failed")
 type nodeDialer struct {
 	network   func(ctx context.Context, addr string) (net.Conn, error) // nil for TCP
 	tls       *tls.Config                                              // nil if TLS is off
+	certs     *certs.Source                                            // the source of tls
 	plaintext bool                                                     // fall back to plaintext if TLS fails
 	log       *slog.Logger
 	plain     sync.Map // addresses for which the dialer has fallen back to plaintext
 }
 
 func newDialer(cfg *Config) *nodeDialer {
-	d := &nodeDialer{network: cfg.Connect, plaintext: cfg.AllowPlaintext, log: cfg.Logger}
+	d := &nodeDialer{network: cfg.Connect, certs: cfg.TLS, plaintext: cfg.AllowPlaintext, log: cfg.Logger}
 	if cfg.TLS != nil {
 		d.tls = cfg.TLS.Client()
 		d.tls.ServerName = cfg.NodeName
@@ -65,6 +66,7 @@ func (d *nodeDialer) connect(ctx context.Context, addr string, protocols ...stri
 	defer cancel()
 	secured, err := certs.Handshake(greeting, conn, d.tls, "", protocols...)
 	if err == nil {
+		d.certs.Track(secured)
 		return secured, nil
 	}
 	if !d.plaintext {

@@ -48,8 +48,9 @@ type Source struct {
 	now   atomic.Pointer[material]
 	due   atomic.Int64 // when to poll next, in nanoseconds since Source.began
 	began time.Time
-	node  string // see Open
-	end   func() // stops the goroutine that Open started
+	node  string   // see Open
+	end   func()   // stops the goroutine that Open started
+	conns sync.Map // the set of *trackedConn
 
 	mu       sync.Mutex // guards the fields below
 	pair     parsedFiles[*tls.Certificate]

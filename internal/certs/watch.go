@@ -18,6 +18,8 @@ const (
 	// logged. warnEvery is the interval at which the warning is repeated.
 	warnBefore = 30 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
+	// longestHandshake exceeds the timeouts of all handshakes.
+	longestHandshake = time.Minute
 )
 
 // An Expiry describes when a certificate expires.
@@ -56,13 +58,15 @@ func (s *Source) Expiries() (all []Expiry) {
 }
 
 // Watch polls the files until ctx is done. Watch logs when the files change, when they cannot be
-// used, and when a certificate or a certificate authority is about to expire.
+// used, and when a certificate or a certificate authority is about to expire. It also closes
+// connections; see [Source.Track].
 func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
 	seen, warned := s.current(), time.Now()
 	seen.warn(ctx, log, warned)
 	before, said := "", ""
+	var changed time.Time
 	for {
 		select {
 		case <-ticker.C:
@@ -84,6 +88,15 @@ func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 		if now != seen {
 			first := append(now.leaf(), now.authorities...)[0]
 			log.InfoContext(ctx, "certificates reloaded", slog.String("names", nameList(first)), slog.Time("until", first.NotAfter))
+		}
+		// A handshake that began before a change can end after it, so the checks go on for a while.
+		if now != seen {
+			changed = at
+		}
+		if at.Sub(changed) < longestHandshake {
+			if closed := s.closeUntrusted(now); closed > 0 {
+				log.WarnContext(ctx, "closed connections whose certificate authority is no longer trusted", slog.Int("connections", closed))
+			}
 		}
 		if now != seen || at.Sub(warned) >= warnEvery || now.changedValidity(warned, at) {
 			seen, warned = now, at

@@ -43,6 +43,7 @@ func (c *conn) handshake(config *tls.Config) (*tls.Conn, error) {
 	over := tls.Server(c, config)
 	err := over.HandshakeContext(context.Background()) // the connection already has a deadline
 	if err == nil {
+		c.of.cfg.TLS.Track(over)
 		return over, nil
 	}
 	defer c.Close()
