@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -87,18 +88,39 @@ type table struct {
 	deleted    bool
 }
 
-func openTable(ctx context.Context, fsys vfs.FS, path string, bad func(error)) (*table, error) {
+func readTable(ctx context.Context, fsys vfs.FS, path string) (*sstable.Reader, error) {
 	file, err := fsys.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	readable, err := sstable.NewSimpleReadable(file)
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, file.Close())
 	}
 	o := new(pebble.Options)
 	o.EnsureDefaults()
 	reader, err := sstable.NewReader(ctx, readable, o.MakeReaderOptions())
+	if err != nil {
+		return nil, errors.Join(err, readable.Close())
+	}
+	return reader, nil
+}
+
+// CheckTable verifies the checksums of all blocks in one of the tables of a snapshot. It returns ErrCorrupt or a
+// file system error.
+func CheckTable(ctx context.Context, fsys vfs.FS, path string) error {
+	reader, err := readTable(ctx, fsys, path)
+	if err == nil {
+		err = errors.Join(reader.ValidateBlockChecksums(), reader.Close())
+	}
+	if pebble.IsCorruptionError(err) {
+		return fmt.Errorf("%w: table %s: %w", ErrCorrupt, fsys.PathBase(path), err)
+	}
+	return err
+}
+
+func openTable(ctx context.Context, fsys vfs.FS, path string, bad func(error)) (*table, error) {
+	reader, err := readTable(ctx, fsys, path)
 	if err != nil {
 		return nil, err
 	}

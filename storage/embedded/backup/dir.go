@@ -210,6 +210,9 @@ func (w *dirWriter) keeps(p storedFile) bool {
 // fetch puts a file of the snapshot into the backup. A table on the same disk is hard-linked; any
 // other file is copied.
 func (w *dirWriter) fetch(ctx context.Context, e entry) error {
+	if err := w.check(ctx, e); err != nil {
+		return err
+	}
 	from, to := w.at(w.snapshot.Dir, e.Name), w.at(w.dir, e.Name)
 	if err := w.FS.RemoveAll(to); err != nil {
 		return fmt.Errorf("backup: %w", err)

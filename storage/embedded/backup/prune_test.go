@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/test/rig/seeds"
@@ -49,8 +51,8 @@ func (s *toy) rewrite(t *testing.T, i int) {
 	s.tables[i] = fmt.Sprintf("%s-%06d.sst", s.dir[1:], s.next)
 	f, err := s.fs.Create(s.dir+"/"+s.tables[i], vfs.WriteCategoryUnspecified)
 	if err == nil {
-		_, err = f.Write([]byte(s.tables[i]))
-		err = errors.Join(err, f.Close())
+		table := sstable.NewWriter(objstorageprovider.NewFileWritable(f), sstable.WriterOptions{})
+		err = errors.Join(table.Set([]byte(s.tables[i]), nil), table.Close())
 	}
 	if err != nil {
 		t.Fatal(err)

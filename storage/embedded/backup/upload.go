@@ -156,6 +156,9 @@ func (u *uploader) plan(ctx context.Context) (err error) {
 		if e.In != u.name {
 			continue
 		}
+		if err := u.check(ctx, e); err != nil {
+			return err
+		}
 		sum, err := transfer(ctx, u.FS, u.at(u.snapshot.Dir, e.Name), "", func(n int64) {
 			u.advance(n)
 			u.rest(ctx)

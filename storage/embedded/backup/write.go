@@ -181,6 +181,23 @@ func (w *writer) findFiles() (found []entry, err error) {
 	return found, nil
 }
 
+// check returns an error if a file of the snapshot is a damaged table. The manifest's checksum would vouch for
+// the damage, and the backups from before it would be pruned in time.
+func (w *writer) check(ctx context.Context, e entry) error {
+	if !e.isTable() {
+		return nil
+	}
+	err := embedded.CheckTable(ctx, w.FS, w.at(w.snapshot.Dir, e.Name))
+	if errors.Is(err, embedded.ErrCorrupt) {
+		return fmt.Errorf("backup: no backup was written, because the store is damaged (%w): "+
+			"restore an earlier backup or, on the replicated store, give this node an empty data directory", err)
+	}
+	if err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	return nil
+}
+
 func (w *writer) at(dir, name string) string { return pathAt(w.FS, dir, name) }
 
 // rest throttles a gentle backup. The method sleeps for three times as long as the writer has
