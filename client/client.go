@@ -74,7 +74,7 @@ var (
 // Dial connects to a node and returns once the connection is established. target is the HOST:PORT
 // of the node's gRPC listener, or a comma-separated list of such addresses in one cluster. The
 // client uses the first address that responds, and fails over to another address if it loses the
-// connection to that node.
+// connection to that node. Unless [Options.Unary] is set, it never uses a node of another cluster.
 //
 // Dial retries until ctx is done. The error that Dial then returns names the addresses and wraps
 // both ctx's error and [ErrUnreachable].

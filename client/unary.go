@@ -37,7 +37,7 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	if !op.Method.Write {
 		defer c.watchSilence()()
 	}
-	err := c.conn.Invoke(ctx, op.Method.Procedure, op.Request, op.Reply, options...)
+	err := c.conn.Invoke(c.toCluster(ctx), op.Method.Procedure, op.Request, op.Reply, options...)
 	header, sent := f.header, f.node.Addr != nil
 	f.header, f.node = nil, peer.Peer{}
 	feedbacks.Put(f)
@@ -46,6 +46,15 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 		return c.failure(ctx, err, sent, op.Method.Write)
 	}
 	return nil
+}
+
+// toCluster returns the context for a gRPC call that only a node of the client's cluster may answer; see
+// engine.verifyCluster.
+func (c *Client) toCluster(ctx context.Context) context.Context {
+	if c.engine == nil || len(c.engine.cluster) == 0 {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, wire.HeaderCluster, string(c.engine.cluster))
 }
 
 // feedback receives the header and the peer of a gRPC call. gRPC does not modify these fields
@@ -268,7 +277,7 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 	}
 	defer c.watchSilence()()
 	var node peer.Peer
-	if err := c.conn.Invoke(ctx, procedure, in, out, append(options, grpc.Peer(&node))...); err != nil {
+	if err := c.conn.Invoke(c.toCluster(ctx), procedure, in, out, append(options, grpc.Peer(&node))...); err != nil {
 		return c.failure(ctx, err, node.Addr != nil, false)
 	}
 	return nil

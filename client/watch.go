@@ -137,7 +137,7 @@ func (s *watchSlot) take() (handles.Origin, *handles.Event, error) {
 }
 
 func (c *Client) openWatch(ctx context.Context, w *handles.Watch) (grpc.ClientStream, error) {
-	stream, err := c.conn.NewStream(ctx, &watchDesc, w.Method.Procedure,
+	stream, err := c.conn.NewStream(c.toCluster(ctx), &watchDesc, w.Method.Procedure,
 		grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(c.options.MaxMessageBytes))
 	if err != nil {
 		return nil, err

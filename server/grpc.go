@@ -50,7 +50,7 @@ func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	write := s.control.Endpoint(handles.GrainWrite, transport, "grpc")
 	options := []grpc.ServerOption{
 		grpc.Creds(lis.Sniff(listen.Handlers{Stream: s.takeConn, Store: cfg.Store, FromNode: s.control.FromNode})),
-		s.plainCalls(),
+		grpc.InTapHandle(s.screenCall),
 		grpc.MaxRecvMsgSize(cfg.maxGRPCMessage()),
 		grpc.ForceServerCodecV2(grpcCodec{wire.NewGRPCCodec(), cfg.MaxMessageBytes}),
 		grpc.MaxConcurrentStreams(uint32(cfg.MaxStreams)),
@@ -193,19 +193,20 @@ func (f *grpcTransport) Fail(_ context.Context, e *failure.Error) error {
 	}
 }
 
-// plainCalls rejects plaintext calls if the node requires TLS.
-func (s *Server) plainCalls() grpc.ServerOption {
-	if !s.cfg.tlsOnly() {
-		return grpc.EmptyServerOption{}
+// screenCall rejects a plaintext call if the node requires TLS, and a call from a client of another cluster.
+func (s *Server) screenCall(ctx context.Context, call *tap.Info) (context.Context, error) {
+	if s.cfg.tlsOnly() && !listen.InfoOf(ctx).TLS {
+		return ctx, wire.Status(admit.ErrPlaintext).Err()
 	}
-	refusal := wire.Status(admit.ErrPlaintext).Err()
-	return grpc.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
-		if listen.InfoOf(ctx).TLS {
-			return ctx, nil
+	for _, meant := range call.Header[wire.HeaderCluster] {
+		if s.peers == nil || !wire.SameLineage([]byte(meant), s.peers.ClusterID()) {
+			return ctx, wire.Status(errOtherCluster).Err()
 		}
-		return ctx, refusal
-	})
+	}
+	return ctx, nil
 }
+
+var errOtherCluster = failure.New(failure.Unreachable, "the node at this address belongs to another cluster than the one to which the client has connected")
 
 // onlyKnown restricts server reflection to authenticated callers, because reflection lists the
 // user-defined kinds.

@@ -11,6 +11,10 @@ import (
 // ID. This prefix is called the lineage. Nodes compare whole IDs, and clients compare only the
 // lineage.
 
+// HeaderCluster holds the ID of the cluster to which a client has connected. A node of another lineage rejects
+// the client's gRPC call.
+const HeaderCluster = "quern-cluster-bin"
+
 // lineageBytes is the length of the lineage prefix of an ID.
 const lineageBytes = 8
 
