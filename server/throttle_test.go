@@ -125,3 +125,33 @@ func testLeavesAreNoEmptyFrames(t *testing.T) {
 		t.Errorf("%d leaves took %v", waits, took)
 	}
 }
+
+// TestLateCancelsAreNoEmptyFrames checks that a client may cancel each of its operations, even after its reply.
+func TestLateCancelsAreNoEmptyFrames(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const calls = 1000
+		k := openInMemory(t, new(fake))
+		ask := func(id uint64) {
+			k.send(operations(addOf(t, id, "a")))
+			k.receive()
+		}
+		cancelAll := func() time.Duration {
+			began := time.Now()
+			for id := range uint64(calls) {
+				k.send(&quernv1.GrainServiceStreamRequest{Leaves: []uint64{id + 1}})
+			}
+			ask(1)
+			return time.Since(began)
+		}
+		for id := range uint64(calls) {
+			ask(id + 1)
+		}
+		if took := cancelAll(); took > time.Second {
+			t.Errorf("the first cancellations took %v", took)
+		}
+		if took := cancelAll(); took < time.Second {
+			t.Errorf("the repeated cancellations took only %v", took)
+		}
+	})
+}

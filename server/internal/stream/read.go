@@ -128,6 +128,12 @@ func (s *stream) yieldAfter(after time.Duration) {
 	if s.worked < streamTurn {
 		return
 	}
+	if s.queued.Load() {
+		if s.worked < queuedTurn {
+			return
+		}
+		s.queued.Store(false)
+	}
 	runtime.Gosched()
 	s.worked = 0
 	s.unyielded = 0

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -31,6 +32,9 @@ const (
 	// yielding, because each yield costs a wake-up.
 	streamBurst = 64
 	streamTurn  = 100 * time.Microsecond
+	// queuedTurn replaces streamTurn while operations wait for a processor. A yield then takes as long as a handler,
+	// and a reader that fell behind would hide the age of its requests.
+	queuedTurn = time.Millisecond
 	// streamCork limits how long replies are delayed while a frame is processed. A client that
 	// receives nothing for a second or more assumes that the node is dead.
 	streamCork = 50 * time.Millisecond
@@ -71,6 +75,7 @@ type stream struct {
 	refused      int           // those that were denied a new session
 	mayWait      bool          // the stream has registered a method that may wait
 	empty, burst frameCount
+	endings      endings
 	// opens counts the sessions requested since opensFrom.
 	opens     uint32
 	opensFrom time.Time
@@ -80,6 +85,7 @@ type stream struct {
 
 	buffer  []byte // belongs to the goroutine that is sending
 	allowed allowedCalls
+	queued  atomic.Bool // an operation has had to wait for a processor since yieldAfter last yielded
 
 	wake chan struct{} // capacity 1; signals that there is something to send
 	room chan struct{} // capacity 1; signals that the reader may continue
@@ -273,9 +279,7 @@ func (s *stream) readFrames(r *reader) error {
 		if err := s.flush(); err != nil {
 			return err
 		}
-		if s.asked == s.refused {
-			s.throttleEmpty()
-		}
+		s.throttleEmpty()
 		s.throttleRefused()
 		s.throttleBurst()
 		s.yieldAfter(time.Since(s.now))

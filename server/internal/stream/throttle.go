@@ -33,9 +33,28 @@ type frameCount struct {
 	from time.Time
 }
 
-// throttleEmpty is called after a frame without operations, and pauses if there have been too many
-// such frames.
+// endings tells the frames in which a client ends its operations from empty frames. A client may end each of its
+// operations once, even if the reply is already on its way. Pausing for that would make further callers give up.
+type endings struct {
+	allowed int
+	inFrame bool // the current frame has an allowed ending
+}
+
+// count records a cancellation or a withdrawal.
+func (e *endings) count() {
+	if e.allowed > 0 {
+		e.allowed--
+		e.inFrame = true
+	}
+}
+
+// throttleEmpty is called after every frame, and pauses if there have been too many frames without operations.
 func (s *stream) throttleEmpty() {
+	started, ends := s.asked-s.refused, s.endings.inFrame
+	s.endings = endings{allowed: min(s.endings.allowed+started, streamWaits)}
+	if started > 0 || ends {
+		return
+	}
 	e := &s.empty
 	if s.now.Sub(e.from) > time.Second {
 		*e = frameCount{from: s.now}

@@ -109,10 +109,12 @@ func (s *stream) cancelWait(id uint64, final bool) error {
 	s.mu.Lock()
 	cancel := s.waits[id]
 	s.mu.Unlock()
-	if cancel != nil {
-		s.asked++
-		cancel(final)
+	if cancel == nil {
+		s.endings.count()
+		return nil
 	}
+	s.asked++
+	cancel(final)
 	return nil
 }
 

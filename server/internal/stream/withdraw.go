@@ -17,6 +17,7 @@ const maxUnread = 4 * streamBytes
 
 // Withdraw implements wire.RequestVisitor. A withdrawal is only a hint, so those that do not fit are ignored.
 func (s *stream) Withdraw(id uint64, place uint32) error {
+	s.endings.count()
 	places := s.withdrawn[id]
 	if place >= wire.MaxBatch || (places == nil && len(s.withdrawn) >= streamWindow) {
 		return nil
@@ -61,6 +62,7 @@ func (o *operation) Gone() bool {
 // reading after a few hundred such operations, and the others would grow old unnoticed in the network.
 func (o *operation) Queued() {
 	s := o.stream
+	s.queued.Store(true)
 	s.mu.Lock()
 	if !o.reserved && !o.expected {
 		s.mu.Unlock()
