@@ -25,6 +25,9 @@
 // second left, whichever is later. The time of a call without a deadline is the time after which other such
 // callers have recently left; see policy.go.
 //
+// A waiting call costs memory, and over HTTP a connection. So a queue that has just shed a call refuses similar
+// calls as they arrive, for as long as it has enough others to keep the processors busy.
+//
 // Only the time in the queue counts, not a wait for a commit, a load, a lock or a hold. Messages and tasks
 // are never shed.
 package overload

@@ -87,7 +87,11 @@ func (s *server) add(patience time.Duration, tells bool) *caller {
 	if tells {
 		deadline = c.leaves
 	}
-	s.queue.Add(c, 0, s.now, deadline)
+	if s.queue.Refuses(s.now, deadline) {
+		c.Shed()
+	} else {
+		s.queue.Add(c, 0, s.now, deadline)
+	}
 	return c
 }
 
@@ -112,7 +116,7 @@ func (s *server) run(lasts time.Duration, arrive func()) float64 {
 
 func TestOverloadKeepsTheCapacity(t *testing.T) {
 	t.Parallel()
-	for _, factor := range []float64{1.05, 3} {
+	for _, factor := range []float64{1.05, 3, 10} {
 		for _, patience := range []time.Duration{300 * time.Millisecond, time.Second} {
 			for _, tells := range []bool{true, false} {
 				s, due := newServer(), 0.0
@@ -169,6 +173,33 @@ func TestImpatientCallersCauseNoRefusalsForOthers(t *testing.T) {
 	}
 }
 
+func TestFloodIsRefusedOnArrival(t *testing.T) {
+	t.Parallel()
+	for _, tells := range []bool{true, false} {
+		s := newServer()
+		var arrived, refused int
+		flood := func() {
+			for range 10 {
+				arrived++
+				if s.add(time.Second, tells).shed {
+					refused++
+				}
+			}
+		}
+		s.run(3*time.Second, flood)
+		arrived, refused = 0, 0
+		s.run(5*time.Second, func() {
+			flood()
+			if s.queue.Refuses(s.now, s.now+time.Minute) {
+				t.Fatal("a call with a distant deadline was refused")
+			}
+		})
+		if refused < arrived*2/3 {
+			t.Errorf("with a known deadline (%t), only %d of %d calls were refused on arrival", tells, refused, arrived)
+		}
+	}
+}
+
 func TestCallThatQueuesAgainKeepsItsPlace(t *testing.T) {
 	t.Parallel()
 	s := newServer()
@@ -215,6 +246,22 @@ func TestClassesGetEqualTime(t *testing.T) {
 	if slices.Max(used[:])-slices.Min(used[:]) > 60*time.Millisecond {
 		t.Errorf("the classes have had %v", used)
 	}
+}
+
+func TestDispatcherYieldsToHandlersThatHaveNotRunYet(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var s Scheduler
+		s.Init(nil)
+		s.yield()
+		for _, planned := range []time.Duration{0, 4 * Quantum} {
+			time.Sleep(time.Microsecond)
+			s.planned.Add(int64(planned))
+			if yielded := s.yield().Equal(s.yielded); yielded != (planned > 0) {
+				t.Errorf("with handlers of %v ahead, the dispatcher has yielded: %t", planned, yielded)
+			}
+		}
+	})
 }
 
 func TestJobsThatBlockDelayNoOthers(t *testing.T) {

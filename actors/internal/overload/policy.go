@@ -114,23 +114,39 @@ type policy struct {
 // sheds reports whether a call must leave the queue, and then counts it as lost. p.mu must be held.
 func (p *policy) sheds(now time.Duration, w wait, gone bool) bool {
 	waited := now - w.since
-	of := &p.timed
-	var lost bool
-	if w.deadline != 0 {
-		lost = gone || now >= w.deadline || (of.overloaded() && tooLate(waited, w.deadline-w.since))
-	} else {
-		l := &p.leavers
-		of = &p.untimed
-		lost = gone || (l.patience > 0 && tooLate(waited, l.patience))
-		if gone {
-			l.left++
-			l.longest = max(l.longest, waited)
-		}
+	if gone && w.deadline == 0 {
+		p.leavers.left++
+		p.leavers.longest = max(p.leavers.longest, waited)
 	}
+	lost := gone || (w.deadline != 0 && now >= w.deadline) || p.cannotAfford(w, waited)
 	if lost {
-		of.lost++
+		p.lossesOf(w).lost++
 	}
 	return lost
+}
+
+// shedsEarly is like sheds for a new call that is expected to wait for the given time.
+func (p *policy) shedsEarly(w wait, expected time.Duration) bool {
+	lost := p.cannotAfford(w, expected)
+	if lost {
+		p.lossesOf(w).lost++
+	}
+	return lost
+}
+
+// cannotAfford reports whether the node is too overloaded to run a call after a wait. p.mu must be held.
+func (p *policy) cannotAfford(w wait, waited time.Duration) bool {
+	if w.deadline != 0 {
+		return p.timed.overloaded() && tooLate(waited, w.deadline-w.since)
+	}
+	return p.leavers.patience > 0 && tooLate(waited, p.leavers.patience)
+}
+
+func (p *policy) lossesOf(w wait) *losses {
+	if w.deadline != 0 {
+		return &p.timed
+	}
+	return &p.untimed
 }
 
 func tooLate(waited, allowed time.Duration) bool { return allowed-waited < min(allowed/2, maxReserve) }

@@ -10,7 +10,7 @@ import (
 // ErrShed is the error of a shed call. Its delay is longer than the time that such a call has left, so a client
 // retries only the calls that have no deadline.
 var ErrShed = failure.New(failure.Overloaded,
-	"the node is overloaded, and the call has waited too long for a processor; nothing was done").After(maxReserve)
+	"the node is overloaded, and the call would wait too long for a processor; nothing was done").After(maxReserve)
 
 // A Number is the place of a call in the order of arrival. A call that has to queue again, for example after a
 // load, keeps its number. Zero means that the call has none yet. Numbers wrap around.
@@ -30,6 +30,8 @@ type Queue[C Call] struct {
 	node    *Node
 	sheds   bool
 	entries []entry[C]
+	// At the time shedAt, an overload last shed a call from this queue, which had waited for shedAfter.
+	shedAt, shedAfter time.Duration
 }
 
 type entry[C Call] struct {
@@ -50,6 +52,22 @@ func (q *Queue[C]) Len() int { return len(q.entries) }
 // Contains reports whether any call matches.
 func (q *Queue[C]) Contains(match func(C) bool) bool {
 	return slices.ContainsFunc(q.entries, func(e entry[C]) bool { return match(e.call) })
+}
+
+// Refuses reports whether a new call would only wait to be shed, and then counts it as shed. That is so if the
+// queue has just shed a call after a wait that this one cannot afford either, and has a backlog again.
+func (q *Queue[C]) Refuses(now, deadline time.Duration) bool {
+	if len(q.entries) == 0 || q.shedAfter == 0 || now-q.shedAt > 2*q.shedAfter || now-q.entries[0].since < q.shedAfter/4 {
+		return false
+	}
+	p := &q.node.policy
+	p.mu.Lock()
+	refuses := p.shedsEarly(wait{now, deadline}, q.shedAfter)
+	p.mu.Unlock()
+	if refuses {
+		q.node.shed.Add(1)
+	}
+	return refuses
 }
 
 // Add queues a call, and returns the call's number, which is new if the given one is zero. A zero deadline
@@ -115,6 +133,10 @@ func (q *Queue[C]) keeps(e entry[C], now time.Duration, runs bool) bool {
 	lost := p.sheds(now, e.wait, gone)
 	if !lost && runs {
 		p.run(now, e.wait)
+	}
+	if lost && p.cannotAfford(e.wait, now-e.since) {
+		q.shedAt = now
+		q.shedAfter = now - e.since
 	}
 	p.mu.Unlock()
 	if lost {

@@ -3,6 +3,7 @@ package overload
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -35,6 +36,9 @@ const (
 type Scheduler struct {
 	spawn    func(func())
 	dispatch func() // the method run, bound once
+	// planned is the estimated time of the handlers that jobs have let start since the dispatcher last yielded. A
+	// slow handler runs on its own goroutine, so its job ends before that time has passed.
+	planned atomic.Int64
 
 	// These fields belong to the dispatcher.
 	yielded time.Time     // when it last returned from yielding
@@ -92,14 +96,17 @@ func (s *Scheduler) run() {
 // processors. It can tell them from handlers that block, which let it return at once.
 func (s *Scheduler) yield() time.Time {
 	began := time.Now()
-	if began.Sub(s.yielded) < s.slice && !s.occupied() {
+	elapsed, planned := began.Sub(s.yielded), time.Duration(s.planned.Load())
+	if max(elapsed, planned) < s.slice && !s.occupied() {
 		return began
 	}
+	s.planned.Store(0)
+	ahead := max(planned-elapsed, 0) // the handlers that will run during the yield
 	for before := began; ; before = s.yielded {
 		runtime.Gosched()
 		s.yielded = time.Now()
 		took := s.yielded.Sub(before)
-		s.slice = min(max(took, Quantum), timeSlice) // as long as the others had, so that they cannot starve the jobs
+		s.slice = min(max(took-ahead, Quantum), timeSlice) // as long as the others had, so that they cannot starve the jobs
 		if took < timeSlice/2 || !s.occupied() {
 			return s.yielded
 		}

@@ -57,9 +57,14 @@ func (s *Shard[C]) Busy() bool { return s.queues[Calls].Len()+s.queues[Messages]
 // Timers returns the number of queued calls that timers have caused.
 func (s *Shard[C]) Timers() int { return s.timers }
 
-// Add queues a call of the class Calls or Messages.
+// Add queues or sheds a call of the class Calls or Messages.
 func (s *Shard[C]) Add(class Class, c C) {
-	*c.Place() = s.queues[class].Add(c, *c.Place(), s.host.Elapsed(), c.Deadline())
+	queue, now := &s.queues[class], s.host.Elapsed()
+	if *c.Place() == 0 && queue.Refuses(now, c.Deadline()) {
+		c.Shed()
+		return
+	}
+	*c.Place() = queue.Add(c, *c.Place(), now, c.Deadline())
 	if c.IsTimer() {
 		s.timers++
 	}
@@ -92,7 +97,9 @@ func (s *Shard[C]) grant(class Class) {
 		if !found {
 			break
 		}
-		left -= s.host.Grant(c)
+		cost := s.host.Grant(c)
+		s.node.Scheduler.planned.Add(int64(cost))
+		left -= cost
 	}
 	s.asked[class] = false
 	s.ask(class)
