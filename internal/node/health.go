@@ -144,6 +144,6 @@ func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagn
 	fmt.Fprintf(&b, "memory-budget %d\nmax-followers %d\ntask-limit %d\nidempotency-retention %v\n", c.MemoryBudget, c.MaxFollowers, c.TaskLimit, c.IdempotencyRetention)
 	fmt.Fprintf(&b, "listen %s\nhttp %s\nadvertise %s\ntls %t\nallow-plaintext %t\naccess %t\n",
 		c.Listen, c.HTTP, c.Advertise, c.TLSCert != "", c.AllowPlaintext, c.Access != "")
-	fmt.Fprintf(&b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\n", n.backupTarget, c.BackupEvery, c.BackupKeep)
+	fmt.Fprintf(&b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\nbackup-continuous %t\n", n.backupTarget, c.BackupEvery, c.BackupKeep, c.BackupContinuous)
 	return health.Diagnose(ctx, in.GetProfileSeconds(), c.Metrics, n.log, b.String())
 }
