@@ -74,7 +74,7 @@ func (tx *transactions) refuseKey(g *grain, c *call, st *Step) error {
 	switch {
 	case c.putsBack() && len(r.GetMessages())+len(r.GetAnswers())+len(r.GetGuards()) > 0:
 		return failure.New(failure.InvalidField, "an import of only states must have no messages, stored results or guards")
-	case !userCode && len(r.GetExpectedVersion()) > 0:
+	case !mayBeHeld(g.kind.kind, userCode) && len(r.GetExpectedVersion()) > 0:
 		return failure.New(failure.InvalidField, "a %s has no version that an import could expect", st.Kind)
 	case userCode && !c.putsBack() && !s.outbox.Paused():
 		return failure.New(failure.ConditionFailed, "user-defined grains must be paused during an import, so that no message is applied twice; run quern grain pause")

@@ -181,6 +181,14 @@ func (*reached) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockReque
 	return nil, errReached
 }
 
+func (*reached) ListHistory(context.Context, *quernv1.HistoryServiceListRequest) (*quernv1.HistoryServiceListResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) PutBack(context.Context, *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) ListBlocks(context.Context, *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
 	return nil, errReached
 }
@@ -258,6 +266,8 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/ListBlocks":    {"operate"},
 	"MaintenanceService/Migrate":       {"operate"},
 	"MaintenanceService/CountVersions": {"operate"},
+	"HistoryService/List":              {"read bank.Account k"},
+	"HistoryService/PutBack":           {"operate", "write bank.Account k", "write bank.Account l"},
 	"PeerService/Maintain":             nil,
 	"StoreService/Status":              {"operate"},
 	"StoreService/Change":              {"operate", "write *"},
@@ -301,6 +311,8 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 	case *quernv1.KeyServiceGetRequest:
 		q.Keys = []string{"k", "l"}
 	case *quernv1.CounterServiceAddManyRequest:
+		q.Keys = []string{"k", "l"}
+	case *quernv1.HistoryServicePutBackRequest:
 		q.Keys = []string{"k", "l"}
 	case *quernv1.MessageServiceRetryRequest:
 		q.Messages = refs
@@ -373,7 +385,7 @@ func overHTTP(encoding string, encode func(proto.Message) ([]byte, error)) way {
 func overStream(open func(*testing.T, *server.Server) link, batched bool) way {
 	return func(t *testing.T, s *server.Server, token string, m protoreflect.MethodDescriptor) string {
 		t.Helper()
-		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "KeyService", "MaintenanceService", "MessageService", "StoreService"}, m.Parent().Name()) ||
+		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "HistoryService", "KeyService", "MaintenanceService", "MessageService", "StoreService"}, m.Parent().Name()) ||
 			m.Parent().Name() == "TransferService" && m.Name() != "Import" {
 			return ""
 		}

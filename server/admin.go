@@ -56,6 +56,9 @@ type Admin interface {
 	Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) (*quernv1.MaintenanceServiceBlockResponse, error)
 	Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) (*quernv1.MaintenanceServiceUnblockResponse, error)
 	ListBlocks(ctx context.Context, in *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error)
+	// ListHistory and PutBack implement HistoryService.
+	ListHistory(ctx context.Context, in *quernv1.HistoryServiceListRequest) (*quernv1.HistoryServiceListResponse, error)
+	PutBack(ctx context.Context, in *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error)
 }
 
 // admin gives every method of an Admin the signature of its procedure.

@@ -219,6 +219,14 @@ func (f *fake) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockReques
 	return new(quernv1.MaintenanceServiceUnblockResponse), nil
 }
 
+func (f *fake) ListHistory(context.Context, *quernv1.HistoryServiceListRequest) (*quernv1.HistoryServiceListResponse, error) {
+	return new(quernv1.HistoryServiceListResponse), nil
+}
+
+func (f *fake) PutBack(context.Context, *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error) {
+	return new(quernv1.HistoryServicePutBackResponse), nil
+}
+
 func (f *fake) ListBlocks(context.Context, *quernv1.MaintenanceServiceListBlocksRequest) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
 	return new(quernv1.MaintenanceServiceListBlocksResponse), nil
 }

@@ -103,6 +103,10 @@ var services = []service{
 		administered("maintenance", quernv1.MaintenanceService_ListBlocks_FullMethodName, admin.ListBlocks),
 		answered("maintenance", quernv1.MaintenanceService_Activity_FullMethodName, activity),
 	}},
+	{&quernv1.HistoryService_ServiceDesc, []binding{
+		administered("history", quernv1.HistoryService_List_FullMethodName, admin.ListHistory),
+		administered("history", quernv1.HistoryService_PutBack_FullMethodName, admin.PutBack),
+	}},
 	{&quernv1.StoreService_ServiceDesc, []binding{
 		administered("store", quernv1.StoreService_Status_FullMethodName, admin.StoreStatus),
 		administered("store", quernv1.StoreService_Change_FullMethodName, admin.ChangeStore),

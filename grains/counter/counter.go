@@ -183,6 +183,9 @@ func (c *counter) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	if err := next.Decode(q.GetState()); err != nil {
 		return false, failure.Wrap(err, failure.InvalidField, "the imported state is not a valid counter")
 	}
+	if err := q.CheckVersionOf(c); err != nil {
+		return false, err
+	}
 	return !q.Over(t, next.expires) && q.Replaces(*c == counter{}, *c == next) && c.replace(next), nil
 }
 

@@ -173,6 +173,9 @@ func (e *entry) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	if err := q.CheckNumber(t, next.version); err != nil {
 		return false, err
 	}
+	if err := q.CheckVersionOf(e); err != nil {
+		return false, err
+	}
 	same := (e.version == 0) == (next.version == 0) && e.version >= next.version && e.expires == next.expires && bytes.Equal(e.value, next.value)
 	if q.Over(t, next.expires) || !q.Replaces(e.version == 0, same) {
 		return false, nil

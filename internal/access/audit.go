@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -79,6 +80,12 @@ var audits = map[string]*Audit{
 	quernv1.MaintenanceService_Unblock_FullMethodName:       {command: "unblock", target: []string{"kind", "key", "method"}},
 	quernv1.MaintenanceService_Backup_FullMethodName: {
 		command: "backup", target: []string{"folder"}, outcome: []string{"id", "done", "path"}, polls: pollsBackup,
+	},
+
+	quernv1.HistoryService_List_FullMethodName: {command: "history", target: []string{"kind", "key"}, outcome: []string{"states"}},
+	quernv1.HistoryService_PutBack_FullMethodName: {
+		command: "put-back", target: []string{"kind", "keys", "changed", "prefix", "to_ms", "until_ms", "dry_run"},
+		outcome: []string{"put_back", "refused", "unknown"},
 	},
 
 	quernv1.StoreService_Status_FullMethodName: nil,
@@ -186,7 +193,7 @@ const (
 )
 
 // describeFields returns an attribute for each named field of m. A list is described by its length,
-// except that up to the given number of references to messages are spelled out.
+// except that up to the given number of keys or references to messages are spelled out.
 func describeFields(m proto.Message, paths []string, listed int) []slog.Attr {
 	attrs := make([]slog.Attr, 0, len(paths))
 	for _, path := range paths {
@@ -214,10 +221,14 @@ func describeFields(m proto.Message, paths []string, listed int) []slog.Attr {
 	return attrs
 }
 
-// describeRefs returns the first references in a list, or "" if it is a list of something else.
+// describeRefs returns the first keys or references in a list, or "" if it is a list of something else.
 func describeRefs(list protoreflect.List, limit int) string {
 	var refs []string
 	for i := range min(list.Len(), limit) {
+		if key, ok := list.Get(i).Interface().(string); ok {
+			refs = append(refs, strconv.Quote(clip(key)))
+			continue
+		}
 		ref, ok := list.Get(i).Message().Interface().(*quernv1.MessageRef)
 		if !ok {
 			return ""

@@ -123,6 +123,9 @@ var needs = map[string]*Need{
 	quernv1.MaintenanceService_Unblock_FullMethodName:       {verb: operate},
 	quernv1.MaintenanceService_ListBlocks_FullMethodName:    {verb: operate},
 
+	quernv1.HistoryService_List_FullMethodName:    {verb: read},
+	quernv1.HistoryService_PutBack_FullMethodName: {verb: operate, items: putBackItem},
+
 	quernv1.StoreService_Status_FullMethodName: {verb: operate},
 	quernv1.StoreService_Change_FullMethodName: {verb: operate, items: storeItem},
 
@@ -199,6 +202,21 @@ func repairItem(request proto.Message, i int) (right, bool) {
 		return right{verb: operate}, true
 	}
 	return keyItem(&Need{verb: write}, request), i == 1
+}
+
+// putBackItem is like repairItem for the named grains, or for all grains with the prefix.
+func putBackItem(request proto.Message, i int) (right, bool) {
+	q, _ := request.(*quernv1.HistoryServicePutBackRequest)
+	switch {
+	case i == 0:
+		return right{verb: operate}, true
+	case q.GetChanged():
+		return right{verb: write, kind: q.GetKind(), key: q.GetPrefix(), all: true}, i == 1
+	case i <= len(q.GetKeys()):
+		return right{verb: write, kind: q.GetKind(), key: q.GetKeys()[i-1]}, true
+	default:
+		return right{}, false
+	}
 }
 
 // addManyItem returns the rights for adding to many counters.

@@ -127,6 +127,14 @@ func (f *fake) Unblock(context.Context, *quernv1.MaintenanceServiceUnblockReques
 	return f.err
 }
 
+func (f *fake) ListHistory(context.Context, *quernv1.HistoryServiceListRequest) (*quernv1.HistoryServiceListResponse, error) {
+	return new(quernv1.HistoryServiceListResponse), f.err
+}
+
+func (f *fake) PutBack(context.Context, *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error) {
+	return new(quernv1.HistoryServicePutBackResponse), f.err
+}
+
 func (f *fake) ListBlocks(context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
 	return new(quernv1.MaintenanceServiceListBlocksResponse), f.err
 }

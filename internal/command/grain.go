@@ -33,6 +33,8 @@ type grainCommands struct {
 	Drop     grainDropCommand     `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder. With --all, delete many stuck messages."`
 	Outcome  grainOutcomeCommand  `cmd:"" help:"Print what has become of the call with an idempotency key, without applying it."`
 	Edit     grainEditCommand     `cmd:"" help:"Change a grain's state without a handler, unless it changes meanwhile."`
+	History  grainHistoryCommand  `cmd:"" help:"Print the past states of a grain, with their times."`
+	PutBack  grainPutBackCommand  `cmd:"" name:"put-back" help:"Give grains the states and collections that they had at a time, unless they change meanwhile."`
 	Delete   grainDeleteCommand   `cmd:"" help:"Delete a grain whose state cannot be read."`
 	Purge    grainPurgeCommand    `cmd:"" help:"Erase a grain's state, collections, pending messages and stored replies."`
 	Versions grainVersionsCommand `cmd:"" help:"Count a kind's stored values by place and version."`

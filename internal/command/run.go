@@ -94,6 +94,8 @@ type connection interface {
 	Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) error
 	Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) error
 	ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error)
+	ListHistory(ctx context.Context, in *quernv1.HistoryServiceListRequest) (*quernv1.HistoryServiceListResponse, error)
+	PutBack(ctx context.Context, in *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error)
 	Close() error
 }
 

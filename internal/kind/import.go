@@ -61,9 +61,22 @@ func (i *Import) Replaces(absent, same bool) bool {
 
 // CheckVersion sets Version from the record of the grain's present state. It fails if the import
 // expects another version.
-func (i *Import) CheckVersion(state []byte) error {
+func (i *Import) CheckVersion(state []byte) error { return i.checkVersion(CanonicalState(state)) }
+
+// CheckVersionOf is like CheckVersion for the state of a built-in kind. It does nothing unless Versioned is set.
+func (i *Import) CheckVersionOf(s State) error {
+	if !i.Versioned {
+		return nil
+	}
+	state, err := s.Append(nil)
+	if err != nil {
+		return err
+	}
+	return i.checkVersion(state)
+}
+
+func (i *Import) checkVersion(state []byte) error {
 	const versionBytes = 16
-	state = CanonicalState(state)
 	digest := sha256.Sum256(slices.Concat(binary.AppendUvarint(nil, uint64(len(state))), state, i.Heads))
 	i.Version = digest[:versionBytes]
 	if expected := i.GetExpectedVersion(); len(expected) > 0 && !bytes.Equal(expected, i.Version) {

@@ -14,6 +14,9 @@ import (
 // Format returns a time in the local zone, with its milliseconds and its offset, as one word.
 func Format(t time.Time) string { return t.Local().Format("2006-01-02T15:04:05.000Z07:00") }
 
+// Ceil returns the first time that is not before t, and that Format writes exactly.
+func Ceil(t time.Time) time.Time { return t.Add(time.Millisecond - 1).Truncate(time.Millisecond) }
+
 const examples = `write it like "14:02", "yesterday 14:02:30", "2026-01-31 14:02", "2026-01-31T14:02:00Z" or "10m ago"`
 
 var (

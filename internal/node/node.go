@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/node/health"
+	"github.com/quern-io/quern/internal/node/history"
 	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
@@ -60,6 +61,7 @@ type Node struct {
 	incarnation  cluster.Incarnation
 	backupTarget backups.Target // cfg.BackupDir
 	backups      *backups.Service
+	history      *history.Service // nil until the runtime exists
 	recordings   recordings
 	monitor      health.Monitor
 	problems     *problem.List // collects from cfg.Logger
@@ -206,6 +208,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.Service = n.newContents()
+	n.history = n.newHistory(ctx, cfg.Kinds)
 	n.limitClients()
 	n.handlers = server.NewHandlers(n.runtime.FollowerLimit()) // the first task may end streams
 	if err := n.runtime.Start(ctx); err != nil {

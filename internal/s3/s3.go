@@ -97,6 +97,22 @@ func (b *Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	return content, b.explain(ctx, "read", key, err)
 }
 
+// ReadAt fills p, which must not be empty, with the part of an object at an offset. If the object does not
+// exist, the error is fs.ErrNotExist.
+func (b *Bucket) ReadAt(ctx context.Context, key string, p []byte, offset int64) error {
+	var options minio.GetObjectOptions
+	if err := options.SetRange(offset, offset+int64(len(p))-1); err != nil {
+		return b.explain(ctx, "read", key, err)
+	}
+	content, _, _, err := b.client.GetObject(ctx, b.at.Bucket, b.fullKey(key), options)
+	if err != nil {
+		return b.explain(ctx, "read", key, err)
+	}
+	defer content.Close()
+	_, err = io.ReadFull(content, p)
+	return b.explain(ctx, "read", key, err)
+}
+
 // List returns the sizes of the objects whose keys begin with dir, which is empty or ends with a
 // slash. Unless recursive is set, List omits the objects whose keys have further slashes. The size
 // of an object in an archive class is -1.

@@ -27,6 +27,8 @@ func newTransport(dial DialFunc, caBundle string) (*http.Transport, error) {
 	t := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, IdleConnTimeout: stallTimeout / 4, DisableCompression: true,
 		TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12},
+		// The log is read and pruned with this many requests at a time.
+		MaxIdleConnsPerHost: 16,
 	}
 	if dial == nil {
 		dial = func(ctx context.Context, addr string) (net.Conn, error) {

@@ -56,16 +56,22 @@ func (p *exporter) nextPart(ctx context.Context) (err error) {
 		return p.foreignCursor()
 	}
 	p.setKind(c.Kind)
-	r, shard := &quernv1.KeyRecord{Key: c.Key}, keyspace.Shard(c.Key, uint32(p.s.Shards))
-	if r.More, err = p.readEntries(ctx, shard, r, c); err == nil && !r.GetMore() {
-		r.More, err = p.readAnswers(ctx, shard, r, c)
-	}
-	r.Changed = c.Changed
+	r, err := p.readPart(ctx, c)
 	p.out.Keys, p.out.Next = []*quernv1.KeyRecord{r}, c.Kind+"/"+c.Key
 	if r.GetMore() {
 		p.out.Next = c.encode()
 	}
 	return err
+}
+
+// readPart returns the part of a key at a cursor, and advances the cursor.
+func (p *exporter) readPart(ctx context.Context, c *partCursor) (_ *quernv1.KeyRecord, err error) {
+	r, shard := &quernv1.KeyRecord{Key: c.Key}, keyspace.Shard(c.Key, uint32(p.s.Shards))
+	if r.More, err = p.readEntries(ctx, shard, r, c); err == nil && !r.GetMore() {
+		r.More, err = p.readAnswers(ctx, shard, r, c)
+	}
+	r.Changed = c.Changed
+	return r, err
 }
 
 // readEntries adds the entries at the cursor to r, and advances the cursor. It reports whether

@@ -11,7 +11,7 @@ import (
 func (c *Control) UseOf(ctx context.Context, procedure string) listen.Use {
 	service, _, _ := strings.Cut(strings.TrimPrefix(procedure, "/"), "/")
 	switch service {
-	case "quern.v1.ClusterService", "quern.v1.MaintenanceService", "quern.v1.MessageService", "quern.v1.StoreService":
+	case "quern.v1.ClusterService", "quern.v1.HistoryService", "quern.v1.MaintenanceService", "quern.v1.MessageService", "quern.v1.StoreService":
 		return listen.Operator
 	case "quern.v1.PeerService":
 		if c.Clustered && c.FromNode(ctx) {

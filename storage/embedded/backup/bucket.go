@@ -26,6 +26,8 @@ type Bucket interface {
 	// omits the keys that have further slashes. List visits the keys in ascending order. The size is
 	// negative if the listing shows that the object is in an archive, from which it cannot be read.
 	List(ctx context.Context, dir string, recursive bool) (map[string]int64, error)
+	// ReadAt fills p with the part of an object at an offset. It returns fs.ErrNotExist like Get.
+	ReadAt(ctx context.Context, key string, p []byte, offset int64) error
 	// Archived reports whether an object is in an archive although List has returned its size.
 	Archived(ctx context.Context, key string) (bool, error)
 }

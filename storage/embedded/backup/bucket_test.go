@@ -70,6 +70,8 @@ type bucket struct {
 	before  func(op, key string) error
 	// cut, if set, is the key whose download breaks off.
 	cut string
+	// fetched counts the bytes that ReadAt has returned.
+	fetched int64
 }
 
 func (b *bucket) request(op, key string) error {
@@ -101,6 +103,19 @@ func (b *bucket) Get(_ context.Context, key string) (io.ReadCloser, error) {
 		return io.NopCloser(io.MultiReader(bytes.NewReader(content[:len(content)/2]), iotest.ErrReader(io.ErrUnexpectedEOF))), nil
 	}
 	return io.NopCloser(bytes.NewReader(content)), nil
+}
+
+func (b *bucket) ReadAt(_ context.Context, key string, p []byte, offset int64) error {
+	if err := b.request("get", key); err != nil {
+		return err
+	}
+	content, ok := b.objects[key]
+	if !ok {
+		return fs.ErrNotExist
+	}
+	b.fetched += int64(len(p))
+	_, err := bytes.NewReader(content).ReadAt(p, offset)
+	return err
 }
 
 func (b *bucket) List(_ context.Context, dir string, recursive bool) (map[string]int64, error) {

@@ -41,6 +41,11 @@ func (b *Backup) Check(ctx context.Context, progress func(Progress)) error {
 // read reads a file of the backup as [receive] does. It returns ErrDamaged if the file is missing
 // or modified.
 func (b *Backup) read(ctx context.Context, e entry, to string, each func(n int64)) error {
+	return b.readInto(ctx, e, b.fs, to, each)
+}
+
+// readInto is like read for a destination in another file system.
+func (b *Backup) readInto(ctx context.Context, e entry, fsys vfs.FS, to string, each func(n int64)) error {
 	var (
 		in   io.ReadCloser
 		path string
@@ -60,7 +65,7 @@ func (b *Backup) read(ctx context.Context, e entry, to string, each func(n int64
 		return fmt.Errorf("backup: %w", err)
 	}
 	defer in.Close()
-	sum, err := receive(ctx, in, b.fs, to, each)
+	sum, err := receive(ctx, in, fsys, to, each)
 	if err != nil {
 		return fmt.Errorf("backup: read %s: %w", path, err)
 	}

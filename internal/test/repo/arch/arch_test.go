@@ -46,6 +46,7 @@ var layers = map[string][]string{
 	"internal/node/backups":  {"actors", "cluster", "storage", "messages"},
 	"internal/node/contents": {"actors", "cluster", "storage", "handles", "messages"},
 	"internal/node/health":   {"actors", "cluster", "storage", "handles", "messages"},
+	"internal/node/history":  {"actors", "storage", "handles", "messages"},
 	"internal/node/replica":  {"storage", "cluster", "messages"},
 	"internal/command":       {"messages", "handles", "client", "grains", "bench", "docs", "."},
 	"internal/serving":       {"grains", "."},

@@ -28,7 +28,7 @@ const headers = () => (signedIn() ? { Authorization: `Bearer ${sessionStorage.ge
 
 const timeout = 15000;
 
-const node = () => connect(undefined, { headers: headers(), parse: exact, timeout });
+const node = (patience = timeout) => connect(undefined, { headers: headers(), parse: exact, timeout: patience });
 
 export async function activity() {
   const response = await fetch("activity", { headers: headers(), signal: AbortSignal.timeout(timeout) });
@@ -36,8 +36,8 @@ export async function activity() {
   return response.json();
 }
 
-// call calls an API method, such as KeyService/List, which must be safe to repeat.
-export const call = (method, request) => node().post(`./quern.v1.${method}`, request);
+// call calls an API method, such as KeyService/List, which must be safe to repeat. patience replaces the timeout.
+export const call = (method, request, patience) => node(patience).post(`./quern.v1.${method}`, request);
 
 // change calls a write method of a built-in kind, which takes its idempotency key in the request.
 export const change = (method, request) =>

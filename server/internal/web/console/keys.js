@@ -2,6 +2,7 @@
 import { answered, call, change, exact, grain } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
 import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
+import { historyLink } from "./history.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
@@ -73,7 +74,8 @@ export function key({ kind, key, state, owner, messages, page, entries }, kinds,
   return [
     h("section", {}, h("h1", {}, name(key)),
       h("p", {}, "Kind ", name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
-    h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act)),
+    h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act),
+      kind !== "lock" && h("p", {}, historyLink({ kind, key }, "History"))),
     state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, kinds.find(({ name }) => name === kind)?.methods, act),
     state?.collections?.length > 0 && collections({ kind, key }, state.collections),
     entries && entryPage({ kind, key }, page, entries),

@@ -3,6 +3,7 @@ import { activity, call, isDenied, signIn, signedIn } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
 import { clock, name } from "./format.js";
+import * as past from "./history.js";
 import * as indexes from "./indexes.js";
 import * as keys from "./keys.js";
 import { countGrains, kinds } from "./kinds.js";
@@ -17,10 +18,13 @@ const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
 // methods, denied an authorization error, read the key being viewed, found the latest search results,
-// page a page of stuck messages or of grains found by an index, sizes the number of grains of each kind,
+// page a page of stuck messages, of past states or of grains found by an index, sizes the number of grains of each kind,
 // and said the result of the latest action.
 const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined, said: undefined };
 const known = { ...unknown };
+
+// These views read their page once, instead of polling.
+const paged = { "/index": indexes, "/messages": messages, "/history": past };
 
 const route = () => {
   const [path, query] = (location.hash.slice(1) || "/").split("?");
@@ -39,6 +43,8 @@ function show() {
     parts.push(keys.search(of, found?.query === String(of) ? found.results : undefined, keys.kindsOf(answer, declared)), indexes.search(declared));
   } else if (path === "/index") {
     parts.push(indexes.matches(of, loaded, declared, reload));
+  } else if (path === "/history") {
+    parts.push(past.history(of, loaded, reload));
   } else if (path === "/messages") {
     parts.push(messages.messages(of, loaded, declared, { act, reload, show }));
   } else if (denied) {
@@ -57,7 +63,7 @@ function show() {
 // frame updates the header and the title of the page.
 function frame(path) {
   for (const link of document.querySelectorAll("nav a")) {
-    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/index"].includes(path));
+    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/index", "/history"].includes(path));
     if (here) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -92,9 +98,9 @@ async function refresh() {
     } else if (path === "/keys") {
       known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
       if (known.found?.query !== String(of)) known.found = await keys.find(of, keys.kindsOf(known.answer, known.declared ?? []));
-    } else if (path === "/messages" || path === "/index") {
+    } else if (path in paged) {
       if (known.page?.query !== String(of)) {
-        const page = await (path === "/index" ? indexes : messages).read(of);
+        const page = await paged[path].read(of);
         if (page.query === String(route().of)) known.page = page; // a slow response must not replace the results of a later search
       }
     } else {
@@ -126,7 +132,7 @@ async function declaredKinds() {
   }
 }
 
-// reload reads the page of messages or grains again.
+// reload reads the page of messages, states or grains again.
 function reload() {
   known.page = undefined;
   show();

@@ -1,0 +1,203 @@
+package stored
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// Scratch is a temporary store.
+type Scratch interface {
+	storage.Reader
+	// Put writes a record, which it does not retain. Reads need not see the record before Flush.
+	Put(ctx context.Context, shard uint32, r storage.Record) error
+	Flush(ctx context.Context) error
+}
+
+// Past rebuilds some grains as they were at a time. The caller passes each grain to Copy, then the batches
+// between the backup and that time to Replay, and then calls Settle. Afterwards, the remaining methods may be
+// called concurrently.
+type Past struct {
+	of      *Kind
+	backup  storage.Reader
+	scratch Scratch
+	keys    map[string]struct{}
+	// decisions has the last record of decisions of each shard that has written one since the backup.
+	decisions map[uint32][]byte
+}
+
+// NewPast returns a Past that begins with a backup, and keeps its grains in an empty store.
+func (k *Kind) NewPast(backup storage.Reader, scratch Scratch) *Past {
+	return &Past{of: k, backup: backup, scratch: scratch, keys: make(map[string]struct{}), decisions: make(map[uint32][]byte)}
+}
+
+// Copy takes a grain from the backup.
+func (p *Past) Copy(ctx context.Context, key string) error {
+	p.keys[key] = struct{}{}
+	name, shard := p.of.kind.Name(), p.of.Shard(key)
+	var failed error
+	put := func(key, value []byte) bool {
+		failed = cmp.Or(failed, p.scratch.Put(ctx, shard, storage.Record{Key: key, Value: value}))
+		return failed == nil
+	}
+	keys := [][]byte{record.AppendStateKey(nil, name, key), record.AppendHeadsKey(nil, name, key)}
+	err := p.backup.Read(ctx, shard, keys, func(i int, value []byte) { put(keys[i], value) })
+	if err != nil || !p.of.kind.UserCode {
+		return cmp.Or(err, failed)
+	}
+	// An import stores its entries before a head refers to them, so all generations are needed.
+	from := record.AppendEntryPrefix(nil, name, key, 0)
+	to := record.PrefixEnd(record.AppendEntryPrefix(nil, name, key, math.MaxUint64))
+	err = p.backup.Scan(ctx, shard, from, to, put)
+	return cmp.Or(err, failed)
+}
+
+// Replay takes a batch from the log.
+func (p *Past) Replay(ctx context.Context, b storage.Batch) error {
+	for i := range b.Records {
+		r := &b.Records[i]
+		if len(r.Key) == 1 && r.Key[0] == record.TableDecisions {
+			p.decisions[b.Shard] = append(p.decisions[b.Shard][:0], valueOf(r)...)
+			continue
+		}
+		key, role := p.of.Owner(r)
+		if _, wanted := p.keys[string(key)]; !wanted || role == None || role == Purge {
+			continue
+		}
+		if err := p.scratch.Put(ctx, b.Shard, *r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Settle ends the holds of the grains. A transaction has happened once its home has stored the decision, so
+// a grain gets the effects of its hold if the decision precedes the time, and loses them otherwise.
+func (p *Past) Settle(ctx context.Context) error {
+	if err := p.scratch.Flush(ctx); err != nil {
+		return err
+	}
+	for key := range p.keys {
+		if err := p.settle(ctx, key); err != nil {
+			return err
+		}
+	}
+	return p.scratch.Flush(ctx)
+}
+
+func (p *Past) settle(ctx context.Context, key string) error {
+	name, shard := p.of.kind.Name(), p.of.Shard(key)
+	stateKey := record.AppendStateKey(nil, name, key)
+	value, err := readRecord(ctx, p.scratch, shard, stateKey)
+	if err != nil || !record.HasHold(value) {
+		return err
+	}
+	envelope, state, _ := record.CutEnvelope(value)
+	var hold storev1.Hold
+	if err := proto.Unmarshal(envelope.Hold, &hold); err != nil {
+		return undecodable(name, key, err)
+	}
+	committed, err := p.committed(ctx, key, &hold)
+	if err != nil {
+		return err
+	}
+	if committed {
+		if hold.GetEffects().GetChanged() {
+			state = hold.GetEffects().GetState()
+		}
+		if err := p.changeCollections(ctx, key, hold.GetEffects().GetCollections().GetChanges()); err != nil {
+			return err
+		}
+	}
+	return p.scratch.Put(ctx, shard, storage.Record{Key: stateKey, Value: state, Delete: len(state) == 0})
+}
+
+// committed reports whether a decision names the hold of a grain.
+func (p *Past) committed(ctx context.Context, key string, hold *storev1.Hold) (_ bool, err error) {
+	name, home := p.of.kind.Name(), p.of.Shard(hold.GetAttempt().GetHome())
+	encoded, logged := p.decisions[home]
+	if !logged {
+		if encoded, err = readRecord(ctx, p.backup, home, []byte{record.TableDecisions}); err != nil {
+			return false, err
+		}
+	}
+	var all storev1.Decisions
+	if err := proto.Unmarshal(encoded, &all); err != nil {
+		return false, undecodable(name, key, err)
+	}
+	names := func(h *storev1.DecidedHold) bool {
+		return h.GetNumber() == hold.GetNumber() && h.GetKind() == name && h.GetKey() == key
+	}
+	return slices.ContainsFunc(all.GetDecisions(), func(d *storev1.Decision) bool { return slices.ContainsFunc(d.GetHolds(), names) }), nil
+}
+
+// changeCollections stores the changes of a hold.
+func (p *Past) changeCollections(ctx context.Context, key string, changes []*storev1.CollectionChange) error {
+	name, shard := p.of.kind.Name(), p.of.Shard(key)
+	headsKey := record.AppendHeadsKey(nil, name, key)
+	value, err := readRecord(ctx, p.scratch, shard, headsKey)
+	if err != nil {
+		return err
+	}
+	heads, err := record.DecodeHeads(value)
+	if err != nil {
+		return undecodable(name, key, err)
+	}
+	for _, c := range changes {
+		at := slices.IndexFunc(heads, func(h record.Head) bool { return h.Name == c.GetName() })
+		if at < 0 {
+			at = len(heads)
+			heads = append(heads, record.Head{})
+		}
+		h := record.Head{
+			Collection: kind.Collection{Name: c.GetName(), KeyType: kind.KeyType(c.GetKeyType())},
+			Generation: heads[at].Generation, Len: c.GetLen(), Last: c.GetLast(), Needed: c.GetNeeded(),
+		}
+		if h.Generation == 0 || c.GetCleared() {
+			h.Generation = math.MaxUint64 - uint64(at) // no shard reaches this number
+		}
+		for _, e := range c.GetEntries() {
+			entryKey := append(record.AppendEntryPrefix(nil, name, key, h.Generation), e.GetKey()...)
+			if err := p.scratch.Put(ctx, shard, storage.Record{Key: entryKey, Value: e.GetValue(), Delete: e.GetDeleted()}); err != nil {
+				return err
+			}
+		}
+		if !h.HasStored() {
+			h.Generation = 0
+		}
+		heads[at] = h
+	}
+	value = record.AppendHeads(nil, heads)
+	return p.scratch.Put(ctx, shard, storage.Record{Key: headsKey, Value: value, Delete: len(value) == 0})
+}
+
+// Export calls yield for each part of a grain, in the form of an export.
+func (p *Past) Export(ctx context.Context, key string, yield func(*quernv1.KeyRecord) error) error {
+	return p.of.scanner(p.scratch).ExportKey(ctx, p.of.kind, key, yield)
+}
+
+func (k *Kind) scanner(of storage.Reader) *scan.Scanner {
+	return &scan.Scanner{Records: of, Shards: int(k.shards), DecodeTimeout: decodeTimeout, Log: k.log}
+}
+
+// readRecord returns the value of one record, or nil if there is none.
+func readRecord(ctx context.Context, from storage.Reader, shard uint32, key []byte) (value []byte, err error) {
+	err = from.Read(ctx, shard, [][]byte{key}, func(_ int, found []byte) { value = bytes.Clone(found) })
+	return value, err
+}
+
+func undecodable(name, key string, err error) error {
+	return failure.Wrap(err, failure.Internal, "cannot decode a record of %s/%s: %v", name, key, err)
+}

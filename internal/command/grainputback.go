@@ -1,0 +1,225 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/quern-io/quern/internal/cli"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+type grainPutBackCommand struct {
+	logReader
+	Kind    string     `arg:"" type:"name" help:"The kind, such as Account, counter or map."`
+	Keys    []grainKey `arg:"" optional:"" name:"key" help:"The keys of the grains."`
+	To      string     `required:"" aliases:"at" placeholder:"TIME" help:"The time whose states the grains get, such as 14:02, '2026-01-31 14:02:30 UTC' or '10m ago'."`
+	Changed bool       `help:"Instead of named grains, put back all grains of the kind that have changed between --to and --until."`
+	Prefix  string     `type:"name" placeholder:"P" help:"With --changed, include only keys with the prefix P."`
+	Until   string     `placeholder:"TIME" help:"Refuse a grain that has changed after this time (default: the start of the command)."`
+	DryRun  bool       `help:"Print the differences, and change nothing."`
+}
+
+// grainKey is one of several keys, each of which is checked like an argument with the tag type:"name".
+type grainKey string
+
+// Decode implements kong.MapperValue.
+func (k *grainKey) Decode(ctx *kong.DecodeContext) error {
+	text, err := cli.Argument(ctx)
+	if err != nil {
+		return err
+	}
+	*k = grainKey(text)
+	return cli.CheckName(text)
+}
+
+// Help implements kong.HelpProvider.
+func (k *grainPutBackCommand) Help() string {
+	return `Replaces the state and the collections of each grain in one turn, while the cluster serves. The node needs
+--backup-continuous. A grain that did not exist at the time is deleted. A grain that has been purged since, or that
+changes meanwhile, is refused, and the exit code is then 1.
+
+Messages, reminders, tasks and stored results stay as they are. What a grain has done to other grains, such as a
+transfer, is not undone.`
+}
+
+// Run puts the grains back, and prints what has become of each.
+func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
+	switch {
+	case k.To == "":
+		return cli.Usagef("--to: must not be empty")
+	case k.Changed == (len(k.Keys) > 0):
+		return cli.Usagef("give either the keys of the grains or --changed")
+	case k.Prefix != "" && !k.Changed:
+		return cli.Usagef("--prefix: requires --changed")
+	}
+	to, until, err := parsePeriod("--to", k.To, k.Until)
+	if err != nil {
+		return err
+	}
+	in := &quernv1.HistoryServicePutBackRequest{
+		Kind: k.Kind, Changed: k.Changed, Prefix: k.Prefix, ToMs: to, UntilMs: until, DryRun: k.DryRun,
+	}
+	for _, key := range k.Keys {
+		in.Keys = append(in.Keys, string(key))
+	}
+	return k.read(ctx, a, func(ctx context.Context, c connection) error {
+		a.writes = !k.DryRun
+		out, err := c.PutBack(ctx, in)
+		if err != nil {
+			return err
+		}
+		if k.JSON {
+			k.printJSON(a, to, out)
+		} else {
+			k.printText(a, to, out)
+		}
+		switch {
+		case out.GetUnknown() > 0:
+			return &exitError{code: exitUnknown}
+		case out.GetRefused() > 0:
+			return errReported
+		default:
+			return nil
+		}
+	})
+}
+
+// putBackOutcomes has the names of the outcomes in the --json output.
+var putBackOutcomes = map[quernv1.PutBackOutcome]string{
+	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK:  "put_back",
+	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED: "unchanged",
+	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED:   "refused",
+}
+
+func (k *grainPutBackCommand) printText(a *app, to int64, out *quernv1.HistoryServicePutBackResponse) {
+	verb := "put back"
+	if k.DryRun {
+		verb = "would be put back"
+	}
+	for _, r := range out.GetResults() {
+		key := a.out.cell(r.GetKey())
+		switch r.GetOutcome() {
+		case quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK:
+			if k.DryRun && r.GetDifference() == nil {
+				fmt.Fprintf(a.stdout, "%s: %s; there is no room for its differences\n", key, verb)
+				continue
+			}
+			fmt.Fprintf(a.stdout, "%s: %s\n", key, verb)
+		case quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED:
+			if !k.Changed {
+				fmt.Fprintf(a.stdout, "%s: unchanged\n", key)
+			}
+		case quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED:
+			fmt.Fprintf(a.stdout, "%s: refused: %s\n", key, oneLine(r.GetWhy()))
+		default:
+			fmt.Fprintf(a.stdout, "%s: may have been put back: %s\n", key, oneLine(r.GetWhy()))
+		}
+		printDifference(a, r.GetDifference())
+	}
+	fmt.Fprintf(a.stdout, "%d %s, %d unchanged, %d refused", out.GetPutBack(), verb, out.GetUnchanged(), out.GetRefused())
+	if out.GetUnknown() > 0 {
+		fmt.Fprintf(a.stdout, ", %d unknown", out.GetUnknown())
+	}
+	fmt.Fprintln(a.stdout)
+	times := fmt.Sprintf("--to %s --until %s", formatMs(to), formatMs(out.GetUntilMs()))
+	switch {
+	case out.GetUnknown() > 0:
+		fmt.Fprintf(a.stdout, "To finish, repeat the command with %s\n", times)
+	case k.DryRun && out.GetPutBack() > 0:
+		fmt.Fprintf(a.stdout, "To undo these changes and no later ones, replace --dry-run and the times with %s\n", times)
+	}
+}
+
+// printDifference prints a line for each value that differs, with the present value first.
+func printDifference(a *app, d *quernv1.GrainDifference) {
+	printValues(a, "  ", "state", d.GetPresent(), d.GetPast())
+	for _, c := range d.GetCollections() {
+		fmt.Fprintf(a.stdout, "  %s: %d added, %d removed, %d changed\n", a.out.cell(c.GetName()), c.GetAdded(), c.GetRemoved(), c.GetChanged())
+		for _, e := range c.GetEntries() {
+			printValues(a, "    ", e.GetKey(), e.GetPresent(), e.GetPast())
+		}
+		if more := c.GetAdded() + c.GetRemoved() + c.GetChanged() - uint64(len(c.GetEntries())); more > 0 {
+			fmt.Fprintf(a.stdout, "    and %d more\n", more)
+		}
+	}
+}
+
+// printValues prints how two JSON texts differ. Of two objects, it prints only the members that differ.
+func printValues(a *app, indent, path, present, past string) {
+	if present == past {
+		return
+	}
+	var is, was map[string]json.RawMessage
+	if json.Unmarshal([]byte(present), &is) != nil || json.Unmarshal([]byte(past), &was) != nil || is == nil || was == nil {
+		fmt.Fprintf(a.stdout, "%s%s: %s -> %s\n", indent, a.out.cell(path), orNone(present), orNone(past))
+		return
+	}
+	both := maps.Clone(is)
+	maps.Copy(both, was)
+	for _, name := range slices.Sorted(maps.Keys(both)) {
+		printValues(a, indent, path+"."+name, string(is[name]), string(was[name]))
+	}
+}
+
+// These types are the --json output.
+type (
+	putBackReport struct {
+		To       time.Time      `json:"to"`
+		Until    time.Time      `json:"until"`
+		DryRun   bool           `json:"dry_run"`
+		PutBack  uint32         `json:"put_back"`
+		Same     uint32         `json:"unchanged"`
+		Refused  uint32         `json:"refused"`
+		Unknown  uint32         `json:"unknown"`
+		Outcomes []putBackGrain `json:"grains"`
+	}
+	putBackGrain struct {
+		Key         string                 `json:"key"`
+		Outcome     string                 `json:"outcome"`
+		Why         string                 `json:"why,omitempty"`
+		Present     json.RawMessage        `json:"present,omitempty"`
+		Past        json.RawMessage        `json:"past,omitempty"`
+		Collections []collectionDifference `json:"collections,omitempty"`
+	}
+	collectionDifference struct {
+		Name    string            `json:"name"`
+		Added   uint64            `json:"added"`
+		Removed uint64            `json:"removed"`
+		Changed uint64            `json:"changed"`
+		Entries []entryDifference `json:"entries"`
+	}
+	entryDifference struct {
+		Key     json.RawMessage `json:"key"`
+		Present json.RawMessage `json:"present,omitempty"`
+		Past    json.RawMessage `json:"past,omitempty"`
+	}
+)
+
+func (k *grainPutBackCommand) printJSON(a *app, to int64, out *quernv1.HistoryServicePutBackResponse) {
+	report := putBackReport{
+		To: time.UnixMilli(to).UTC(), Until: time.UnixMilli(out.GetUntilMs()).UTC(), DryRun: k.DryRun,
+		PutBack: out.GetPutBack(), Same: out.GetUnchanged(), Refused: out.GetRefused(), Unknown: out.GetUnknown(), Outcomes: []putBackGrain{},
+	}
+	for _, r := range out.GetResults() {
+		g := putBackGrain{Key: r.GetKey(), Outcome: cmp.Or(putBackOutcomes[r.GetOutcome()], "unknown"), Why: r.GetWhy()}
+		if d := r.GetDifference(); d != nil {
+			g.Present, g.Past = orNull(d.GetPresent()), orNull(d.GetPast())
+		}
+		for _, c := range r.GetDifference().GetCollections() {
+			shown := collectionDifference{Name: c.GetName(), Added: c.GetAdded(), Removed: c.GetRemoved(), Changed: c.GetChanged()}
+			for _, e := range c.GetEntries() {
+				shown.Entries = append(shown.Entries, entryDifference{[]byte(e.GetKey()), []byte(e.GetPresent()), []byte(e.GetPast())})
+			}
+			g.Collections = append(g.Collections, shown)
+		}
+		report.Outcomes = append(report.Outcomes, g)
+	}
+	a.printJSON(report)
+}

@@ -1,0 +1,123 @@
+package history
+
+import (
+	"context"
+	"math"
+	"strings"
+
+	"github.com/quern-io/quern/actors/stored"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded/segments"
+)
+
+// maxGrains limits the number of grains that one call puts back.
+const maxGrains = 100_000
+
+// changes follows a log from the time to which grains go back, and notes what has happened to them since.
+// All times are in Unix milliseconds.
+type changes struct {
+	kind *stored.Kind
+	log  *backups.Log
+	// The period has the commits after the time to, up to the time until and the position end.
+	to, until int64
+	end       uint64
+	// If selects is set, each grain with the prefix is added when it changes in the period.
+	selects bool
+	prefix  string
+	grains  map[string]*changed
+
+	reached segments.Point
+	clock   clock
+	// first is the position of the first commit that the past lacks, or the highest number if none is known.
+	first uint64
+	// latest is the time of the period's last commit.
+	latest int64
+}
+
+// changed is what has happened to one grain.
+type changed struct {
+	// digests has those of the grain's last state and heads, or 0 if the log has had none since the time.
+	digests [2]uint64
+	// laterAt is the time of the last change after the period, and purgedAt that of the last purge, or 0.
+	laterAt, purgedAt int64
+}
+
+// start reads the period, and whatever follows it in the log.
+func (c *changes) start(ctx context.Context) (err error) {
+	c.reached, c.first = c.log.Start, math.MaxUint64
+	if c.end, err = c.log.End(ctx); err != nil {
+		return err
+	}
+	return c.readTo(ctx, c.end)
+}
+
+// catchUp reads the commits that have been acknowledged since the last read.
+func (c *changes) catchUp(ctx context.Context) error {
+	end, err := c.log.End(ctx)
+	if err != nil {
+		return err
+	}
+	return c.readTo(ctx, end)
+}
+
+func (c *changes) readTo(ctx context.Context, end uint64) (err error) {
+	wanted := func(s segments.Segment) bool {
+		return s.Until.UnixMilli() > c.to || s.Last > c.end || c.first != math.MaxUint64
+	}
+	c.reached, err = c.log.Skim(ctx, c.reached, end, wanted, c.take)
+	return err
+}
+
+// pastEnd returns the last position of the past.
+func (c *changes) pastEnd() uint64 { return min(c.first-1, c.end) }
+
+func (c *changes) take(commit segments.Commit) error {
+	at := c.clock.at(commit)
+	if at <= c.to && commit.Position <= c.end {
+		return nil
+	}
+	c.first = min(c.first, commit.Position)
+	later := at > c.until || commit.Position > c.end
+	if !later {
+		c.latest = at
+	}
+	for b := range commit.Batches {
+		for i := range b.Records {
+			if err := c.note(&b.Records[i], at, later); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *changes) note(r *storage.Record, at int64, later bool) error {
+	key, role := c.kind.Owner(r)
+	if role == stored.None || role == stored.Entry {
+		return nil
+	}
+	g := c.grains[string(key)]
+	if g == nil {
+		if !c.selects || later || !strings.HasPrefix(string(key), c.prefix) {
+			return nil
+		}
+		if len(c.grains) == maxGrains {
+			return failure.New(failure.Limit, "too many grains have changed: limit %d; choose a prefix of their keys, or restore the store", maxGrains)
+		}
+		g = new(changed)
+		c.grains[string(key)] = g
+	}
+	if role == stored.Purge {
+		g.purgedAt = at
+		return nil
+	}
+	// A record is also written for a hold and for an index, neither of which is a change.
+	digest, last := c.kind.Digest(role, r), &g.digests[role-stored.State]
+	if later && digest != *last {
+		g.laterAt = at
+	}
+	*last = digest
+	return nil
+}

@@ -1,0 +1,329 @@
+package history
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/stored"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/transfer"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded/segments"
+)
+
+const (
+	// groupGrains is the number of grains that are compared before any of them is imported. Each group waits
+	// for the log, which takes up to a second.
+	groupGrains = 1000
+	// concurrentImports is the number of grains that are imported at a time.
+	concurrentImports = 16
+	// grainTimeout limits each wait for a grain. It exceeds the time for which a slow handler may run.
+	grainTimeout = kind.SlowLimit + 5*time.Second
+	// holdTries is how often a comparison finds a grain held before it gives up.
+	holdTries = 3
+)
+
+// The outcomes for a grain.
+const (
+	unknown   = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNSPECIFIED
+	putBack   = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK
+	unchanged = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED
+	refused   = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED
+)
+
+// PutBack implements HistoryService.PutBack. If it fails, it has changed nothing.
+func (s *Service) PutBack(ctx context.Context, in *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error) {
+	k, err := s.cfg.Kinds.Find(in.GetKind())
+	if err := cmp.Or(err, checkPutBack(in)); err != nil {
+		return nil, err
+	}
+	leave, err := enter(ctx, s.puttingBack)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	log, err := s.cfg.Backups.OpenLog(ctx, time.UnixMilli(in.GetToMs()))
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	if began := log.Began.UnixMilli(); in.GetToMs() < began {
+		return nil, tooEarly(log.Gap, began)
+	}
+	r := &run{cfg: &s.cfg, in: in, room: maxShownBytes}
+	r.changes = changes{
+		kind: k, log: log, to: in.GetToMs(), until: cmp.Or(in.GetUntilMs(), math.MaxInt64),
+		selects: in.GetChanged(), prefix: in.GetPrefix(), grains: make(map[string]*changed),
+	}
+	for _, key := range in.GetKeys() {
+		r.changes.grains[key] = new(changed)
+	}
+	started := time.Now().UnixMilli()
+	if err := r.changes.start(ctx); err != nil {
+		return nil, err
+	}
+	temporary, remove, err := s.openScratch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer remove()
+	r.past = k.NewPast(log, temporary)
+	keys := slices.Sorted(maps.Keys(r.changes.grains))
+	if err := r.rebuild(ctx, keys); err != nil {
+		return nil, err
+	}
+	out, err := r.putAllBack(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
+	out.UntilMs = cmp.Or(in.GetUntilMs(), max(started, r.changes.latest, in.GetToMs()))
+	return out, nil
+}
+
+func checkPutBack(in *quernv1.HistoryServicePutBackRequest) error {
+	switch {
+	case in.GetToMs() == 0:
+		return failure.New(failure.InvalidField, "the time is missing")
+	case in.GetChanged() == (len(in.GetKeys()) > 0):
+		return failure.New(failure.InvalidField, "either name keys or select the changed grains, but not both")
+	case in.GetPrefix() != "" && !in.GetChanged():
+		return failure.New(failure.InvalidField, "a prefix applies only to the changed grains")
+	case len(in.GetKeys()) > maxGrains:
+		return failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(in.GetKeys()), maxGrains)
+	}
+	for _, key := range in.GetKeys() {
+		if err := keyspace.Check(key); err != nil {
+			return err
+		}
+	}
+	return checkPeriod(in.GetToMs(), in.GetUntilMs())
+}
+
+// run is the state of a call of PutBack.
+type run struct {
+	cfg     *Config
+	in      *quernv1.HistoryServicePutBackRequest
+	changes changes
+	past    *stored.Past
+	// room is the number of bytes that further differences may have.
+	room int
+}
+
+// task is a grain on its way through the stages. Its outcome is putBack until a stage finds a reason against that.
+type task struct {
+	result  *quernv1.PutBackResult
+	version []byte
+}
+
+func (t *task) end(outcome quernv1.PutBackOutcome, why error) {
+	t.result.Outcome, t.result.Why = outcome, why.Error()
+	if f, ok := errors.AsType[*failure.Error](why); ok {
+		t.result.Why = f.Message
+	}
+}
+
+// rebuild fills r.past.
+func (r *run) rebuild(ctx context.Context, keys []string) error {
+	log, end := r.changes.log, r.changes.pastEnd()
+	for _, key := range keys {
+		if r.changes.grains[key].purgedAt != 0 { // its data must not reach the disk again
+			continue
+		}
+		if err := r.past.Copy(ctx, key); err != nil {
+			return err
+		}
+	}
+	all := func(segments.Segment) bool { return true }
+	_, err := log.Skim(ctx, log.Start, end, all, func(c segments.Commit) error {
+		for b := range c.Batches {
+			if c.Position > end {
+				break
+			}
+			if err := r.past.Replay(ctx, b); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return r.past.Settle(ctx)
+}
+
+// putAllBack works through the grains in groups. An error that concerns all grains ends the work. It is
+// returned if nothing has been changed, and is otherwise the reason for refusing the remaining grains.
+func (r *run) putAllBack(ctx context.Context, keys []string) (*quernv1.HistoryServicePutBackResponse, error) {
+	out := new(quernv1.HistoryServicePutBackResponse)
+	var fatal error
+	for group := range slices.Chunk(keys, groupGrains) {
+		tasks := make([]task, len(group))
+		for i, key := range group {
+			tasks[i].result = &quernv1.PutBackResult{Key: key, Outcome: putBack}
+		}
+		if fatal == nil {
+			fatal = r.prepare(ctx, tasks)
+		}
+		if fatal != nil || !r.in.GetDryRun() {
+			fatal = r.importAll(ctx, tasks, fatal)
+		}
+		for _, t := range tasks {
+			count(out, t.result)
+		}
+	}
+	if fatal != nil && (r.in.GetDryRun() || out.GetPutBack()+out.GetUnknown() == 0) {
+		return nil, fatal
+	}
+	return out, nil
+}
+
+func count(out *quernv1.HistoryServicePutBackResponse, result *quernv1.PutBackResult) {
+	out.Results = append(out.Results, result)
+	switch result.GetOutcome() {
+	case putBack:
+		out.PutBack++
+	case unchanged:
+		out.Unchanged++
+	case refused:
+		out.Refused++
+	case unknown:
+		out.Unknown++
+	}
+}
+
+// prepare compares a group of grains, and then refuses those that have changed after the period.
+func (r *run) prepare(ctx context.Context, tasks []task) error {
+	for i := range tasks {
+		if r.changes.grains[tasks[i].result.GetKey()].purgedAt != 0 {
+			continue
+		}
+		if err := r.compare(ctx, &tasks[i]); err != nil {
+			return err
+		}
+	}
+	if err := r.changes.catchUp(ctx); err != nil {
+		return err
+	}
+	for i := range tasks {
+		t := &tasks[i]
+		switch g := r.changes.grains[t.result.GetKey()]; {
+		case g.purgedAt != 0:
+			t.result.Difference = nil
+			t.end(refused, fmt.Errorf("the grain was purged at %s", moment.Format(time.UnixMilli(g.purgedAt))))
+		case g.laterAt != 0 && t.result.GetOutcome() == putBack:
+			t.end(refused, fmt.Errorf("the grain has changed meanwhile, at %s", moment.Format(time.UnixMilli(g.laterAt))))
+		}
+	}
+	return nil
+}
+
+// compare compares one grain with its past. It returns only errors that concern all grains.
+func (r *run) compare(ctx context.Context, t *task) error {
+	c, err := r.compareUnheld(ctx, t.result.GetKey())
+	_, ofGrain := errors.AsType[*failure.Error](err)
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case ofGrain:
+		t.end(refused, err)
+	case err != nil:
+		return failure.Wrap(err, failure.StoreUnavailable, "cannot read the store: %v", err)
+	case c.Difference == nil:
+		t.result.Outcome = unchanged
+	case c.Refusal != nil:
+		t.end(refused, c.Refusal)
+	}
+	t.version = c.Version
+	if r.in.GetDryRun() && r.room > 0 && c.Difference != nil {
+		r.room -= proto.Size(c.Difference)
+		t.result.Difference = c.Difference
+	}
+	return nil
+}
+
+func (r *run) compareUnheld(ctx context.Context, key string) (stored.Comparison, error) {
+	waiting, cancel := context.WithTimeout(ctx, grainTimeout)
+	defer cancel()
+	for try := 1; ; try++ {
+		current, err := r.catchUp(ctx)
+		if err != nil {
+			return stored.Comparison{}, err
+		}
+		c, err := r.past.Compare(current, r.cfg.Store, key)
+		if !errors.Is(err, stored.ErrHeld) || try == holdTries {
+			return c, err
+		}
+		r.cfg.AwaitHold(waiting, r.in.GetKind(), key)
+	}
+}
+
+// catchUp returns a context in which reads of the store see every acknowledged commit.
+func (r *run) catchUp(ctx context.Context) (context.Context, error) {
+	if replica, lags := r.cfg.Store.(storage.Lagging); lags {
+		return replica.CatchUp(ctx)
+	}
+	return ctx, nil
+}
+
+// importAll imports the grains of a group that have not been refused. Once there is an error that concerns all
+// grains, such as the given one, it refuses the others, and returns that error.
+func (r *run) importAll(ctx context.Context, tasks []task, fatal error) error {
+	importing, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	if fatal != nil {
+		stop(fatal)
+	}
+	var all sync.WaitGroup
+	running := make(chan struct{}, concurrentImports)
+	for i := range tasks {
+		t := &tasks[i]
+		if t.result.GetOutcome() != putBack {
+			continue
+		}
+		running <- struct{}{}
+		all.Go(func() {
+			defer func() { <-running }()
+			if err := context.Cause(importing); err != nil {
+				t.end(refused, err)
+				return
+			}
+			err := r.importOne(ctx, t)
+			if errors.Is(err, failure.ReadOnly) || errors.Is(err, failure.Stopping) {
+				stop(err)
+			}
+		})
+	}
+	all.Wait()
+	return context.Cause(importing)
+}
+
+func (r *run) importOne(ctx context.Context, t *task) error {
+	name, key := r.in.GetKind(), t.result.GetKey()
+	replacement := transfer.Replacement{Target: r.cfg.Operator, Kind: name, Version: t.version, Timeout: grainTimeout}
+	err := replacement.Write(ctx, func(yield func(*quernv1.KeyRecord) error) error { return r.past.Export(ctx, key, yield) })
+	about := []slog.Attr{slog.String("kind", name), slog.String("key", key), slog.Time("to", time.UnixMilli(r.in.GetToMs()))}
+	switch {
+	case err == nil:
+		r.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "put a grain back", about...)
+	case failure.OutcomeOf(err) == failure.Unknown:
+		r.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a grain may have been put back", about...)
+		t.end(unknown, err)
+	default:
+		t.end(refused, err)
+	}
+	return err
+}

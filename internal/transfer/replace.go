@@ -1,0 +1,85 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Replacement imports the state and the collections of one grain while the grain is in use.
+type Replacement struct {
+	Target handles.Invoker
+	Kind   string
+	// Version is the result of a comparison. The grain is replaced only if it still has that version.
+	Version []byte
+	// Timeout limits each request, with its retries. A request waits while the grain is held or runs a slow handler.
+	Timeout time.Duration
+}
+
+// Write imports a grain, whose parts export passes to yield as an export has them. It fails with
+// CONDITION_FAILED if the grain has another version. The grain is replaced in one turn, or not at all.
+func (r Replacement) Write(ctx context.Context, export func(yield func(*quernv1.KeyRecord) error) error) error {
+	send := func(_ string, _ int, record *quernv1.KeyRecord) error {
+		chunks := []*quernv1.KeyRecord{record}
+		if sizeOf(record) >= batchBytes {
+			chunks = chunksOf(record)
+		}
+		for _, chunk := range chunks {
+			if err := r.send(ctx, chunk); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	parts := splitter{piece: send, key: send}
+	return export(func(part *quernv1.KeyRecord) error {
+		if err := keepState(r.Kind, part); err != nil {
+			return err
+		}
+		return parts.add(r.Kind, 0, part)
+	})
+}
+
+// send imports one chunk. It tries again for the same reasons as [Importer.Write].
+func (r Replacement) send(ctx context.Context, chunk *quernv1.KeyRecord) error {
+	if !chunk.GetMore() {
+		chunk.ExpectedVersion = r.Version
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
+	defer cancel()
+	again := time.NewTicker(movingPause)
+	defer again.Stop()
+	for {
+		err := r.sendOnce(ctx, chunk)
+		if !errors.Is(err, failure.Moving) && !errors.Is(err, failure.Overloaded) {
+			return err
+		}
+		select {
+		case <-again.C:
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+func (r Replacement) sendOnce(ctx context.Context, chunk *quernv1.KeyRecord) error {
+	q := &quernv1.TransferServiceImportRequest{
+		Key: chunk.GetKey(), Kind: r.Kind, Keys: []*quernv1.KeyRecord{chunk}, Overwrite: true, StatesOnly: true,
+	}
+	reply := new(quernv1.TransferServiceImportResponse)
+	if err := r.Target.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply}); err != nil {
+		return err
+	}
+	if failures := reply.GetFailures(); len(failures) > 0 {
+		reason, _ := failure.ParseReason(failures[0].GetReason())
+		return failure.New(reason, "%s", failures[0].GetMessage())
+	}
+	if len(reply.GetOutcomes()) == 1 && reply.GetOutcomes()[0] == quernv1.KeyOutcome_KEY_OUTCOME_EXPIRED {
+		return failure.New(failure.ConditionFailed, "the value has expired; nothing was done")
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+// The view of a key's past states.
+import { answered, call } from "./api.js";
+import { h, table } from "./dom.js";
+import { keyLink, name, plural } from "./format.js";
+
+const hour = 3600000; // milliseconds
+const periods = [["Last hour", 1], ["Last day", 24], ["Last week", 168]];
+
+// The node reads its backups for this call, which can take minutes.
+const timeout = 600000;
+
+export const historyLink = (fields, ...text) => h("a", { href: `#/history?${new URLSearchParams(fields)}` }, text);
+
+let reading;
+
+// read returns the states that the query selects. A second call for the same query joins the first.
+export function read(of) {
+  const query = String(of);
+  if (reading?.query !== query) {
+    const page = fetchStates(of).finally(() => reading?.page === page && (reading = undefined));
+    reading = { query, page };
+  }
+  return reading.page;
+}
+
+async function fetchStates(of) {
+  const sinceMs = Math.max(1, Math.round(Date.now() - (Number(of.get("hours")) || 1) * hour));
+  const request = { kind: of.get("kind") ?? "", key: of.get("key") ?? "", sinceMs: String(sinceMs), untilMs: of.get("until") ?? "0" };
+  try {
+    return { query: String(of), ...(await call("HistoryService/List", request, timeout)) };
+  } catch (error) {
+    if (!answered(error)) throw error;
+    return { query: String(of), error: error.message };
+  }
+}
+
+// exactTime has the form that the command line accepts.
+const exactTime = (ms) => new Date(Number(ms)).toISOString();
+
+export function history(of, page, reload) {
+  const [kind, key, hours] = [of.get("kind") ?? "", of.get("key") ?? "", of.get("hours") ?? "1"];
+  const toggle = ([title, length]) => h("button", { type: "button", "aria-pressed": String(Number(hours) === length), onclick: () => {
+    location.hash = `#/history?${new URLSearchParams({ kind, key, hours: length })}`;
+  } }, title);
+  return h("section", {},
+    h("h1", {}, "History of ", keyLink(kind, key)),
+    h("p", { class: "toggles" }, periods.map(toggle), h("button", { type: "button", onclick: reload }, "Refresh")),
+    !page ? h("p", { role: "status" }, "Reading the backups …") :
+      page.error ? h("p", { role: "status", class: "bad" }, name(page.error)) : states({ kind, key, hours }, page));
+}
+
+function states(of, { states, omitted, sinceMs, gap, purgedAtMs }) {
+  const sizes = (collections) => collections.map((one) => `${one.name}: ${one.len}`).join(", ");
+  const rows = states.toReversed().map(({ atMs, initial, state, version, collections }) =>
+    [[exactTime(atMs), initial && " (at the start)"], state ? name(state) : "None", version || "–", name(sizes(collections))]);
+  return [
+    h("p", { role: "status" }, `${plural(states.length, "state")} on this page.`),
+    gap && h("p", { class: "bad" }, `The history begins at ${exactTime(sinceMs)}, because ${gap}.`),
+    Number(purgedAtMs) > 0 && h("p", {}, `The grain was purged at ${exactTime(purgedAtMs)}, so its earlier states are not shown.`),
+    rows.length > 0 && table("history", "Stored states, newest first", ["Time", "State", "Version", "Entries"], rows),
+    Number(omitted) > 0 && h("p", {}, historyLink({ ...of, until: Number(states[0].atMs) - 1 }, "Earlier states")),
+    h("p", { class: "dim" }, "To get a state back, pass its time to ", h("code", {}, "quern grain put-back --to"), "."),
+  ];
+}
