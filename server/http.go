@@ -148,6 +148,11 @@ func TrustOrigins(next http.Handler, origins []string) http.Handler {
 	return web.TrustOrigins(next, origins)
 }
 
+// Batches implements quern.Batches. The memory may be nil.
+func Batches(next http.Handler, memory *Memory) http.Handler {
+	return web.Batches(next, memory)
+}
+
 // ServeJSON implements quern.JSON. It decodes the request into the pointer in, and sends the result of run.
 // The memory may be nil.
 func ServeJSON(w http.ResponseWriter, r *http.Request, memory *Memory, in any, run func() (any, error)) {

@@ -29,7 +29,7 @@ func TestKindsFollowRights(t *testing.T) {
 	s := start(t, &fake{}, control, func(c *server.Config) {
 		c.APIs = []kind.API{{Name: "Rooms", Methods: methods[:2]}, {Name: "Room", Methods: methods, Feeds: []kind.PublicFeed{{Name: "lines", Value: text}}}}
 	})
-	const everything = "/Room/Get /Room/Put /Room/lines /Rooms/Get /Rooms/Put"
+	const everything = "/Room/Get /Room/Put /Room/lines /Rooms/Get /Rooms/Put /{kind}/{method}"
 	for user, want := range map[string]struct {
 		code           int
 		paths, methods string
@@ -37,8 +37,8 @@ func TestKindsFollowRights(t *testing.T) {
 		"wrong":    {http.StatusUnauthorized, "", ""},
 		"nobody":   {http.StatusForbidden, "", ""},
 		"counting": {http.StatusOK, "", ""},
-		"reader":   {http.StatusOK, "/Room/Get /Room/lines", "Room/Get"},
-		"writer":   {http.StatusOK, "/Room/Get /Room/Put /Room/lines /Rooms/Get", "Room/Get Room/Put Rooms/Get"},
+		"reader":   {http.StatusOK, "/Room/Get /Room/lines /{kind}/{method}", "Room/Get"},
+		"writer":   {http.StatusOK, "/Room/Get /Room/Put /Room/lines /Rooms/Get /{kind}/{method}", "Room/Get Room/Put Rooms/Get"},
 		"all":      {http.StatusOK, everything, "Room/Get Room/Put Rooms/Get Rooms/Put"},
 		"operator": {http.StatusOK, everything, "Room/Get Room/Put Room/Secret Rooms/Get Rooms/Put"},
 	} {

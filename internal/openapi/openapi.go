@@ -17,10 +17,16 @@ import (
 // object is a JSON object of the document. Its members are encoded in sorted order.
 type object = map[string]any
 
+// Site describes how the routes are served.
+type Site struct {
+	Prefix  string // the path under which the routes are served, such as "/api", or "" for the root
+	Bearer  bool   // callers send a token
+	Batches bool   // the methods take batches
+}
+
 // Document returns the document for the methods and public feeds of the given kinds, without their
-// internal methods. If bearer is true, the document says that callers send a token. The prefix is
-// the path under which the routes are served, such as "/api", or "" for the root.
-func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
+// internal methods.
+func Document(apis []kind.API, site Site) ([]byte, error) {
 	b := builder{paths: object{}}
 	anyError := b.set.Define("quern.Error", "quern.Error", schema.Reply, func() *schema.Schema { return errorBody(nil) })
 	components := object{"responses": object{"Error": errorResponse("The call was refused or has failed.", anyError)}}
@@ -34,6 +40,9 @@ func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
 			b.addFeed(api.Name, f)
 		}
 	}
+	if site.Batches && len(b.paths) > 0 {
+		b.addBatch()
+	}
 	b.addQueries(apis)
 	components["schemas"] = b.set.Named
 	document := object{
@@ -42,10 +51,10 @@ func Document(apis []kind.API, bearer bool, prefix string) ([]byte, error) {
 		"paths":      b.paths,
 		"components": components,
 	}
-	if prefix != "" { // clients append each path to the URL, so "/" or "." would give them two slashes
-		document["servers"] = []object{{"url": prefix}}
+	if site.Prefix != "" { // clients append each path to the URL, so "/" or "." would give them two slashes
+		document["servers"] = []object{{"url": site.Prefix}}
 	}
-	if bearer {
+	if site.Bearer {
 		components["securitySchemes"] = object{"token": object{"type": "http", "scheme": "bearer"}}
 		// The empty requirement stands for anonymous callers and for client certificates.
 		document["security"] = []object{{"token": []string{}}, {}}

@@ -237,7 +237,7 @@ func TestDocument(t *testing.T) {
 			{Name: "Credit", Write: true, Internal: true, Request: reflect.TypeFor[Extra](), Reply: base},
 		},
 		Feeds: []kind.PublicFeed{{Name: "lines", Value: reflect.TypeFor[tree]()}},
-	}}, false, "")
+	}}, Site{})
 	var document struct {
 		Servers    []any
 		Paths      map[string]map[string]struct{ OperationID string }

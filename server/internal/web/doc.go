@@ -7,5 +7,8 @@
 // treated as JSON only if its Content-Type says so. A body with a content type that any web page
 // could send, such as a form, is rejected with status 415.
 //
+// A batcher stands in front of the routes, or of a program's whole site, and turns a batch of calls into ordinary
+// requests.
+//
 // Every watch writes through a responseStream, which ends the response of a client that stops reading.
 package web

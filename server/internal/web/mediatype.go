@@ -11,6 +11,10 @@ import (
 // jsonType is the media type of JSON.
 const jsonType = "application/json"
 
+// errNoBatches refuses a batch that has passed a program's middleware as one request.
+var errNoBatches = failure.New(failure.InvalidField,
+	"this server takes no batches; send each call alone, or wrap the program's whole handler in quern.Batches")
+
 // typed rejects a request with an explanatory error if the request is not a POST or has a content
 // type that Connect does not serve. Any web page can send a body with no content type or a form
 // content type to any address without a CORS preflight, so JSON must be declared explicitly.
@@ -26,6 +30,8 @@ func typed(service http.Handler) http.Handler {
 				w.Header().Set("Allow", http.MethodPost)
 			}
 			writeError(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
+		case isBatch(r):
+			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, connectFailure(errNoBatches))
 		case !served(r.Header):
 			w.Header().Set("Accept-Post", jsonType)
 			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)

@@ -9,9 +9,12 @@ import (
 	"github.com/quern-io/quern/internal/openapi"
 )
 
+const openAPIPath = "/openapi.json"
+
 // serveOpenAPI serves the document of the methods and feeds that the caller may use.
 func (rt *Routes) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
-	document, err := openapi.Document(rt.cfg.Control.VisibleAPIs(r.Context(), rt.cfg.APIs), rt.cfg.Control.Access != nil, pathPrefix(r))
+	site := openapi.Site{Prefix: pathPrefix(r), Bearer: rt.cfg.Control.Access != nil, Batches: r.Context().Value(batcherKey{}) != nil}
+	document, err := openapi.Document(rt.cfg.Control.VisibleAPIs(r.Context(), rt.cfg.APIs), site)
 	if err != nil {
 		writeText(w, http.StatusInternalServerError, err.Error())
 		return

@@ -99,18 +99,12 @@ func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, er
 	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {
 		return nil, failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxJSONBytes))
-	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-		return nil, admit.TooLarge(maxJSONBytes)
+	body, refused := readBody(w, r, maxJSONBytes)
+	if refused != nil {
+		return nil, refused
 	}
-	if counted, ok := r.Body.(*countedBody); ok && counted.refused != nil {
-		return nil, counted.refused
-	}
-	if err == nil {
-		err = decodeStrictly(body, in)
-	}
-	if err != nil {
-		return nil, failure.New(failure.InvalidField, "cannot read the request: %.200v", err.Error())
+	if err := decodeStrictly(body, in); err != nil {
+		return nil, unreadable(err)
 	}
 	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
 		r.Header.Set("Idempotency-Key", rand.Text())
@@ -120,6 +114,25 @@ func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, er
 		return nil, err
 	}
 	return json.Marshal(out)
+}
+
+// readBody reads the body of a request that withMemory has admitted.
+func readBody(w http.ResponseWriter, r *http.Request, maxBytes int) ([]byte, *failure.Error) {
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(maxBytes)))
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
+		return nil, admit.TooLarge(maxBytes)
+	}
+	if counted, ok := r.Body.(*countedBody); ok && counted.refused != nil {
+		return nil, counted.refused
+	}
+	if err != nil {
+		return nil, unreadable(err)
+	}
+	return body, nil
+}
+
+func unreadable(err error) *failure.Error {
+	return failure.New(failure.InvalidField, "cannot read the request: %.200v", err.Error())
 }
 
 // decodeStrictly decodes one JSON value that has no unknown fields, and no null in place of a number. An empty

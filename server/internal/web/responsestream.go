@@ -53,10 +53,7 @@ type responseStream struct {
 // streamResponse returns the context and the writer with which to serve a watch. A timeout of 0 means
 // no limit. The caller must call finish before its handler returns.
 func (rt *Routes) streamResponse(w http.ResponseWriter, r *http.Request, timeout time.Duration) (context.Context, *responseStream) {
-	h := w.Header()
-	h.Set("Cache-Control", "no-store")
-	h.Add("Cache-Control", "no-transform") // a proxy that compresses would hold events back
-	h.Set("X-Accel-Buffering", "no")       // and so would nginx
+	forbidBuffering(w.Header())
 	ctx, release := r.Context(), func() {}
 	if logins := rt.cfg.Control.Logins; logins != nil {
 		ctx, release = logins.Begin(ctx, rt.cfg.Closed || hasLogin(r))
@@ -65,6 +62,13 @@ func (rt *Routes) streamResponse(w http.ResponseWriter, r *http.Request, timeout
 	s := &responseStream{ResponseWriter: w, cfg: &rt.cfg, body: r.Body, cancel: cancel, release: release, gaps: flushGaps(w), timeout: timeout}
 	s.timer = time.AfterFunc(math.MaxInt64, s.interrupt)
 	return admit.OnWatch(ctx, s.begin), s
+}
+
+// forbidBuffering asks proxies to pass on each part of a response at once.
+func forbidBuffering(h http.Header) {
+	h.Set("Cache-Control", "no-store")
+	h.Add("Cache-Control", "no-transform") // a proxy that compresses would delay the parts
+	h.Set("X-Accel-Buffering", "no")       // and so would nginx
 }
 
 // hasLogin reports whether a program's middleware may have admitted a request because of who has sent it.

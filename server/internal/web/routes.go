@@ -70,7 +70,7 @@ func New(cfg Config) *Routes {
 	for _, name := range jsonNames {
 		rt.options = append(rt.options, connect.WithCodec(jsonCodec{name}))
 	}
-	rt.mux.Handle("GET /openapi.json", rt.needs(access.Known, rt.serveOpenAPI))
+	rt.mux.Handle("GET "+openAPIPath, rt.needs(access.Known, rt.serveOpenAPI))
 	events := rt.endpoint(eventsMethod)
 	rt.mux.HandleFunc("POST /views", func(w http.ResponseWriter, r *http.Request) { rt.serveViews(events, w, r) })
 	rt.addModule()

@@ -18,6 +18,7 @@ var bounds = []struct {
 	{"entries in the metadata of a call", "internal/callinfo", "MaxMetaEntries", count, "`LIMIT`"},
 	{"name of a user", "internal/callinfo", "MaxUserBytes", size, "`LIMIT`"},
 	{"request", "server", "defaultMaxMessageBytes", size, "`LIMIT`"},
+	{"calls in one [batch over HTTP](http.md#batches)", "internal/wire", "MaxHTTPCalls", count, "`LIMIT`"},
 	{"value of a map entry", "grains", "MaxValueBytes", size, "`LIMIT`"},
 	{"state of a grain of your own kind", "grains", "MaxStateBytes", size, "`LIMIT`"},
 	{"key of a table's entry", "internal/kind", "MaxEntryKey", size, "`LIMIT`"},

@@ -11,6 +11,9 @@ const carrierLimit = 3_000; // a tab that is silent for longer loses its guests
 const staleLimit = 3_500; // a view that may be further behind is not live
 const lagLimit = 10_000; // a connection that is further behind is replaced
 const maxViews = 256; // of one connection; the node would refuse them all
+const maxBatchCalls = 256;
+const maxBatchLength = 60_000; // in characters; the node gives larger bodies less of its memory
+const longestBatchPause = 300_000;
 const nodeDetails = ["code", "outcome", "shard", "node", "addr", "epoch"];
 
 export class QuernError extends Error {
@@ -23,7 +26,7 @@ export class QuernError extends Error {
   }
 }
 
-export function connect(base = new URL(".", import.meta.url), { headers = {}, credentials, parse = parseExactly, timeout = 60_000, onStatus } = {}) {
+export function connect(base = new URL(".", import.meta.url), { headers = {}, credentials, parse = parseExactly, timeout = 60_000, batch = true, onStatus } = {}) {
   const root = String(new URL(base, globalThis.location?.href)).replace(/\/?$/, "/");
 
   // A page may change its headers at any time, and with them its user. So each call and each connection
@@ -41,21 +44,28 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     send: (login, body, signal) => send(new URL("views", root), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
   });
 
+  const batches = new Batches((path, login, body, signal) =>
+    send(`${path}?keyed=writes`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
+
   // args holds the request and the options. If the caller has passed neither, the body is empty.
   async function exchange(path, isMethod, args) {
     const [request, { idempotencyKey = randomID(), signal = AbortSignal.timeout(timeout) } = {}] = args;
     // Invalid arguments must throw here, or they would be retried like a lost connection.
     const url = new URL(path, root);
     const body = args.length === 0 ? undefined : stringifyExactly(request);
-    const all = headersOf(currentLogin(), { "Idempotency-Key": nameOf(idempotencyKey, "the idempotency key") });
+    const login = currentLogin();
+    const all = headersOf(login, { "Idempotency-Key": nameOf(idempotencyKey, "the idempotency key") });
     if (all["idempotency-key"] === "") throw new TypeError("the idempotency key is empty");
     signal.throwIfAborted();
     let mayHaveRun = false;
     for (let failures = 0; ; failures++) {
       let response, text, problem;
       try {
-        response = await send(url, all, body, AbortSignal.any([signal, AbortSignal.timeout(attemptTimeout)]));
-        text = await response.text();
+        if (batch && isMethod && failures === 0) {
+          ({ response, text, mayHaveRun = false } = await batches.add(url, login, all["idempotency-key"], body, signal));
+        }
+        response ??= await send(url, all, body, AbortSignal.any([signal, AbortSignal.timeout(attemptTimeout)]));
+        text ??= await response.text();
       } catch (error) {
         problem = unreachable(error);
       }
@@ -106,6 +116,129 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   };
 }
 
+// Batches.
+
+// A browser delays the timers of a hidden page, so there a turn ends with the running script.
+const afterTurn = (!globalThis.document && globalThis.setImmediate) || globalThis.queueMicrotask;
+
+// Batches sends the calls of one turn of the event loop together if they have the same method and login. Only
+// the first try of a call joins a batch, so a server or a proxy that cannot handle batches fails no call.
+class Batches {
+  #send;
+  #open = new Map(); // the batches that calls can join, by path and login
+  #pauses = new Map(); // for each path whose last batch has failed: how often, and until when its calls go alone
+
+  constructor(send) {
+    this.#send = send;
+  }
+
+  // add returns { response, text } like a single request, and throws if the result is lost. Without a response,
+  // the caller must send the call alone, and mayHaveRun tells whether it may have run already.
+  add(url, login, idempotencyKey, body, signal) {
+    const [path] = url.href.split("?");
+    const key = url.searchParams.get("key");
+    const fits = /^[ -~]+$/.test(idempotencyKey) && !key.includes("\ufffd"); // other keys could change on their way
+    if (!fits || this.#isPaused(path)) return {};
+    const json = `{"key":${JSON.stringify(key)},"idempotencyKey":${JSON.stringify(idempotencyKey)}${body ? `,"request":${body}` : ""}}`;
+    if (json.length > maxBatchLength) return {};
+
+    const name = `${path} ${login}`;
+    let batch = this.#open.get(name);
+    if (!batch || batch.calls.length === maxBatchCalls || batch.length + json.length > maxBatchLength) {
+      batch = { path, login, calls: [], length: 0 };
+      this.#open.set(name, batch);
+      afterTurn(() => {
+        this.#open.delete(name);
+        this.#run(batch);
+      });
+    }
+    batch.length += json.length + 1;
+    return new Promise((resolve, reject) => batch.calls.push({ json, signal, resolve, reject }));
+  }
+
+  async #run({ path, login, calls }) {
+    const wanted = calls.filter(({ signal }) => !signal.aborted);
+    const sent = wanted.length > 1 ? wanted : [];
+    for (const call of calls) if (call.signal.aborted || sent.length === 0) call.resolve({});
+    if (sent.length === 0) return;
+
+    const waiting = new Map(sent.entries()); // the calls without a result, by position
+    const connection = new AbortController();
+    for (const [position, call] of waiting) {
+      call.signal = AbortSignal.any([call.signal]); // Node.js warns if one signal has many listeners
+      call.signal.onabort = () => {
+        take(waiting, position).reject(call.signal.reason);
+        if (waiting.size === 0) connection.abort();
+      };
+    }
+    const timer = setTimeout(() => connection.abort(), attemptTimeout);
+    let lost = new Error("the batch has ended without a result for this call");
+    try {
+      const response = await this.#send(path, login, `[${sent.map(({ json }) => json)}]`, connection.signal);
+      if (response.ok && response.headers.get("Content-Type")?.startsWith("application/x-ndjson")) {
+        this.#pauses.delete(path);
+        await readResults(response, waiting);
+      } else {
+        const outcome = this.#refused(path, response, await response.text());
+        for (const position of waiting.keys()) take(waiting, position).resolve(outcome);
+      }
+    } catch (error) {
+      lost = error;
+      if (!connection.signal.aborted) this.#pause(path);
+      connection.abort();
+    }
+    clearTimeout(timer);
+    for (const position of waiting.keys()) take(waiting, position).reject(lost);
+  }
+
+  // refused returns what add returns for each call of a batch whose response has no results.
+  #refused(path, response, text) {
+    const problem = response.ok ? { outcome: "unknown" } : problemOf(response, text);
+    const isBusy = problem.retry && (problem.reason || response.status === 429); // single requests would add to the load
+    if (!isBusy) this.#pause(path);
+    return problem.retry ? { response, text } : { mayHaveRun: problem.outcome === "unknown" };
+  }
+
+  #isPaused(path) {
+    return Date.now() < this.#pauses.get(path)?.until;
+  }
+
+  // pause lasts longer after each failure. It ends, because the server may be upgraded.
+  #pause(path) {
+    if (this.#isPaused(path)) return;
+    const failures = this.#pauses.get(path)?.failures ?? 0;
+    this.#pauses.set(path, { failures: failures + 1, until: Date.now() + Math.min(1000 * 4 ** failures, longestBatchPause) });
+  }
+}
+
+// take removes a call from those that wait for a result, and returns it.
+function take(waiting, position) {
+  const call = waiting.get(position);
+  waiting.delete(position);
+  if (call) call.signal.onabort = null;
+  return call;
+}
+
+// readResults passes each line of a batch's response to its call as soon as it arrives.
+async function readResults(response, waiting) {
+  const reader = response.body.getReader();
+  const decoder = new TextDecoder();
+  for (let rest = ""; ; ) {
+    const { value, done } = await reader.read();
+    if (done) return;
+    const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
+    rest = lines.pop();
+    for (const line of lines) {
+      // The body comes last. It is cut out instead of decoded, which would round its numbers.
+      const at = line.indexOf(`,"body":`);
+      const { call, status, headers = {}, text = line.slice(at + `,"body":`.length, -1) } = JSON.parse(at < 0 ? line : `${line.slice(0, at)}}`);
+      const isRedirect = status >= 300 && status < 400; // only fetch can follow it
+      const own = { ok: status < 300, status, headers: new Map(Object.entries(headers)) };
+      take(waiting, call)?.resolve(isRedirect ? { mayHaveRun: true } : { response: own, text });
+    }
+  }
+}
+
 // Keys and values. JavaScript turns anything into a string and nearly anything into JSON, so a page's
 // mistake would reach a grain as a valid key or as zero.
 
@@ -138,22 +271,26 @@ const isLarge = (n) => Math.abs(n) > Number.MAX_SAFE_INTEGER && Math.abs(n) <= 2
 // stringifyExactly is like JSON.stringify, but writes a BigInt as a number, and throws instead of changing a value.
 // An undefined request becomes {}, which suits a struct. The node would take an empty body for the number 0 too.
 function stringifyExactly(request = {}) {
-  const mark = randomID();
+  let mark; // stands before each BigInt
   const text = JSON.stringify(request, function (name, value) {
     const refuse = (problem) => {
       throw new TypeError(`${name === "" ? "the request" : `${JSON.stringify(name)} in the request`} ${problem}`);
     };
-    if (typeof value === "bigint") return mark + value;
+    if (typeof value === "bigint") {
+      mark ??= randomID();
+      return mark + value;
+    }
     if (typeof value === "number" && !Number.isFinite(value)) refuse(`is ${value}, which JSON cannot hold`);
     if (typeof value === "number" && mayBeRounded(value)) refuse(`is ${value}, which may have been rounded; pass a BigInt`);
     if (value === undefined && Array.isArray(this)) refuse("is undefined");
     if (value === null && this[name] instanceof Date) refuse("is an invalid date");
-    const isOpaque = [Map, Set, Promise, globalThis.FormData, URLSearchParams].some((type) => type && value instanceof type);
+    const isOpaque = typeof value === "object" && [Map, Set, Promise, globalThis.FormData, URLSearchParams].some((type) => type && value instanceof type);
     if (isOpaque) refuse(`is a ${value.constructor.name}, which JSON would leave empty`);
     if (name === "" && ["function", "symbol"].includes(typeof value)) refuse(`is a ${typeof value}`);
     return value;
   });
-  return text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+  if (text === undefined) throw new TypeError("the request has no JSON");
+  return mark ? text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1") : text;
 }
 
 const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
@@ -664,8 +801,10 @@ function notify(callback, value) {
   }
 }
 
+const hexDigits = Array.from({ length: 256 }, (_, b) => b.toString(16).padStart(2, "0"));
+
 function hex(bytes) {
-  return Array.from(new Uint8Array(bytes), (b) => b.toString(16).padStart(2, "0")).join("");
+  return new Uint8Array(bytes).reduce((text, b) => text + hexDigits[b], "");
 }
 
 // crypto.randomUUID exists only on secure pages.

@@ -1,0 +1,32 @@
+//go:build system || long
+
+package web
+
+import (
+	"os"
+	"testing"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+)
+
+// withModule returns a project that has the JavaScript module and the files in testdata.
+func withModule(t *testing.T) testservice.Project {
+	t.Helper()
+	js := testservice.TypeScript(t)
+	for _, dir := range []string{"testdata", "../../../server/internal/web/module"} {
+		if err := os.CopyFS(js.Dir, os.DirFS(dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.WriteFile(js.Dir+"/package.json", []byte(`{"type":"module"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return js
+}
+
+func TestModuleBatches(t *testing.T) {
+	t.Parallel()
+	batching, plain := serveSite(t, quern.Batches(ownBoards(t))), serveSite(t, ownBoards(t))
+	withModule(t).Run(t, "batches.js", batching.URL+"/api", plain.URL+"/api")
+}

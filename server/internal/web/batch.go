@@ -1,0 +1,204 @@
+package web
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
+)
+
+// A batch is a POST to the path of a method that holds many calls of that method. Each call becomes an ordinary
+// request with the batch's path and headers, and goes to the handler that would serve it alone. So nothing
+// behind the batcher knows of batches, and nothing before it sees a path other than that of the calls.
+
+const (
+	// callBytes is the memory of a call's goroutine and of a small result. The handler counts the call's request.
+	callBytes = 8 << 10
+	// headerBytes is the memory of a header's value in the copy of a request, which shares the text.
+	headerBytes = 96
+	// gatherFor is how long a result waits for others, so that they share a write. Their callers then also send
+	// their next calls together.
+	gatherFor = 2 * time.Millisecond
+)
+
+// batcher is a handler that splits batches into requests for next. It passes on all other requests.
+type batcher struct {
+	next      http.Handler
+	memory    *listen.Memory // may be nil
+	connBytes int64          // see Routes.counted
+	maxBytes  int
+}
+
+// batcherKey marks the context of a request for the OpenAPI document that has passed a batcher.
+type batcherKey struct{}
+
+// Batches splits the batches for a program's own server. They count against the memory, which may be nil.
+func Batches(next http.Handler, memory *listen.Memory) http.Handler {
+	return &batcher{next: next, memory: memory, connBytes: listen.ConnBytes, maxBytes: maxJSONBytes}
+}
+
+// ServeHTTP implements http.Handler.
+func (b *batcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch {
+	case isBatch(r):
+		if refused := b.admit(w, r); refused != nil {
+			writeError(w, r, connectFailure(refused))
+		}
+	case strings.HasSuffix(r.URL.Path, openAPIPath):
+		b.next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), batcherKey{}, true)))
+	default:
+		b.next.ServeHTTP(w, r)
+	}
+}
+
+// isBatch reports whether a request is a batch for a path that ends with /Kind/Method. A page of another origin
+// can send the content type only with the approval of CORS.
+func isBatch(r *http.Request) bool {
+	mediaType, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
+	if r.Method != http.MethodPost || !strings.EqualFold(strings.TrimSpace(mediaType), wire.BatchType) {
+		return false
+	}
+	method := max(0, strings.LastIndex(r.URL.Path, "/"))
+	kind := max(0, strings.LastIndex(r.URL.Path[:method], "/"))
+	return isOwnKind(r.URL.Path[kind:])
+}
+
+// admit serves a batch while it has memory for the body, or returns the reason why none of its calls has run.
+func (b *batcher) admit(w http.ResponseWriter, r *http.Request) *failure.Error {
+	if r.ContentLength > int64(b.maxBytes) {
+		w.Header().Set("Connection", "close") // the body stays unread
+		return admit.TooLarge(b.maxBytes)
+	}
+	return withMemory(w, r, b.memory, listen.Call, b.connBytes, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if refused := b.serve(w, r); refused != nil {
+			writeError(w, r, connectFailure(refused))
+		}
+	}))
+}
+
+// serve runs the calls of a batch and sends their results, or returns the reason why none has run.
+func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
+	calls, refused := readCalls(w, r, b.maxBytes)
+	if refused != nil {
+		return refused
+	}
+	taken := int64(len(calls)) * bytesOfCall(r)
+	if refused := b.memory.Take(listen.Call, taken); refused != nil {
+		return refused
+	}
+	defer b.memory.Release(taken)
+
+	finished := make(chan *result, len(calls))
+	var started atomic.Int32 // makes the calls start in their order, whichever goroutine runs first
+	for range calls {
+		go func() {
+			index := int(started.Add(1)) - 1
+			b.run(r, index, &calls[index], finished)
+		}()
+	}
+	if aborted := sendResults(w, finished, len(calls)); aborted != nil {
+		panic(aborted) //nolint:forbidigo // net/http must handle it like the panic of a single request
+	}
+	return nil
+}
+
+// bytesOfCall returns the memory that each call of a batch takes. The call has two copies of the query.
+func bytesOfCall(batch *http.Request) int64 {
+	size := callBytes + 2*len(batch.URL.RawQuery) + len(batch.URL.Path)
+	for _, values := range batch.Header {
+		size += headerBytes * len(values)
+	}
+	return int64(size)
+}
+
+// run serves one call, and always sends a result to finished.
+func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *result) {
+	out := &result{header: http.Header{}, memory: b.memory, aborted: http.ErrAbortHandler}
+	defer func() {
+		if p := recover(); p != nil && p != http.ErrAbortHandler { //nolint:errorlint // net/http compares in the same way
+			out.aborted = fmt.Sprintf("%v\n%s", p, debug.Stack())
+		}
+		finished <- out
+	}()
+	r := c.request(batch)
+	if wrong := c.check(); wrong != nil {
+		writeError(out, r, connectFailure(wrong))
+	} else {
+		b.next.ServeHTTP(out, r)
+	}
+	if out.dropped != nil {
+		lost := failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", out.dropped.Message)
+		out.reset()
+		writeError(out, c.request(batch), connectFailure(lost))
+	}
+	out.encode(index)
+	out.aborted = nil
+}
+
+// sendResults writes n results as they finish. It waits for all of them, even if the client has gone. If a
+// handler has not returned, sendResults returns the value with which to panic.
+func sendResults(w http.ResponseWriter, finished <-chan *result, n int) (aborted any) {
+	for remaining := n; remaining > 0; {
+		together := gather(finished, remaining)
+		if remaining == n {
+			setBatchHeaders(w.Header(), together)
+		}
+		remaining -= len(together)
+		for _, one := range together {
+			if one.aborted != nil {
+				aborted = one.aborted
+			}
+			_, _ = w.Write(one.line) // fails only if the client has gone
+			one.reset()
+		}
+		if remaining > 0 || aborted != nil {
+			_ = http.NewResponseController(w).Flush() // if a middleware hides Flush, the results arrive at the end
+		}
+	}
+	return aborted
+}
+
+// gather waits for one result, and then collects those that finish within gatherFor, up to n in all.
+func gather(finished <-chan *result, n int) []*result {
+	together := append(make([]*result, 0, n), <-finished)
+	timer := time.NewTimer(gatherFor)
+	defer timer.Stop()
+	for len(together) < n {
+		select {
+		case one := <-finished:
+			together = append(together, one)
+		case <-timer.C:
+			return together
+		}
+	}
+	return together
+}
+
+// setBatchHeaders sets the headers of a batch's response. They include the headers of the first results on
+// which a browser acts by itself. Cookies must never go into the body, where scripts could read them.
+func setBatchHeaders(h http.Header, first []*result) {
+	for _, one := range first {
+		for name, values := range one.header {
+			if name != "Set-Cookie" && name != "Vary" && !strings.HasPrefix(name, "Access-Control-") {
+				continue
+			}
+			for _, value := range values {
+				if !slices.Contains(h[name], value) {
+					h[name] = append(h[name], value)
+				}
+			}
+		}
+	}
+	h.Set("Content-Type", wire.ResultsType)
+	h.Set("X-Content-Type-Options", "nosniff")
+	forbidBuffering(h)
+}

@@ -1,0 +1,203 @@
+package web
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/listen"
+)
+
+// This file turns the elements of a batch into requests, and their responses into lines of JSON.
+
+// call is an element of a batch.
+type call struct {
+	Key            string          `json:"key"`
+	IdempotencyKey string          `json:"idempotencyKey"`
+	Request        json.RawMessage `json:"request"`
+}
+
+// readCalls reads the body of a batch.
+func readCalls(w http.ResponseWriter, r *http.Request, maxBytes int) ([]call, *failure.Error) {
+	if r.Header.Get(wire.HeaderIdempotencyKey) != "" {
+		return nil, failure.New(failure.InvalidField, "a batch has no header Idempotency-Key; give each call its own idempotencyKey")
+	}
+	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
+		return nil, failure.New(failure.InvalidField, "a batch cannot be compressed, but has the Content-Encoding %.40q", encoding)
+	}
+	body, refused := readBody(w, r, maxBytes)
+	if refused != nil {
+		return nil, refused
+	}
+	calls, err := decodeCalls(body)
+	switch {
+	case err != nil:
+		return nil, failure.New(failure.InvalidField, `a batch must be [{"key":…,"idempotencyKey":…,"request":…},…]: %.200v`, err.Error())
+	case len(calls) == 0:
+		return nil, failure.New(failure.InvalidField, "the batch has no calls")
+	case len(calls) > wire.MaxHTTPCalls:
+		return nil, failure.New(failure.Limit, "too many calls in a batch: limit %d", wire.MaxHTTPCalls)
+	default:
+		return calls, nil
+	}
+}
+
+// decodeCalls stops at the first call beyond the limit, because tiny calls take more memory than their JSON.
+func decodeCalls(body []byte) (calls []call, err error) {
+	body, err = textfile.UTF8(body)
+	if err != nil {
+		return nil, err
+	}
+	in := json.NewDecoder(bytes.NewReader(body))
+	in.DisallowUnknownFields() // a misspelled idempotency key would let a retry be applied twice
+	if first, _ := in.Token(); first != json.Delim('[') {
+		return nil, errors.New("the body is not an array")
+	}
+	for in.More() {
+		var c call
+		if err := in.Decode(&c); err != nil {
+			return nil, fmt.Errorf("call %d: %w", len(calls), err)
+		}
+		calls = append(calls, c)
+		if len(calls) > wire.MaxHTTPCalls {
+			return calls, nil
+		}
+	}
+	if last, _ := in.Token(); last != json.Delim(']') {
+		return nil, errors.New("the array has no end")
+	}
+	if len(bytes.TrimSpace(body[in.InputOffset():])) > 0 {
+		return nil, errors.New("the array is followed by more text")
+	}
+	return calls, nil
+}
+
+// check refuses the keys that could differ from those of the same call if it is repeated alone.
+func (c *call) check() *failure.Error {
+	if strings.ContainsRune(c.Key, utf8.RuneError) {
+		return failure.New(failure.InvalidKey, "a key in a batch cannot have U+FFFD, which also stands for invalid text; send this call alone")
+	}
+	unprintable := func(r rune) bool { return r < ' ' || r > '~' }
+	if strings.ContainsFunc(c.IdempotencyKey, unprintable) || strings.TrimSpace(c.IdempotencyKey) != c.IdempotencyKey {
+		return failure.New(failure.InvalidField, "an idempotency key in a batch must be printable ASCII, without a space at either end")
+	}
+	return nil
+}
+
+// request returns the request with which a client would make the call alone. If the batch names a key too,
+// the request has two, and is refused for that.
+func (c *call) request(batch *http.Request) *http.Request {
+	r := batch.Clone(batch.Context())
+	r.URL.RawQuery = "key=" + url.QueryEscape(c.Key)
+	if batch.URL.RawQuery != "" {
+		r.URL.RawQuery += "&" + batch.URL.RawQuery
+	}
+	path, _, _ := strings.Cut(batch.RequestURI, "?")
+	r.RequestURI = path + "?" + r.URL.RawQuery
+	r.Form, r.PostForm = nil, nil
+
+	r.Body = io.NopCloser(bytes.NewReader(c.Request))
+	r.ContentLength = int64(len(c.Request))
+	r.TransferEncoding = nil
+	r.Header.Set("Content-Length", strconv.Itoa(len(c.Request)))
+	r.Header.Set("Content-Type", jsonType)
+	r.Header.Del("Accept-Encoding")
+	r.Header.Del("Expect")
+	if c.IdempotencyKey != "" {
+		r.Header.Set(wire.HeaderIdempotencyKey, c.IdempotencyKey)
+	}
+	return r
+}
+
+// smallResult is the size up to which callBytes covers a response.
+const smallResult = 2 << 10
+
+// resultHeaders are the headers of a response that its line repeats.
+var resultHeaders = []string{"Retry-After", "Location", httpCookies}
+
+// result is the http.ResponseWriter of a call. It has no method Flush, so that a stream ends instead of
+// filling it. It belongs to the call's goroutine until the call has finished.
+type result struct {
+	header http.Header
+	status int
+	body   []byte
+
+	memory *listen.Memory
+	taken  int64
+	// dropped is set if there was no memory for the body.
+	dropped *failure.Error
+
+	// Once the call has finished, exactly one of these is set. aborted is the value with which to panic.
+	line    []byte
+	aborted any
+}
+
+// Header implements http.ResponseWriter.
+func (res *result) Header() http.Header { return res.header }
+
+// WriteHeader implements http.ResponseWriter.
+func (res *result) WriteHeader(status int) {
+	if res.status == 0 && status >= http.StatusOK {
+		res.status = status
+	}
+}
+
+// Write implements http.ResponseWriter.
+func (res *result) Write(p []byte) (int, error) {
+	res.WriteHeader(http.StatusOK)
+	if size := int64(len(res.body) + len(p)); size > smallResult && res.dropped == nil {
+		needed := bodyCopies*size - res.taken
+		res.dropped = res.memory.Take(listen.Call.ForBody(size), needed)
+		if res.dropped == nil {
+			res.taken += needed
+		}
+	}
+	if res.dropped != nil {
+		return 0, res.dropped
+	}
+	res.body = append(res.body, p...)
+	return len(p), nil
+}
+
+// reset discards the response, and frees its memory. It keeps the headers.
+func (res *result) reset() {
+	res.memory.Release(res.taken)
+	*res = result{header: res.header, memory: res.memory, aborted: res.aborted}
+}
+
+// encode replaces the body by the line for the call with the given index. A body that is JSON comes last, so
+// that a client can cut it out without decoding its numbers.
+func (res *result) encode(index int) {
+	line := bytes.NewBuffer(make([]byte, 0, len(res.body)+64))
+	fmt.Fprintf(line, `{"call":%d,"status":%d`, index, cmp.Or(res.status, http.StatusOK))
+	headers := map[string]string{}
+	for _, name := range resultHeaders {
+		if value := res.header.Get(name); value != "" {
+			headers[name] = value
+		}
+	}
+	if len(headers) > 0 {
+		encoded, _ := json.Marshal(headers) // has only strings
+		fmt.Fprintf(line, `,"headers":%s`, encoded)
+	}
+	head := line.Len()
+	line.WriteString(`,"body":`)
+	if err := json.Compact(line, res.body); err != nil {
+		text, _ := json.Marshal(string(res.body)) // is a string
+		line.Truncate(head)
+		fmt.Fprintf(line, `,"text":%s`, text)
+	}
+	line.WriteString("}\n")
+	res.line, res.body = line.Bytes(), nil
+}
