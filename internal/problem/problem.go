@@ -86,6 +86,10 @@ type List struct {
 	mu sync.Mutex
 	// known is keyed by the message of a recent problem, and by the name or the text of a lasting one.
 	known map[string]occurrence
+	// leftOut counts the records of lasting problems for which there was no room, and urgent is set if any
+	// of them was an error.
+	leftOut int
+	urgent  bool
 }
 
 type occurrence struct {
@@ -128,6 +132,13 @@ func (l *List) Current() (all []Problem) {
 			all = append(all, last.Problem)
 		}
 	}
+	if l.leftOut > 0 {
+		all = append(all, Problem{
+			What:   fmt.Sprintf("further problems are only in the node's log: %d", l.leftOut),
+			Remedy: `Search the log for the attribute "remedy".`,
+			Urgent: l.urgent,
+		})
+	}
 	return all
 }
 
@@ -137,13 +148,17 @@ func (l *List) add(message string, p Problem, mark remedy) {
 	if l.known == nil {
 		l.known = make(map[string]occurrence)
 	}
+	_, repeated := l.known[p.What]
 	switch {
 	case !mark.lasting:
 		l.known[message] = occurrence{Problem: p, at: time.Now()}
 	case mark.name != "":
 		l.known[mark.name] = occurrence{Problem: p}
-	case len(l.known) < maxLasting:
+	case repeated || len(l.known) < maxLasting:
 		l.known[p.What] = occurrence{Problem: p}
+	default:
+		l.leftOut++
+		l.urgent = l.urgent || p.Urgent
 	}
 }
 

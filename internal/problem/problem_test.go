@@ -60,3 +60,16 @@ func TestSolved(t *testing.T) {
 		t.Errorf("problems after the end: %+v", got)
 	}
 }
+
+func TestProblemsWithoutRoomAreCounted(t *testing.T) {
+	log, list := problem.Watched(slog.New(slog.DiscardHandler))
+	for i := range 101 {
+		log.Warn("check is off", slog.Int("shard", i), problem.Lasting("Restart."))
+	}
+	log.Warn("check is off", slog.Int("shard", 0), problem.Lasting("Restart."))
+	log.Error("record is damaged", problem.Lasting("Restore it."))
+	got := list.Current()
+	if last := got[len(got)-1]; len(got) != 101 || !strings.HasSuffix(last.What, "log: 2") || !last.Urgent {
+		t.Errorf("the last of %d problems is %+v", len(got), last)
+	}
+}

@@ -42,18 +42,27 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 // namedParked is the number of parked messages that get a finding of their own.
 const namedParked = 5
 
-// parkedFindings names the messages that have crashed nodes.
+// parkedFindings names the messages that have crashed nodes. A node lists only some of its grains, and one
+// message of each, so the number of further messages is a lower bound.
 func parkedFindings(nodes []*quernv1.NodeActivity) (found findings) {
+	const remedy = `Fix the handler, and then run "quern grain retry --all --error CRASHES_NODE".`
+	var unnamed []string // the node of each further message
 	for _, node := range nodes {
 		for _, t := range node.GetTroubles() {
 			why, parked := strings.CutPrefix(t.GetWhy(), actors.ParkedText)
-			if parked && len(found) < namedParked {
-				f := found.add(true, alertMessages, `Fix the handler, and then run "quern grain retry --all --error CRASHES_NODE".`,
-					"a message to %s/%s crashes the node: %s", t.GetKind(), t.GetKey(), why)
+			if parked && len(found) == namedParked {
+				unnamed = append(unnamed, node.GetNode())
+			} else if parked {
+				f := found.add(true, alertMessages, remedy, "a message to %s/%s crashes the node: %s", t.GetKind(), t.GetKey(), why)
 				f.Nodes = []string{node.GetNode()}
 				f.Kind, f.Key = t.GetKind(), t.GetKey()
 			}
 		}
+	}
+	if len(unnamed) > 0 {
+		f := found.add(true, alertMessages, `"quern grain list --stuck" lists them all. `+remedy,
+			"further messages that crash the node: at least %d", len(unnamed))
+		f.Nodes = slices.Compact(unnamed)
 	}
 	return found
 }

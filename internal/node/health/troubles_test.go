@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/quern-io/quern/actors"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -25,5 +26,17 @@ func TestTroublesAreSummed(t *testing.T) {
 	if len(f) != 1 || f[0].GetWhat() != "grains with refused messages that need attention: 301" ||
 		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "old"}) || out.GetTroubledGrains() != 302 {
 		t.Errorf("%d grains are in trouble, and the findings are %v", out.GetTroubledGrains(), f)
+	}
+}
+
+func TestParkedMessagesWithoutANameAreCounted(t *testing.T) {
+	t.Parallel()
+	node := &quernv1.NodeActivity{Node: "n1", Troubles: []*quernv1.MessageTrouble{{Why: "another failure"}}}
+	for range namedParked + 2 {
+		node.Troubles = append(node.Troubles, &quernv1.MessageTrouble{Why: actors.ParkedText})
+	}
+	f := troubleFindings(node)
+	if len(f) != namedParked+1 || f[namedParked].GetWhat() != "further messages that crash the node: at least 2" {
+		t.Errorf("the findings are %v", f)
 	}
 }
