@@ -85,3 +85,31 @@ func (h halfGone) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		op.Err = h.Invoke(ctx, op)
 	}
 }
+
+// TestClearWithoutTheRightToThePrefix uses a node that denies the listing for a removal, as it does if the user may
+// write only some keys with the prefix.
+func TestClearWithoutTheRightToThePrefix(t *testing.T) {
+	t.Parallel()
+	var stdout, stderr strings.Builder
+	node := new(someKeysAllowed)
+	a := &app{stdout: &stdout, stderr: &stderr, out: &output{Writer: &stdout}}
+	a.dial = func(context.Context, string, client.Options) (connection, error) { return node, nil }
+	if err := a.execute(t.Context(), []string{"counter", "clear", "p"}); err != nil || stdout.String() != "1\n" || node.denied != 1 {
+		t.Errorf("after %d denied listings, the command printed %q, and returned %v", node.denied, stdout.String(), err)
+	}
+}
+
+// someKeysAllowed is a node with one key, which the user may remove.
+type someKeysAllowed struct {
+	halfGone
+
+	denied int
+}
+
+func (n *someKeysAllowed) ListKeys(_ context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
+	if in.GetClearing() {
+		n.denied++
+		return nil, failure.New(failure.Denied, "write")
+	}
+	return &quernv1.KeyServiceListResponse{Keys: []*quernv1.ListedKey{{Key: "p2"}}}, nil
+}
