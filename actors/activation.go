@@ -24,7 +24,8 @@ import (
 // Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
 // activation and delivers its result through [activation.post].
 type activation struct {
-	readOnly bool // every turn reads this copy of a block; see screen_readonly.go
+	// Every turn reads these copies of what the screen knows; see screen.update.
+	readOnly, wary bool
 
 	residents     residents
 	gate          gate
@@ -54,7 +55,8 @@ type activation struct {
 	crashes       crashes.Ledger
 	blocks        blocks.Set
 
-	owner *shard
+	owner       *shard
+	errReadOnly error // not nil if readOnly is set
 }
 
 // part is embedded in the parts that use their shard.

@@ -13,8 +13,10 @@ import (
 type Containment struct {
 	Hangs          []Hang
 	CrashingCalls  []CrashingCall
+	CrashLoop      CrashLoop
 	Blocks         []Block
 	ReadOnlyShards int
+	UnknownBlocks  []uint32 // the shards whose record of blocks is damaged
 	// Overload is nil unless the node has been overloaded within the last ten seconds.
 	Overload *Overload
 }
@@ -25,6 +27,9 @@ type Hang = hangs.Report
 // CrashingCall is a call that a shard refuses, because it has crashed nodes.
 type CrashingCall = crashes.Run
 
+// CrashLoop describes shards that keep losing their owners.
+type CrashLoop = crashes.Loop
+
 // Overload describes the calls that a node has shed.
 type Overload = overload.Report
 
@@ -33,16 +38,20 @@ const ParkedText = crashes.ParkedText
 
 // Containment reports on this node and on the shards that it serves.
 func (r *Runtime) Containment() Containment {
-	c := Containment{Hangs: r.hangs.Reports(), CrashingCalls: r.crashes.Convicted(), Overload: r.overload.Report()}
+	c := Containment{Hangs: r.hangs.Reports(), CrashingCalls: r.crashes.Convicted(), CrashLoop: r.crashes.Loop(), Overload: r.overload.Report()}
 	found := make(record.Blocks)
 	for _, s := range r.shards {
 		blocks := &s.published.Load().blocks
 		maps.Copy(found, blocks.Current())
-		if blocks.ReadOnly() {
+		if blocks.Has(record.ReadOnly) {
 			c.ReadOnlyShards++
+		}
+		if blocks.Has(record.Unknown) {
+			c.UnknownBlocks = append(c.UnknownBlocks, s.id)
 		}
 	}
 	delete(found, record.ReadOnly)
+	delete(found, record.Unknown)
 	for b := range found {
 		b.Kind = r.catalog.CurrentName(b.Kind)
 		c.Blocks = append(c.Blocks, b)

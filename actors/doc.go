@@ -92,7 +92,7 @@
 //	            grainFreed
 //	commit      startCommit, encode, onVerdict, committed,     hasChanges
 //	            rollback
-//	call        intercept, turnInDoubt, proceed, rewind, complete
+//	call        intercept, turnInDoubt, admitUserCode, proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
 // invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation

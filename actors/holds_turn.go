@@ -132,7 +132,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		return
 	}
 	if s.readOnly { // a home that has loaded no grain yet may not know
-		c.complete(errReadOnly)
+		c.complete(s.errReadOnly)
 		return
 	}
 	if g.is(held | busy) {

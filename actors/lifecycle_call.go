@@ -16,6 +16,9 @@ func (s *shard) turnInDoubt(g *grain, c *call) {
 	s.crashes.End()
 }
 
+// admitUserCode returns an error if a turn of a user-defined kind must not begin, in a shard that is wary of hangs.
+func (s *shard) admitUserCode(g *grain, c *call) error { return s.screen.admit(g, c) }
+
 // intercept reports whether a feature has queued or failed a call that is about to run the user's handlers.
 func (s *shard) intercept(c *call) bool {
 	return (c.admitted || s.rt.overload.Active()) && processorHost{s.activation}.intercept(c)

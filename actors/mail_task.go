@@ -10,7 +10,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -21,12 +20,6 @@ import (
 // the handler that the kind has bound for the task's results.
 
 const (
-	// A task is delayed like a failed message once the node has crashed during suspectCrashes
-	// consecutive attempts. After maxCrashes such attempts, the task ends. The jitter of the delay
-	// separates the task that causes the crashes from the tasks that were merely running at the same
-	// time.
-	suspectCrashes = 3
-	maxCrashes     = 10
 	// blockedTaskRetry is the delay, in milliseconds, for a task that cannot start because the node's
 	// program lacks the task, or because its grain has more than waitingReplyBytes of replies that it
 	// has not received yet.
@@ -95,7 +88,8 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	}
 	if code == nil { // the node may run an older program
 		if !msg.awaitsMethod() {
-			ml.taskLog(g, msg).Warn("this node's program does not define the task; waiting for a node that does")
+			log := s.taskLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
+			log.Warn("this node's program does not define the task; waiting for a node that does")
 		}
 		msg.Failure = record.FailureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
@@ -103,11 +97,8 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}
-	if state.GetRunning() && !ml.countCrash(g, msg) {
-		return nil
-	}
 	if state.GetCrashes() > 0 {
-		s.mail.logOverdue("retrying a task that was running when a node crashed; if this node crashes now, restart it with --paused", g, msg)
+		s.mail.logOverdue("retrying a task that was running when a node crashed", g, msg)
 	}
 	state.Attempt++
 	state.Running = true
@@ -129,26 +120,17 @@ func (ml *mail) knowsVersions(code kind.Task, msg *message) bool {
 	return err == nil
 }
 
-// countCrash records that a task's last attempt was lost without notice, and reports whether the
-// next attempt may start at once.
-func (ml *mail) countCrash(g *grain, msg *message) bool {
-	s, state := ml.shard, msg.GetTask()
-	state.Crashes++
-	if state.GetCrashes() < suspectCrashes {
-		return true
+// countCrash counts a task's last attempt as lost, unless its end was recorded or this process has survived it.
+func (ml *mail) countCrash(g *grain, msg *message) {
+	state := msg.GetTask()
+	if ml.shard.survived.Take(state.GetTicket(), state.GetAttempt()) {
+		ml.excuseAttempt(g, msg)
 	}
-	err := failure.New(failure.OutcomeUnknown, "the node crashed or failed during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
-	if state.GetCrashes() >= maxCrashes {
-		ml.taskLog(g, msg).Error("task was ended because it may be crashing the node", slog.Any("err", err),
-			problem.Recent("Fix the task, and then start it again."))
-		ml.endTask(g, msg, nil, err)
-		return false
+	if state.GetRunning() {
+		state.Running = false
+		state.Crashes++
+		ml.markChanged(g, msg)
 	}
-	ml.taskLog(g, msg).Error("task is delayed because it may be crashing the node", slog.Any("err", err),
-		problem.Recent(`Fix the task. Until then, "quern grain block KIND/TASK" stops its attempts.`))
-	msg.Failure = record.FailureText(err)
-	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry.Milliseconds(), lastRetry))
-	return false
 }
 
 // excuseAttempt keeps a task's running attempt from being counted as a crash if it never reports a
@@ -236,9 +218,4 @@ func (msg *message) taskResult() *kind.TaskResult {
 		result.Err = record.RefusalOf(state.GetError())
 	}
 	return result
-}
-
-func (ml *mail) taskLog(g *grain, msg *message) *slog.Logger {
-	rt := ml.shard.rt
-	return ml.shard.taskLog(rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
 }

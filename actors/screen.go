@@ -1,6 +1,8 @@
 package actors
 
 import (
+	"cmp"
+
 	"github.com/quern-io/quern/actors/internal/blocks"
 	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/meter"
@@ -20,7 +22,9 @@ type screen struct{ part }
 func (sc *screen) update() {
 	s := sc.shard
 	sc.updateReadOnly()
-	if len(s.blocks.Current()) > 0 || s.rt.hangs.Wary() {
+	s.wary = s.rt.hangs.Wary()
+	s.watchdog.confine(false)
+	if len(s.blocks.Current()) > 0 || s.wary {
 		s.turnArg.Observer = sc
 	} else {
 		s.turnArg.Observer = &s.meter
@@ -33,21 +37,39 @@ func (sc *screen) active() bool { return sc.shard.turnArg.Observer == sc }
 // Starting implements kind.Observer.
 func (sc *screen) Starting(handler int) error {
 	s := sc.shard
+	of, key := s.meter.seriesOf(handler), s.turnArg.Key()
+	var hung error
+	if of.Slow { // its state is decoded and indexed on the shard
+		hung = sc.confine(handlerOf(of), key)
+	} else {
+		s.watchdog.confine(false)
+		hung = s.rt.hangs.Screen(handlerOf(of), key)
+	}
 	if s.turnArg.Ended != nil { // the handler has already run
 		return s.meter.Starting(handler)
 	}
-	of, key := s.meter.seriesOf(handler), s.turnArg.Key()
-	err := s.activation.refuseBlocked(handlerOf(of), key)
-	if err == nil {
-		err = s.rt.hangs.Screen(handlerOf(of), key)
-	}
+	err := cmp.Or(s.activation.refuseBlocked(handlerOf(of), key), hung)
 	if err != nil && err != kind.ErrContained { //nolint:errorlint // Screen returns it bare
 		return err
 	}
 	_ = s.meter.Starting(handler) // never fails
-	if of.Slow {
-		return nil
+	return err
+}
+
+// admit is like Starting for the program's code that a turn runs apart from any declared handler.
+func (sc *screen) admit(g *grain, c *call) error {
+	s := sc.shard
+	if h := s.handlerOf(nil, g, c); h.Unattended(s.turnArg.Message) && !c.finished {
+		return sc.confine(h, g.key)
 	}
+	s.watchdog.confine(false)
+	return nil
+}
+
+// confine returns an error unless code that cannot leave the shard may run, and gives that code its time limit.
+func (sc *screen) confine(h hangs.Handler, key string) error {
+	confined, err := sc.shard.rt.hangs.Confine(h, key)
+	sc.shard.watchdog.confine(confined)
 	return err
 }
 

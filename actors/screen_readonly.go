@@ -1,11 +1,6 @@
 package actors
 
-import (
-	"time"
-
-	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
-)
+import "github.com/quern-io/quern/actors/internal/record"
 
 // A read-only shard has the block record.ReadOnly. It refuses each write at the last moment before the write
 // would take effect, so the commit that stores the block follows every write that the shard will ever
@@ -14,9 +9,6 @@ import (
 // The shard goes on committing what no caller waits for and a restored store would do too: it ends the holds
 // of decided transactions, expires states, builds indexes and keeps sessions.
 
-var errReadOnly = failure.New(failure.ReadOnly,
-	`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
-
 // ReadOnly is the block that makes a shard refuse writes. Once [Runtime.ChangeBlock] has added it, all
 // earlier writes are durable too.
 var ReadOnly = record.ReadOnly
@@ -24,9 +16,9 @@ var ReadOnly = record.ReadOnly
 // updateReadOnly copies the setting into the activation, where turns look for it.
 func (sc *screen) updateReadOnly() {
 	s := sc.shard
-	readOnly := s.blocks.ReadOnly()
-	if s.readOnly && !readOnly {
+	s.errReadOnly = s.blocks.WriteRefusal()
+	if s.readOnly && s.errReadOnly == nil {
 		s.timers.Again() // finds the messages that have waited
 	}
-	s.readOnly = readOnly
+	s.readOnly = s.errReadOnly != nil
 }

@@ -5,6 +5,7 @@ import (
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/failure"
@@ -56,8 +57,7 @@ type lasting struct {
 	screen   screen
 	settlers settlers
 	locals   localValues
-
-	interruptedAttempts interruptedAttempts
+	survived crashes.Survived
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.

@@ -102,7 +102,7 @@ func (r *Runtime) LosePower() {
 			s.waits.failSlow(errPowerLost)
 			s.transactions.endTries(func(c *call) { c.complete(errPowerLost) })
 			s.ownership.reload(errPowerLost)
-			s.interruptedAttempts.lose()
+			s.survived.Lose()
 		})
 	}
 }

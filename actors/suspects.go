@@ -80,3 +80,15 @@ func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) cra
 	}
 	return verdict
 }
+
+// admitAttempt is like admit for a task. If the result is Refuse, the task has left the queue.
+func (sp *suspects) admitAttempt(g *grain, msg *message, c *call) crashes.Verdict {
+	s := sp.shard
+	verdict := s.crashes.BeginAttempt(g.storedAddress(), &msg.MessageRecord)
+	if verdict == crashes.Wait {
+		sp.waiting.add(&s.waiting, c)
+	} else if verdict == crashes.Refuse {
+		s.mail.delayTask(g, msg, msg.GetNextAtMs())
+	}
+	return verdict
+}

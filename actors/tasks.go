@@ -152,7 +152,7 @@ func (ts *tasks) undo(step taskStep) {
 func (ts *tasks) reset() {
 	s := ts.shard
 	for _, a := range ts.attempts {
-		s.interruptedAttempts.add(a, s.rt.cfg.TaskLimit)
+		s.survived.Add(a.run.Ticket, a.run.Attempt, s.rt.cfg.TaskLimit)
 		ts.interrupt(a)
 	}
 }
@@ -177,6 +177,7 @@ func (ts *tasks) forget(a *attempt) {
 	}
 	delete(ts.attempts, a.run.Ticket)
 	ts.count.Add(-1)
+	a.mark.End()
 	if a.inbox != nil {
 		a.inbox.attempts--
 	}
@@ -312,8 +313,8 @@ func (ts *tasks) checkDeadline(a *attempt, now int64) {
 	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
 		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
 	}
-	if now >= a.deadline && !a.context.expired.Load() {
-		a.context.expire()
+	if now >= a.deadline && !a.context.Expired() {
+		a.context.Expire()
 		a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)
 	}
 	if now < a.deadline {
@@ -338,30 +339,6 @@ func (ts *tasks) busy() bool {
 	}
 	return false
 }
-
-// interruptedAttempts holds the numbers of the attempts that ended with their activation, by ticket.
-// It outlives activations, because it proves that those attempts did not crash this process, for
-// example if the shard was reloaded after a commit with an unknown outcome.
-type interruptedAttempts struct{ latest map[uint64]uint32 }
-
-// add records an attempt. The entries of tasks that ended on other nodes are never taken, so add
-// discards all entries once there are twice as many entries as the node has slots.
-func (all *interruptedAttempts) add(a *attempt, slots int) {
-	if all.latest == nil || len(all.latest)/2 >= slots {
-		all.latest = make(map[uint64]uint32)
-	}
-	all.latest[a.run.Ticket] = max(all.latest[a.run.Ticket], a.run.Attempt)
-}
-
-// take removes the entry of a task, and reports whether this process survived the given attempt.
-func (all *interruptedAttempts) take(ticket uint64, attempt uint32) bool {
-	latest, found := all.latest[ticket]
-	delete(all.latest, ticket)
-	return found && latest >= attempt
-}
-
-// lose removes all entries, as a crash of the process would.
-func (all *interruptedAttempts) lose() { all.latest = nil }
 
 // taskLog returns the node's logger with the attributes of a task.
 func (s *shard) taskLog(kindIndex int, key, task string) *slog.Logger {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/actors/internal/workers"
@@ -26,7 +27,7 @@ type attempt struct {
 	task       kind.Task
 	timeout    time.Duration
 	run        kind.TaskRun
-	context    attemptContext
+	context    workers.ExpiringContext
 	line       *slots.Line // the line for which the slot was taken
 	hasSlot    atomic.Bool
 
@@ -46,6 +47,7 @@ type attempt struct {
 	launched time.Duration // when the attempt started, as an offset from clockOrigin
 	// trustedAt is when the earlier crashes of the task are forgotten, by the shard's clock, or 0.
 	trustedAt int64
+	mark      crashes.Extension // empty unless the task is a suspect
 	reply     []byte
 	err       error
 }
@@ -68,28 +70,6 @@ var (
 	errTaskStopping = fmt.Errorf("%w: the node is stopping, and the task will run again (%w)", context.Canceled, failure.Stopping)
 	errTaskMoving   = fmt.Errorf("%w: the shard is moving or reloading, and the task will run again (%w)", context.Canceled, failure.Moving)
 )
-
-// attemptContext is the context of an attempt. Besides its deadline in real time, it ends when the
-// shard's clock reaches the attempt's deadline, because a test may simulate that clock.
-type attemptContext struct {
-	workers.Context
-
-	expired atomic.Bool
-}
-
-// Err implements context.Context.
-func (c *attemptContext) Err() error {
-	err := c.Context.Err()
-	if err != nil && c.expired.Load() {
-		return context.DeadlineExceeded
-	}
-	return err
-}
-
-func (c *attemptContext) expire() {
-	c.expired.Store(true)
-	c.EndWith(context.DeadlineExceeded)
-}
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
 func (ts *tasks) newAttempt(line *slots.Line, kindIndex int, key string, ticket uint64) *attempt {
@@ -144,7 +124,17 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		s.holds.await(g, c)
 		return
 	case ts.mayStart():
-		ts.claim(a, g, msg)
+		s.mail.countCrash(g, msg)
+		switch s.suspects.admitAttempt(g, msg, c) {
+		case crashes.Wait:
+			return
+		case crashes.Refuse:
+			ts.forget(a)
+		case crashes.Proceed:
+			a.mark = s.crashes.Extend()
+			s.crashes.End()
+			ts.claim(a, g, msg)
+		}
 	}
 	c.complete(nil)
 }
@@ -152,9 +142,6 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 // claim gives an attempt its number. The attempt starts when that number is durable.
 func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	s := ts.shard
-	if s.interruptedAttempts.take(a.run.Ticket, msg.GetTask().GetAttempt()) {
-		s.mail.excuseAttempt(g, msg)
-	}
 	a.task = s.mail.beginTaskAttempt(g, msg)
 	if a.task == nil {
 		ts.forget(a)
@@ -225,7 +212,7 @@ func (a *attempt) Work() {
 }
 
 func (a *attempt) overran() bool {
-	return a.context.expired.Load() || time.Since(clockOrigin) >= a.context.Until
+	return a.context.Expired() || time.Since(clockOrigin) >= a.context.Until
 }
 
 func (a *attempt) timedOut(detail string) *failure.Error {

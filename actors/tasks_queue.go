@@ -82,11 +82,14 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 		return
 	}
 	a := ts.newAttempt(line, kindIndex, g.key, msg.GetTask().GetTicket())
-	if ts.inGrace() { // HoldTasks may have just counted the attempts without this one
+	switch {
+	case ts.inGrace(): // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
-		return
+	case msg.GetTask().GetCrashes() > 0: // a suspect needs a call that can wait
+		ts.queueTurn(a)
+	default:
+		ts.claim(a, g, msg)
 	}
-	ts.claim(a, g, msg)
 }
 
 // encodeEntry adds to the commit the records that keep the queue consistent with a task.

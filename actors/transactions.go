@@ -196,7 +196,7 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	s := tx.shard
 	if s.readOnly {
-		c.complete(errReadOnly)
+		c.complete(s.errReadOnly)
 		return
 	}
 	c.epoch, c.wrote = s.ownership.epoch(), true

@@ -32,7 +32,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 		return
 	}
 	if s.readOnly {
-		c.complete(errReadOnly)
+		c.complete(s.errReadOnly)
 		return
 	}
 	if own != nil && tx.mayLackReceipt(t) {

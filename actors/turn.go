@@ -74,7 +74,7 @@ func (s *shard) refuseWrite(g *grain, c *call) error {
 	if declares && names && k.Reads(q.GetMethod()) {
 		return nil
 	}
-	return errReadOnly
+	return s.errReadOnly
 }
 
 // admitOperation reports whether c is an operation that has no result yet and may run. It deals

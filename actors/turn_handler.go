@@ -22,6 +22,11 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.answerForHeld(g, c)
 	}
+	if s.wary && g.kind.detaches {
+		if err := s.admitUserCode(g, c); err != nil {
+			return false, err
+		}
+	}
 	s.effects.begin(g)
 	returned, last := false, uint64(0)
 	if g.kind.detaches {

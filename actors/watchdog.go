@@ -37,6 +37,8 @@ func (wd *watchdog) check(now time.Time) {
 	}
 }
 
+func (wd *watchdog) confine(confined bool) { wd.timer.SetConfined(confined) }
+
 // returned is called when a detached handler ends; see hangs.Watchdog.Returned.
 func (wd *watchdog) returned(last uint64) { wd.timer.Returned(wd.shard.rt.hangs, last) }
 

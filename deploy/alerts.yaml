@@ -174,6 +174,15 @@ groups:
             "quern top" names the kind, the method and the key. Fix the handler, and then run
             "quern grain retry KIND KEY calls".
 
+      - alert: QuernCrashLoop
+        expr: quern_shard_crash_loops > 0
+        labels: {severity: page}
+        annotations:
+          summary: "shards of {{ $labels.instance }} have lost their owners at least four times in a row"
+          description: >-
+            "quern top" names the handlers that were running. If the logs show that one of them ends the process, run
+            "quern grain block KIND/METHOD" until you have fixed it.
+
       - alert: QuernTasksWait
         expr: quern_shard_task_backlog_seconds > 10
         for: 5m
@@ -208,6 +217,15 @@ groups:
         annotations:
           summary: "grains or methods of {{ $labels.instance }} have been blocked for an hour"
           description: '"quern grain blocks" lists the blocks. If one is no longer needed, run "quern grain unblock".'
+
+      - alert: QuernBlocksDamaged
+        expr: quern_shard_damaged_blocks > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has shards that refuse all handlers and writes, because their record of blocks is damaged"
+          description: >-
+            Repeat each "quern grain block" that should be in effect. Then run "quern cluster read-only off", or "on" if
+            the cluster should be read-only.
 
       - alert: QuernReadOnly
         expr: quern_shard_read_only > 0

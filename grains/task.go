@@ -73,8 +73,8 @@ func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, 
 // [Result] then has the error of the last attempt. By default there is no limit.
 //
 // An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
-// a task may run more than n times. However, if the node crashes during ten consecutive attempts,
-// the task may be the cause, so it ends with OUTCOME_UNKNOWN regardless of n.
+// a task may run more than n times. A task that keeps crashing its node is parked until an operator
+// retries it, regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
 
 // Backoff sets the delay after a task's first failed attempt, and the longest delay. Both must be
@@ -95,7 +95,7 @@ type Result[Q, A any] struct {
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
 	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
-	// refusal was too large. It is OUTCOME_UNKNOWN if the node crashed during ten consecutive attempts.
+	// refusal was too large.
 	Err error
 }
 

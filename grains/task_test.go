@@ -1,11 +1,9 @@
 package grains_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime"
 	"slices"
 	"strings"
@@ -264,25 +262,6 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantNoAttempt()
 		e.wantResults("out")
 	})
-	inBubble(t, "by ten crashes", func(t *testing.T) {
-		log := new(bytes.Buffer)
-		config := actors.Config{Logger: slog.New(slog.NewTextHandler(log, nil))}
-		e := newErrands(t, config, steps{"start": starts("in", grains.Timeout(time.Hour))})
-		e.run("k", "start")
-		for number := 1; number <= 10; number++ {
-			if number > 3 {
-				e.wantNoAttempt()
-				pass(time.Second<<(number-2) + 200*time.Millisecond)
-			}
-			e.wantAttempt(number)
-			e.crash()
-		}
-		e.wantNoAttempt()
-		e.wantResults("OUTCOME_UNKNOWN")
-		if n := strings.Count(log.String(), `remedy="Fix the task`); n != 8 {
-			t.Errorf("%d crashes were reported as problems, want all but the first two", n)
-		}
-	})
 	for name, between := range map[string]func(e *errands, number int){
 		"by crashes between shutdowns": func(e *errands, number int) { e.restart(); e.wantAttempt(number + 1); e.crash() },
 		"by crashes hours apart":       func(e *errands, _ int) { pass(61 * time.Minute); e.crash() },
@@ -292,9 +271,9 @@ func TestInterruptedTask(t *testing.T) {
 		},
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Timeout(24*time.Hour))})
+			e := newErrands(t, actors.Config{CountsCrashes: true}, steps{"start": starts("in", grains.Timeout(24*time.Hour))})
 			e.run("k", "start")
-			for range 4 { // a third consecutive crash would delay the next attempt
+			for range 4 { // a second consecutive crash would delay the next attempt
 				all := e.started()
 				if len(all) != 1 {
 					t.Fatalf("%d attempts have started, want 1", len(all))

@@ -26,6 +26,7 @@ var (
 	detonateSlowly = grains.Write[bool, int]("Mine", "DetonateSlowly")
 	layMine        = grains.Write[string, int]("Mine", "Lay")
 	layMineSlowly  = grains.Write[string, int]("Mine", "LaySlowly")
+	fuse           = grains.NewTask[bool, int]("Mine", "DetonateLater")
 	readMine       = grains.Read[int, int]("Mine", "Count")
 )
 
@@ -55,6 +56,8 @@ func (m *minefield) open() {
 		switch how {
 		case "reminder":
 			detonate.Send(t, t.Key(), true, grains.After(time.Minute))
+		case "task":
+			fuse.Start(t, true, grains.Attempts(1))
 		case "backlog":
 			for i := range 100 {
 				detonate.Send(t, "culprit", i == 70)
@@ -72,6 +75,11 @@ func (m *minefield) open() {
 			detonate.Send(t, "culprit", true)
 			return 0, nil
 		}),
+		grains.OnTask(fuse, func(_ *grains.TaskTurn, live bool) (int, error) { return m.detonate(new(int), live) },
+			func(n *int, _ *grains.Turn, r grains.Result[bool, int]) error {
+				*n += r.Reply
+				return nil
+			}),
 		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
 	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{mines}, Logger: slog.New(slog.DiscardHandler)}
 	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes = true }}
@@ -135,7 +143,6 @@ func inMinefield(t *testing.T, name string, test func(*testing.T, *minefield)) {
 			m := &minefield{t: t, store: faultstore.Durable(2)}
 			m.open()
 			defer func() { _ = m.n.Close(t.Context()) }()
-			time.Sleep(40 * time.Second) // so that the first crash finds no marks
 			test(t, m)
 		})
 	})
@@ -205,6 +212,7 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 		"in the shard":   {lay: lays("culprit", "")},
 		"between shards": {lay: lays(elsewhere, "")},
 		"reminder":       {lay: lays("culprit", "reminder")},
+		"task":           {lay: lays("culprit", "task")},
 		"in a backlog":   {lay: lays(elsewhere, "backlog"), before: 70, after: 29},
 		"from a slow handler": {lay: func(ctx context.Context, n *node.Node) error {
 			_, err := layMineSlowly.Call(ctx, n, "culprit", "")
@@ -237,6 +245,59 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 			m.wantCount(row.before + row.after + 1)
 		})
 	}
+}
+
+// TestRepeatedCallIsFoundInABusyShard repeats a call as a script does, without saying so, and among many other calls
+// of the same method and grain.
+func TestRepeatedCallIsFoundInABusyShard(t *testing.T) {
+	t.Parallel()
+	for name, try := range map[string]func(*minefield) error{
+		"its handler": func(m *minefield) error {
+			_, err := detonate.Call(m.t.Context(), m.n, "culprit", true)
+			return err
+		},
+		"its message": func(m *minefield) error {
+			_, err := layMine.Call(m.t.Context(), m.n, "culprit", "")
+			return err
+		},
+	} {
+		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			for again := true; again; {
+				for i := 0; i < 40 && !m.crashed.Load(); i++ {
+					_, _ = detonate.Call(t.Context(), m.n, "culprit", false) // a stored message may crash the node
+				}
+				if !m.restart(10 * time.Second) {
+					again = !strings.Contains(problemsOf(t, m.n), "crashes the node")
+					if again {
+						_ = try(m)
+						m.restart(time.Second)
+					}
+				}
+			}
+			if m.crashes != 3 {
+				t.Errorf("the node has crashed %d times", m.crashes)
+			}
+		})
+	}
+}
+
+func TestOrderlyRestartCostsCallsNoCommit(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "read", func(t *testing.T, m *minefield) {
+		m.wantCount(0)
+		if err := m.n.Close(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		m.open()
+		synctest.Wait()
+		defer m.store.HoldCommits()()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := readMine.Call(ctx, m.n, "culprit", 0); err != nil {
+			t.Errorf("a read waits for a commit: %v", err)
+		}
+	})
 }
 
 // elsewhere is a key that is not in the shard of the key "culprit".

@@ -4,6 +4,10 @@
 // The blocks are one record of the shard, so they apply to every later owner. The block of a grain is in
 // that grain's shard, and the block of a method is in all shards. The record is read together with the first
 // grains of an activation, so no handler can run before the blocks are known.
+//
+// If the record is damaged, anything may have been blocked. The shard then has the block record.Unknown, which
+// refuses all handlers and all writes. It stays while operators repeat their blocks, until they say whether the
+// cluster is read-only.
 package blocks
 
 import (
@@ -12,13 +16,13 @@ import (
 	"maps"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
 )
 
 // Limit is the maximum number of blocks in a shard.
@@ -49,10 +53,31 @@ func (s *Set) Current() record.Blocks {
 	return nil
 }
 
-// ReadOnly reports whether the block [record.ReadOnly] is in effect. Any goroutine may call it.
-func (s *Set) ReadOnly() bool {
-	_, found := s.Current()[record.ReadOnly]
+// Has reports whether a block is in effect. Any goroutine may call it.
+func (s *Set) Has(b record.Block) bool {
+	_, found := s.Current()[b]
 	return found
+}
+
+const damageText = `the record of this shard's blocks is damaged; see "quern top"`
+
+var (
+	errReadOnly = failure.New(failure.ReadOnly,
+		`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
+	errWriteUnknown = failure.New(failure.ReadOnly, damageText).After(time.Second)
+	errRunUnknown   = failure.Wrap(kind.ErrWithheld, failure.Denied, damageText)
+)
+
+// WriteRefusal returns READ_ONLY if the shard must refuse all writes, and nil otherwise.
+func (s *Set) WriteRefusal() error {
+	switch {
+	case s.Has(record.Unknown):
+		return errWriteUnknown
+	case s.Has(record.ReadOnly):
+		return errReadOnly
+	default:
+		return nil
+	}
 }
 
 func (s *Set) apply(all record.Blocks) {
@@ -89,10 +114,9 @@ func (l *Load) Read(ctx context.Context) error {
 	if err != nil {
 		return host.Unreadable(err)
 	}
-	if broken != nil { // otherwise the shard could serve nobody, and no command could repair it
-		l.shard.Log().ErrorContext(ctx, "the record of a shard's blocks is damaged; its grains are not blocked", slog.Any("shard", l.shard.ID()),
-			problem.Recent(`Repeat the commands "quern grain block". Blocking or unblocking any method replaces the record.`))
-		found = record.Blocks{}
+	if broken != nil {
+		l.shard.Log().ErrorContext(ctx, "the record of a shard's blocks is damaged; refusing all handlers and writes", slog.Any("shard", l.shard.ID()))
+		found = record.Blocks{record.Unknown: 0}
 	}
 	l.found = found
 	return nil
@@ -110,6 +134,9 @@ func (s *Set) Install(l *Load) {
 // loaded. Change fails with LIMIT if the shard has too many.
 func (s *Set) Change(b record.Block, blocked bool) error {
 	next := maps.Clone(s.Current())
+	if b == record.ReadOnly {
+		delete(next, record.Unknown)
+	}
 	if !blocked {
 		delete(next, b)
 	} else if _, known := next[b]; !known {
@@ -159,6 +186,9 @@ const refusalText = "blocked by an operator"
 // Refusal returns DENIED with the cause kind.ErrWithheld if a handler is blocked on a grain, and nil
 // otherwise. The argument names all three, and name is the current name of the kind.
 func Refusal(all record.Blocks, name string, run record.Block) error {
+	if _, unknown := all[record.Unknown]; unknown {
+		return errRunUnknown
+	}
 	for _, b := range [...]record.Block{{Kind: run.Kind, Key: run.Key}, {Kind: run.Kind, Method: run.Method}, run} {
 		if _, blocked := all[b]; blocked {
 			return failure.Wrap(kind.ErrWithheld, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", refusalText, name, run.Method, run.Key)

@@ -55,13 +55,31 @@ func TestBlocksAreLimitedAndStored(t *testing.T) {
 	})
 }
 
-func TestDamagedRecordIsReported(t *testing.T) {
+func TestDamagedRecordBlocksEverything(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		shard := hosttest.New(t)
 		shard.Commit(storage.Record{Key: []byte{record.TableBlocks}, Value: []byte{9, 'x'}})
-		if s := load(t, shard); !s.Loaded() || !strings.Contains(shard.Logged(), "damaged") {
-			t.Errorf("the blocks are loaded: %t, and the log is %q", s.Loaded(), shard.Logged())
+		s := load(t, shard)
+		if !strings.Contains(shard.Logged(), "damaged") {
+			t.Errorf("the log is %q", shard.Logged())
+		}
+		pay := record.Block{Kind: "Account", Key: "7", Method: "Pay"}
+		for _, b := range []record.Block{{Kind: "Account", Key: "8"}, record.ReadOnly} {
+			if blocks.Refusal(s.Current(), "Account", pay) == nil || s.WriteRefusal() == nil {
+				t.Fatalf("before the block %v, the shard runs handlers or accepts writes", b)
+			}
+			if err := s.Change(b, true); err != nil {
+				t.Fatal(err)
+			}
+			var f commit.Buffer
+			s.Encode(&f)
+			shard.Commit(f.Records...)
+			shard = shard.Restart()
+			s = load(t, shard)
+		}
+		if err := blocks.Refusal(s.Current(), "Account", pay); err != nil || len(s.Current()) != 2 || s.WriteRefusal() == nil {
+			t.Errorf("after the remedy, the blocks are %v, and a call gets %v", s.Current(), err)
 		}
 	})
 }

@@ -40,7 +40,7 @@ func start(t *testing.T, s *hosttest.Shard, node *crashes.Node) *rig {
 func inBubble(t *testing.T, test func(*testing.T, *rig)) {
 	t.Helper()
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(t, start(t, hosttest.New(t), &crashes.Node{Enabled: true})) })
+	synctest.Test(t, func(t *testing.T) { test(t, start(t, hosttest.New(t), &crashes.Node{Enabled: true, Process: "first"})) })
 }
 
 // crash returns the next activation, which is in another process.
@@ -89,6 +89,31 @@ func (r *rig) suspect(runs ...crashes.Run) *rig {
 	return r.crash()
 }
 
+// call returns a run that does not say whether it has been tried before.
+func call(key string) crashes.Run {
+	run := resent(key)
+	run.Doubt = crashes.Trusted
+	return run
+}
+
+// isMarked lets a run pass, and reports whether it had a mark.
+func (r *rig) isMarked(run crashes.Run) bool {
+	r.t.Helper()
+	r.want(run, crashes.Proceed)
+	marked := r.OfSent(new(kind.Message), 0) != crashes.Trusted
+	r.End()
+	r.commit()
+	return marked
+}
+
+// handOver returns the next activation after an orderly release.
+func (r *rig) handOver() *rig {
+	r.Disarm()
+	r.Frozen = true
+	r.commit()
+	return r.crash()
+}
+
 func resent(key string) crashes.Run {
 	run := crashes.Run{Kind: "Bomb", Key: key, Method: "Bomb/Go", Doubt: crashes.LostOnce}
 	run.Identify(1, 2)
@@ -130,9 +155,7 @@ func TestOrderlyEndsAreNoCrashes(t *testing.T) {
 		r.Reset()
 		r = start(t, r.Restart(), r.node) // the same process reloads the shard
 		r.want(run, crashes.Proceed)
-		r.Disarm()
-		r.commit()
-		r = r.crash()
+		r = r.handOver()
 		r.Begin(run)
 		r.pass(5 * time.Second) // the caller has gone, so the mark is never used
 		r.crash().want(run, crashes.Proceed)
@@ -147,6 +170,7 @@ func TestSlowSuspectsShareTheSlot(t *testing.T) {
 		}
 		r = r.suspect(runs...)
 		began := time.Now()
+		r.commit()
 		for _, run := range runs {
 			r.Begin(run)
 		}
@@ -177,35 +201,6 @@ func TestAbandonedHandlerKeepsItsMark(t *testing.T) {
 		r = r.crash()
 		r.want(guilty, crashes.Refuse)
 		r.want(other, crashes.Proceed)
-	})
-}
-
-func TestOnlyTheFirstCallsAreMarked(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		marked := func() (n int) {
-			for i := range uint64(100) {
-				run := crashes.Run{Kind: "Bomb", Key: "k"}
-				run.Identify(i, 0)
-				r.want(run, crashes.Proceed)
-				if r.OfSent(new(kind.Message), 0) != crashes.Trusted {
-					n++
-				}
-				r.End()
-			}
-			return n
-		}
-		if n := marked(); n != 32 {
-			t.Errorf("%d calls were marked, want 32", n)
-		}
-		r.commit()
-		if r.Watches(kind.Address{Kind: "Bomb", Key: "k"}) {
-			t.Error("the grain is still watched")
-		}
-		r = r.crash()
-		r.Advance(time.Minute)
-		if r.Watches(kind.Address{Kind: "Bomb", Key: "k"}) || marked() != 0 {
-			t.Error("calls are marked a minute after the activation")
-		}
 	})
 }
 
@@ -241,8 +236,8 @@ func TestStoredForm(t *testing.T) {
 		r.Commit(storage.Record{Key: []byte("u"), Value: []byte("{")})
 		r = r.crash()
 		r.want(resent("k"), crashes.Proceed)
-		if !strings.Contains(r.Logged(), "record of crashes ignored") {
-			t.Error("the damage is not reported")
+		if !strings.Contains(r.Logged(), "record of crashes ignored") || !r.isMarked(call("k")) {
+			t.Error("the damage is not reported, or the shard is not cautious")
 		}
 	})
 }

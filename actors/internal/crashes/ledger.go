@@ -13,14 +13,11 @@ const (
 	suspectAt = 2
 	// maxLost is the number of lost runs that convicts a handler which never ran alone.
 	maxLost = 10
-	// An activation marks its first openingCalls calls, if they arrive within openingFor.
-	openingCalls = 32
-	openingFor   = 30 * time.Second
 	// backlogFor is how long inherited messages are marked, from the first of them. The message that has
 	// caused a crash is near the front of the backlog, and marks limit a grain to one message per commit.
 	backlogFor = 10 * time.Second
-	// maxEntries bounds the record. Further runs are not marked.
-	maxEntries = 2048
+	// maxArming is the number of new marks in one commit. Further runs wait for the next commit.
+	maxArming = 1024
 )
 
 // Run describes a handler that is about to run.
@@ -45,8 +42,8 @@ const (
 	Unproven
 	// LostOnce means that the run may have been lost once.
 	LostOnce
-	// Released means that the run has been convicted before, and so is a suspect.
-	Released
+	// Suspected means that the run has been lost twice, or has been convicted and then released.
+	Suspected
 )
 
 func (r *Run) grain() kind.Address { return kind.Address{Kind: r.Kind, Key: r.Key} }
@@ -83,6 +80,9 @@ type entry struct {
 	state  state
 	since  time.Time // when the state was entered
 	alone  bool      // no other suspect runs while the entry is marked
+	// inherited is set if the entry comes from the record. Any other entry can be derived from its run again.
+	inherited bool
+	isAttempt bool // the run is an attempt of a task
 	// running counts the handlers that have not returned, and slow those of them that run outside the shard.
 	running, slow int
 }
@@ -114,13 +114,16 @@ type Ledger struct {
 	grains  map[kind.Address]int
 	current *entry // the entry of the handler that runs in this turn, or nil
 
-	opening     int       // the number of first calls that have yet to be marked
-	openingEnds time.Time // no call counts as one of the first after this time
+	losses      losses
+	inUse       bool      // the shard has run handlers, so the record must name this process
+	awaitsName  bool      // no handler runs until it does
 	activated   int64     // when the shard began to serve, by its clock; 0 unless the ledger was started
 	backlogOpen bool      // inherited messages are marked
 	backlogEnds time.Time // zero until the first inherited message
-	// unmarkedUntil lets all but the suspects run without marks after the store has refused a commit.
+	// unmarkedUntil lets all but the suspects run without marks after the store has refused the record.
+	// unmarkedFor is the length of that pause, or 0 if the store has accepted the last record.
 	unmarkedUntil time.Time
+	unmarkedFor   time.Duration
 
 	stored storedState
 	turns  turns
@@ -133,8 +136,7 @@ func (l *Ledger) Init(s Shard, n *Node) {
 	l.node = n
 }
 
-// Start loads the record, because the shard begins to serve. Even a shard without any commit may have had
-// an owner that crashed.
+// Start loads the record, because the shard begins to serve.
 func (l *Ledger) Start(now int64) {
 	if !l.node.Enabled {
 		return
@@ -144,8 +146,6 @@ func (l *Ledger) Start(now int64) {
 	l.grains = make(map[kind.Address]int)
 	l.loading = true
 	l.backlogOpen = true
-	l.opening = openingCalls
-	l.openingEnds = time.Now().Add(openingFor)
 	l.load()
 }
 
@@ -155,6 +155,8 @@ func (l *Ledger) Reset() {
 		l.timer.Stop()
 	}
 	l.leaveSlot()
+	l.node.loops.Delete(l)
+	l.node.cautions.Delete(l)
 	for _, e := range l.entries {
 		l.remove(e)
 	}
@@ -163,11 +165,11 @@ func (l *Ledger) Reset() {
 // Watches reports whether Begin must be called for all handlers of a grain. If not, Begin is needed only
 // for a run that may have been lost before. The result can change to true only through such a run.
 func (l *Ledger) Watches(grain kind.Address) bool {
-	if l.opening > 0 && time.Now().After(l.openingEnds) {
-		l.opening = 0
-	}
-	return l.loading || l.opening > 0 || l.grains[grain] > 0
+	return l.loading || l.awaitsName || l.cautious() || l.grains[grain] > 0
 }
+
+// mayMark reports whether a run that is no suspect waits for the record.
+func (l *Ledger) mayMark() bool { return !l.shard.Stopping() && !time.Now().Before(l.unmarkedUntil) }
 
 // inherits reports whether a message that was due before the activation counts as lost once.
 func (l *Ledger) inherits() bool {
@@ -187,12 +189,21 @@ func (l *Ledger) Begin(r Run) Verdict {
 	if l.loading {
 		return Wait
 	}
+	if l.awaitsName && l.mayMark() {
+		l.inUse = true
+		l.sign()
+		return Wait
+	}
 	e := l.entries[r.ID]
 	if e == nil {
-		e = l.consider(r)
-	}
-	if e == nil {
-		return Proceed
+		doubt := l.doubtAbout(r)
+		if doubt == Trusted {
+			return Proceed
+		}
+		if l.stored.arming >= maxArming {
+			return Wait
+		}
+		e = l.add(r, int(doubt-Unproven))
 	}
 	switch e.state {
 	case convicted:
@@ -207,38 +218,40 @@ func (l *Ledger) Begin(r Run) Verdict {
 		l.current = e
 		return Proceed
 	case idle:
+		if e.inherited && !r.Message && r.Doubt == Trusted { // it may have come unannounced before, too
+			e.lost = max(e.lost, suspectAt)
+		}
 		return l.request(e)
 	default:
 		return Wait
 	}
 }
 
-// consider adds an entry for a run that needs a mark. It returns nil for any other run.
-func (l *Ledger) consider(r Run) *entry {
-	opens := l.opening > 0 && !r.Message
-	if (r.Doubt == Trusted && !opens) || l.entries == nil || len(l.entries) >= maxEntries {
-		return nil
+// doubtAbout returns the doubt about a run that has no entry.
+func (l *Ledger) doubtAbout(r Run) Doubt {
+	switch {
+	case l.entries == nil:
+		return Trusted
+	case r.Doubt != Trusted || r.Message || !l.cautious():
+		return r.Doubt
+	case l.node.hasReturned(r.Method).Load():
+		return Unproven
+	default:
+		return LostOnce
 	}
-	if opens {
-		if l.opening == openingCalls {
-			r.Doubt = max(r.Doubt, LostOnce)
-		}
-		l.opening--
-	}
-	return l.add(r, max(0, int(r.Doubt)-int(Unproven)))
 }
 
 // request asks for the mark of an idle entry.
 func (l *Ledger) request(e *entry) Verdict {
-	stopping := l.shard.Stopping()
 	switch {
-	case e.lost < suspectAt && (stopping || time.Now().Before(l.unmarkedUntil)):
+	case e.lost < suspectAt && !l.mayMark():
 		l.remove(e)
 		return Proceed
-	case stopping:
+	case l.shard.Stopping():
 		return Wait
 	case e.lost < suspectAt:
 		e.enter(arming)
+		l.stored.arming++
 		l.change()
 	default:
 		l.enqueue(e)
@@ -305,12 +318,17 @@ func (e *entry) end() {
 	if e.running == 0 && e.state == armed {
 		e.enter(returned)
 		e.alone = false
+		e.ledger.node.hasReturned(e.run.Method).Store(true)
 		e.ledger.change()
 	}
 }
 
-// Disarm removes all marks, because the shard is about to be handed over or stopped. It wakes all runs.
+// Disarm removes all marks and the name of this process from the record, because the shard is about to be
+// handed over or stopped. It wakes all runs. If the shard goes on serving, the name returns within a second.
 func (l *Ledger) Disarm() {
+	if l.stored.signed || (l.stored.inFlight && l.stored.willBeSigned) {
+		l.change()
+	}
 	for _, e := range l.entries {
 		if e.marked() || e.state == queued {
 			l.withdraw(e)
@@ -319,15 +337,23 @@ func (l *Ledger) Disarm() {
 	l.shard.Wake()
 }
 
-// withdraw makes an entry idle without clearing it of suspicion.
+// withdraw takes back the mark of an entry, or its request for one.
 func (l *Ledger) withdraw(e *entry) {
 	if e.marked() {
 		l.change()
 	}
+	l.shelve(e)
+	l.shard.Wake()
+}
+
+// shelve makes an entry idle without clearing its run of suspicion.
+func (l *Ledger) shelve(e *entry) {
 	l.dequeue(e)
 	e.enter(idle)
 	e.alone = false
-	l.shard.Wake()
+	if !e.inherited {
+		l.remove(e)
+	}
 }
 
 // Release lets the convicted calls of a grain run again, as suspects. It fails if there are none.

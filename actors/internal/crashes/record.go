@@ -11,17 +11,26 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/storage"
 )
 
-// retryAfter is the pause after the store has failed to read or to write the record.
-const retryAfter = time.Second
+const (
+	// retryAfter is the pause after the store has failed to read or to write the record. The pause without marks
+	// doubles up to longestUnmarked, because a full disk also refuses the deletions that share a commit with marks.
+	retryAfter      = time.Second
+	longestUnmarked = time.Minute
+	// maxInherited bounds the lost runs that pass from one activation to the next.
+	maxInherited = 4 * maxArming
+)
 
-// storedLedger is the JSON value of a shard's only record in record.TableCrashes. A shard without entries has no
-// record. Earlier releases ignore it.
+// storedLedger is the JSON value of a shard's only record in record.TableCrashes. Earlier releases ignore it.
 type storedLedger struct {
-	Process string        `json:"process"`
-	Entries []storedEntry `json:"entries"`
+	// Process is the shard's owner. It is empty if the owner has released the shard, at the time ReleasedAt.
+	Process    string        `json:"process,omitempty"`
+	ReleasedAt int64         `json:"released_at,omitempty"`
+	Losses     losses        `json:"losses,omitzero"`
+	Entries    []storedEntry `json:"entries,omitempty"`
 }
 
 type storedEntry struct {
@@ -40,7 +49,10 @@ type storedState struct {
 	// hasMarks is set if the durable record has marks of this activation, and willHaveMarks if the record in
 	// flight does.
 	hasMarks, willHaveMarks bool
-	freesSlot               bool // the record in flight ends the turn of the slot's holder
+	// signed is set if the durable record names this process, and willBeSigned if the record in flight does.
+	signed, willBeSigned bool
+	freesSlot            bool // the record in flight ends the turn of the slot's holder
+	arming               int  // the marks that the next commit adds
 }
 
 // change makes the next commit write the record.
@@ -64,8 +76,7 @@ func (l *Ledger) load() {
 				l.timer = l.after(retryAfter, l.load)
 			case damage != nil:
 				l.shard.Log().ErrorContext(ctx, "record of crashes ignored", slog.Any("shard", l.shard.ID()), slog.Any("err", damage), host.Damaged)
-				l.install(storedLedger{})
-				l.change()
+				l.install(storedLedger{Process: "unknown"})
 			default:
 				l.install(found)
 			}
@@ -73,32 +84,51 @@ func (l *Ledger) load() {
 	})
 }
 
-// install counts the marks of the previous owner as lost runs. It writes nothing, because the next owner
-// would draw the same conclusions from the same record.
+// install takes over from the previous owner.
 func (l *Ledger) install(found storedLedger) {
 	l.loading = false
 	l.timer = nil
 	l.turns.notBefore = time.Now().Add(calmFor)
-	logged := 0
-	for _, one := range found.Entries {
-		if l.entries[one.ID] != nil {
+	l.succeed(found)
+	l.inherit(found)
+	l.reportLoop()
+	l.schedule()
+	l.shard.Wake()
+}
+
+// inherit counts the marks of another process as lost runs. It takes those first, so that a record that is too
+// long loses its older entries.
+func (l *Ledger) inherit(found storedLedger) {
+	all := slices.Concat(
+		slices.DeleteFunc(slices.Clone(found.Entries), func(one storedEntry) bool { return !one.Marked }),
+		slices.DeleteFunc(found.Entries, func(one storedEntry) bool { return one.Marked }))
+	logged, forgotten := 0, 0
+	for _, one := range all {
+		lost := one.Marked && found.Process != l.node.Process
+		if lost {
+			one.Lost++
+		}
+		guilty := one.Convicted || (lost && (one.Alone || one.Lost >= maxLost))
+		if l.entries[one.ID] != nil || (one.Lost == 0 && !guilty) {
+			continue
+		}
+		if len(l.entries) >= maxInherited && !guilty {
+			forgotten++
 			continue
 		}
 		e := l.add(one.Run, one.Lost)
-		lost := one.Marked && found.Process != l.node.Process
-		if lost {
-			e.lost++
-		}
-		switch {
-		case one.Convicted, lost && (one.Alone || e.lost >= maxLost):
+		e.inherited = true
+		if guilty {
 			l.convict(e)
-		case lost && logged < loggedRuns:
+		} else if lost && logged < loggedRuns {
 			logged++
 			l.log(e).Info("a handler was running when the shard's last owner was lost")
 		}
 	}
-	l.schedule()
-	l.shard.Wake()
+	if forgotten > 0 {
+		l.shard.Log().Warn("too many handlers were running during crashes to keep track of all", slog.Any("shard", l.shard.ID()),
+			slog.Int("forgotten", forgotten), problem.Recent(Loop{}.Remedy()))
+	}
 }
 
 // Encode adds the record to a commit, if it has changed.
@@ -109,9 +139,15 @@ func (l *Ledger) Encode(f *commit.Buffer) {
 }
 
 func (l *Ledger) encode() storage.Record {
-	l.stored = storedState{inFlight: true, hasMarks: l.stored.hasMarks}
+	l.stored = storedState{inFlight: true, hasMarks: l.stored.hasMarks, signed: l.stored.signed}
+	l.stored.willBeSigned = l.staying()
 	l.stored.freesSlot = l.turns.holder != nil && !l.turns.holder.alone
-	out := storedLedger{Process: l.node.Process}
+	out := storedLedger{Losses: l.losses}
+	if l.stored.willBeSigned {
+		out.Process = l.node.Process
+	} else {
+		out.ReleasedAt = l.shard.Now()
+	}
 	for _, e := range l.entries {
 		if e.state == returned {
 			l.remove(e)
@@ -125,13 +161,9 @@ func (l *Ledger) encode() storage.Record {
 			Run: e.run, Lost: e.lost, Marked: e.marked(), Alone: e.alone, Convicted: e.state == convicted,
 		})
 	}
-	key := []byte{record.TableCrashes}
-	if len(out.Entries) == 0 {
-		return storage.Record{Key: key, Delete: true}
-	}
 	slices.SortFunc(out.Entries, func(a, b storedEntry) int { return cmp.Compare(a.ID, b.ID) })
 	value, _ := json.Marshal(out) // strings, numbers and flags cannot fail
-	return storage.Record{Key: key, Value: value}
+	return storage.Record{Key: []byte{record.TableCrashes}, Value: value}
 }
 
 // Committed lets the runs begin whose marks are now durable.
@@ -141,16 +173,20 @@ func (l *Ledger) Committed() {
 	}
 	l.stored.inFlight = false
 	l.stored.hasMarks = l.stored.willHaveMarks
+	l.stored.signed = l.stored.willBeSigned
+	l.awaitsName = l.awaitsName && !l.stored.signed
+	l.unmarkedFor = 0
 	for _, e := range l.entries {
 		if e.state == committing {
 			e.enter(armed)
-			l.shard.Wake()
 		}
 	}
 	if l.stored.freesSlot {
 		l.leaveSlot()
 		l.takeSlot()
 	}
+	l.schedule()
+	l.shard.Wake()
 }
 
 // Rollback handles a commit that was not written. Reads must work on a full disk, so only the suspects go on
@@ -161,15 +197,18 @@ func (l *Ledger) Rollback() {
 	}
 	l.stored.inFlight = false
 	l.stored.dirty = l.stored.dirty || l.stored.hasMarks // a stale mark would count as a crash
-	l.unmarkedUntil = time.Now().Add(retryAfter)
-	l.turns.notBefore = l.unmarkedUntil
+	if l.unmarkedFor == 0 && l.cautious() {
+		l.shard.Log().Warn("handlers run without crash marks until the store accepts writes", slog.Any("shard", l.shard.ID()))
+	}
+	l.unmarkedFor = min(max(2*l.unmarkedFor, retryAfter), longestUnmarked)
+	l.unmarkedUntil = time.Now().Add(l.unmarkedFor)
+	l.turns.notBefore = time.Now().Add(retryAfter)
 	for _, e := range l.entries {
 		if e.state == committing {
-			e.enter(idle)
-			e.alone = false
-			l.shard.Wake()
+			l.shelve(e)
 		}
 	}
+	l.shard.Wake()
 	if e := l.turns.holder; e != nil && !e.alone {
 		l.leaveSlot()
 	}

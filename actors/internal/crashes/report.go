@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/quern-io/quern/internal/shell"
 )
@@ -54,4 +55,57 @@ func (l *Ledger) convict(e *entry) {
 	}
 	l.node.convicted.Store(e, e.run)
 	l.log(e).Error("the handler of a call crashes the node; refusing that call", slog.String("remedy", e.run.Remedy()))
+}
+
+// A shard is in a crash loop from the loss number loopAt of a series, which one call cannot cause by itself,
+// until it has had no loss for loopFor.
+const (
+	loopAt  = 4
+	loopFor = 10 * time.Minute
+)
+
+// Loop describes shards that keep losing their owners.
+type Loop struct {
+	Shards int
+	Losses int // the longest series
+	// Methods lists the methods of the runs that were lost, and have not returned since.
+	Methods []string
+}
+
+// Remedy tells an operator what to do about crashes that no conviction has ended.
+func (Loop) Remedy() string {
+	return `Unless somebody has killed or cut off the nodes, the cause is at the end of their logs, or in the kernel's log. ` +
+		`If it is a handler, run "quern grain block KIND/METHOD" until you have fixed it.`
+}
+
+func (l *Ledger) loops() bool {
+	return l.losses.Count >= loopAt && l.shard.Now()-l.losses.LastAt < loopFor.Milliseconds()
+}
+
+// reportLoop updates the ledger's part of [Node.Loop].
+func (l *Ledger) reportLoop() {
+	if !l.loops() {
+		l.node.loops.Delete(l)
+		return
+	}
+	loop := Loop{Shards: 1, Losses: l.losses.Count}
+	for _, e := range l.entries {
+		if e.inherited && !slices.Contains(loop.Methods, e.run.Method) {
+			loop.Methods = append(loop.Methods, e.run.Method)
+		}
+	}
+	l.node.loops.Store(l, loop)
+}
+
+// Loop describes the node's shards that are in a crash loop. Any goroutine may call it.
+func (n *Node) Loop() (all Loop) {
+	for _, value := range n.loops.Range {
+		one, _ := value.(Loop)
+		all.Shards += one.Shards
+		all.Losses = max(all.Losses, one.Losses)
+		all.Methods = append(all.Methods, one.Methods...)
+	}
+	slices.Sort(all.Methods)
+	all.Methods = slices.Compact(all.Methods)
+	return all
 }

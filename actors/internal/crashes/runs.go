@@ -87,8 +87,12 @@ func Parked(m *storev1.MessageRecord) bool { return strings.HasPrefix(m.GetFailu
 
 // Unpark lets a message run again, as a suspect. It does nothing unless the message is parked.
 func Unpark(m *storev1.MessageRecord) {
-	if Parked(m) {
-		m.Failure = releasedText
+	if !Parked(m) {
+		return
+	}
+	m.Failure = releasedText
+	if m.GetTask() != nil && !m.GetTask().GetEnded() { // crashes do not use up the attempts of a task
+		m.Failures -= min(m.GetFailures(), record.KeepsFailing)
 	}
 }
 
@@ -107,15 +111,14 @@ func (l *Ledger) BeginMessage(grain kind.Address, m *storev1.MessageRecord, doub
 		m.NextAtMs = kind.MaxDue
 		return Refuse
 	case m.GetFailure() == releasedText:
-		doubt = Released
+		doubt = Suspected
 	case m.GetSentAtMs() <= l.activated && wasDue && l.inherits():
 		doubt = LostOnce
 	}
 	if doubt == Trusted && !watched {
 		return Proceed
 	}
-	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + record.Handler(m), Message: true, Doubt: doubt}
-	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
+	run := messageRun(grain, m, doubt)
 	verdict := l.Begin(run)
 	if verdict == Refuse {
 		m.Failure = ParkedText + run.Method + " is parked"
@@ -123,6 +126,12 @@ func (l *Ledger) BeginMessage(grain kind.Address, m *storev1.MessageRecord, doub
 		m.NextAtMs = l.shard.Now() + orderedFor
 	}
 	return verdict
+}
+
+func messageRun(grain kind.Address, m *storev1.MessageRecord, doubt Doubt) Run {
+	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + record.Handler(m), Message: true, Doubt: doubt}
+	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
+	return run
 }
 
 // OfSent returns the doubt about a message that the current turn sends, and that can run before the turn is
@@ -136,8 +145,6 @@ func (l *Ledger) OfSent(sent *kind.Message, chain uint32) Doubt {
 		return LostOnce
 	case l.current == nil:
 		return Trusted
-	case l.current.lost == 0:
-		return Unproven
 	default:
 		return LostOnce
 	}

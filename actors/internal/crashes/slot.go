@@ -1,6 +1,7 @@
 package crashes
 
 import (
+	"hash/fnv"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,7 +19,7 @@ const (
 	// unusedFor is how long a mark waits for its run, whose caller may have gone.
 	unusedFor = time.Second
 	// rememberFor is how long an entry is kept, unless it is a convicted call.
-	rememberFor = time.Hour
+	rememberFor = seriesGap
 	// A ledger sweeps every sweepEvery, or every pollEvery while it has or wants the slot.
 	sweepEvery = time.Second
 	pollEvery  = 10 * time.Millisecond
@@ -28,13 +29,25 @@ const (
 type Node struct {
 	// Enabled makes the ledgers start. It needs a durable store.
 	Enabled bool
-	// Process identifies the process. The marks that a process finds of itself are not crashes.
+	// Process identifies the process, and is not empty. The marks that a process finds of itself are not crashes.
 	Process string
 
 	taken   atomic.Bool  // a ledger has the slot
 	waiting atomic.Int64 // the queued entries of all ledgers
 
 	convicted sync.Map // maps the *entry of each convicted call to its Run
+	loops     sync.Map // maps each *Ledger that is in a crash loop to its Loop
+	cautions  sync.Map // maps each *Ledger that has been cautious to the time.Time at which that ends
+
+	returned [1024]atomic.Bool // see hasReturned
+}
+
+// hasReturned returns the flag that is set once a marked run of a method has returned. Methods may share a flag,
+// so that callers cannot fill the memory with names.
+func (n *Node) hasReturned(method string) *atomic.Bool {
+	h := fnv.New32a()
+	_, _ = h.Write([]byte(method)) // never fails
+	return &n.returned[h.Sum32()%uint32(len(n.returned))]
 }
 
 // turns is a ledger's use of the slot.
@@ -97,7 +110,8 @@ func (l *Ledger) shareSlot() {
 	}
 	others := time.Duration(l.node.waiting.Load())
 	left := patience - e.since.Sub(l.turns.asked)
-	if others > 0 && time.Since(e.since) >= left/(others+1) {
+	took := time.Since(e.since)
+	if (others > 0 && took >= left/(others+1)) || (e.isAttempt && took >= l.trialPeriod()) {
 		e.alone = false
 		l.change()
 	}
@@ -106,13 +120,14 @@ func (l *Ledger) shareSlot() {
 // schedule arranges the next sweep, if one is needed.
 func (l *Ledger) schedule() {
 	polls := l.turns.holder != nil || len(l.turns.queue) > 0
+	unsigned := l.inUse && !l.stored.signed
 	switch {
 	case polls && !l.turns.polling:
 		if l.timer == nil || l.timer.Stop() {
 			l.turns.polling = true
 			l.timer = l.after(pollEvery, l.sweep)
 		}
-	case l.timer == nil && (len(l.entries) > 0 || l.stored.dirty):
+	case l.timer == nil && (len(l.entries) > 0 || l.stored.dirty || unsigned || l.loops()):
 		l.timer = l.after(sweepEvery, l.sweep)
 	}
 }
@@ -124,16 +139,18 @@ func (l *Ledger) after(delay time.Duration, event func()) *time.Timer {
 func (l *Ledger) sweep() {
 	l.timer = nil
 	l.turns.polling = false
-	if l.shard.Serving() && !l.shard.Stopping() {
+	if l.staying() {
 		for _, e := range l.entries {
 			l.expire(e)
 		}
 		l.shareSlot()
 		l.takeSlot()
+		l.sign()
 		if l.stored.dirty {
 			l.shard.ForceCommit()
 		}
 	}
+	l.reportLoop()
 	l.schedule()
 }
 

@@ -88,7 +88,7 @@ func writable(ctx context.Context, store storage.Store, shard uint32) ([]storage
 	key := []byte{record.TableBlocks}
 	var blocks record.Blocks
 	err := store.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) {
-		blocks, _ = record.DecodeBlocks(value) // a damaged record blocks nothing
+		blocks, _ = record.DecodeBlocks(value) // a damaged record is left to an operator
 	})
 	if _, readOnly := blocks[record.ReadOnly]; err != nil || !readOnly {
 		return nil, err

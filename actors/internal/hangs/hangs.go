@@ -10,6 +10,8 @@
 //   - Each run off the shard takes one of the handler's slots, and an abandoned run keeps its slot until
 //     it returns. If abandoned runs have all slots, the handler is refused for all keys.
 //
+// Code that cannot leave the shard is confined instead; see confine.go.
+//
 // A run that waits costs only memory, but one that spins takes its share of the processors forever. A
 // handler that spins therefore has few slots, and does not start again on a grain on which it still runs.
 //
@@ -95,11 +97,14 @@ type history struct {
 	keys      []string  // the keys of the last ones, the latest first
 	spins     bool      // the last stack that was examined was not waiting; false if lost is 0
 	contained bool
+	confined  bool // the handler has code that must run on the shard
 	grains    map[string]*quarantine
 }
 
 // quarantine is the quarantine of one grain for one handler.
 type quarantine struct {
+	returnedInTime bool // the last abandoned run would have met the usual limit
+
 	length time.Duration
 	until  time.Time
 	lost   int // the abandoned runs that have not returned
@@ -213,7 +218,7 @@ func (n *Node) sweep(now time.Time) (overdue []*Run) {
 		}
 	}
 	for h, of := range n.histories {
-		if now.Sub(of.last) < containedFor || of.spins || n.exhausted(of) {
+		if now.Sub(of.last) < containedFor || of.spins || n.exhausted(of) || (of.confined && of.lost > 0) {
 			continue
 		}
 		if of.contained {

@@ -108,3 +108,32 @@ func TestRunThatEndsBeforeItIsAbandonedIsNotRunning(t *testing.T) {
 		t.Errorf("%d runs were abandoned, and %d are running: %+v", total, running, n.Reports())
 	}
 }
+
+func TestConfinedCodeThatWasMerelySlowGetsItsTimeBack(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode("chan receive")
+		want := func(key string, confined bool, refusal error) {
+			t.Helper()
+			if got, err := n.Confine(pay, key); got != confined || !errors.Is(err, refusal) {
+				t.Errorf("%s: got %t, %v; want %t, %v", key, got, err, confined, refusal)
+			}
+		}
+		want("hangs", false, nil)
+		runs := map[string]*hangs.Run{"hangs": {}, "slow": {}, "too slow": {}}
+		for key, run := range runs {
+			n.Abandon(run, hangs.Hang{Handler: pay, Key: key, After: 150 * time.Millisecond})
+		}
+		want("other", true, failure.Overloaded)
+		time.Sleep(time.Second)
+		want("other", true, nil)
+		n.End(runs["slow"])
+		time.Sleep(3 * time.Second)
+		n.End(runs["too slow"])
+		time.Sleep(time.Hour)
+		n.Sweep()
+		want("hangs", true, failure.Overloaded)
+		want("slow", false, nil)
+		want("too slow", true, nil)
+	})
+}

@@ -112,6 +112,7 @@ func (n *Node) End(r *Run) {
 	}
 	if r.grain != nil {
 		r.grain.lost--
+		r.grain.returnedInTime = time.Since(r.began) < lostAgainAfter
 	}
 	of.signal()
 }
@@ -183,19 +184,20 @@ func (n *Node) record(r *Run, h Hang) (of *history, hangs int) {
 	if !r.ended {
 		if r.of == nil {
 			r.of = of
+			r.began = time.Now().Add(-h.After)
 			of.running++
 		}
 		of.lost++
 	}
 	if h.Place != Slow {
-		n.contain(of, r, h.Key)
+		n.contain(of, r, h)
 	}
 	of.signal()
 	return of, of.hangs
 }
 
 // contain contains a handler, and starts the quarantine of a grain. n.mu must be held.
-func (n *Node) contain(of *history, r *Run, key string) {
+func (n *Node) contain(of *history, r *Run, h Hang) {
 	if !of.contained {
 		of.contained = true
 		n.publish()
@@ -207,13 +209,14 @@ func (n *Node) contain(of *history, r *Run, key string) {
 			}
 		}
 	}
-	q := of.grains[key]
+	q := of.grains[h.Key]
 	if q == nil {
 		q = &quarantine{length: firstQuarantine / 2}
-		of.grains[key] = q
+		of.grains[h.Key] = q
 	}
 	q.length = min(2*q.length, maxQuarantine)
 	q.until = of.last.Add(q.length)
+	q.returnedInTime = r.ended && h.After < lostAgainAfter
 	if !r.ended {
 		r.grain = q
 		q.lost++

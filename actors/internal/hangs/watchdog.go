@@ -25,6 +25,8 @@ type Watchdog struct {
 	call  uint64       // the number of the call that Check has last seen
 	since atomic.Int64 // when Check first saw that call
 
+	confined atomic.Bool // see SetConfined
+
 	mu   sync.Mutex
 	lost []*lostRun // the calls that were taken and have not returned, in ascending order; guarded by mu
 }
@@ -33,6 +35,9 @@ type lostRun struct {
 	Run
 	call uint64
 }
+
+// SetConfined says whether the next calls get the short limit of confined code; see [Node.Confine].
+func (w *Watchdog) SetConfined(confined bool) { w.confined.Store(confined) }
 
 // Check takes the shard away from a call that has passed its limit, and returns that call's run and the limit. The
 // caller then owns the shard, and must abandon the run. Otherwise the run is nil. Only one goroutine may call Check.
@@ -46,12 +51,16 @@ func (w *Watchdog) Check(n *Node, calls *kind.Outside, now time.Duration) (_ *Ru
 		w.since.Store(int64(now))
 		return nil, 0
 	}
-	if w.Took(now) >= longAfter {
-		calls.Note(running)
-	}
-	limit = LostAfter
-	if n.Wary() {
+	switch {
+	case !n.Wary():
+		limit = LostAfter
+	case w.confined.Load():
+		limit = confinedLimit
+	default:
 		limit = lostAgainAfter
+	}
+	if w.Took(now) >= min(longAfter, limit) {
+		calls.Note(running)
 	}
 	w.mu.Lock() // so that Returned finds the run, however soon the call returns
 	defer w.mu.Unlock()

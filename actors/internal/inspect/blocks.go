@@ -25,6 +25,7 @@ func (ins *Inspector) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServi
 			return nil, scanError(ctx, err)
 		}
 		delete(stored, record.ReadOnly)
+		delete(stored, record.Unknown)
 		for b, since := range stored {
 			listed := found[b]
 			if listed == nil {
@@ -54,7 +55,7 @@ func (ins *Inspector) readBlocks(ctx context.Context, shard uint32) (stored reco
 		stored, broken = record.DecodeBlocks(value)
 	})
 	if err == nil && broken != nil {
-		err = failure.Wrap(broken, failure.Internal, "the record of the blocks of shard %d is damaged; blocking or unblocking any method replaces it", shard)
+		err = failure.Wrap(broken, failure.Internal, "the record of the blocks of shard %d is damaged; see quern top", shard)
 	}
 	return stored, err
 }

@@ -16,6 +16,9 @@ type Block struct{ Kind, Key, Method string }
 // ReadOnly is the block that makes a shard refuse all writes. It names no kind, and so blocks no handler by itself.
 var ReadOnly = Block{}
 
+// Unknown is the block that stands for all blocks of a damaged record. It refuses all handlers and all writes.
+var Unknown = Block{Method: "$unknown"}
+
 // Blocks has the time at which each block began, in Unix milliseconds.
 type Blocks map[Block]int64
 

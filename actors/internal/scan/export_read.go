@@ -72,7 +72,7 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 				paused[shard] = true
 				return
 			}
-			blocks, _ := record.DecodeBlocks(value) // a damaged record blocks nothing
+			blocks, _ := record.DecodeBlocks(value) // a damaged record is not known to stay read-only
 			if _, readOnly := blocks[record.ReadOnly]; readOnly {
 				paused[shard] = true
 			}

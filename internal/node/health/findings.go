@@ -141,10 +141,8 @@ func (f *Facts) Findings() []*quernv1.Finding {
 	if f.StuckPass != "" {
 		found.add(false, "", `Correct the grain or the program. The node tries again every minute, and "quern grain kinds" shows which indexes cannot be queried until then.`, "%s", f.StuckPass)
 	}
-	for _, c := range f.CrashingCalls {
-		crashing := found.add(true, "QuernCallCrashes", c.Remedy(), "a call of %s on %s/%s crashes the node, and is refused", c.Method, c.Kind, c.Key)
-		crashing.Kind, crashing.Key = c.Kind, c.Key
-	}
+	f.findCrashes(&found)
+	f.findUnknownBlocks(&found)
 	for _, r := range f.Runaways {
 		runaway := found.add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)

@@ -48,10 +48,19 @@ func blockFindings(blocks []actors.Block) (found findings) {
 		names[i] = fmt.Sprintf("%s/%s on %s", b.Kind, cmp.Or(b.Method, "*"), cmp.Or(b.Key, "all keys"))
 	}
 	slices.Sort(names)
-	if more := len(names) - namedBlocks; more > 0 {
-		names = append(names[:namedBlocks], fmt.Sprintf("and %d more", more))
-	}
 	found.add(false, "QuernGrainsBlocked", `"quern grain blocks" lists the blocks. If one is no longer needed, pass its arguments to "quern grain unblock".`,
-		"an operator has blocked %s: calls fail with DENIED, and messages wait", strings.Join(names, ", "))
+		"an operator has blocked %s: calls fail with DENIED, and messages wait", firstOf(names, namedBlocks))
 	return found
+}
+
+// findUnknownBlocks reports the shards whose record of blocks is damaged.
+func (f *Facts) findUnknownBlocks(found *findings) {
+	if len(f.UnknownBlocks) == 0 {
+		return
+	}
+	shards := strings.Fields(strings.Trim(fmt.Sprint(f.UnknownBlocks), "[]"))
+	found.add(true, "QuernBlocksDamaged",
+		`Repeat each "quern grain block" that should be in effect; the audit lines in the logs have them. `+
+			`Then run "quern cluster read-only off", or "quern cluster read-only on" if the cluster should be read-only.`,
+		"these shards refuse all handlers and writes, because their record of blocks is damaged: %s", firstOf(shards, namedBlocks))
 }

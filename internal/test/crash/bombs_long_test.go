@@ -5,6 +5,8 @@ package crash
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -197,6 +199,10 @@ var bombs = []struct {
 		_, err := remindBomb.Call(ctx, c, "culprit", "goroutine")
 		return err
 	}},
+	{"task", false, func(ctx context.Context, c *client.Client) error {
+		_, err := lightBomb.Call(ctx, c, "culprit", "stack")
+		return err
+	}},
 }
 
 func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
@@ -242,6 +248,121 @@ func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
 	}
 }
 
+// TestRepeatedCommandKillsAtMostThreeProcesses repeats a command in a busy shard. The command does not wait for the
+// next owner, so no try says that it is resent.
+func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		t.Run(strconv.Itoa(nodes), func(t *testing.T) {
+			m := newMinefield(t, nodes)
+			check := m.load()
+			m.until("the call is refused", func() bool {
+				before, _ := countOfBomb.Call(t.Context(), m.client, "{culprit}", struct{}{})
+				m.until("the shard has been busy", func() bool {
+					n, _ := countOfBomb.Call(t.Context(), m.client, "{culprit}", struct{}{})
+					return n > before+50
+				})
+				out, _ := m.command("grain", "call", "Bomb/Explode", "culprit", `"exit"`, "--timeout", "200ms")
+				return strings.Contains(out, "has crashed nodes") || m.deaths.Load() > 3
+			})
+			check()
+			out, err := m.command("top", "--check")
+			if m.deaths.Load() != 3 || err == nil || !strings.Contains(out, "Bomb/Explode on Bomb/culprit crashes the node") {
+				t.Errorf("%d processes died, and top says:\n%s", m.deaths.Load(), out)
+			}
+		})
+	}
+}
+
+// TestOnlyAKillSlowsCallsDown compares the rates of 64 callers.
+func TestOnlyAKillSlowsCallsDown(t *testing.T) {
+	m := newMinefield(t, 1)
+	rate := func() int32 {
+		m.count("nobody", 0)
+		var calls atomic.Int32
+		var callers sync.WaitGroup
+		end := time.Now().Add(2 * time.Second)
+		for i := range 64 {
+			callers.Go(func() {
+				for ; time.Now().Before(end); calls.Add(1) {
+					if _, err := addToBomb.Call(t.Context(), m.client, strconv.Itoa(i), 0); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		callers.Wait()
+		return calls.Load() / 2
+	}
+	usual := rate()
+	m.end(0, os.Interrupt)
+	restarted := rate()
+	m.end(0, os.Kill)
+	cautious := rate()
+	t.Logf("calls per second: %d at first, %d after a restart, %d after a kill", usual, restarted, cautious)
+	if restarted < usual*2/3 || cautious < usual/5 {
+		t.Error("calls have slowed down too much")
+	}
+}
+
+func TestOnlyAKillMakesShardsCautious(t *testing.T) {
+	m := newMinefield(t, 3)
+	check := m.load()
+	for node := range 3 {
+		m.end(node, os.Interrupt)
+	}
+	check()
+	if n := m.cautiousShards(); n != 0 {
+		t.Errorf("%d shards are cautious after a rolling restart", n)
+	}
+	for node := range 2 { // one of them has shards
+		m.end(node, os.Kill)
+	}
+	m.until("shards are cautious", func() bool { return m.cautiousShards() > 0 })
+}
+
+// end sends a signal to a node, and waits until the next process of that node is ready.
+func (m *minefield) end(node int, signal os.Signal) {
+	m.t.Helper()
+	old := m.process(node)
+	if err := old.Signal(signal); err != nil {
+		m.t.Fatal(err)
+	}
+	m.until("the process has been replaced", func() bool { return m.process(node) != old })
+	if _, err := m.process(node).Ready(m.t.Context()); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *minefield) process(node int) *nodeproc.Process {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.running[node]
+}
+
+func (m *minefield) cautiousShards() (sum int) {
+	m.t.Helper()
+	for node := range m.addrs {
+		ready, err := m.process(node).Ready(m.t.Context())
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		response, err := http.Get("http://" + ready.HTTP + "/metrics")
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		text, _ := io.ReadAll(response.Body) // a part of the text lacks the metric
+		_ = response.Body.Close()
+		_, rest, _ := strings.Cut(string(text), "\nquern_shard_cautious ")
+		var n int
+		if _, err := fmt.Sscan(rest, &n); err != nil {
+			m.t.Fatalf("cannot read the metric: %v", err)
+		}
+		sum += n
+	}
+	return sum
+}
+
 // fix makes the handlers behave, and runs a command until it succeeds.
 func (m *minefield) fix(command []string) {
 	m.t.Helper()
@@ -258,9 +379,7 @@ func TestKillsConvictNobody(t *testing.T) {
 			check := m.load()
 			for i := range 12 / nodes {
 				time.Sleep(pause * time.Duration(i+3))
-				m.mu.Lock()
-				m.running[i%nodes].Kill()
-				m.mu.Unlock()
+				m.process(i % nodes).Kill()
 			}
 			check()
 			if strings.Contains(m.logs(), "crashes the node") {

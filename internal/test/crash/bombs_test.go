@@ -25,6 +25,8 @@ var (
 	explodeSlowly = grains.Write[string, int]("Bomb", "ExplodeSlowly")
 	sendBomb      = grains.Write[string, int]("Bomb", "Send")
 	remindBomb    = grains.Write[string, int]("Bomb", "Remind")
+	lightBomb     = grains.Write[string, int]("Bomb", "Light")
+	explodeLater  = grains.NewTask[string, int]("Bomb", "ExplodeLater")
 	addToBomb     = grains.Write[int, int]("Bomb", "Add")
 	countOfBomb   = grains.Read[struct{}, int]("Bomb", "Count")
 )
@@ -75,6 +77,15 @@ func bombMain() {
 			explode.Send(t, t.Key(), way, grains.After(200*time.Millisecond))
 			return 0, nil
 		}),
+		grains.OnWrite(lightBomb, func(_ *int, t *grains.Turn, way string) (int, error) {
+			explodeLater.Start(t, way)
+			return 0, nil
+		}),
+		grains.OnTask(explodeLater, func(_ *grains.TaskTurn, way string) (int, error) { return run(new(int), way) },
+			func(n *int, _ *grains.Turn, r grains.Result[string, int]) error {
+				*n += r.Reply
+				return nil
+			}),
 		grains.OnWrite(addToBomb, func(n *int, t *grains.Turn, relay int) (int, error) {
 			if relay > 0 {
 				addToBomb.Send(t, t.Key()+"+", relay-1)

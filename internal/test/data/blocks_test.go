@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -123,5 +125,40 @@ func TestRefusedCommitUndoesABlock(t *testing.T) {
 		_, err := weigh.Call(t.Context(), d, "k", 0)
 		wantError(t, err, failure.Denied, "blocked")
 		d.wantBlocks("Parcel//k/0")
+	})
+}
+
+func TestDamagedBlocksRefuseUntilTheRemedy(t *testing.T) {
+	t.Parallel()
+	inDepot(t, 1, func(t *testing.T, d *depot) {
+		d.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			for _, b := range c.Batches {
+				for i, r := range b.Records {
+					if string(r.Key) == "b" {
+						b.Records[i].Value = r.Value[:len(r.Value)-1]
+					}
+				}
+			}
+			return c.Do()
+		})
+		d.block("bad", "")
+		d.store.OnCommit(nil)
+		d.deploy(d.kind)
+		_, err := weigh.Call(t.Context(), d, "bad", 0)
+		wantError(t, err, failure.Denied, "blocks is damaged")
+		_, err = handles.NewCounter(d, "c").Add(t.Context(), 1)
+		wantError(t, err, failure.ReadOnly, "blocks is damaged")
+		if got := d.finding("QuernBlocksDamaged"); !strings.Contains(got, "is damaged: 0 Repeat") {
+			t.Errorf("the finding is %q", got)
+		}
+		d.block("bad", "")
+		if err := d.SetReadOnly(t.Context(), false); err != nil {
+			t.Fatal(err)
+		}
+		d.must(stamp.Call(t.Context(), d, "good", 1))
+		d.wantBlocks("Parcel//bad/0")
+		if got := d.finding("QuernBlocksDamaged"); got != "" {
+			t.Errorf("after the remedy, the finding is %q", got)
+		}
 	})
 }

@@ -4,7 +4,9 @@ package deploy
 
 import (
 	"context"
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
@@ -13,15 +15,17 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// openCrashed opens a node whose store says that the previous process ended while a suspect ran alone.
+// openCrashed opens a node whose store says that the previous process ended while a suspect ran alone, after
+// three earlier crashes. The record of its blocks is damaged.
 func openCrashed(t *testing.T) *engine.Node {
 	t.Helper()
-	const marks = `{"entries":[{"id":"1","kind":"Fault","key":"k","method":"Fault/Break","lost":2,"marked":true,"alone":true}]}`
+	const suspect = `{"id":"1","kind":"Fault","key":"k","method":"Fault/Break","lost":2,"marked":true,"alone":true}`
+	marks := fmt.Appendf(nil, `{"process":"lost","losses":{"count":3,"last_at":%d},"entries":[%s]}`, time.Now().UnixMilli(), suspect)
 	store := faultstore.Durable(1)
 	if _, err := store.Raise(t.Context(), []storage.Raise{{Epoch: 1}}); err != nil {
 		t.Fatal(err)
 	}
-	last := storage.Batch{Epoch: 1, Records: []storage.Record{{Key: []byte("u"), Value: []byte(marks)}}}
+	last := storage.Batch{Epoch: 1, Records: []storage.Record{{Key: []byte("u"), Value: marks}, {Key: []byte("b"), Value: []byte{9}}}}
 	if err := store.Commit(t.Context(), []storage.Batch{last})[0].Err; err != nil {
 		t.Fatal(err)
 	}
