@@ -28,9 +28,6 @@ type dedup struct {
 	// marking holds the tables whose marks of a purge are in that commit.
 	marking []*dedupTable
 	pages   pageQueue
-	// repeated holds the grains whose purges this activation has repeated after a restore, and whether
-	// that is durable.
-	repeated map[keyID]bool
 	// unlimited is set once the cluster has allowed featureManyResults.
 	unlimited bool
 	// limited is set if a member of the cluster lacked that feature at the latest lookup.
@@ -342,7 +339,6 @@ func (d *dedup) committed() {
 func (d *dedup) rollback() {
 	d.committing = nil
 	d.marking = nil
-	d.forgetRepeats()
 }
 
 // acceptsCommand reports whether a command with an idempotency key can run in its batch. The

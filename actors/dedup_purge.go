@@ -44,7 +44,6 @@ func (d *dedup) purge(g *grain) {
 func (d *dedup) marksCommitted() {
 	for _, t := range d.marking {
 		if t.purge == purgeMarked && !t.markChanged && !t.grain.is(dropped) {
-			d.repeatCommitted(t.grain)
 			d.beginPurge(t)
 		}
 	}

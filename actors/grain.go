@@ -58,6 +58,8 @@ const (
 	held
 	// doubted means that the grain's handlers may need a mark before they run; see suspects.watch.
 	doubted
+	// doomed means that a purge from before a restore must be repeated first; see dedup_repeat.go.
+	doomed
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through

@@ -28,8 +28,3 @@ func PurgeMarks() []byte { return record.PurgeMarks() }
 
 // RepeatPurge returns the record that makes the shard's next owner repeat the purge that has written a key.
 func RepeatPurge(mark []byte) storage.Record { return storage.Record{Key: record.RepeatMark(mark)} }
-
-// RepeatedPurges returns the range of the keys of those records. The purge deletes its record.
-func RepeatedPurges() (from, to []byte) {
-	return record.RepeatMarks(), record.PrefixEnd(record.RepeatMarks())
-}

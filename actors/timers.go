@@ -86,7 +86,7 @@ func (s *shard) runDue(kindIndex int, t *record.TimerKey) {
 		return
 	}
 	if t.Class == record.TableDedup && t.Due == record.RepeatDue {
-		s.queue(kindIndex, t.Key, (*repeatedPurge)(t), nil)
+		s.queue(kindIndex, t.Key, repeatedPurge{}, nil)
 		return
 	}
 	s.queue(kindIndex, t.Key, (*dueTimer)(t), nil)

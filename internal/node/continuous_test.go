@@ -13,12 +13,15 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/moment"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
@@ -316,4 +319,60 @@ func TestRestoreRepeatsPurges(t *testing.T) {
 		data, _ = a.restore("/backups", before)
 		want(a.open(data), "Cyd")
 	})
+}
+
+// TestRestoredStoreShowsNothingOfAPurgedGrain asks for a grain whose purge has yet to be repeated, on nodes
+// whose timers are late, and on one that lacks the kind.
+func TestRestoredStoreShowsNothingOfAPurgedGrain(t *testing.T) {
+	inShop(t, func(a *archive, n *single) {
+		ctx := a.Context()
+		a.ring(n, "kept", 1)
+		before := a.ring(n, "purged", 5)
+		a.purgeTill(n, "purged")
+		a.must(n.Close(ctx))
+		open := func(data string) *node.Node {
+			disk, err := embedded.Open(ctx, embedded.Options{Dir: data, FS: a.disk, MinFreeBytes: -1})
+			a.must(err)
+			cfg := node.Config{Store: node.StoreMemory, Kinds: a.kinds, AcceptTypes: true}
+			n, err := node.OpenIn(ctx, cfg, node.Environment{Store: lateTimers{disk}})
+			a.must(err)
+			a.Cleanup(func() { _ = n.Close(context.Background()) })
+			return n
+		}
+		data, _ := a.restore("/backups", before)
+		served := open(data)
+		a.ring(served, "purged", 7)
+		a.wantTill(served, "purged", "7 +7 1x7")
+		a.pass(5 * time.Second)
+		a.wantTill(served, "purged", "7 +7 1x7")
+
+		data, _ = a.restore("/backups", before)
+		served = open(data)
+		for m, err := range byCents.Find(ctx, served, 5) {
+			a.Errorf("a query has found %v, %v", m, err)
+		}
+		data, _ = a.restore("/backups", before)
+		if page, err := open(data).ListKeys(ctx, &quernv1.KeyServiceListRequest{Kind: "Till"}); len(page.GetKeys()) != 1 || err != nil {
+			a.Errorf("a list has %v, %v", page, err)
+		}
+
+		data, _ = a.restore("/backups", before)
+		a.kinds = nil
+		served = open(data)
+		_, err := served.ExportKeys(ctx, new(quernv1.TransferServiceExportRequest))
+		a.wantFailure(err, failure.StoreUnavailable, "the purge of Till/purged has not been repeated")
+		if page, err := served.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Till", Prefix: "k", Parts: true}); len(page.GetKeys()) != 1 {
+			a.Errorf("an export of the other grain has %v, %v", page, err)
+		}
+	})
+}
+
+// lateTimers is a store in which a shard needs a second to read its timers.
+type lateTimers struct{ storage.Store }
+
+func (s lateTimers) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if string(from) == "t" {
+		time.Sleep(time.Second)
+	}
+	return s.Store.Scan(ctx, shard, from, to, yield)
 }

@@ -226,9 +226,6 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.claim(ctx); err != nil {
 		return err
 	}
-	if n.info.Durable && n.runtime.PausedShards() > 0 { // as after every restore
-		backups.AwaitPurges(ctx, n.store)
-	}
 	return n.listen(ctx, backend{n}, n)
 }
 

@@ -47,7 +47,7 @@ func (ins *Inspector) FindGrains(
 		end = time.Now().Add(time.Until(deadline) / 2)
 	}
 	for pause := buildPoll; ; pause *= 2 {
-		reads, err := ins.prepareScan(ctx)
+		reads, err := ins.prepareToShow(ctx, k.Name(), "")
 		if err != nil {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (ins *Inspector) ListChanges(
 	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultChanges)
-	ctx, err = ins.prepareScan(ctx)
+	ctx, err = ins.prepareToShow(ctx, k.Name(), "")
 	if err != nil {
 		return nil, err
 	}

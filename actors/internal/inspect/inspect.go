@@ -58,6 +58,9 @@ type Config struct {
 
 // Inspector reads the records of all shards. Its methods may be called concurrently.
 type Inspector struct {
+	// Repeats says whether a grain that is loaded may still have to be purged.
+	Repeats Repeats
+
 	node       Node
 	kinds      *catalog.Catalog
 	store      storage.Store
@@ -86,6 +89,7 @@ func New(cfg Config) *Inspector {
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold,
 		Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
 	}
+	ins.Repeats.over.Store(!info.Durable)
 	if ins.scattered {
 		ins.scanner.Records = cfg.Owners
 	}

@@ -22,7 +22,7 @@ func (ins *Inspector) ListKeys(
 	if err != nil {
 		return "", err
 	}
-	ctx, err = ins.prepareScan(ctx)
+	ctx, err = ins.prepareToShow(ctx, q.Kind, q.Prefix)
 	if err != nil {
 		return "", err
 	}
@@ -51,7 +51,7 @@ func (ins *Inspector) ListEntries(ctx context.Context, kind, key string, q *quer
 	if err != nil {
 		return nil, err
 	}
-	ctx, err = ins.prepareScan(ctx)
+	ctx, err = ins.prepareToShow(ctx, kind, key)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (ins *Inspector) ListEntries(ctx context.Context, kind, key string, q *quer
 func (ins *Inspector) ExportKeys(
 	ctx context.Context, q *quernv1.TransferServiceExportRequest,
 ) (*quernv1.TransferServiceExportResponse, error) {
-	ctx, err := ins.prepareScan(ctx)
+	ctx, err := ins.prepareToShow(ctx, q.GetKind(), q.GetPrefix())
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func (ins *Inspector) listMessages(ctx context.Context, in *quernv1.MessageServi
 		return nil, err
 	}
 	p.includes = includes
-	ctx, err = ins.prepareScan(ctx)
+	ctx, err = ins.prepareToShow(ctx, in.GetKind(), in.GetPrefix())
 	if err != nil {
 		return nil, err
 	}

@@ -63,6 +63,7 @@ func (ins *Inspector) CheckTypes(ctx context.Context, executable string, accept 
 		case c.failed == nil:
 			c.report(ctx)
 			c.record(ctx)
+			_, _ = ins.findRepeat(ctx, "", "") // usually spares each load a read; after an error, loads keep looking
 			return errors.Join(c.conflicts...), nil
 		case c.known && len(c.conflicts) == 0:
 			ins.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),

@@ -136,32 +136,3 @@ func Lag(nodes []*quernv1.ClusterNode) (seconds float64, ok bool) {
 	}
 	return seconds, ok
 }
-
-// repeatTimeout limits how long AwaitPurges waits, and repeatPoll is the interval between its checks.
-const repeatTimeout, repeatPoll = 5 * time.Second, 10 * time.Millisecond
-
-// AwaitPurges waits until the purges that a restore has left out have been repeated, but only for a few
-// seconds: a purge cannot run without its kind.
-func AwaitPurges(ctx context.Context, store storage.Store) {
-	ctx, cancel := context.WithTimeout(ctx, repeatTimeout)
-	defer cancel()
-	poll := time.NewTicker(repeatPoll)
-	defer poll.Stop()
-	from, to := actors.RepeatedPurges()
-	for shard := uint32(0); shard < store.Info().Shards; {
-		pending := false
-		err := store.Scan(ctx, shard, from, to, func(_, _ []byte) bool {
-			pending = true
-			return false
-		})
-		if err == nil && !pending {
-			shard++
-			continue
-		}
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
