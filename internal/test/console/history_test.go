@@ -33,6 +33,7 @@ func TestHistoryPage(t *testing.T) {
 	b.Use("Last day")
 	b.Shows("main", `4 states on this page`)
 
+	b.Refusals = true
 	b.Open("http://" + openNodes(t, quern.Config{Shards: 8})[0].HTTPAddr())
 	b.openKey("map", odd)
 	b.Use("History")
