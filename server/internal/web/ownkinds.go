@@ -67,7 +67,12 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
 			handler.ServeHTTP(w, r) // refuses the request
 		default:
-			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))
+			to := grainOf(r)
+			if r.Header.Get("Content-Type") == jsonType {
+				to.writer.ResponseWriter = w
+				w = &to.writer
+			}
+			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
 		}
 	})
 }
@@ -79,6 +84,7 @@ type calledGrain struct {
 	// key. A read that kept its key would have to store its reply.
 	keyedIfWrite bool
 	err          *failure.Error
+	writer       preparedWriter // zero unless the call is in plain JSON
 }
 
 func grainOf(r *http.Request) *calledGrain {

@@ -158,6 +158,9 @@ func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 			info.ResponseHeader()[httpCode] = []string{refusal}
 		}
 	}
+	if prepared := preparedError(ctx, e); prepared != nil {
+		return prepared
+	}
 	return connectError(e)
 }
 
