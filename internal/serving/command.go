@@ -139,7 +139,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	}
 	file := nodeFile{Node: n.Name(), GRPC: n.GRPCAddr(), HTTP: n.HTTPAddr(), Web: routes.addr, PID: os.Getpid()}
 	if dir := k.dataDir(); dir != "" {
-		if err := file.write(dir); err != nil {
+		if err := file.publish(ctx, log, dir); err != nil {
 			return errors.Join(fmt.Errorf("--data %s: %w", dir, err), k.drain(ctx, n, routes, again))
 		}
 	}

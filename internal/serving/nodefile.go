@@ -1,12 +1,15 @@
 package serving
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // A running node keeps the file nodeFileName in its data directory. The file contains the node's
@@ -36,6 +39,20 @@ func (f nodeFile) write(dir string) error {
 	}
 	if err := os.Rename(temp, filepath.Join(dir, nodeFileName)); err != nil {
 		return errors.Join(fmt.Errorf("writing %s: %w", nodeFileName, err), os.Remove(temp))
+	}
+	return nil
+}
+
+// publish is like write, but does without the file if the disk is full, because an operator needs the node
+// to free that disk.
+func (f nodeFile) publish(ctx context.Context, log *slog.Logger, dir string) error {
+	err := f.write(dir)
+	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+		return err
+	}
+	log.WarnContext(ctx, "the node runs without "+nodeFileName, slog.String("dir", dir), slog.Any("err", err))
+	for _, name := range []string{nodeFileTemp, nodeFileName} { // the latter would describe an earlier process
+		_ = os.Remove(filepath.Join(dir, name)) // the file may not exist
 	}
 	return nil
 }
