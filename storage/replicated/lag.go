@@ -29,7 +29,7 @@ const (
 // Slow returns an ErrSlowDisk if a majority keeps committing entries long before this replica has saved
 // them, or if its disk keeps hanging. A disk without which nothing is committed is therefore not slow, and
 // neither are disks that are all equally slow. A follower judges by its own commits and raises, so the
-// result changes only while it makes some. Slow does not block.
+// result changes only while it makes some, or while it falls behind the leader. Slow does not block.
 func (s *Store) Slow() error {
 	if why := s.group.lag.slow.Load(); why != nil {
 		return *why
@@ -45,6 +45,8 @@ type lag struct {
 	due bool
 	// seen is the index of the last entry that has arrived.
 	seen uint64
+	// backlog is the number of committed entries that were missing when this replica began to lack some.
+	backlog uint64
 
 	// save contains the entry that is being followed, or is nil. committed is zero until the entry is known
 	// to be committed.
@@ -61,8 +63,12 @@ type lag struct {
 
 // follow is called after each flush of the core, before the new saves begin.
 func (l *lag) follow(c *core) {
+	missing := c.announced - min(c.announced, c.last)
+	if missing == 0 || l.backlog == 0 {
+		l.backlog = missing
+	}
 	if l.due && l.save == nil && c.last > l.seen && len(c.saves) > 0 {
-		l.choose(c)
+		l.choose(c, missing > l.backlog)
 	}
 	l.seen = c.last
 	if l.save != nil && l.committed.IsZero() && c.hard.GetCommit() >= l.index {
@@ -72,14 +78,18 @@ func (l *lag) follow(c *core) {
 
 // choose starts to follow an entry that has just arrived, and whose commit this replica will learn of at
 // once. The leader tells a follower only about the follower's own proposals without a delay.
-func (l *lag) choose(c *core) {
+//
+// Those proposals may never arrive at a follower that falls further and further behind. It therefore follows
+// any entry, all of which are committed already. A follower that is catching up does not, since its saves may
+// be large.
+func (l *lag) choose(c *core, fallsBehind bool) {
 	s := c.saves[len(c.saves)-1]
 	for _, e := range slices.Backward(s.entries) {
 		if e.GetIndex() <= l.seen {
 			return
 		}
 		h, _, _ := cutHeader(e.GetData()) // an entry without a header has no origin
-		if c.leader == c.self || h.origin == c.proposals.origin {
+		if c.leader == c.self || fallsBehind || h.origin == c.proposals.origin {
 			l.due = false
 			l.save, l.index = s, e.GetIndex()
 			l.arrived, l.committed = time.Now(), time.Time{}

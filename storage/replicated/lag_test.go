@@ -86,6 +86,42 @@ func TestSlow(t *testing.T) {
 	}
 }
 
+// TestSlowBehindTheLeader checks a follower that gets only entries which the others have long committed.
+func TestSlowBehindTheLeader(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		missed   int // the commits that the follower has missed at first
+		syncTime time.Duration
+		want     error
+	}{
+		"falling behind": {0, 400 * time.Millisecond, ErrSlowDisk},
+		"catching up":    {200, 120 * time.Millisecond, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				g := startTrio(t, Options{Limits: Limits{InflightMessages: 4, AppendBytes: 1}})
+				leader, own, _ := g.roles()
+				g.raise(leader, 1, 1)
+				g.network.cut(g.id(own), test.missed > 0)
+				g.write(leader, test.missed)
+				g.network.cut(g.id(own), false)
+				g.disks[own].syncTime.Store(int64(test.syncTime))
+				for range 160 {
+					g.write(leader, 1)
+					pass(50 * time.Millisecond)
+				}
+				if behind := g.disks[leader].Applied() - g.disks[own].Applied(); behind < 20 {
+					t.Fatalf("the follower is only %d entries behind", behind)
+				}
+				if err := g.stores[own].Slow(); !errors.Is(err, test.want) {
+					t.Errorf("Slow returns %v, want %v", err, test.want)
+				}
+			})
+		})
+	}
+}
+
 // TestSlowAfterHangs checks that a disk counts as slow after its second hang, but not after its first.
 func TestSlowAfterHangs(t *testing.T) {
 	t.Parallel()
