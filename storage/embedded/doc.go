@@ -10,6 +10,7 @@
 //	FORMAT.new            marks an unfinished directory, whose contents are discarded
 //	LOCK                  held by the process that uses the directory
 //	BALLAST               on a tight disk, space that is set aside for a start or for deletions
+//	BALLAST.start         more such space, only for a start
 //	journal/00000042.log  frames of commits and raises; files are numbered consecutively
 //	journal/next.tmp      a journal file that has not been published yet
 //	journal/spare.tmp     an obsolete journal file that will be reused as the next file

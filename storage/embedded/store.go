@@ -123,6 +123,7 @@ func (s *Store) start() error {
 			return err
 		}
 	}
+	s.space.MakeRoomToStart()
 	if state == datadir.Ready {
 		err = s.load()
 	} else {

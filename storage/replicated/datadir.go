@@ -76,6 +76,7 @@ func (o dirOptions) path(name string) string { return o.fs.PathJoin(o.dir, name)
 //
 //	FORMAT                identifies the store, the replica and the number of shards
 //	BALLAST               on a tight disk, space that is set aside for a start or for deletions
+//	BALLAST.start         more such space, only for a start
 //	log/00000042.log      the raft log, in frames of package journal
 //	states/               Pebble, with the state and the configuration as of some entry
 //	image.tmp/, image/    a snapshot received from another replica
@@ -226,6 +227,9 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 		if len(d.damaged) > 0 {
 			err = <-d.damaged
 		}
+		if files.IsFull(err) && !errors.Is(err, files.ErrFull) {
+			err = fmt.Errorf("%w: free some disk space: %w", files.ErrFull, err)
+		}
 		return nil, errors.Join(fmt.Errorf("replicated: open %s: %w", o.dir, err), lock.Close())
 	}
 	go d.supervise()
@@ -239,7 +243,7 @@ func (d *dirDisk) open() error {
 	}
 	d.id = identity{cluster: f.ClusterID(), member: f.Member, shards: f.Shards}
 	d.epochs = make([]atomic.Uint64, f.Shards)
-	d.space.DropBallast()
+	d.space.MakeRoomToStart()
 	if err := errors.Join(d.o.fs.RemoveAll(d.o.path(embedded.SnapshotDir)), d.finishInstall()); err != nil {
 		return err
 	}

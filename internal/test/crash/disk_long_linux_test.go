@@ -81,10 +81,23 @@ func (s *smallDisks) must(args ...string) {
 	}
 }
 
-// await repeats a command until its output is as wanted.
+// checkRunning ends the test with the whole log of a node that has exited.
+func (s *smallDisks) checkRunning() {
+	s.t.Helper()
+	for i, node := range s.nodes {
+		select {
+		case <-node.Exited():
+			s.t.Fatalf("node n%d has exited, with %.1f MiB free:\n%s", i, s.freeMiB(i), node.Stderr())
+		default:
+		}
+	}
+}
+
+// await repeats a command until its output is as wanted. All nodes must keep running.
 func (s *smallDisks) await(wanted func(out string, err error) bool, args ...string) {
 	s.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Second) {
+		s.checkRunning()
 		out, err := s.command(args...)
 		if wanted(out, err) {
 			return

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"math"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -25,7 +24,7 @@ type Space struct {
 	want int64 // the reserve; negative disables the check
 	log  *slog.Logger
 
-	ballast atomic.Uint32 // see ballast.go
+	ballast, startBallast ballast
 
 	mu      sync.Mutex
 	read    time.Time
@@ -44,7 +43,10 @@ func NewSpace(fs vfs.FS, dir string, want int64, log *slog.Logger) *Space {
 	if want == 0 {
 		want = DefaultReserve(fs, dir)
 	}
-	return &Space{fs: fs, dir: dir, want: want, log: log}
+	s := &Space{fs: fs, dir: dir, want: want, log: log}
+	s.ballast = ballast{name: BallastFile, size: s.working() / 2}
+	s.startBallast = ballast{name: StartBallastFile, size: s.working() / 4} // two tails of the default size
+	return s
 }
 
 // DefaultReserve returns the default reserve of the disk that holds dir.

@@ -54,6 +54,7 @@ func Build(o Options, shards uint32) (*Builder, error) {
 		return nil, errors.Join(err, d.Close())
 	}
 	d.fs.release() // a new database has no old files to protect
+	close(d.started)
 	return &Builder{d: d, batch: d.pebble.NewBatch(), shards: shards}, nil
 }
 

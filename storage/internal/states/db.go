@@ -79,6 +79,8 @@ type DB struct {
 	checkpointed chan struct{}
 	// writing is full while a checkpoint or a requested compaction runs.
 	writing chan struct{}
+	// started is closed when Pebble may begin to compact; see awaitStart.
+	started chan struct{}
 	// stop is closed when the DB fails or is halted.
 	stop chan struct{}
 	// backgroundFailed and compacted each buffer one signal from Pebble.
@@ -130,7 +132,7 @@ type Position struct {
 // New returns a DB that is not open yet. The caller must call Close, even if Open fails.
 func New(o Options) *DB {
 	d := &DB{
-		o: o, fence: files.NewFence(),
+		o: o, fence: files.NewFence(), started: make(chan struct{}),
 		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}), writing: make(chan struct{}, 1),
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 	}
@@ -142,6 +144,7 @@ func New(o Options) *DB {
 func (d *DB) Start(t *Tail) {
 	t.chunkBytes = d.o.chunkBytes()
 	d.tails.Store(&tails{active: t})
+	close(d.started)
 	go d.checkpointer()
 }
 
@@ -151,8 +154,20 @@ func (d *DB) Start(t *Tail) {
 func (d *DB) Resume(old *DB) {
 	<-old.checkpointed
 	d.tails.Store(old.tails.Load())
+	close(d.started)
 	wake.Signal(d.kick)
 	go d.checkpointer()
+}
+
+// awaitStart delays a compaction until the store has opened all its files. On a full disk, the compaction
+// would take the space that the store needs for them, and its failure would also fail Pin.
+func (d *DB) awaitStart() error {
+	select {
+	case <-d.started:
+		return nil
+	case <-d.stop:
+		return files.ErrStopped
+	}
 }
 
 // Active returns the tail that receives changes.

@@ -11,6 +11,10 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
+// compactionWrites is the category of the tables that compactions create [source: compaction.go,
+// getDiskWriteCategoryForCompaction].
+const compactionWrites vfs.DiskWriteCategory = "pebble-compaction"
+
 // pebbleFS is the file system that Pebble uses. It is a fenced file system that also intercepts
 // the failures that would make Pebble end the process. Pebble panics if it cannot sync its
 // directory while moving a marker [source: atomicfs, Marker.Move]. If Pebble cannot write its
@@ -34,6 +38,8 @@ type pebbleFS struct {
 	failed func(error)
 	// The callback spare returns an error while the disk is too full for new tables.
 	spare func() error
+	// The callback awaitStart blocks until compactions may create tables.
+	awaitStart func() error
 
 	// doomed holds the files whose deletion is deferred until release is called.
 	mu       sync.Mutex
@@ -83,6 +89,11 @@ func (f *pebbleFS) vital(name string) bool {
 // once for both a new MANIFEST and the marker that points to it. Without the extra sync, the
 // marker could survive a power failure while the MANIFEST is lost.
 func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	if c == compactionWrites {
+		if err := f.awaitStart(); err != nil {
+			return nil, f.fence.Pause(err)
+		}
+	}
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") {
 		if err := f.spare(); err != nil {

@@ -74,7 +74,10 @@ func encodePosition(cluster [16]byte, p Position) []byte {
 
 // Open opens the Pebble database.
 func (d *DB) Open() error {
-	d.fs = &pebbleFS{FS: d.fence.SlowFS(d.o.FS), fence: d.fence, dir: d.o.Dir, snapshots: d.o.Snapshots, failed: d.Fail, spare: d.o.Spare}
+	d.fs = &pebbleFS{
+		FS: d.fence.SlowFS(d.o.FS), fence: d.fence, dir: d.o.Dir, snapshots: d.o.Snapshots,
+		failed: d.Fail, spare: d.o.Spare, awaitStart: d.awaitStart,
+	}
 	o := &pebble.Options{
 		FS:                 d.fs,
 		DisableWAL:         true,

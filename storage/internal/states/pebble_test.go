@@ -53,6 +53,7 @@ func TestOpenKeepsTables(t *testing.T) {
 		}
 	}
 	lose.Store(true)
+	close(d.started)
 	_ = d.pebble.Compact(t.Context(), key, append(key, 0), false)
 	if d.Failure() == nil {
 		t.Fatal("no MANIFEST was written")
@@ -93,6 +94,7 @@ func TestMemTablesLeaveTheCache(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	close(d.started)
 	if err := d.pebble.Compact(t.Context(), key(0), key(10_000), false); err != nil {
 		t.Fatal(err)
 	}
