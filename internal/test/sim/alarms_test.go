@@ -100,16 +100,16 @@ func (a *alarm) tick(t *grains.Turn, o alarmOrder) {
 	}
 }
 
-// This handler is a runaway: a reminder with a period of zero, which stops once the clock has
-// advanced.
+// This handler is a runaway: a reminder with a period of zero, which stops once the bubble's clock
+// has advanced. The grain's clock would not do, because it pauses while the shard loses a lead.
 func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	if o.Until == 0 {
-		o.Until, o.Ticks = t.Now().UnixMilli()+1, 0
+		o.Until, o.Ticks = time.Now().UnixMilli()+1, 0
 	}
 	o.Ticks++
 	if o.Ticks == starvingTurns {
 		a.Wrong = fmt.Sprintf("runaway %d has starved its shard for %d turns", o.ID, o.Ticks)
-	} else if t.Now().UnixMilli() < o.Until {
+	} else if time.Now().UnixMilli() < o.Until {
 		spin.Send(t, t.Key(), o, grains.At(t.Due()))
 	}
 }
