@@ -101,6 +101,25 @@
 // slow and are corrected one by one. The time of a grain must never go back, must not follow a clock that is far
 // apart, and must become right again. Reminders may be early by the jump; all other checks apply unchanged.
 //
+// If the seed leaves a remainder of 3 or 7 when divided by 11, the operator makes the cluster or the standalone
+// node read-only for some seconds during the faults. No new write may then be acknowledged, and no message or
+// reminder may change an account. All other checks apply unchanged.
+//
+// # Continuous backup
+//
+// If the seed is a multiple of 4, the nodes of most plans ship their log to a shared directory, as does a
+// standalone node on the embedded store. That target is down, hangs or fails now and then, for all nodes or for
+// the one that ships. In a third of these plans it stays down long after the load, for an hour on a standalone node.
+//
+// After each phase, the target is restored to its end and to the edges of random writes. A node on each result
+// must have every payment and transfer that was acknowledged before that time, none that began after it, and all
+// the money. A time that a dry run does not list may be refused instead. Copies of the target from the midst of
+// the faults must have all that a node's lag has promised. The log must lead from one backup to exactly the
+// records of the next, and may have a gap only if the nodes had to drop a part of it.
+//
+// Some clusters then go back to a random time, take the target over, and run a second schedule. The times
+// of both stores must then be restorable.
+//
 // # A standalone node
 //
 // Seeds from 10000000000 on have one node, on the embedded or the memory store. Such a run costs a

@@ -11,7 +11,8 @@ import (
 )
 
 // TestFixedSeeds runs the variations that the seed of TestSimulation lacks. Seeds 85 and 7700 use several
-// servers. Seed 85 also has a large cluster, and seed 7700 changes the number of shards.
+// servers. Seed 85 also has a large cluster, and seed 7700 changes the number of shards. Seed 3 makes
+// the cluster read-only, and seed 4 has continuous backup.
 func TestFixedSeeds(t *testing.T) {
 	all := []uint64{85, 7700, 2, 3, 4}
 	if os.Getenv(seeds.Variable) != "" {

@@ -68,6 +68,10 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
 	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
 	add(func(p plan) bool { return p.has(&jumpForward) && !p.has(&correctClock) }, followedClock)
+	add(func(p plan) bool { return p.continuous != nil }, restoredTime, equalReplay, nextShipper, rivalShippers)
+	add(func(p plan) bool { return p.has(&loseTarget) && p.replica.LogKeepBytes == shortLog }, closedGap, refusedTime)
+	add(func(p plan) bool { return p.continuous != nil && restores(p) }, wentBack)
+	add(func(p plan) bool { return p.has(&makeReadOnly) }, frozenAccounts)
 	add(func(p plan) bool { return p.seed%3 == 1 }, shedCall)
 	add(func(plan) bool { return true }, calmStop, movedMoney)
 	for _, name := range batchCases() {

@@ -76,6 +76,7 @@ func (l *ledger) operate(k *worker) {
 }
 
 func (l *ledger) record(in map[int]result, id int, r result) {
+	l.world.checkWritable(id, r)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in[id] = r
@@ -107,7 +108,15 @@ func (l *ledger) check(c *client.Client) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	applied, deposited := make(map[int]int), make(map[int]int)
+	applied, deposited := l.count(states)
+	l.checkOutcomes(l.orders, applied)
+	l.checkOutcomes(l.forwards, deposited)
+	return !l.world.failed()
+}
+
+// count returns how often each order was applied, and how often a teller has deposited it.
+func (l *ledger) count(states map[string]account) (applied, deposited map[int]int) {
+	applied, deposited = make(map[int]int), make(map[int]int)
 	for _, a := range states {
 		for _, id := range a.Applied {
 			applied[id]++
@@ -119,14 +128,12 @@ func (l *ledger) check(c *client.Client) bool {
 			}
 		}
 	}
-	l.checkOutcomes(l.orders, applied)
-	l.checkOutcomes(l.forwards, deposited)
-	return !l.world.failed()
+	return applied, deposited
 }
 
 // read returns the states of all grains, and reports any violations that the grains' handlers have
 // recorded.
-func (l *ledger) read(ctx context.Context, c *client.Client) (map[string]account, error) {
+func (l *ledger) read(ctx context.Context, c handles.Invoker) (map[string]account, error) {
 	states := make(map[string]account)
 	for _, keys := range [][]string{l.accounts, l.vaults, l.tellers} {
 		for _, key := range keys {

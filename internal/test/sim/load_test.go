@@ -38,6 +38,7 @@ type load struct {
 	world     *world
 	quitter   *quitter
 	ledger    *ledger
+	tellers   *tellers
 	magazines *magazines
 	patrons   *patrons
 	workloads []workload
@@ -52,6 +53,7 @@ type load struct {
 
 func newLoad(w *world) *load {
 	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), ledger: newLedger(w)}
+	l.tellers = newTellers(w)
 	l.magazines = &magazines{world: w}
 	l.patrons = &patrons{world: w}
 	l.connect()
@@ -59,7 +61,7 @@ func newLoad(w *world) *load {
 		l.ledger, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
-		&rotas{w}, &lockers{w}, l.patrons, &tellers{world: w}, &catalog{world: w}, &w.mills,
+		&rotas{w}, &lockers{w}, l.patrons, l.tellers, &catalog{world: w}, &w.mills,
 		&sleepers{world: w, blocked: make(map[string]bool)},
 	}
 	if w.wrongClocks {
@@ -219,10 +221,11 @@ type worker struct {
 }
 
 // A result is a call's outcome as the worker observed it, with the logical times at which the call
-// started and returned.
+// started and returned. The times began and ended span all tries of a write.
 type result struct {
 	outcome
 	called, returned int64
+	began, ended     time.Time
 	err              error
 }
 
@@ -262,12 +265,13 @@ func (k *worker) try(call func(context.Context) error) result {
 	ctx, cancel := k.callContext()
 	defer cancel()
 	w.operations.Add(1)
-	r := result{called: w.clock.Add(1)}
+	r := result{called: w.clock.Add(1), began: time.Now()}
 	if r.called%tracedEvery == 0 {
 		ctx = sampled(ctx, -r.called)
 	}
 	r.err = call(ctx)
 	r.returned = w.clock.Add(1)
+	r.ended = time.Now()
 	switch {
 	case r.err == nil:
 		r.outcome = done
@@ -292,6 +296,7 @@ func (k *worker) write(call func(ctx context.Context, key string) error) result 
 	}
 	last := k.insist(key, call)
 	last.called = first.called
+	last.began = first.began
 	return last
 }
 
@@ -299,9 +304,10 @@ func (k *worker) write(call func(ctx context.Context, key string) error) result 
 // refuses it. No other error ends the retries, because such an error does not reveal whether an
 // earlier try was applied.
 func (k *worker) insist(key string, call func(ctx context.Context, key string) error) result {
-	for {
+	for began := time.Now(); ; {
 		r := k.try(func(ctx context.Context) error { return call(ctx, key) })
 		if r.outcome == done || errors.Is(r.err, failure.Refused) {
+			r.began = began
 			return r
 		}
 		pass(50*time.Millisecond + k.upTo(500*time.Millisecond))

@@ -40,6 +40,7 @@ type machine struct {
 	upgraded atomic.Bool
 	disk     *disk
 	wall     wallClock
+	link     targetLink
 
 	mu      sync.Mutex // guards the fields below
 	process *process   // the latest process
@@ -57,6 +58,7 @@ type process struct {
 	files  *mount
 	log    *slog.Logger
 	node   atomic.Pointer[node.Node] // nil until the node has started
+	ready  time.Time                 // when it had started; set before node
 	cancel context.CancelFunc        // aborts the startup
 	opened chan struct{}             // closed when the startup has succeeded or failed
 	dead   atomic.Bool
@@ -128,6 +130,9 @@ func (m *machine) start() {
 	p := &process{machine: m, life: m.lives, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
 	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
 	p.telemetry, p.seed = newTelemetry(), xxhash.Sum64String(fmt.Sprint(w.seed, m.name, m.lives))
+	if w.target != nil {
+		w.target.mount(p)
+	}
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
@@ -138,7 +143,7 @@ func (m *machine) start() {
 func (p *process) kinds() []*grains.Kind {
 	w, upgraded := p.world, p.upgraded.Load()
 	if w.standalone != nil {
-		return append(program(upgraded), sundialKind())
+		return append(program(upgraded), sundialKind(), vaultKind())
 	}
 	release := w.release.Load()
 	return append(program(upgraded),
@@ -177,6 +182,12 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		cfg.BackupEvery = backupEvery
 		cfg.BackupKeep = 1
 	}
+	if c := w.continuous; c != nil {
+		cfg.BackupDir = backupDir
+		cfg.BackupEvery = c.every
+		cfg.BackupKeep = c.keep
+		cfg.BackupContinuous = true
+	}
 	open := p.openMember
 	if w.standalone != nil {
 		open = p.openStandalone
@@ -185,6 +196,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	switch {
 	case err == nil:
 		p.log.Info("started")
+		p.ready = time.Now()
 		p.node.Store(n)
 		p.attach(n)
 	case ctx.Err() != nil:

@@ -32,6 +32,8 @@ type backup struct {
 	// The logical time at which the backup began; see world.clock. The backup contains all
 	// operations that had returned by then.
 	step int64
+	// at is the time to restore if the files are those of a continuous backup.
+	at time.Time
 }
 
 var errNoNode = errors.New("no node runs")
@@ -241,7 +243,8 @@ func (o *operator) finishUpgrade() bool {
 	return true
 }
 
-// takeBackup tells a node to write a backup, and copies the backup off the node's disk.
+// takeBackup tells a node to write a backup, and copies the backup off the node's disk. With continuous
+// backup, it stays in the target.
 func (o *operator) takeBackup(m *machine) bool {
 	p, b := m.last(), &backup{files: vfs.NewMem(), step: o.world.clock.Load()}
 	n := p.node.Load()
@@ -251,6 +254,9 @@ func (o *operator) takeBackup(m *machine) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), operatorPatience)
 	defer cancel()
 	_, err := n.Backup(ctx, backupDir)
+	if o.world.continuous != nil {
+		return err == nil
+	}
 	if err == nil {
 		_, err = vfs.Clone(p.files.files, b.files, backupDir, backupDir)
 	}
@@ -301,7 +307,7 @@ func (o *operator) restore() bool {
 	files := first.disk.mount().fs
 	_, err := vfs.Clone(o.backup.files, files, backupDir, backupDir)
 	if err == nil {
-		_, err = node.RestoreDataIn(context.Background(), files, backupDir, dataDir, node.RestoreOptions{})
+		_, err = node.RestoreDataIn(context.Background(), files, backupDir, dataDir, node.RestoreOptions{At: o.backup.at})
 	}
 	if err != nil {
 		w.violate("the backup is not restored: %v", err)

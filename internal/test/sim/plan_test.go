@@ -41,6 +41,9 @@ type plan struct {
 	wrongClocks bool
 	// slowsDisk is true if one disk becomes slow after the other faults; see world.checkSlowDisk.
 	slowsDisk bool
+	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
+	// restore to a time.
+	continuous *continuity
 }
 
 // A plannedOutage is the failure of a server that stays down; see world.stormWithOutage.
@@ -176,6 +179,16 @@ func drawPlan(seed uint64) plan {
 	if seed%9 == 8 && !laned && p.newShards == 0 && p.dedup.Retention == 0 {
 		p = p.withClockFaults(stormTime)
 	}
+	// The check of a restore needs the ledger, and compares its times with those in the log.
+	if seed%4 == 0 && !laned && p.newShards == 0 && p.dedup.Retention == 0 && !p.wrongClocks {
+		if p.secondSchedule == nil && own.oneIn(4) {
+			p.secondSchedule = drawSchedule(own, faults, stormTime/4)
+		}
+		p = p.withContinuousBackup(stormTime)
+	}
+	if readOnlySeed(seed) && p.lastingOutage == nil { // the command needs all shards
+		p = p.withReadOnly(stormTime)
+	}
 	slices.SortFunc(p.schedule, byTime)
 	return p
 }
@@ -282,6 +295,9 @@ func (p plan) String() string {
 		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.tasks, p.confirmed, p.mixed, p.lostAfter)
 	if p.standalone != nil {
 		fmt.Fprintf(&b, "standalone %+v\n", *p.standalone)
+	}
+	if p.continuous != nil {
+		fmt.Fprintf(&b, "continuous backup %+v\n", *p.continuous)
 	}
 	fmt.Fprintf(&b, "servers %d, lasting outage %+v, new number of shards %d\n", p.lanes, p.lastingOutage, p.newShards)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow stage %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",

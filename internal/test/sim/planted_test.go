@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded"
 )
 
 // plantedBugs are the bugs that the plans of a standalone node must notice.
@@ -36,6 +37,10 @@ var plantedBugs = map[string]bug{
 	"a commit is lost":                     {store: loseCommits},
 	"a commit is split in two":             {store: splitCommits},
 	"a part of a commit is lost":           {store: loseHalves},
+	"the log lacks a commit":               {log: spoilLog(skipCommits)},
+	"the log repeats an earlier commit":    {log: spoilLog(repeatCommits)},
+	"the end of the log is outdated":       {log: func(s *embedded.Store) storage.Store { return &lateLog{Store: s} }},
+	"the log is not kept for the shipper":  {log: func(s *embedded.Store) storage.Store { return unkeptLog{s} }},
 	"tokens and versions start again":      {kind: brokenKind{next: fromOne}.wrap},
 	"a token or version is issued twice":   {kind: brokenKind{next: twice}.wrap},
 	"a lock's queue is loaded in reverse":  {kind: brokenKind{reversed: true}.wrap},
@@ -61,7 +66,7 @@ func notice(t *testing.T, b bug, memory bool) {
 	const enough = 150
 	for seed, runs := uint64(standaloneSeeds), 0; runs < enough; seed++ {
 		p := drawPlan(seed)
-		if p.standalone.memory != memory {
+		if p.standalone.memory != memory || (p.continuous != nil) != (b.log != nil) {
 			continue
 		}
 		runs++

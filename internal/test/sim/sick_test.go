@@ -25,6 +25,7 @@ func (w *world) checkSlowDisk(l *load) bool {
 	if newDice(w.seed, 0).oneIn(2) {
 		slow = members[len(members)-1]
 	}
+	w.log.Info("a disk becomes slow", "node", slow.name, "leads", slow.leads())
 	slow.disk.slowBy.Add(int64(sickSync))
 	err := poll(asideBound, 250*time.Millisecond, func(ctx context.Context) error {
 		began := time.Now()
@@ -35,6 +36,7 @@ func (w *world) checkSlowDisk(l *load) bool {
 		return err
 	})
 	slow.disk.slowBy.Add(-int64(sickSync))
+	w.log.Info("the slow disk is repaired", "node", slow.name, "err", err)
 	if err != nil {
 		w.violate("%s does not step aside with its slow disk: %v", slow.name, err)
 	}

@@ -99,6 +99,12 @@ func drawStandalonePlan(seed uint64) plan {
 	if seed%9 == 8 {
 		p = p.withClockFaults(standaloneStorm)
 	}
+	if !p.standalone.rough && !p.standalone.memory && !p.wrongClocks {
+		p = p.withContinuousBackup(standaloneStorm)
+	}
+	if readOnlySeed(seed) {
+		p = p.withReadOnly(standaloneStorm)
+	}
 	return p
 }
 
@@ -175,7 +181,7 @@ func (w *world) connectStandalone() (c *client.Client) {
 }
 
 func newStandaloneLoad(w *world) *load {
-	l := &load{world: w, ledger: newLedger(w)}
+	l := &load{world: w, ledger: newLedger(w), tellers: newTellers(w)}
 	for range clientIPs {
 		l.clients = append(l.clients, w.connectStandalone())
 	}
@@ -183,10 +189,15 @@ func newStandaloneLoad(w *world) *load {
 	if w.wrongClocks {
 		l.workloads = append(l.workloads, newSundials(w))
 	}
-	if w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow {
+	keepsQueues := w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow
+	if keepsQueues {
 		l.workloads = append(l.workloads, &queues{world: w})
-	} else {
+	}
+	if !keepsQueues || w.continuous != nil {
 		l.workloads = append(l.workloads, l.ledger)
+	}
+	if w.continuous != nil {
+		l.workloads = append(l.workloads, l.tellers)
 	}
 	return l
 }
@@ -198,7 +209,7 @@ func (w *world) runStandalone() {
 	w.streams.Calm()
 	m := w.machines[0]
 	m.join(true)
-	if !w.eventually("the node starts", m.started) {
+	if !w.eventually("the node starts", m.started) || !w.beginPast() {
 		return
 	}
 	w.load = newStandaloneLoad(w)
@@ -233,7 +244,7 @@ func (w *world) standalonePhase(schedule []event) bool {
 	pass(time.Until(end) + time.Second)
 	w.streams.Calm()
 	w.log.Info("the last fault is over")
-	if !w.eventually("the node runs", m.started) || !l.stop() {
+	if !w.eventually("the node runs", m.started) || !w.endReadOnly() || !l.stop() {
 		return false
 	}
 	if w.standalone.rough {
@@ -243,7 +254,7 @@ func (w *world) standalonePhase(schedule []event) bool {
 		m.last().crash(int(w.seed % keepAll))
 		m.start()
 	}
-	return w.eventually("the node runs", m.started) && l.check()
+	return w.eventually("the node runs", m.started) && l.check() && w.endTargetOutage() && l.checkPast()
 }
 
 // started succeeds if the machine's node is running.

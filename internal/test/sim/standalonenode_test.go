@@ -25,6 +25,7 @@ import (
 // fields have no effect.
 type bug struct {
 	store   func(storage.Store) storage.Store
+	log     func(*embedded.Store) storage.Store // is used instead of store in a plan with continuous backup
 	kind    func(actors.Kind) actors.Kind
 	backend func(batchBackend) batchBackend
 }
@@ -51,12 +52,24 @@ func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.No
 		cfg.Store, cfg.DataDir = node.StoreMemory, ""
 		return node.OpenIn(ctx, cfg, env)
 	}
-	store, err := embedded.Open(ctx, embedded.Options{
+	o := embedded.Options{
 		Dir: dataDir, Shards: cfg.Shards, FS: errorfs.Wrap(p.files.fs, errorfs.InjectorFunc(p.delaySync)), Logger: p.log,
 		MinFreeBytes: -1, TailBytes: 8 << 10, GrowBytes: 1 << 10, CacheBytes: 1 << 20, // many checkpoints and files
-	})
+		KeepLog: cfg.BackupContinuous,
+	}
+	if o.KeepLog && p.world.continuous.keepsLog {
+		o.TailBytes = 1 << 20 // the store keeps 32 tails
+	}
+	store, err := embedded.Open(ctx, o)
 	if err != nil {
 		return nil, err
+	}
+	if o.KeepLog { // a faultstore has neither a log nor snapshots
+		env.Store = store
+		if s.bug.log != nil {
+			env.Store = s.bug.log(store)
+		}
+		return node.OpenIn(ctx, cfg, env)
 	}
 	failing := faultstore.Wrap(store)
 	failing.OnBatch(p.decideBatch)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,7 +24,12 @@ type tellers struct {
 	// the earlier ones.
 	rounds    int
 	transfers atomic.Int64 // acknowledged in this round
+
+	mu      sync.Mutex     // guards results
+	results map[int]result // of the transfers of all rounds, by ID
 }
+
+func newTellers(w *world) *tellers { return &tellers{world: w, results: make(map[int]result)} }
 
 const (
 	vaults = 5
@@ -119,8 +125,9 @@ func (l *tellers) transfer(k *worker) {
 	order, amount, line := k.Perm(vaults), 1+k.Int64N(15), k.IntN(6)
 	from, to, home := vaultKey(l.rounds, order[0]), vaultKey(l.rounds, order[1]), vaultKey(l.rounds, order[k.IntN(3)])
 	fee := k.Int64N(3) - 1
-	r := k.insist(fmt.Sprint("transfer-", k.newID()), func(ctx context.Context, id string) error {
-		txn := handles.NewTxn(k.client, home).IdempotencyKey(id)
+	id := k.newID()
+	r := k.insist(fmt.Sprint("transfer-", id), func(ctx context.Context, key string) error {
+		txn := handles.NewTxn(k.client, home).IdempotencyKey(key)
 		depositInVault.In(txn, to, posting{amount, line, from})
 		depositInVault.In(txn, from, posting{Amount: -amount - fee, Line: line})
 		txn.CounterAdd(vaultKey(l.rounds, vaults), fee)
@@ -130,10 +137,14 @@ func (l *tellers) transfer(k *worker) {
 		l.transfers.Add(1)
 		l.world.take(movedMoney)
 	}
+	l.world.checkWritable(id, r)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.results[id] = r
 }
 
 // audit returns the sum of a round's vaults, and checks that no money has appeared or disappeared.
-func (l *tellers) audit(ctx context.Context, c *client.Client, round int) (sum vault, err error) {
+func (l *tellers) audit(ctx context.Context, c handles.Invoker, round int) (sum vault, err error) {
 	txn := handles.NewTxn(c, vaultKey(round, 0))
 	fees := txn.CounterGet(vaultKey(round, vaults))
 	var replies [vaults]grains.Reply[vault]

@@ -34,6 +34,7 @@ type world struct {
 	network  *memnet.Network
 	consul   *clustertest.FakeConsul
 	servers  *servers // nil if the nodes use the replicated store
+	target   *target  // nil without continuous backup
 	machines []*machine
 	load     *load
 	streams  *faultstream.Network // between the clients and a standalone node; nil for a cluster
@@ -45,6 +46,7 @@ type world struct {
 	stops    stops
 	depots   depots
 	mills    mills
+	past     past
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
 	clock      atomic.Int64
@@ -53,6 +55,8 @@ type world struct {
 	refuses    atomic.Bool  // new processes must refuse to start with that release
 	storming   atomic.Bool
 	clocks     claim // held by the fault that changes the time of day
+	// readOnlySince is set from the success of the command until just before its reversal.
+	readOnlySince atomic.Pointer[time.Time]
 
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
@@ -76,6 +80,7 @@ func simulate(p plan, output io.Writer) report {
 	w.depots.world = w
 	w.mills.world = w
 	w.servers = newServers(w)
+	w.target = newTarget(p)
 	for i := range w.maxNodes {
 		m := newMachine(w, i)
 		m.wall.unset.Store(p.has(&correctClock))
@@ -95,7 +100,7 @@ func (w *world) run() {
 	for i, m := range w.machines[:w.nodes] {
 		m.join(!w.mixed || i%2 == 0)
 	}
-	if !w.eventually("the cluster starts", w.operator.healthy) {
+	if !w.eventually("the cluster starts", w.operator.healthy) || !w.beginPast() {
 		return
 	}
 	if first := w.machines[0]; w.standby {
@@ -113,6 +118,10 @@ func (w *world) run() {
 	}
 	switch {
 	case w.failed() || !w.phase(l, w.schedule, w.lastingOutage):
+	case w.continuous != nil && w.secondSchedule != nil:
+		if l.goBack(kept) {
+			w.phase(l, w.secondSchedule, nil)
+		}
 	case w.operator.backup != nil:
 		l.rewind(w.operator.backup.step)
 		if l.restoreWithFollowers(kept) {
@@ -143,12 +152,15 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 	return w.eventually("the votes are settled", w.operator.settledAt(w.members()[0])) &&
 		w.checkReplicasFollow() &&
 		w.eventually("the cluster is healthy", w.operator.healthy) &&
+		w.endReadOnly() &&
 		l.stop() &&
+		w.endTargetOutage() &&
 		w.checkSlowServer(l) &&
 		w.checkSlowDisk(l) &&
 		w.checkTakeover() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&
+		l.checkPast() &&
 		w.checkTelemetry() &&
 		w.operator.checkSchedule() &&
 		w.checkStops() &&
