@@ -21,7 +21,7 @@ func methodTable(s *source) (string, error) {
 		SourceInfoMode: protocompile.SourceInfoStandard,
 	}
 	rows := [][]string{{"method", "request", ""}}
-	for _, name := range []string{"counter", "map", "lock", "transaction", "kind", "message", "cluster", "maintenance"} {
+	for _, name := range []string{"counter", "map", "lock", "transaction", "kind", "message", "cluster", "maintenance", "history"} {
 		compiled, err := compiler.Compile(context.Background(), "quern/v1/"+name+".proto")
 		if err != nil {
 			return "", fmt.Errorf("compile the proto files: %w", err)
