@@ -47,6 +47,9 @@ type Member struct {
 	Kinds string
 	// Features are the features that the member's release supports.
 	Features Features
+	// OnLeader is set if the member wants all shards on the node that leads the replicated store. Release 0.4.0
+	// neither sets nor reads it.
+	OnLeader bool
 	// State is the state that the member announces. Empty means Ready.
 	State State
 	// Passing reports whether the member's health check passed within its TTL. The field is set by

@@ -32,6 +32,7 @@ const (
 	metaProtocol    = "protocol"
 	metaState       = "state"
 	metaFeatures    = "features"
+	metaOnLeader    = "on-leader"
 	metaKinds       = "kinds" // followed by the number of the chunk, starting at 0
 )
 
@@ -86,6 +87,9 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 	if m.Features != "" {
 		registration.Meta[metaFeatures] = string(m.Features)
 	}
+	if m.OnLeader {
+		registration.Meta[metaOnLeader] = "true"
+	}
 	for i, kinds := 0, m.Kinds; kinds != "" && i < maxKindChunks; i++ {
 		chunk := kinds[:min(len(kinds), maxMetaBytes)]
 		registration.Meta[metaKinds+strconv.Itoa(i)] = chunk
@@ -137,8 +141,9 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		Name: meta[metaNode], Incarnation: incarnation, HTTP: meta[metaHTTP],
 		Addr:     net.JoinHostPort(entry.Service.Address, strconv.Itoa(entry.Service.Port)),
 		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
-		State:   cluster.State(meta[metaState]),
-		Passing: passing(entry),
+		OnLeader: meta[metaOnLeader] == "true",
+		State:    cluster.State(meta[metaState]),
+		Passing:  passing(entry),
 	}, true
 }
 

@@ -44,6 +44,9 @@ type testCluster struct {
 	peerless bool
 	// If this flag is set, the incarnations of the nodes that boot from now on end with zeros.
 	alike bool
+	// If this flag is set, nodes that boot from now on want all shards on the node that storeLeader names.
+	onLeader    bool
+	storeLeader atomic.Pointer[string]
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
@@ -115,7 +118,7 @@ func (w *testCluster) boot(name string) *node { w.Helper(); return w.bootAt(name
 func (w *testCluster) bootAt(name, addr string) *node {
 	w.Helper()
 	n := &node{w: w, client: w.consul.Connect(clusterName, 0), store: w.store, member: cluster.Member{
-		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features,
+		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features, OnLeader: w.onLeader,
 	}}
 	if w.alike {
 		clear(n.member.Incarnation[8:])
@@ -145,6 +148,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	if w.servers != nil {
 		cfg.Servers = func() []int { return w.servers(name) }
+	}
+	if w.onLeader {
+		cfg.StoreLeader = w.leadsStore
 	}
 	if w.peerless {
 		cfg.Peers = nil

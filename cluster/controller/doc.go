@@ -66,6 +66,10 @@
 // them (Config.Servers). Only the leader's knowledge of the servers counts. A leader without that
 // knowledge leaves a balanced placement as it is, so leaders do not undo each other's work.
 //
+// If all running nodes ask for it (cluster.Member.OnLeader), the leader instead gives all shards to the node
+// that leads the store. While that node accepts no shards, or none is known, they stay together on another
+// node. Any leader is itself a running node, so one that lacks the setting agrees with the others to spread them.
+//
 // A missing member is treated more leniently after the authority itself was unavailable or has
 // lost data. For one lock-delay plus two check TTLs, members that have not come back keep their
 // shards, so that after an outage each node gets back the shards that it served. During that time,

@@ -26,8 +26,8 @@ const (
 	// If a member that could get shards has no session, the leader reads the sessions again after
 	// a pause of sessionRetry.
 	sessionRetry = 200 * time.Millisecond
-	// serversEvery is how often the leader checks whether shards have changed their database servers.
-	serversEvery = 500 * time.Millisecond
+	// layoutEvery is how often the leader checks whether the store's layout has changed.
+	layoutEvery = 500 * time.Millisecond
 )
 
 // placementState holds the placement that this node knows, and the state of this node's work as
@@ -58,10 +58,10 @@ type placementState struct {
 	writing     bool
 	campaignAt  time.Duration
 	campaigning bool
-	// servers is the result of Config.Servers at the last computation. serversAt is the time of the
-	// next comparison with that result, or 0 if none is scheduled.
-	servers   []int
-	serversAt time.Duration
+	// layout is the store's layout at the last computation. layoutAt is the time of the next comparison
+	// with it, or 0 if none is scheduled.
+	layout   layout
+	layoutAt time.Duration
 
 	// authorityBackAt is when this node last established or regained contact with the authority.
 	// Members whose health checks are not passing keep their shards until keepUntil.
@@ -132,7 +132,7 @@ func (p *placementState) due() time.Duration {
 	due := earliest(p.campaignAt, p.establishAt, p.missing.probeAt)
 	// While a call is in flight, the call's result triggers the next cycle.
 	if p.leader && !p.writing {
-		due = earliest(due, p.writeAt, p.keepUntil, p.serversAt)
+		due = earliest(due, p.writeAt, p.keepUntil, p.layoutAt)
 	}
 	return due
 }
@@ -297,8 +297,9 @@ func (c *core) computePlacement(ctx context.Context) {
 	if p.keepUntil != 0 && now >= p.keepUntil {
 		p.keepUntil, p.recompute = 0, true
 	}
-	if servers := c.ctl.cfg.Servers; servers != nil && now >= p.serversAt {
-		p.serversAt, p.recompute = now+serversEvery, p.recompute || !slices.Equal(servers(), p.servers)
+	if c.ctl.hasLayout() && now >= p.layoutAt {
+		p.layoutAt = now + layoutEvery
+		p.recompute = p.recompute || !c.ctl.layout().equal(p.layout)
 	}
 	if p.recompute && p.writeAt == 0 {
 		p.writeAt = now + c.collectTime()
@@ -313,13 +314,14 @@ func (c *core) computePlacement(ctx context.Context) {
 	}
 }
 
-// nextPlacement returns the placement for the current members and database servers.
+// nextPlacement returns the placement for the current members and the store's layout.
 func (c *core) nextPlacement() *placement.Record {
 	p := &c.placement
-	if servers := c.ctl.cfg.Servers; servers != nil {
-		p.servers = servers()
+	p.layout = c.ctl.layout()
+	if c.followsStoreLeader() {
+		return p.known.NextOnOne(c.candidates(), p.layout.leader)
 	}
-	return p.known.NextByServer(c.candidates(), p.servers)
+	return p.known.NextByServer(c.candidates(), p.layout.servers)
 }
 
 // anyAbandoned reports whether any lock is free without having been handed over. The shard of such

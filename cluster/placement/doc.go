@@ -28,6 +28,8 @@
 // The hash functions are not part of the stored format, because the record contains the resulting
 // assignment.
 //
+// [Record.NextOnOne] does not balance at all, but treats cordoned and draining members in the same way.
+//
 // # Database servers
 //
 // If the shards are stored on D database servers, [Record.NextByServer] gives each of N active

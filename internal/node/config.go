@@ -39,6 +39,12 @@ const (
 	ReadsConfirmed = "confirmed"
 )
 
+// The values of Config.Placement.
+const (
+	PlacementSpread = "spread"
+	PlacementLeader = "leader"
+)
+
 // minRetention is the minimum of Config.IdempotencyRetention. A result must outlast the automatic
 // retries of its call, and the run of a slow handler.
 const minRetention = time.Minute
@@ -49,6 +55,7 @@ var ErrConfig = backups.ErrConfig
 // Config mirrors quern.Config, which documents the fields.
 type Config struct {
 	DataDir, Store, Reads   string
+	Placement               string
 	Listen, HTTP, Advertise string
 	Consul, Cluster, Node   string
 	Access                  string
@@ -212,6 +219,10 @@ func (c Config) clustered() bool { return c.Consul != "" || c.Cluster != "" }
 // validateCluster checks the settings that concern clusters.
 func (c Config) validateCluster() error {
 	switch {
+	case c.Placement != "" && c.Placement != PlacementSpread && c.Placement != PlacementLeader:
+		return fmt.Errorf("invalid placement %q: must be %s or %s", c.Placement, PlacementSpread, PlacementLeader)
+	case c.Placement == PlacementLeader && c.Store != StoreReplicated:
+		return errors.New("the placement leader needs the replicated store, because no other store has a Raft leader")
 	case !c.clustered() && c.Store == StoreReplicated:
 		return errors.New("the replicated store requires a cluster: set Consul and Cluster, or use the embedded store")
 	case !c.clustered():

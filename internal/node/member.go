@@ -165,10 +165,13 @@ func (m *member) start(ctx context.Context) error {
 		}
 		n.access.Suspend(protocol < accessProtocol)
 	}
-	var failing func() error
+	var (
+		failing func() error
+		leader  func() string
+	)
 	if m.replica != nil {
 		m.replica.Route(m.router)
-		failing = m.replica.Failing
+		failing, leader = m.replica.Failing, m.replica.Leader
 	}
 	if err := n.listen(ctx, memberBackend{m.router, m}, n); err != nil {
 		return err
@@ -179,11 +182,11 @@ func (m *member) start(ctx context.Context) error {
 		Authority: m.authority,
 		Member: cluster.Member{
 			Name: n.cfg.Node, Incarnation: n.incarnation, Addr: n.advertised(), HTTP: n.HTTPAddr(), Protocol: n.protocol(),
-			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features,
+			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features, OnLeader: n.cfg.Placement == PlacementLeader,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well,
-		Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		StoreLeader: leader, Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {
 		return err

@@ -46,6 +46,7 @@ type Command struct {
 	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern. The default is ./quern-data, except that --store memory needs no directory."`
 	Store         string        `env:"QUERN_STORE" placeholder:"STORE" suggest:"embedded,replicated,memory" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
 	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
+	Placement     string        `default:"spread" enum:"spread,leader" env:"QUERN_PLACEMENT" placeholder:"HOW" help:"Which nodes own the shards: 'spread' gives each node an equal share, and 'leader' gives all of them to the Raft leader of the replicated store, once all nodes have that setting."`
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
 	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
@@ -270,7 +271,7 @@ func (k *Command) dataDir() string {
 
 func (k *Command) config(log *slog.Logger) quern.Config {
 	cfg := quern.Config{
-		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
+		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Placement: k.Placement, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
 		Interceptors: k.Interceptors,

@@ -56,6 +56,9 @@ func (c *core) lead(term, leader uint64) {
 	c.term, c.leader = term, leader
 }
 
+// Leader returns the ID of the replica that leads as far as this one knows, or 0. It does not block.
+func (s *Store) Leader() uint64 { return s.group.leader.Load() }
+
 // gone is called when a replica's process appears to have exited. If that replica was the leader,
 // its followers take turns to campaign without waiting for the election timeout.
 func (c *core) gone(member uint64) {

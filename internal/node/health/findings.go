@@ -105,6 +105,10 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		found.add(false, "", remedy, "a check of the store is off: %s", warning)
 	}
 	if v := f.View; v != nil {
+		if names := v.Dissenters(); len(names) > 0 {
+			found.add(false, "", "Start all nodes with the same --placement.",
+				"the shards are spread, because these nodes lack --placement leader: %s", strings.Join(names, ", "))
+		}
 		switch {
 		case v.Err != nil:
 			found.add(true, "", "Correct the node's settings and restart it.", "the node cannot own shards: %v", v.Err)

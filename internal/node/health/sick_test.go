@@ -28,6 +28,10 @@ func TestSickness(t *testing.T) {
 		"denied":    {view: controller.View{Sick: cluster.ErrDenied}, want: `^QuernNodeSick: the node is sick.*Consul token.*\n$`},
 		"cut off":   {view: controller.View{Sick: lost, Aside: true}, away: true, want: `^QuernNodeSick: .*no route.*\nQuernStoreAway: .*\n$`},
 		"outage":    {view: controller.View{Sick: lost}, away: true, want: `^QuernStoreAway: .*\n$`},
+		"another placement": {
+			view: controller.View{Self: cluster.Member{OnLeader: true}, Members: []cluster.Member{{Name: "gone"}, {Name: "old", Passing: true}}},
+			want: `^: the shards are spread.*--placement leader: old; .*\n$`, takes: true,
+		},
 		"clock": {
 			view: controller.View{Self: joining, Skew: 10 * time.Second, Skewed: true, Sick: lost, Aside: true},
 			want: `^QuernClockOff: the clock is off by 10 s: the node leaves its shards.*\n$`,

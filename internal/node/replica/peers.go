@@ -105,10 +105,10 @@ func (r *Replica) follow(ctx context.Context) {
 	}
 }
 
-// heirs returns the replicas that should lead instead of this one. There are none unless the node has
-// stepped aside. They belong to ready nodes, which do not pass the leadership back.
+// heirs returns the replicas that should lead instead of this one. There are none unless the node
+// yields. They belong to ready nodes, which do not pass the leadership back.
 func heirs(v *controller.View) (ids []uint64) {
-	if !v.Aside {
+	if !v.Yields() {
 		return nil
 	}
 	for _, m := range v.Nodes() {

@@ -39,6 +39,17 @@ func (r *Replica) leads() bool {
 	return slices.ContainsFunc(s.Members(), func(m replicated.Member) bool { return m.Leads && m.ID == s.Member() })
 }
 
+// Leader returns the name of the node that is the Raft leader, or "" if none is known. It does not block.
+func (r *Replica) Leader() string {
+	id := r.store.Load().Leader()
+	for name, p := range r.cfg.View().Replicas {
+		if p.ID == id {
+			return name
+		}
+	}
+	return ""
+}
+
 func (r *Replica) gauges() map[string]func() float64 {
 	return map[string]func() float64{
 		"quern_store_open": func() float64 {

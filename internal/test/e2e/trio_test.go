@@ -82,7 +82,7 @@ func (w *trio) config(name string) quern.Config {
 	return cfg
 }
 
-// open starts nodes concurrently, and waits until the shards are balanced.
+// open starts nodes concurrently, and waits until the shards are in their places.
 func (w *trio) open(names ...string) {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
@@ -107,8 +107,12 @@ func (w *trio) open(names ...string) {
 	if w.Failed() {
 		w.FailNow()
 	}
+	owners := len(w.nodes)
+	if w.config("n1").Placement == quern.PlacementLeader {
+		owners = 1
+	}
 	for _, n := range w.nodes {
-		settle(ctx, w, n, len(w.nodes))
+		settle(ctx, w, n, owners)
 	}
 }
 
