@@ -174,6 +174,9 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
 	}
+	if w.onLeader && p.seed%16 != 0 {
+		cfg.Placement = node.PlacementLeader
+	}
 	if w.intercepts && p.seed%3 != 0 {
 		cfg.Interceptors = []grains.Interceptor{hesitate}
 	}

@@ -41,6 +41,8 @@ type plan struct {
 	wrongClocks bool
 	// slowsDisk is true if one disk becomes slow after the other faults; see world.checkSlowDisk.
 	slowsDisk bool
+	// onLeader is true if nearly all processes want the shards on the Raft leader.
+	onLeader bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
 	// restore to a time.
 	continuous *continuity
@@ -156,6 +158,7 @@ func drawPlan(seed uint64) plan {
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
 	p.slowsDisk = seed%4 == 2 && !laned
+	p.onLeader = seed%11 >= 9 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
 		p.schedule = append(p.schedule, drawServerFaults(own)...)
