@@ -87,7 +87,8 @@ func (sp *suspects) admitAttempt(g *grain, msg *message, c *call) crashes.Verdic
 	verdict := s.crashes.BeginAttempt(g.storedAddress(), &msg.MessageRecord)
 	if verdict == crashes.Wait {
 		sp.waiting.add(&s.waiting, c)
-	} else if verdict == crashes.Refuse {
+	}
+	if verdict == crashes.Refuse {
 		s.mail.delayTask(g, msg, msg.GetNextAtMs())
 	}
 	return verdict

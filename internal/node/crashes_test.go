@@ -56,6 +56,8 @@ func (m *minefield) open() {
 		switch how {
 		case "reminder":
 			detonate.Send(t, t.Key(), true, grains.After(time.Minute))
+		case "nothing":
+			return 1, nil
 		case "task":
 			fuse.Start(t, true, grains.Attempts(1))
 		case "backlog":
@@ -251,25 +253,25 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 // of the same method and grain.
 func TestRepeatedCallIsFoundInABusyShard(t *testing.T) {
 	t.Parallel()
-	for name, try := range map[string]func(*minefield) error{
-		"its handler": func(m *minefield) error {
-			_, err := detonate.Call(m.t.Context(), m.n, "culprit", true)
-			return err
-		},
-		"its message": func(m *minefield) error {
-			_, err := layMine.Call(m.t.Context(), m.n, "culprit", "")
-			return err
+	for name, try := range map[string]func(m *minefield, live bool){
+		"its handler": func(m *minefield, live bool) { _, _ = detonate.Call(m.t.Context(), m.n, "culprit", live) },
+		"its message": func(m *minefield, live bool) {
+			how := "nothing"
+			if live {
+				how = "message"
+			}
+			_, _ = layMine.Call(m.t.Context(), m.n, "culprit", how)
 		},
 	} {
 		inMinefield(t, name, func(t *testing.T, m *minefield) {
 			for again := true; again; {
 				for i := 0; i < 40 && !m.crashed.Load(); i++ {
-					_, _ = detonate.Call(t.Context(), m.n, "culprit", false) // a stored message may crash the node
+					try(m, false) // a stored message may crash the node
 				}
 				if !m.restart(10 * time.Second) {
 					again = !strings.Contains(problemsOf(t, m.n), "crashes the node")
 					if again {
-						_ = try(m)
+						try(m, true)
 						m.restart(time.Second)
 					}
 				}

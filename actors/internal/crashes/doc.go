@@ -24,9 +24,9 @@
 //   - a message that a marked run has just sent, because a crash would undo that run too;
 //   - any other call in a cautious shard, because a caller may repeat a call without saying so.
 //
-// The first three may have been lost once already, and are counted as if they had been. So is the fourth,
-// unless its method has been seen to return and its caller then says that it resends the call. That exception
-// keeps two kills from making suspects of all calls that are in progress.
+// The first two may have been lost once already, and are counted as if they had been. So are the others if their
+// method has not been seen to return, a message if its sender is, and a call that comes back without saying that
+// it is resent. Counting all of them would let two kills make suspects of all runs that are in progress.
 //
 // The attempts of tasks need no such marks, because a task's own record says whether one was lost.
 //

@@ -82,6 +82,7 @@ type entry struct {
 	alone  bool      // no other suspect runs while the entry is marked
 	// inherited is set if the entry comes from the record. Any other entry can be derived from its run again.
 	inherited bool
+	spared    bool // see storedEntry.witness
 	isAttempt bool // the run is an attempt of a task
 	// running counts the handlers that have not returned, and slow those of them that run outside the shard.
 	running, slow int
@@ -218,7 +219,7 @@ func (l *Ledger) Begin(r Run) Verdict {
 		l.current = e
 		return Proceed
 	case idle:
-		if e.inherited && !r.Message && r.Doubt == Trusted { // it may have come unannounced before, too
+		if e.inherited && !e.spared && !r.Message && r.Doubt == Trusted { // it may have come unannounced before, too
 			e.lost = max(e.lost, suspectAt)
 		}
 		return l.request(e)
@@ -229,16 +230,17 @@ func (l *Ledger) Begin(r Run) Verdict {
 
 // doubtAbout returns the doubt about a run that has no entry.
 func (l *Ledger) doubtAbout(r Run) Doubt {
-	switch {
-	case l.entries == nil:
+	if l.entries == nil {
 		return Trusted
-	case r.Doubt != Trusted || r.Message || !l.cautious():
-		return r.Doubt
-	case l.node.hasReturned(r.Method).Load():
-		return Unproven
-	default:
+	}
+	doubt := r.Doubt
+	if !r.Message && l.cautious() {
+		doubt = max(doubt, Unproven)
+	}
+	if doubt == Unproven && !l.node.hasReturned(r.Method).Load() {
 		return LostOnce
 	}
+	return doubt
 }
 
 // request asks for the mark of an idle entry.

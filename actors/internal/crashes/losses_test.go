@@ -202,3 +202,31 @@ func TestTaskIsParkedOnlyByACrashDuringItsTrial(t *testing.T) {
 		})
 	}
 }
+
+func TestCrashWithoutASuspectSparesItOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		run := resent("k")
+		for range 2 {
+			r = r.suspect(run)
+			r.commit()
+			r = r.crash()
+			if got := r.node.Convicted(); len(got) > 0 {
+				t.Fatalf("convicted %v", got)
+			}
+		}
+		r.suspect(run).want(run, crashes.Refuse)
+	})
+}
+
+func TestSuspectsWaitOutSteadyKills(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r = r.suspect(resent("other"))
+		r.idle(time.Second)
+		r = r.suspect(resent("k"))
+		began := time.Now()
+		r.want(resent("k"), crashes.Proceed)
+		if took := time.Since(began); took < 2*time.Second {
+			t.Errorf("after crashes that were a second apart, a suspect has waited for %v", took)
+		}
+	})
+}

@@ -40,6 +40,19 @@ type storedEntry struct {
 	Marked    bool `json:"marked,omitempty"`
 	Alone     bool `json:"alone,omitempty"`
 	Convicted bool `json:"convicted,omitempty"`
+	Spared    bool `json:"spared,omitempty"`
+}
+
+// witness applies the loss of a process to an entry. A loss without the entry's run shows that something else ends
+// processes, so the run is spared: only its next loss makes it a suspect. That happens once, or two guilty runs
+// could spare each other forever.
+func (one *storedEntry) witness() {
+	if one.Marked {
+		one.Lost++
+	} else if !one.Spared && one.Lost <= suspectAt {
+		one.Lost = min(one.Lost, suspectAt-1)
+		one.Spared = true
+	}
 }
 
 // storedState says how the record relates to the entries.
@@ -88,8 +101,8 @@ func (l *Ledger) load() {
 func (l *Ledger) install(found storedLedger) {
 	l.loading = false
 	l.timer = nil
-	l.turns.notBefore = time.Now().Add(calmFor)
 	l.succeed(found)
+	l.turns.notBefore = time.Now().Add(l.losses.pace(calmFor, longestCalm))
 	l.inherit(found)
 	l.reportLoop()
 	l.schedule()
@@ -102,11 +115,12 @@ func (l *Ledger) inherit(found storedLedger) {
 	all := slices.Concat(
 		slices.DeleteFunc(slices.Clone(found.Entries), func(one storedEntry) bool { return !one.Marked }),
 		slices.DeleteFunc(found.Entries, func(one storedEntry) bool { return one.Marked }))
+	crashed := found.ReleasedAt == 0 && found.Process != l.node.Process
 	logged, forgotten := 0, 0
 	for _, one := range all {
-		lost := one.Marked && found.Process != l.node.Process
-		if lost {
-			one.Lost++
+		lost := one.Marked && crashed
+		if crashed {
+			one.witness()
 		}
 		guilty := one.Convicted || (lost && (one.Alone || one.Lost >= maxLost))
 		if l.entries[one.ID] != nil || (one.Lost == 0 && !guilty) {
@@ -118,6 +132,7 @@ func (l *Ledger) inherit(found storedLedger) {
 		}
 		e := l.add(one.Run, one.Lost)
 		e.inherited = true
+		e.spared = one.Spared
 		if guilty {
 			l.convict(e)
 		} else if lost && logged < loggedRuns {
@@ -158,7 +173,7 @@ func (l *Ledger) encode() storage.Record {
 		}
 		l.stored.willHaveMarks = l.stored.willHaveMarks || e.marked()
 		out.Entries = append(out.Entries, storedEntry{
-			Run: e.run, Lost: e.lost, Marked: e.marked(), Alone: e.alone, Convicted: e.state == convicted,
+			Run: e.run, Lost: e.lost, Marked: e.marked(), Alone: e.alone, Convicted: e.state == convicted, Spared: e.spared,
 		})
 	}
 	slices.SortFunc(out.Entries, func(a, b storedEntry) int { return cmp.Compare(a.ID, b.ID) })

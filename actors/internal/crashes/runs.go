@@ -145,6 +145,8 @@ func (l *Ledger) OfSent(sent *kind.Message, chain uint32) Doubt {
 		return LostOnce
 	case l.current == nil:
 		return Trusted
+	case l.current.lost == 0:
+		return Unproven
 	default:
 		return LostOnce
 	}

@@ -12,8 +12,9 @@ import (
 
 const (
 	// calmFor is how long suspects wait after an activation. The inherited work runs first, so a crash that
-	// it causes does not convict a suspect.
-	calmFor = time.Second
+	// it causes does not convict a suspect. They wait for up to longestCalm, so that neither do kills at a steady pace.
+	calmFor     = time.Second
+	longestCalm = 3 * time.Second
 	// patience is about how long a suspect waits for the slow handlers of other suspects, in total.
 	patience = 8 * time.Second
 	// unusedFor is how long a mark waits for its run, whose caller may have gone.
