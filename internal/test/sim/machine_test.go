@@ -63,6 +63,7 @@ type process struct {
 	opened chan struct{}             // closed when the startup has succeeded or failed
 	dead   atomic.Bool
 	paused atomic.Int32
+	closed atomic.Bool // set when close begins
 
 	attaching sync.Mutex // orders attach and crash
 	telemetry *telemetry
@@ -327,7 +328,12 @@ func (p *process) terminate() {
 	p.crash(keepAll)
 }
 
+// close closes the node, unless that has begun. A second call of Node.Close would wait for the first on a
+// mutex, and so stop the bubble's clock while a backup waits for its target.
 func (p *process) close(limit time.Duration) {
+	if p.closed.Swap(true) {
+		return
+	}
 	if n := p.node.Load(); n != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
