@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/overload"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
@@ -224,7 +223,7 @@ func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
 		case <-ended:
 			if c.state.CompareAndSwap(slotBlocked, slotAbandoned) {
 				ticket.Cancel(true)
-				return 0, gaveUp(ctx)
+				return 0, op.GaveUp(ctx)
 			}
 			<-c.wake
 		}
@@ -232,13 +231,4 @@ func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
 	epoch, err = c.epoch, c.err
 	c.recycle()
 	return epoch, err
-}
-
-// gaveUp returns the error for an operation whose caller stopped waiting.
-func gaveUp(ctx context.Context) error {
-	err := ctx.Err()
-	if err == context.DeadlineExceeded {
-		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply; the operation may have been applied")
-	}
-	return failure.Wrap(err, failure.Canceled, "canceled before the reply; the operation may have been applied")
 }

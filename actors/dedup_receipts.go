@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/results"
 	"github.com/quern-io/quern/handles"
@@ -40,9 +41,7 @@ func (d *dedup) keepReceipt(g *grain, home string, of *quernv1.HoldReceipt) {
 func (r *Runtime) eraseResults(ctx context.Context, receipts []*record.Receipt) error {
 	ops := make([]*handles.Operation, len(receipts))
 	for i, receipt := range receipts {
-		o, in := holdOperation("", receipt.Home)
-		in.Step = &quernv1.HoldRequest_Erase{Erase: &quernv1.HoldReceipt{IdempotencyKey: receipt.IdempotencyKey, RequestHash: receipt.Hash}}
-		ops[i] = o
+		ops[i] = holdops.Erase(receipt)
 	}
 	r.sendHolds(ctx, ops)
 	for _, o := range ops {

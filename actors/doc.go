@@ -50,7 +50,7 @@
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls and slow handlers
 //	transactions*.go  calls on several grains, and imports; internal/decisions has the outcomes
-//	holds*.go         grains that the transactions of other shards have reserved
+//	holds*.go         grains that the transactions of other shards have reserved; internal/lines has their waiters
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
 //	guard*.go         fencing tokens; internal/fencing has the rules

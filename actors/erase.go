@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/op"
 )
 
 // EraseSessionResults erases the results that the sessions of this node's shards keep, unless their clients
@@ -50,7 +51,7 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 	const atOnce = 256 // leaves room in the shard's queue
 	for len(sessions) > 0 {
 		n := min(len(sessions), atOnce)
-		w, i := NewWaiter(n), 0
+		w, i := op.NewWaiter(n), 0
 		for id, upTo := range sessions {
 			s.submitWork(s.rt.kinds.sessionIndex(), id, erasing{upTo: upTo}, w.For(i))
 			delete(sessions, id)
@@ -71,7 +72,7 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.N
 
 // deleteDelivered waits until the store has no record of a message that the shard's outbox has delivered.
 func (s *shard) deleteDelivered(ctx context.Context) error {
-	w := NewWaiter(1)
+	w := op.NewWaiter(1)
 	s.submitWork(0, "", deletingDelivered{}, w.For(0))
 	w.Wait(ctx)
 	_, err := w.Answer(0)

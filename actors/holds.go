@@ -11,7 +11,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/lines"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/invariants"
@@ -34,9 +36,14 @@ type holds struct {
 	oldest atomic.Pointer[kind.Hold]
 	// outcomes says, by their numbers, whether the holds that have lately ended commit; see holds_decided.go.
 	outcomes map[uint64]bool
+	// Invariant: inLine has the calls that are in lines; see holds_lines.go.
+	lines  lines.Set[*call]
+	inLine waitQueue
 }
 
 func (hs *holds) audit(a *audit) {
+	a.parked += hs.inLine.len()
+	a.require("holds.lines", hs.lines.Any() == (hs.inLine.len() > 0))
 	for i, g := range hs.grains[:min(len(hs.grains), auditLimit)] {
 		a.require("holds.grains", g.is(held) && !g.is(dropped) && g.extra.hold.index == i)
 	}
@@ -51,7 +58,7 @@ type hold struct {
 	// askAt is when to ask the home about the outcome; see moment.
 	askAt  int64
 	asking bool
-	calls  waitQueue // the calls that wait for the hold to end
+	calls  waitQueue // the calls that wait for the hold to end, other than those of transactions
 	// decided is set if the store has refused to end the hold, and commits is then its outcome.
 	decided, commits bool
 }
@@ -59,9 +66,7 @@ type hold struct {
 const (
 	// askAfter is the age at which a hold asks for its outcome, and the interval of later questions.
 	askAfter = 200 * time.Millisecond
-	// A try that has other holds waits tryPatience for a grain. Other calls wait callPatience,
-	// which exceeds the time in which a lost node is replaced.
-	tryPatience  = time.Second
+	// callPatience is how long a call waits for a held grain. It exceeds the time in which a lost node is replaced.
 	callPatience = 10 * time.Second
 )
 
@@ -97,7 +102,7 @@ func (hs *holds) add(g *grain, h *hold) {
 	g.set(held)
 }
 
-// release ends a hold in memory. The calls that have waited for it run before any others.
+// release ends a hold in memory. The calls that have waited for the grain run before any others.
 func (hs *holds) release(g *grain) {
 	h := g.extra.hold
 	last := len(hs.grains) - 1
@@ -110,7 +115,7 @@ func (hs *holds) release(g *grain) {
 	}
 	g.extra.hold = nil
 	g.clear(held)
-	h.calls.resumeFirst()
+	hs.handOn(g, &h.calls)
 }
 
 // dropped is called when a grain leaves memory. Only a rollback drops a held grain.
@@ -171,28 +176,9 @@ func (hs *holds) answerForHeld(g *grain, c *call) (changed bool, err error) {
 
 // await queues a call until its grain is neither held nor busy, or fails the call.
 func (hs *holds) await(g *grain, c *call) {
-	s := hs.shard
-	if hs.wait(g, c, callPatience) {
-		return
-	}
-	why := "is busy with a slow handler"
-	if h := hs.describe(g); h != nil {
-		why = fmt.Sprintf("is held by a transaction whose home, %q in shard %d, does not respond or is overloaded", h.Home, h.Shard)
-	}
-	s.refuse(c, failure.New(failure.Overloaded, "%s/%s %s; nothing was done", g.kind.kind.Name(), g.key, why).After(time.Second))
-}
-
-// wait is like await, but returns false and leaves the call alone if the call has waited for the given time.
-func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
-	s, now := hs.shard, int64(time.Since(clockOrigin))
-	if c.waitUntil != 0 && c.waitUntil <= now {
-		return false
-	}
-	c.plain = false
-	c.client = nil
-	c.waitUntil = host.Earlier(c.waitUntil, now+int64(patience))
-	c.noteWait()
-	switch {
+	switch s := hs.shard; {
+	case !c.waitsOn(0):
+		hs.giveUp(g, c)
 	case !g.is(held):
 		s.waits.awaitSlow(g, c)
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
@@ -203,6 +189,28 @@ func (hs *holds) wait(g *grain, c *call, patience time.Duration) bool {
 		s.mail.noteArrival(c)
 		g.extra.hold.calls.add(&s.parked, c)
 	}
+}
+
+// giveUp fails a call that has waited too long for a held or busy grain.
+func (hs *holds) giveUp(g *grain, c *call) {
+	why := "is busy with a slow handler"
+	if h := hs.describe(g); h != nil {
+		why = fmt.Sprintf("is held by a transaction whose home, %q in shard %d, does not respond or is overloaded", h.Home, h.Shard)
+	}
+	hs.shard.refuse(c, failure.New(failure.Overloaded, "%s/%s %s; nothing was done", g.kind.kind.Name(), g.key, why).After(time.Second))
+}
+
+// waitsOn prepares a call for a wait. It returns false if the call has already waited for callPatience, or
+// if the moment limit is not 0 and has passed.
+func (c *call) waitsOn(limit int64) bool {
+	now := int64(time.Since(clockOrigin))
+	c.waitUntil = host.Earlier(host.Earlier(c.waitUntil, limit), now+int64(callPatience))
+	if c.waitUntil <= now {
+		return false
+	}
+	c.plain = false
+	c.client = nil
+	c.noteWait()
 	return true
 }
 
@@ -275,11 +283,13 @@ func (hs *holds) ask(g *grain) {
 
 // LoadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
 func (n inspectedNode) LoadGrain(ctx context.Context, kind, key string) {
-	n.sendHolds(ctx, []*handles.Operation{finishOperation(&storev1.DecidedHold{Kind: kind, Key: key}, false)})
+	n.sendHolds(ctx, holdops.Finish(false, &storev1.DecidedHold{Kind: kind, Key: key}))
 }
 
 // stop fails the waiting calls, because the node is stopping.
 func (hs *holds) stop() {
+	hs.lines.Clear()
+	hs.inLine.fail(errStopping)
 	for _, g := range hs.grains {
 		g.extra.hold.calls.fail(errStopping)
 	}
@@ -287,6 +297,8 @@ func (hs *holds) stop() {
 
 // reset passes the waiting calls to the next activation.
 func (hs *holds) reset() {
+	hs.lines.Clear()
+	hs.shard.ownership.deferAll(&hs.inLine)
 	for _, g := range hs.grains {
 		hs.shard.ownership.deferAll(&g.extra.hold.calls)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/decisions"
+	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -66,15 +67,14 @@ func (*holds) decidedChanges(g *grain) *storev1.CollectionChanges {
 // refuses to end the hold, ResolveHold returns the outcome and that error.
 func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
 	name := &storev1.DecidedHold{Kind: kind, Key: key, Number: h.GetNumber()}
-	question, in := holdOperation("", h.GetAttempt().GetHome())
-	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: h.GetAttempt().GetNumber(), Holds: []*storev1.DecidedHold{name}}}
+	question := holdops.Ask(h.GetAttempt(), name)
 	n.sendHolds(ctx, []*handles.Operation{question})
-	status := holdReply(question).GetStatus()
+	status := holdops.Reply(question).GetStatus()
 	if status == quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
 		return false, nil
 	}
 	commits = status == quernv1.HoldStatus_HOLD_STATUS_COMMIT
-	finish := finishOperation(name, commits)
+	finish := holdops.Finish(commits, name)[0]
 	n.sendHolds(ctx, []*handles.Operation{finish})
 	// Any other error leaves open whether the hold has already ended, in which case the answer means nothing.
 	if finish.Err == nil || !strings.HasPrefix(asFailure(finish.Err).Message, storeRefused) {

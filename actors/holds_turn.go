@@ -136,15 +136,11 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		return
 	}
 	if g.is(held | busy) {
-		patience := tryPatience
-		if in.GetAlone() {
-			patience = callPatience
-		}
 		switch {
-		case g.is(held) && !hs.mayAwait(g, in):
+		case !in.GetAlone() || hs.isHolder(g, in.GetAttempt()):
 			hc.response.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT
 			c.complete(nil)
-		case !hs.wait(g, c, patience):
+		case !hs.contend(g, c, in.GetAttempt(), c.deadline, true):
 			c.complete(errWaitTimeout)
 		}
 		return
@@ -165,14 +161,9 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	s.crashes.End()
 }
 
-// mayAwait reports whether a Prepare may wait for a held grain. One that has arrived twice would wait for
-// itself.
-func (hs *holds) mayAwait(g *grain, in *quernv1.HoldPrepare) bool {
-	holder := hs.tryOf(g)
-	if in.GetAlone() {
-		return holder.GetNumber() != in.GetAttempt().GetNumber() || holder.GetHome() != in.GetAttempt().GetHome()
-	}
-	return hs.shard.rt.older(in.GetAttempt(), holder)
+// isHolder reports whether a try holds a grain. A Prepare that has arrived twice must not wait for itself.
+func (hs *holds) isHolder(g *grain, try *storev1.Attempt) bool {
+	return g.is(held) && hs.tryOf(g).GetNumber() == try.GetNumber() && hs.tryOf(g).GetHome() == try.GetHome()
 }
 
 // compose returns a new capture for the steps of a Prepare, and reports whether any step has a guard.

@@ -139,6 +139,9 @@ func (s *shard) tick(now time.Time) {
 	if a.holds.any() {
 		a.post(a.holds.sweep)
 	}
+	if a.holds.anyLine() {
+		a.post(a.holds.sweepLines)
+	}
 	if s.clock.reached(a.decisions.RetryAt()) {
 		a.post(a.decisions.Retry)
 	}

@@ -38,7 +38,7 @@ func (r *Runtime) SubmitPoll(shard uint32, info *callinfo.Info, in *quernv1.Grai
 
 // Poll is like SubmitPoll, but waits for the result as [Runtime.Invoke] does.
 func (r *Runtime) Poll(ctx context.Context, shard uint32, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse) (epoch uint64, err error) {
-	w := NewWaiter(1)
+	w := op.NewWaiter(1)
 	cancel := r.SubmitPoll(shard, info, in, out, w.For(0))
 	if abandoned := w.Wait(ctx); abandoned {
 		defer cancel(true) // after Answer, which must report why ctx ended

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/handles"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -24,10 +25,7 @@ func (h decisionHost) Loaded(err error) {
 }
 
 func (h decisionHost) Finish(holds []*storev1.DecidedHold, done func(results []error)) {
-	ops := make([]*handles.Operation, len(holds))
-	for i, decided := range holds {
-		ops[i] = finishOperation(decided, true)
-	}
+	ops := holdops.Finish(true, holds...)
 	h.inBackground(readTimeout, func(ctx context.Context) func() {
 		h.owner.rt.sendHolds(ctx, ops)
 		results := make([]error, len(ops))

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -60,10 +61,8 @@ func (tx *transactions) awaitPurges(c *call) {
 	s, t := tx.shard, c.txn
 	var ops []*handles.Operation
 	for _, p := range t.parties {
-		if k := &s.rt.kinds[p.kindIndex]; k.userCode {
-			o, in := holdOperation(k.kind.Name(), p.key)
-			in.Step = &quernv1.HoldRequest_AwaitPurge{AwaitPurge: true}
-			ops = append(ops, o)
+		if s.rt.kinds[p.kindIndex].userCode {
+			ops = append(ops, holdops.AwaitPurge(p.id.Kind, p.id.Key))
 		}
 	}
 	t.abort()

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/decisions"
+	"github.com/quern-io/quern/actors/internal/holdops"
+	"github.com/quern-io/quern/actors/internal/lines"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -24,20 +25,23 @@ import (
 // activation. If it ends without a decision, its holds are aborted. The stored and wire formats call a try an
 // Attempt.
 //
-// Conflicts are resolved by age, with the rule "wait-die" (Rosenkrantz, Stearns and Lewis, "System Level
-// Concurrency Control for Distributed Database Systems", TODS 1978). A try waits for a held grain only
-// if it is older than the holder, or has asked for no other hold. Otherwise it ends, and the next try
-// keeps its age and first waits for that grain alone.
+// A try first asks for all holds at once, and waits for none of them. If a grain is taken, the try ends, and the
+// later tries queue for that grain: they get such grains one at a time, in the order of their keys, and then ask
+// for the others at once. A try thus waits only for a grain that follows all its holds, so tries cannot deadlock.
+// Each grain costs a transaction at most one try, however many others want it. Package lines says who is next.
 
 const (
 	// transactionLimit is the time after which a transaction starts no further try.
 	transactionLimit = 30 * time.Second
 	// A try that has ended for another reason than a conflict is followed by a random pause of up to
-	// firstTryPause, which doubles up to tryPatience.
+	// firstTryPause, which doubles up to lastTryPause.
 	firstTryPause = 50 * time.Millisecond
-	// maxSetbacks is how often a transaction finds a grain of its home taken, before it asks for a hold on
-	// that grain. A hold costs two commits, but nobody can take it away.
-	maxSetbacks = 8
+	lastTryPause  = time.Second
+	// maxSetbacks is how often a transaction finds a grain of its home taken, before it queues for holds on
+	// all its grains. A hold costs two commits, but nobody can take it away. A slow handler counts as
+	// majorSetback, and so does a try that is lost to another home. See transactions.blocked.
+	maxSetbacks  = 8
+	majorSetback = 5
 )
 
 // transaction is the state of a call whose steps take effect together.
@@ -54,10 +58,8 @@ type transaction struct {
 	deadline int64         // see moment
 	// try is the number of the running try, or 0. away is set while the call is in no list,
 	// because the try waits for replies or pauses.
-	try  uint64
-	away bool
-	// first is the party that the next try asks before the others, or nil.
-	first    *party
+	try      uint64
+	away     bool
 	setbacks int
 	pause    time.Duration
 	// refusal is the error of the step with the index refusedStep, if a party has refused.
@@ -72,10 +74,12 @@ type transaction struct {
 // party is one grain of a transaction.
 type party struct {
 	kindIndex int
-	key       string
+	id        lines.ID
 	steps     []uint32
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
+	// queues is set if the grain has been found taken. Invariant: a try that sets it has no holds, or ends.
+	queues bool
 	// hold is the number of the running try's hold, or 0, and results are those of its operations.
 	hold    uint64
 	results []*quernv1.TransactionResult
@@ -93,11 +97,12 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 	home := keyspace.Shard(key, shards)
 	for i := range steps {
 		st := &steps[i]
-		at := slices.IndexFunc(t.parties, func(p party) bool { return p.kindIndex == st.KindIndex && p.key == st.Key })
+		at := slices.IndexFunc(t.parties, func(p party) bool { return p.kindIndex == st.KindIndex && p.id.Key == st.Key })
 		if at < 0 {
 			away := keyspace.Shard(st.Key, shards) != home || (r.holdsAll() && t.calls)
 			at = len(t.parties)
-			t.parties = append(t.parties, party{kindIndex: st.KindIndex, key: st.Key, prepares: away && r.mayPrepare(command, st.KindIndex)})
+			id := lines.ID{Kind: r.kinds[st.KindIndex].kind.Name(), Key: st.Key}
+			t.parties = append(t.parties, party{kindIndex: st.KindIndex, id: id, prepares: away && r.mayPrepare(command, st.KindIndex)})
 		}
 		t.partyOf[i], t.parties[at].steps = uint8(at), append(t.parties[at].steps, uint32(i))
 	}
@@ -109,7 +114,7 @@ func (t *transaction) prepares(step int) bool { return t != nil && t.parties[t.p
 
 // unasked returns the parties whose holds the try should ask for next.
 func (t *transaction) unasked() (parties []*party) {
-	if p := t.first; p != nil && p.hold == 0 {
+	if p := t.nextInOrder(); p != nil {
 		return []*party{p}
 	}
 	for i := range t.parties {
@@ -120,21 +125,27 @@ func (t *transaction) unasked() (parties []*party) {
 	return parties
 }
 
+// nextInOrder returns the first party that queues and has no hold, or nil.
+func (t *transaction) nextInOrder() (next *party) {
+	for i := range t.parties {
+		if p := &t.parties[i]; p.queues && p.hold == 0 && (next == nil || p.id.Before(next.id)) {
+			next = p
+		}
+	}
+	return next
+}
+
+// mayAwait reports whether a party follows all holds of the try.
+func (t *transaction) mayAwait(next *party) bool {
+	return !slices.ContainsFunc(t.parties, func(p party) bool { return p.hold != 0 && !p.id.Before(next.id) })
+}
+
 func (t *transaction) holdsAny() bool {
 	return slices.ContainsFunc(t.parties, func(p party) bool { return p.hold != 0 })
 }
 
 func (t *transaction) describe() *storev1.Attempt {
-	return &storev1.Attempt{Home: t.call.key, Number: t.try, BeganMs: t.began}
-}
-
-// older reports whether a try may wait for another. The order is total.
-func (r *Runtime) older(a, b *storev1.Attempt) bool {
-	shards := uint32(len(r.shards))
-	return cmp.Or(
-		cmp.Compare(a.GetBeganMs(), b.GetBeganMs()),
-		cmp.Compare(keyspace.Shard(a.GetHome(), shards), keyspace.Shard(b.GetHome(), shards)),
-		cmp.Compare(a.GetNumber(), b.GetNumber())) < 0
+	return &storev1.Attempt{Home: t.call.key, Number: t.try, BeganMs: lines.Began(t.began, t.holdsAny())}
 }
 
 // blocked reports whether a grain of the home is held or busy. If so, the call waits or tries again.
@@ -146,22 +157,50 @@ func (tx *transactions) blocked(c *call) bool {
 	}
 	p := &t.parties[at]
 	g := grainOf(&c.steps[p.steps[0]])
-	t.setbacks++
-	switch {
-	case t.setbacks > maxSetbacks && len(t.parties) > 1 && s.rt.mayPrepare(c.command, p.kindIndex):
-		t.abort()
-		p.prepares = true
-		t.first = p
-		t.setbacks = 0
-		s.box.ready.push(c)
-	case t.holdsAny() && g.is(held) && s.rt.older(t.describe(), s.holds.tryOf(g)):
-		if !s.holds.wait(g, c, tryPatience) {
+	// The home's own holds count little, or a few of them would make all transactions on a hot grain hold it.
+	foreign := g.is(held) && keyspace.Shard(s.holds.tryOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id
+	switch slow := s.waits.runsSlowHandler(g); {
+	case t.nextInOrder() != nil && (t.holdsAny() || !foreign): // the grain may be free when that party replies
+		return false
+	case t.holdsAny() && g.is(held) && t.mayAwait(p):
+		if !s.holds.contend(g, c, t.describe(), min(t.deadline, int64(time.Since(clockOrigin)+lines.MinPatience)), false) {
 			tx.pauseTries(c, p)
 		}
+		return true
+	case slow && t.holdsAny(), foreign && slices.ContainsFunc(t.parties, func(p party) bool { return p.queues }):
+		t.setbacks = maxSetbacks + 1
+	case slow, foreign && t.holdsAny():
+		t.setbacks += majorSetback
 	default:
-		t.abort()
-		s.holds.await(g, c)
+		t.setbacks++
 	}
+	t.abort()
+	if t.setbacks > maxSetbacks && len(t.parties) > 1 && s.rt.mayPrepare(c.command, p.kindIndex) {
+		for i := range t.parties {
+			p := &t.parties[i]
+			p.prepares = s.rt.mayPrepare(c.command, p.kindIndex)
+			p.queues = p.prepares
+		}
+		s.box.ready.push(c)
+	} else if !s.holds.contend(g, c, t.describe(), t.deadline, true) {
+		s.holds.giveUp(g, c)
+	}
+	return true
+}
+
+// awaitsAdmission reports whether a transaction has to wait before it asks for its first holds. The transaction
+// of a handler does not, because the handler's own grain is waiting too, or may even be the party.
+func (tx *transactions) awaitsAdmission(c *call, parties []*party) bool {
+	s, t := tx.shard, c.txn
+	at := slices.IndexFunc(parties, func(p *party) bool { return !s.holds.admits(p.id.AtHome()) })
+	if at < 0 || t.holdsAny() || len(c.callers()) > 0 {
+		return false
+	}
+	t.abort()
+	parties[at].queues = true
+	c.client = nil
+	c.waitUntil = t.deadline
+	s.holds.join(parties[at].id.AtHome(), c, t.describe())
 	return true
 }
 
@@ -205,20 +244,24 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 		c.complete(err)
 		return
 	}
+	if tx.awaitsAdmission(c, parties) {
+		return
+	}
 	tx.beginTry(t)
+	whole, _ := c.command.(*quernv1.TransactionServiceCommitRequest)
 	alone := len(parties) == 1 && !t.holdsAny()
 	ops := make([]*handles.Operation, len(parties))
 	for i, p := range parties {
-		part, err := partOf(c, p)
+		part, err := holdops.Part(whole, p.steps)
 		if err != nil {
 			c.complete(failure.Wrap(err, failure.InvalidField, "cannot encode the transaction: %v", err))
 			return
 		}
-		request := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone}
+		request := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone || p.queues}
 		if s.rt.kinds[p.kindIndex].userCode {
 			request.Receipt = c.receipt()
 		}
-		o, in := holdOperation(s.rt.kinds[p.kindIndex].kind.Name(), p.key)
+		o, in := holdops.New(p.id.Kind, p.id.Key)
 		o.Info = c.info
 		if t.pause > 0 { // an earlier try got no reply
 			o.Info = c.info.AsResent()
@@ -227,12 +270,18 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 		ops[i] = o
 	}
 	timeout := time.Duration(t.deadline) - time.Since(clockOrigin)
-	if !alone { // the other grains must not stay held while one of them has no owner
-		timeout = min(timeout, 2*tryPatience+4*t.pause)
+	if !alone { // the other grains must not stay held while one of them is stuck or has no owner
+		timeout = min(timeout, max(lines.Patience(s.now()-t.began), lines.MinPatience+4*t.pause)+lines.MinPatience)
 	}
-	try := t.leave()
-	s.activation.inBackground(timeout, func(ctx context.Context) func() {
+	for _, p := range parties {
+		s.holds.asked(p.id.AtHome())
+	}
+	try, home := t.leave(), shardHost{s.activation}
+	home.inBackground(timeout, func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
+		if home.Ended() { // each of these holds would keep its line waiting until it asks
+			s.rt.sendHolds(ctx, holdops.Finish(false, holdops.Granted(ops)...))
+		}
 		return func() { tx.prepared(t, try, parties, ops) }
 	})
 }
@@ -253,60 +302,13 @@ func (tx *transactions) refuseTry(t *transaction) error {
 	}
 }
 
-// partOf returns the encoded request that has only the steps of one party.
-func partOf(c *call, p *party) ([]byte, error) {
-	whole, _ := c.command.(*quernv1.TransactionServiceCommitRequest)
-	part := &quernv1.TransactionServiceCommitRequest{Guard: whole.GetGuard(), Callers: whole.GetCallers()}
-	for _, i := range p.steps {
-		if n := len(whole.GetConditions()); int(i) < n {
-			part.Conditions = append(part.Conditions, whole.GetConditions()[i])
-		} else {
-			part.Operations = append(part.Operations, whole.GetOperations()[int(i)-n])
-		}
-	}
-	return part.MarshalVT()
-}
-
-// holdExchange is an operation with its messages, which take one allocation.
-type holdExchange struct {
-	op      handles.Operation
-	request quernv1.HoldRequest
-	reply   quernv1.HoldResponse
-}
-
-// holdOperation returns an operation for a grain, and its request, whose field Step the caller must set.
-func holdOperation(kind, key string) (*handles.Operation, *quernv1.HoldRequest) {
-	x := new(holdExchange)
-	x.request.Kind, x.request.Key = kind, key
-	x.op.Method = op.Hold
-	x.op.Key = key
-	x.op.Request = &x.request
-	x.op.Reply = &x.reply
-	return &x.op, &x.request
-}
-
-func finishOperation(h *storev1.DecidedHold, commit bool) *handles.Operation {
-	o, in := holdOperation(h.GetKind(), h.GetKey())
-	in.Step = &quernv1.HoldRequest_Finish{Finish: &quernv1.HoldFinish{Number: h.GetNumber(), Commit: commit}}
-	return o
-}
-
-// holdReply returns the reply of an operation that holdOperation has made, or nil if it has failed.
-func holdReply(o *handles.Operation) *quernv1.HoldResponse {
-	if o.Err != nil {
-		return nil
-	}
-	out, _ := o.Reply.(*quernv1.HoldResponse)
-	return out
-}
-
-// sendHolds runs operations that holdOperation has made, on the shards of any nodes.
+// sendHolds runs operations of package holdops, on the shards of any nodes.
 func (r *Runtime) sendHolds(ctx context.Context, ops []*handles.Operation) {
 	if r.cfg.Invoker != nil {
 		handles.InvokeAll(ctx, r.cfg.Invoker, ops)
 		return
 	}
-	all := NewWaiter(len(ops))
+	all := op.NewWaiter(len(ops))
 	for i, o := range ops {
 		in := &Operation{Kind: o.Kind(), Key: o.Key, Info: o.Info, Command: o.Request, Reply: o.Reply}
 		r.Submit(keyspace.Shard(o.Key, uint32(len(r.shards))), in, time.Time{}, all.For(i))
@@ -320,23 +322,29 @@ func (r *Runtime) sendHolds(ctx context.Context, ops []*handles.Operation) {
 // prepared handles the replies of some parties.
 func (tx *transactions) prepared(t *transaction, try uint64, parties []*party, ops []*handles.Operation) {
 	s := tx.shard
+	for _, p := range parties {
+		s.holds.answered(p.id.AtHome())
+	}
 	if t.try != try { // the call has failed; its holds ask for their outcome
 		return
 	}
 	c := t.call
-	t.away, t.first = false, nil
-	var failed error
-	hindered := false
+	t.away = false
+	var (
+		failed   error
+		hindered *party
+		taken    bool
+	)
 	for i, p := range parties {
-		switch out, err := holdReply(ops[i]), ops[i].Err; {
+		switch out, err := holdops.Reply(ops[i]), ops[i].Err; {
 		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_HELD:
 			p.hold, p.results = out.GetNumber(), out.GetResults().GetResults()
 		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_REFUSED:
 			t.refuse(out.GetStep(), record.RefusalOf(out.GetRefusal()))
 		case err == nil:
-			t.first = cmp.Or(t.first, p)
+			p.queues, taken = true, true
 		case decisions.Hinders(err):
-			t.first, hindered = p, true
+			hindered = p
 		case failed == nil:
 			failed = blame(c.steps, int(p.steps[0]), err)
 		}
@@ -347,10 +355,10 @@ func (tx *transactions) prepared(t *transaction, try uint64, parties []*party, o
 		s.box.ready.push(c)
 	case failed != nil:
 		c.complete(failed)
-	case hindered:
-		tx.pauseTries(c, t.first)
+	case hindered != nil:
+		tx.pauseTries(c, hindered)
 	default:
-		if t.first != nil {
+		if taken {
 			s.counts.retried.Add(1)
 			t.abort()
 		}
@@ -366,14 +374,19 @@ func (t *transaction) refuse(step uint32, err error) {
 }
 
 // pauseTries ends the try, and gives the call another turn after a pause. The pause lets a slow
-// handler get a grain that the try held while it waited for that handler.
+// handler get a grain that the try held while it waited for that handler. The next try holds nothing until it has
+// the awaited grain.
 func (tx *transactions) pauseTries(c *call, awaited *party) {
 	s, t := tx.shard, c.txn
 	t.abort()
 	s.counts.retried.Add(1)
-	t.pause = min(max(2*t.pause, firstTryPause), tryPatience)
+	for i := range t.parties {
+		p := &t.parties[i]
+		p.queues = p == awaited && p.prepares
+	}
+	t.pause = min(max(2*t.pause, firstTryPause), lastTryPause)
 	if int64(time.Since(clockOrigin)+t.pause) >= t.deadline {
-		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", s.rt.kinds[awaited.kindIndex].kind.Name(), awaited.key).After(time.Second))
+		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", awaited.id.Kind, awaited.id.Key).After(time.Second))
 		return
 	}
 	tx.beginTry(t)
@@ -393,7 +406,7 @@ func (t *transaction) endTry() (holds []*storev1.DecidedHold) {
 	}
 	for i := range t.parties {
 		if p := &t.parties[i]; p.hold != 0 {
-			holds = append(holds, &storev1.DecidedHold{Kind: t.home.shard.rt.kinds[p.kindIndex].kind.Name(), Key: p.key, Number: p.hold})
+			holds = append(holds, &storev1.DecidedHold{Kind: p.id.Kind, Key: p.id.Key, Number: p.hold})
 			p.hold, p.results = 0, nil
 		}
 	}
@@ -410,10 +423,7 @@ func (t *transaction) abort() {
 	if len(holds) == 0 || t.home.shard.rt.life.stopping.Load() {
 		return
 	}
-	ops := make([]*handles.Operation, len(holds))
-	for i, h := range holds {
-		ops[i] = finishOperation(h, false)
-	}
+	ops := holdops.Finish(false, holds...)
 	rt := t.home.shard.rt
 	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
 }

@@ -30,6 +30,9 @@ func (wt *waits) awaitedGrains() []*grain {
 	return wt.parked.grains
 }
 
+// runsSlowHandler reports whether a grain is busy for another reason than a miss.
+func (*waits) runsSlowHandler(g *grain) bool { return g.is(busy) && !g.extra.slow.rerun }
+
 // anySlow reports whether a slow handler is running. Any goroutine may call it.
 func (wt *waits) anySlow() bool { return wt.slow.n.Load() > 0 }
 

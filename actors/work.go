@@ -121,7 +121,7 @@ func (s *shard) hostWork(w work, done op.Completer) {
 // workOnShards submits w to some shards, and returns those that have done it. It is no error if the node
 // does not serve a shard.
 func workOnShards(ctx context.Context, all []*shard, w work) (done []uint32, err error) {
-	answers := NewWaiter(len(all))
+	answers := op.NewWaiter(len(all))
 	for i, s := range all {
 		s.submitWork(0, "", w, answers.For(i))
 	}

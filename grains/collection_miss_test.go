@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -93,7 +94,7 @@ func TestWritesKeepTheirOrderAndShareReads(t *testing.T) {
 				return fmt.Sprint(seq - coldBooks), nil
 			})
 		}
-		began, done := time.Now(), actors.NewWaiter(writes)
+		began, done := time.Now(), op.NewWaiter(writes)
 		replies := make([]quernv1.GrainReply, writes)
 		for i := range writes {
 			titles := []string{scattered(i), scattered(writes + i)}
@@ -188,7 +189,7 @@ func TestTrialOfRetry(t *testing.T) {
 			return func() error {
 				command := &quernv1.GrainCommand{Kind: "Library", Key: "main", Method: "Write", Request: fmt.Append(nil, task)}
 				o := &actors.Operation{Kind: "Library", Key: "main", IdempotencyKey: name, Command: command, Reply: new(quernv1.GrainReply)}
-				done := actors.NewWaiter(1)
+				done := op.NewWaiter(1)
 				go k.rt.Submit(0, o, time.Time{}, done.For(0))
 				done.Wait(t.Context())
 				_, err := done.Answer(0)

@@ -260,7 +260,7 @@ func forgetInfo(ops []*handles.Operation, info *callinfo.Info) {
 // submitAll runs operations concurrently on the shards of this node, and waits for them.
 func (n *Node) submitAll(ctx context.Context, ops []*handles.Operation) {
 	deadline, _ := ctx.Deadline()
-	all := actors.NewWaiter(len(ops))
+	all := op.NewWaiter(len(ops))
 	var waits []func(final bool)
 	for i, op := range ops {
 		if err := ctx.Err(); err != nil {

@@ -97,14 +97,14 @@ func TestReadsWaitForAHold(t *testing.T) {
 
 func TestAGrainThatIsOnlyReadIsHeld(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
-		napping := start(func() error { _, err := nap.Call(t.Context(), r, cat, 100*time.Millisecond); return err })
+		r.delayReads(2, 100*time.Millisecond)
 		txn := handles.NewTxn(r, ann)
 		first, second := balance.In(txn, bob, none{}), balance.In(txn, ann, none{})
 		balance.In(txn, cat, none{})
 		audit := start(func() error { return txn.Commit(t.Context()) })
 		r.add(bob, 1)
 		r.add(ann, 1) // after bob's
-		if err := errors.Join(<-napping, <-audit); err != nil {
+		if err := <-audit; err != nil {
 			t.Fatal(err)
 		}
 		b, _ := first.Value()
@@ -210,11 +210,8 @@ func TestAForgottenHoldAsksItsHome(t *testing.T) {
 func TestTheHoldsOfARunningAttemptAreNotAborted(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		r.add(bob, 10)
-		napping := start(func() error { _, err := nap.Call(t.Context(), r, cat, 900*time.Millisecond); return err })
+		r.delayReads(2, 900*time.Millisecond)
 		r.commit(r.transfer(bob, cat, 3))
-		if err := <-napping; err != nil {
-			t.Error(err)
-		}
 		r.want(balance, map[string]int{bob: 7, cat: 3})
 	})
 }
@@ -228,31 +225,15 @@ func TestAFormerOwnerGivesNoAnswer(t *testing.T) {
 	})
 }
 
-func TestOnlyTheOlderOfTwoAttemptsWaits(t *testing.T) {
-	elsewhere := &storev1.Attempt{Home: cat, Number: 1, BeganMs: 5}
-	for name, pair := range map[string][2]*storev1.Attempt{
-		"by time":   {attempt(2, 4), attempt(1, 5)},
-		"by shard":  {attempt(2, 5), elsewhere},
-		"by number": {attempt(1, 5), attempt(2, 5)},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
-				older, younger := pair[0], pair[1]
-				r.prepare(bob, older)
-				hold := r.prepare(cat, younger)
-				waits := start(func() *quernv1.HoldResponse { return r.prepare(cat, older) })
-				if got := r.prepare(bob, younger).GetStatus(); got != conflict {
-					t.Errorf("the younger attempt gets %v", got)
-				}
-				if err := r.finish(cat, hold.GetNumber(), false); err != nil {
-					t.Fatal(err)
-				}
-				if got := (<-waits).GetStatus(); got != held {
-					t.Errorf("the older attempt gets %v", got)
-				}
-			})
-		})
-	}
+func TestATryThatMayHaveOtherHoldsDoesNotWait(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r.prepare(bob, attempt(2, 5))
+		for _, by := range []*storev1.Attempt{attempt(1, 4), attempt(3, 6)} {
+			if got := r.prepare(bob, by).GetStatus(); got != conflict {
+				t.Errorf("the try %v gets %v", by, got)
+			}
+		}
+	})
 }
 
 // TestPowerFailure cuts the power after each number of batches in turn.

@@ -140,6 +140,16 @@ func (r *rig) refuseShard(shard uint32, accepted int) {
 	})
 }
 
+// delayReads makes each read of a shard take some time. A try keeps its other holds while a grain is loaded.
+func (r *rig) delayReads(shard uint32, d time.Duration) {
+	r.store.OnRead(func(read faultstore.Read) error {
+		if read.Shard == shard && !read.OfBlocks() {
+			<-time.After(d)
+		}
+		return read.Do()
+	})
+}
+
 func (r *rig) add(key string, n int) {
 	r.t.Helper()
 	if _, err := add.Call(r.t.Context(), r, key, n); err != nil {

@@ -181,13 +181,13 @@ func TestMessagesAndExpiryWaitForAHold(t *testing.T) {
 		if _, failed := counter.Expire(t.Context(), 300*time.Millisecond); err != nil || failed != nil {
 			t.Fatal(err, failed)
 		}
-		napping := start(func() error { _, err := nap.Call(t.Context(), r, cat, 900*time.Millisecond); return err })
+		r.delayReads(2, 900*time.Millisecond)
 		txn := r.transfer(cat, bob, 0)
 		add.In(txn, bob, 1)
 		txn.CounterAdd(bob, 1)
 		committed := start(func() error { return txn.Commit(t.Context()) })
 		_, err = relay.Call(t.Context(), r, ann, bob)
-		if err = errors.Join(err, <-napping, <-committed); err != nil {
+		if err = errors.Join(err, <-committed); err != nil {
 			t.Fatal(err)
 		}
 		pass(time.Second)

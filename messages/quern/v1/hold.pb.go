@@ -27,7 +27,7 @@ type HoldStatus int32
 const (
 	// The answer to `finish`, and to `outcome` while the attempt is running.
 	HoldStatus_HOLD_STATUS_UNSPECIFIED HoldStatus = 0
-	// The answers to `prepare`. After a conflict, an older transaction holds the grain.
+	// The answers to `prepare`. After a conflict, the grain is held or busy.
 	HoldStatus_HOLD_STATUS_HELD     HoldStatus = 1
 	HoldStatus_HOLD_STATUS_REFUSED  HoldStatus = 2
 	HoldStatus_HOLD_STATUS_CONFLICT HoldStatus = 3
@@ -247,7 +247,7 @@ type HoldPrepare struct {
 	// identify the calls.
 	Id    string   `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	Steps []uint32 `protobuf:"varint,4,rep,packed,name=steps,proto3" json:"steps,omitempty"`
-	// The attempt has asked for no other hold, so it may wait for any transaction.
+	// The attempt may wait for the grain, because it has asked for no hold on a later key.
 	Alone bool `protobuf:"varint,5,opt,name=alone,proto3" json:"alone,omitempty"`
 	// Set if the home stores the result under an idempotency key.
 	Receipt       *HoldReceipt `protobuf:"bytes,6,opt,name=receipt,proto3" json:"receipt,omitempty"`

@@ -100,7 +100,7 @@ type Attempt struct {
 	Home string `protobuf:"bytes,1,opt,name=home,proto3" json:"home,omitempty"`
 	// The number that the home has given the attempt. Its upper half is the home's epoch.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// When the transaction's first attempt began, in Unix milliseconds on the home's clock.
+	// When the first attempt began, in Unix milliseconds on the home's clock; earlier if this one has holds.
 	BeganMs       int64 `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,10 +1,11 @@
-package actors
+package op
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/failure"
 )
 
 // Waiter lets one goroutine wait for several submitted operations. Results that arrive after Wait
@@ -27,6 +28,12 @@ type sink struct {
 	err    error
 }
 
+const (
+	sinkWaiting uint32 = iota
+	sinkAnswered
+	sinkAbandoned
+)
+
 // NewWaiter returns a Waiter for n operations. Each operation must be submitted, or completed by
 // the caller, before Wait is called.
 func NewWaiter(n int) *Waiter {
@@ -39,18 +46,18 @@ func NewWaiter(n int) *Waiter {
 }
 
 // For returns the completer of operation i.
-func (w *Waiter) For(i int) op.Completer { return &w.sinks[i] }
+func (w *Waiter) For(i int) Completer { return &w.sinks[i] }
 
 // Completed implements [Completer].
 func (s *sink) Completed(epoch uint64, err error) {
 	s.epoch, s.err = epoch, err
-	if s.state.CompareAndSwap(slotWaiting, slotAnswered) {
+	if s.state.CompareAndSwap(sinkWaiting, sinkAnswered) {
 		s.waiter.arrive()
 	}
 }
 
-// Gone implements op.Leaver.
-func (s *sink) Gone() bool { return s.state.Load() == slotAbandoned }
+// Gone implements [Leaver].
+func (s *sink) Gone() bool { return s.state.Load() == sinkAbandoned }
 
 func (w *Waiter) arrive() {
 	if w.remaining.Add(-1) == 0 {
@@ -71,7 +78,7 @@ func (w *Waiter) Wait(ctx context.Context) (unanswered bool) {
 	case <-w.ended:
 		return false
 	case <-ctx.Done():
-		w.err = gaveUp(ctx)
+		w.err = GaveUp(ctx)
 		return true
 	}
 }
@@ -81,8 +88,17 @@ func (w *Waiter) Wait(ctx context.Context) (unanswered bool) {
 // using its command and reply.
 func (w *Waiter) Answer(i int) (epoch uint64, err error) {
 	s := &w.sinks[i]
-	if s.state.CompareAndSwap(slotWaiting, slotAbandoned) || s.state.Load() == slotAbandoned {
+	if s.state.CompareAndSwap(sinkWaiting, sinkAbandoned) || s.state.Load() == sinkAbandoned {
 		return 0, w.err
 	}
 	return s.epoch, s.err
+}
+
+// GaveUp returns the error for an operation whose caller stopped waiting.
+func GaveUp(ctx context.Context) error {
+	err := ctx.Err()
+	if errors.Is(err, context.DeadlineExceeded) {
+		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply; the operation may have been applied")
+	}
+	return failure.Wrap(err, failure.Canceled, "canceled before the reply; the operation may have been applied")
 }

@@ -1,0 +1,69 @@
+//go:build long
+
+package e2e
+
+import (
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/handles"
+)
+
+// TestARushCostsLittleMore commits 3,000 transactions on three of 20 grains, first 16 at a time and then all at once.
+func TestARushCostsLittleMore(t *testing.T) {
+	t.Run("one node", func(t *testing.T) {
+		n, _ := openArenas(t, quern.Config{DataDir: t.TempDir()})
+		compareRush(t, 3, n)
+	})
+	t.Run("one node, two grains each", func(t *testing.T) {
+		n, _ := openArenas(t, quern.Config{DataDir: t.TempDir()})
+		compareRush(t, 2, n)
+	})
+	t.Run("three nodes", func(t *testing.T) {
+		w := newTrio(t)
+		w.adjust = func(cfg *quern.Config) {
+			cfg.Kinds = arenas()
+			cfg.Listen = "127.0.0.1:0"
+			cfg.Logger = nil
+		}
+		w.open("a", "b", "c")
+		compareRush(t, 3, w.nodes["a"], w.nodes["b"], w.nodes["c"])
+	})
+}
+
+func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
+	t.Helper()
+	const transactions, keys = 3000, 20
+	commit := func(i int) error {
+		at := rand.Perm(keys)[:parties]
+		txn := handles.NewTxn(nodes[i%len(nodes)], strconv.Itoa(at[0])).IdempotencyKey(randomID())
+		for _, key := range at {
+			arenaPay.In(txn, strconv.Itoa(key), 1)
+		}
+		return txn.Commit(t.Context())
+	}
+	measure := func(atOnce int) time.Duration {
+		began := time.Now()
+		cpu := cpuPerCall(t, transactions, atOnce, commit)
+		t.Logf("%d at a time: %v of CPU time each, %v in all", atOnce, cpu, time.Since(began))
+		return cpu
+	}
+	calm, rush := measure(16), measure(transactions)
+	if rush > 3*calm {
+		t.Errorf("a rush takes %.1f times the CPU time, want at most 3", float64(rush)/float64(calm))
+	}
+	total := int64(0)
+	for key := range keys {
+		cents, err := arenaPay.Call(t.Context(), nodes[0], strconv.Itoa(key), 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		total += cents
+	}
+	if want := int64(2 * transactions * parties); total != want {
+		t.Errorf("the grains have %d cents, want %d", total, want)
+	}
+}
