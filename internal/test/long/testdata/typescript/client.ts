@@ -66,7 +66,8 @@ const requests: Record<string, unknown[]> = {
   "/bank.v1.Account/EchoCommand": [{}, { encoding: "ENCODING_JSON" }, { encoding: 77 }],
   "/bank.v1.Account/EchoStruct": [{ list: [null, { a: 1 }] }],
 };
-for (const [path, item] of Object.entries<any>(document.paths)) {
+const { "/{kind}/{method}": batches, ...single } = document.paths;
+for (const [path, item] of Object.entries<any>(single)) {
   if (!item.post) continue;
   const { schema, example } = item.post.requestBody.content[json];
   for (const request of [example, ...(requests[path] ?? [])]) {
@@ -80,6 +81,16 @@ for (const [path, request] of [["/Depot/Echo", { size: [1, 2, 256] }], ["/Depot/
   check(document.paths[path].post.requestBody.content[json].schema, request, false);
   same((await post(path, request)).headers.get("Quern-Reason"), "INVALID_FIELD");
 }
+
+const batchType = "application/vnd.quern.batch+json";
+const calls = [{ key: "k", idempotencyKey: "first", request: parcel }, { key: "k", request: { cents: 1 } }];
+check(batches.post.requestBody.content[batchType].schema, calls);
+const results = await client.POST("/{kind}/{method}", {
+  params: { path: { kind: "Depot", method: "Echo" } }, headers: { "Content-Type": batchType }, body: calls, parseAs: "text",
+});
+const lines = results.data!.trim().split("\n").sort().map((line) => JSON.parse(line));
+for (const line of lines) check(batches.post.responses[200].content["application/x-ndjson"]["x-data-schema"], line);
+same(lines.map(({ status }) => status).join(), "200,400");
 
 const stream = (await client.GET("/Depot/scans", { params, headers: { Accept: "text/event-stream" }, parseAs: "stream" })).data!;
 const reader = stream.pipeThrough(new TextDecoderStream()).getReader();
