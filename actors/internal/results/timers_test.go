@@ -23,8 +23,10 @@ func TestTimersFireAtFixedTimes(t *testing.T) {
 		t.Errorf("a later result deletes %v, and adds %d", deleted, added)
 	}
 
-	if !ts.Fire(first) || !ts.Fire(first) || !ts.Waiting() {
-		t.Fatal("a due timer does not wait for a scan")
+	for range 2 {
+		if !ts.Fire(first) || !ts.Waiting() {
+			t.Fatal("a due timer does not wait for a scan")
+		}
 	}
 	if deleted, _ := ts.Take("a", first, retention); deleted != nil {
 		t.Errorf("%v is deleted before its scan has ended", deleted)

@@ -208,7 +208,7 @@ func TestAForgottenHoldAsksItsHome(t *testing.T) {
 }
 
 func TestTheHoldsOfARunningAttemptAreNotAborted(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	inBubble(t, func(_ *testing.T, r *rig) {
 		r.add(bob, 10)
 		r.delayReads(2, 900*time.Millisecond)
 		r.commit(r.transfer(bob, cat, 3))
