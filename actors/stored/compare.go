@@ -33,6 +33,8 @@ var ErrHeld = failure.New(failure.Overloaded, "a transaction holds the grain")
 type Comparison struct {
 	// Difference is nil if the grain has its past state and collections.
 	Difference *quernv1.GrainDifference
+	// Absent is set if the grain has neither a state nor collections, and had none in the past.
+	Absent bool
 	// Refusal says why an import of the past grain would fail or do harm. If it is nil, Version is the value
 	// of KeyRecord.expected_version for the grain that was compared.
 	Refusal error
@@ -71,7 +73,7 @@ func (p *Past) Compare(ctx context.Context, store storage.Reader, key string) (c
 		return c, err
 	}
 	if d.Collections == nil && sameJSON(d.GetPast(), d.GetPresent()) {
-		return Comparison{}, nil
+		return Comparison{Absent: past.Size()+present.Size() == 0}, nil
 	}
 	c.Difference = d
 	if c.Refusal == nil && len(past.heads) > 0 {

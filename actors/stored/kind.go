@@ -1,8 +1,8 @@
 // Package stored interprets the records of single grains outside the runtime: in a store, in a backup, and in
 // the commits of a log. It is part of Quern's engine; programs do not import it.
 //
-// The records of a grain are its state, the heads of its collections, and their entries. Its messages, stored
-// results and guards are no business of this package.
+// The records of a grain are its state, the heads of its collections, and their entries. Its pending messages
+// are only listed, and its stored results and guards are no business of this package.
 package stored
 
 import (
@@ -32,6 +32,7 @@ type Kinds struct {
 // Kind reads the grains of one kind. Its methods may be called concurrently.
 type Kind struct {
 	kind   catalog.Kind
+	all    *catalog.Catalog
 	shards uint32
 	log    *slog.Logger
 	// These are the prefixes of the keys of the kind's records.
@@ -53,7 +54,7 @@ func (ks Kinds) Find(name string) (*Kind, error) {
 		return nil, failure.New(failure.InvalidField, "the kind %s has no history; only counters, map entries and your own kinds do", name)
 	}
 	return &Kind{
-		kind: k, shards: ks.Shards, log: ks.Log,
+		kind: k, all: &all, shards: ks.Shards, log: ks.Log,
 		states:  record.AppendKindPrefix(nil, record.TableState, k.Name()),
 		heads:   record.AppendKindPrefix(nil, record.TableHeads, k.Name()),
 		entries: record.AppendKindPrefix(nil, record.TableEntry, k.Name()),

@@ -36,11 +36,16 @@ type Past struct {
 	keys    map[string]struct{}
 	// decisions has the last record of decisions of each shard that has written one since the backup.
 	decisions map[uint32][]byte
+	// sent has the highest number that each shard has given a message between the backup and the time.
+	sent map[uint32]uint64
 }
 
 // NewPast returns a Past that begins with a backup, and keeps its grains in an empty store.
 func (k *Kind) NewPast(backup storage.Reader, scratch Scratch) *Past {
-	return &Past{of: k, backup: backup, scratch: scratch, keys: make(map[string]struct{}), decisions: make(map[uint32][]byte)}
+	return &Past{
+		of: k, backup: backup, scratch: scratch,
+		keys: make(map[string]struct{}), decisions: make(map[uint32][]byte), sent: make(map[uint32]uint64),
+	}
 }
 
 // Copy takes a grain from the backup.
@@ -72,6 +77,7 @@ func (p *Past) Replay(ctx context.Context, b storage.Batch) error {
 			p.decisions[b.Shard] = append(p.decisions[b.Shard][:0], valueOf(r)...)
 			continue
 		}
+		p.noteMessage(r)
 		key, role := p.of.Owner(r)
 		if _, wanted := p.keys[string(key)]; !wanted || role == None || role == Purge {
 			continue

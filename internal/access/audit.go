@@ -84,8 +84,8 @@ var audits = map[string]*Audit{
 
 	quernv1.HistoryService_List_FullMethodName: {command: "history", target: []string{"kind", "key"}, outcome: []string{"states"}},
 	quernv1.HistoryService_PutBack_FullMethodName: {
-		command: "put-back", target: []string{"kind", "keys", "changed", "prefix", "to_ms", "until_ms", "dry_run"},
-		outcome: []string{"put_back", "refused", "unknown"},
+		command: "put-back", target: []string{"kind", "keys", "changed", "prefix", "to_ms", "until_ms", "dry_run", "partial"},
+		outcome: []string{"put_back", "refused", "withheld", "unknown"},
 	},
 
 	quernv1.StoreService_Status_FullMethodName: nil,

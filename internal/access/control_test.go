@@ -156,6 +156,25 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
+func TestPutBackOfChangedGrainsNeedsTheWholePrefix(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct{ rights, prefix, want string }{
+		{"operate, write Account *", "", "done"},
+		{"operate, write Account a*", "ab", "done"},
+		{"operate, write Account a*", "", "DENIED: write Account *"},
+		{"operate, write Account ab*", "a", "DENIED: write Account a*"},
+		{"operate, write Account a", "a", "DENIED: write Account a*"},
+		{"operate, read Account *", "a", "DENIED: write Account a*"},
+		{"write Account *", "a", "DENIED: operate"},
+	} {
+		c, _, _ := opened(t, strings.Replace(good, "[operate]", "["+tt.rights+"]", 1))
+		q := &quernv1.HistoryServicePutBackRequest{Kind: "Account", Changed: true, Prefix: tt.prefix}
+		if got := says(c.Check(with("", "ops.example"), NeedOf(quernv1.HistoryService_PutBack_FullMethodName), q)); got != tt.want {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}
+
 func TestHeader(t *testing.T) {
 	t.Parallel()
 	c, _, _ := opened(t, good)

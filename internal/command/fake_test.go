@@ -30,6 +30,7 @@ type fake struct {
 	addr     string   // the address that was dialed
 	activity *quernv1.MaintenanceServiceActivityResponse
 	versions []*quernv1.VersionCount
+	putBack  *quernv1.HistoryServicePutBackResponse
 	hold     string // the reply to the method $hold
 }
 
@@ -132,7 +133,7 @@ func (f *fake) ListHistory(context.Context, *quernv1.HistoryServiceListRequest) 
 }
 
 func (f *fake) PutBack(context.Context, *quernv1.HistoryServicePutBackRequest) (*quernv1.HistoryServicePutBackResponse, error) {
-	return new(quernv1.HistoryServicePutBackResponse), f.err
+	return f.putBack, f.err
 }
 
 func (f *fake) ListBlocks(context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {

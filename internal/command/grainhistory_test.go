@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/internal/moment"
 	"github.com/quern-io/quern/internal/test/rig/poll"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // instant returns a time after all earlier writes and before all later ones.
@@ -29,6 +30,7 @@ func TestHistoryAndPutBack(t *testing.T) {
 		DataDir: t.TempDir(), BackupDir: t.TempDir(), BackupContinuous: true, Logger: slog.New(slog.NewTextHandler(trail, nil)),
 	})
 	post(t, n, "a,b", posting{Topic: "good", N: 1, Bytes: 1})
+	post(t, n, "idle", posting{Topic: "good"})
 	post(t, n, "large", posting{Topic: "good", N: 9, Bytes: 300_000}) // takes several parts
 	poll.Within(t, time.Minute, "the first backup", func() bool {
 		var out strings.Builder
@@ -47,19 +49,20 @@ func TestHistoryAndPutBack(t *testing.T) {
 	wantOutput(t, command(t, 0, n, "grain", "history", "Room", "large", "--json", "--limit", "1"), `"state":null}`+"\nquern: earlier states not shown")
 	<-trail
 
-	wantOutput(t, command(t, 0, n, "grain", "put-back", "Room", "a,b", "absent", "--to", before, "--dry-run"), `a,b: would be put back
+	wantOutput(t, command(t, 0, n, "grain", "put-back", "Room", "a,b", "idle", "--to", before, "--dry-run"), `a,b: would be put back
   state.Topic: "bad" -> "good"
   lines: 1 added, 1 removed, 0 changed
     1: (none) -> "x"
     2: "xx" -> (none)
   seats: 0 added, 1 removed, 0 changed
     [-2,"a\tb"]: 2 -> (none)
-absent: unchanged
+idle: unchanged
 1 would be put back, 1 unchanged, 0 refused
 To undo these changes and no later ones, replace --dry-run and the times with --to `+before+" --until ")
-	trail.want(t, "a dry run", `put-back user=anonymous result=ok kind=Room keys=2 refs="\"a,b\", \"absent\"" changed=false`)
+	trail.want(t, "a dry run", `put-back user=anonymous result=ok kind=Room keys=2 refs="\"a,b\", \"idle\"" changed=false`)
 
 	wantOutput(t, command(t, 1, n, "grain", "put-back", "Room", "large", "--to", before, "--until", before), "large: refused: the grain has changed meanwhile")
+	wantOutput(t, command(t, 1, n, "grain", "put-back", "Room/large", "Room/idle", "--to", before), `: "Room/idle"; nothing was changed`)
 	var report putBackReport
 	said := command(t, 0, n, "grain", "put-back", "Room", "--changed", "--to", before, "--json")
 	if err := json.Unmarshal([]byte(said), &report); err != nil || report.PutBack != 2 || report.Outcomes[1].Outcome != "put_back" {
@@ -67,6 +70,38 @@ To undo these changes and no later ones, replace --dry-run and the times with --
 	}
 	wantRoom(t, n, "a,b", roomSummary{Topic: "good", Lines: 1, Seats: 1, Bytes: 1, Last: 1})
 	wantRoom(t, n, "large", roomSummary{Topic: "good", Lines: 9, Seats: 9, Bytes: 2_700_000, Last: 9})
+}
+
+func TestPutBackWarnings(t *testing.T) {
+	t.Parallel()
+	type response = quernv1.HistoryServicePutBackResponse
+	rent := &quernv1.LaterMessage{
+		Ref:  &quernv1.MessageRef{Kind: "Account", Key: "the lord", Id: "3-x"},
+		Type: "message", Method: "Rent", From: "Account/ten", To: "Account/the lord",
+	}
+	for _, tt := range []struct {
+		flag string
+		out  *response
+		code int
+		want []string
+	}{
+		{"--dry-run", &response{PutBack: 1, Refused: 1}, exitFailed, []string{"would change nothing", "add --partial", "quern grain block"}},
+		{"--json", &response{Withheld: 1, Refused: 1}, exitFailed, []string{`"withheld":1`, "nothing was changed", "quern grain block"}},
+		{"--partial", &response{PutBack: 1, Refused: 1}, exitFailed, []string{"warning: only some of the grains were put back"}},
+		{"--json", &response{PutBack: 1, Pending: 1, Messages: []*quernv1.LaterMessage{rent}}, exitDone, []string{`"id":"3-x"`, "will still run"}},
+		{"--dry-run", &response{PutBack: 1, Pending: 3, Messages: []*quernv1.LaterMessage{rent}}, exitDone, []string{
+			"message Rent from Account/ten", "quern grain show Account 'the lord'\n", "quern grain drop Account 'the lord' 3-x\n", "and 2 more",
+		}},
+	} {
+		f := &fake{putBack: tt.out}
+		got := f.try(t, "grain", "put-back", "Account", "ten", "--to", "1mago", tt.flag)
+		if got.code != tt.code {
+			t.Errorf("%v: the exit code is %d, want %d", tt.out, got.code, tt.code)
+		}
+		for _, want := range tt.want {
+			wantOutput(t, got.stdout+got.stderr, want)
+		}
+	}
 }
 
 func TestHistoryUsage(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -24,6 +25,7 @@ type grainPutBackCommand struct {
 	Prefix  string     `type:"name" placeholder:"P" help:"With --changed, include only keys with the prefix P."`
 	Until   string     `placeholder:"TIME" help:"Refuse a grain that has changed after this time (default: the start of the command)."`
 	DryRun  bool       `help:"Print the differences, and change nothing."`
+	Partial bool       `help:"Put back the other grains even if some are refused. This can undo one side of a transaction."`
 }
 
 // grainKey is one of several keys, each of which is checked like an argument with the tag type:"name".
@@ -43,10 +45,11 @@ func (k *grainKey) Decode(ctx *kong.DecodeContext) error {
 func (k *grainPutBackCommand) Help() string {
 	return `Replaces the state and the collections of each grain in one turn, while the cluster serves. The node needs
 --backup-continuous. A grain that did not exist at the time is deleted. A grain that has been purged since, or that
-changes meanwhile, is refused, and the exit code is then 1.
+changes meanwhile, is refused, and the exit code is then 1. All grains are checked first, and if the check refuses
+one, none is changed.
 
-Messages, reminders, tasks and stored results stay as they are. What a grain has done to other grains, such as a
-transfer, is not undone.`
+Messages, reminders, tasks and stored results stay as they are. The command lists the pending ones that were sent after
+the time. What a grain has done to other grains, such as a transfer, is not undone.`
 }
 
 // Run puts the grains back, and prints what has become of each.
@@ -64,7 +67,7 @@ func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	in := &quernv1.HistoryServicePutBackRequest{
-		Kind: k.Kind, Changed: k.Changed, Prefix: k.Prefix, ToMs: to, UntilMs: until, DryRun: k.DryRun,
+		Kind: k.Kind, Changed: k.Changed, Prefix: k.Prefix, ToMs: to, UntilMs: until, DryRun: k.DryRun, Partial: k.Partial,
 	}
 	for _, key := range k.Keys {
 		in.Keys = append(in.Keys, string(key))
@@ -80,6 +83,8 @@ func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
 		} else {
 			k.printText(a, to, out)
 		}
+		k.warnOfRefusals(a, to, out)
+		warnOfMessages(a, out)
 		switch {
 		case out.GetUnknown() > 0:
 			return &exitError{code: exitUnknown}
@@ -96,6 +101,7 @@ var putBackOutcomes = map[quernv1.PutBackOutcome]string{
 	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK:  "put_back",
 	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED: "unchanged",
 	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED:   "refused",
+	quernv1.PutBackOutcome_PUT_BACK_OUTCOME_WITHHELD:  "withheld",
 }
 
 func (k *grainPutBackCommand) printText(a *app, to int64, out *quernv1.HistoryServicePutBackResponse) {
@@ -118,12 +124,17 @@ func (k *grainPutBackCommand) printText(a *app, to int64, out *quernv1.HistorySe
 			}
 		case quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED:
 			fmt.Fprintf(a.stdout, "%s: refused: %s\n", key, oneLine(r.GetWhy()))
+		case quernv1.PutBackOutcome_PUT_BACK_OUTCOME_WITHHELD:
+			fmt.Fprintf(a.stdout, "%s: withheld\n", key)
 		default:
 			fmt.Fprintf(a.stdout, "%s: may have been put back: %s\n", key, oneLine(r.GetWhy()))
 		}
 		printDifference(a, r.GetDifference())
 	}
 	fmt.Fprintf(a.stdout, "%d %s, %d unchanged, %d refused", out.GetPutBack(), verb, out.GetUnchanged(), out.GetRefused())
+	if out.GetWithheld() > 0 {
+		fmt.Fprintf(a.stdout, ", %d withheld", out.GetWithheld())
+	}
 	if out.GetUnknown() > 0 {
 		fmt.Fprintf(a.stdout, ", %d unknown", out.GetUnknown())
 	}
@@ -135,6 +146,46 @@ func (k *grainPutBackCommand) printText(a *app, to int64, out *quernv1.HistorySe
 	case k.DryRun && out.GetPutBack() > 0:
 		fmt.Fprintf(a.stdout, "To undo these changes and no later ones, replace --dry-run and the times with %s\n", times)
 	}
+}
+
+// warnOfRefusals says what the refusals mean for the other grains.
+func (k *grainPutBackCommand) warnOfRefusals(a *app, to int64, out *quernv1.HistoryServicePutBackResponse) {
+	if out.GetRefused() == 0 {
+		return
+	}
+	const partial = "To put back only the others, which can undo one side of a transaction, add --partial."
+	switch {
+	case k.DryRun && !k.Partial && out.GetPutBack() > 0:
+		fmt.Fprintln(a.stderr, "quern: some grains are refused, so the command would change nothing. "+partial)
+	case out.GetWithheld() > 0:
+		fmt.Fprintln(a.stderr, "quern: some grains were refused, so nothing was changed. "+partial)
+	case !k.DryRun && out.GetPutBack()+out.GetUnknown() > 0:
+		fmt.Fprintln(a.stderr, "quern: warning: only some of the grains were put back. A transaction or a message between "+
+			"one of them and a refused grain is now undone on one side only.")
+	}
+	fmt.Fprintf(a.stderr, "quern: if grains keep changing, stop their callers, or run quern grain block KIND KEY or "+
+		"quern grain block KIND/METHOD. Then repeat the command with --to %s and without --until.\n", formatMs(to))
+}
+
+// warnOfMessages lists the pending messages that were sent after the time.
+func warnOfMessages(a *app, out *quernv1.HistoryServicePutBackResponse) {
+	if out.GetPending() == 0 {
+		return
+	}
+	fmt.Fprintf(a.stderr, "quern: warning: pending messages, reminders and tasks that were sent after the time: %d. "+
+		"They will still run, even if their sender goes back to before it sent them.\n", out.GetPending())
+	for _, m := range out.GetMessages() {
+		ref := m.GetRef()
+		fmt.Fprintf(a.stderr, "  %s %s from %s to %s, sent at %s\n",
+			m.GetType(), a.out.cell(m.GetMethod()), a.out.cell(m.GetFrom()), a.out.cell(m.GetTo()), formatMs(m.GetSentAtMs()))
+		fmt.Fprintf(a.stderr, "    to see it: quern grain show %s\n", shell.Arguments(ref.GetKind(), ref.GetKey()))
+		fmt.Fprintf(a.stderr, "    to drop it: quern grain drop %s\n", shell.Arguments(ref.GetKind(), ref.GetKey(), ref.GetId()))
+	}
+	if more := out.GetPending() - uint64(len(out.GetMessages())); more > 0 {
+		fmt.Fprintf(a.stderr, "  and %d more; to list them, repeat the command with --dry-run and fewer grains\n", more)
+	}
+	fmt.Fprintln(a.stderr, "quern: drop those that belong to the undone changes before you unblock or resume the grains. "+
+		"To keep them all from running, run quern grain pause.")
 }
 
 // printDifference prints a line for each value that differs, with the present value first.
@@ -178,7 +229,20 @@ type (
 		Same     uint32         `json:"unchanged"`
 		Refused  uint32         `json:"refused"`
 		Unknown  uint32         `json:"unknown"`
+		Withheld uint32         `json:"withheld"`
 		Outcomes []putBackGrain `json:"grains"`
+		Pending  uint64         `json:"pending"`
+		Messages []laterMessage `json:"messages,omitempty"`
+	}
+	laterMessage struct {
+		Kind   string    `json:"kind"`
+		Key    string    `json:"key"`
+		ID     string    `json:"id"`
+		Type   string    `json:"type"`
+		Method string    `json:"method"`
+		From   string    `json:"from"`
+		To     string    `json:"to"`
+		SentAt time.Time `json:"sent_at"`
 	}
 	putBackGrain struct {
 		Key         string                 `json:"key"`
@@ -206,6 +270,13 @@ func (k *grainPutBackCommand) printJSON(a *app, to int64, out *quernv1.HistorySe
 	report := putBackReport{
 		To: time.UnixMilli(to).UTC(), Until: time.UnixMilli(out.GetUntilMs()).UTC(), DryRun: k.DryRun,
 		PutBack: out.GetPutBack(), Same: out.GetUnchanged(), Refused: out.GetRefused(), Unknown: out.GetUnknown(), Outcomes: []putBackGrain{},
+		Withheld: out.GetWithheld(), Pending: out.GetPending(),
+	}
+	for _, m := range out.GetMessages() {
+		report.Messages = append(report.Messages, laterMessage{
+			Kind: m.GetRef().GetKind(), Key: m.GetRef().GetKey(), ID: m.GetRef().GetId(), Type: m.GetType(),
+			Method: m.GetMethod(), From: m.GetFrom(), To: m.GetTo(), SentAt: time.UnixMilli(m.GetSentAtMs()).UTC(),
+		})
 	}
 	for _, r := range out.GetResults() {
 		g := putBackGrain{Key: r.GetKey(), Outcome: cmp.Or(putBackOutcomes[r.GetOutcome()], "unknown"), Why: r.GetWhy()}

@@ -23,7 +23,8 @@ func tillsBack(to time.Time, keys ...string) *quernv1.HistoryServicePutBackReque
 	return &quernv1.HistoryServicePutBackRequest{Kind: "Till", Keys: keys, Changed: len(keys) == 0, ToMs: to.UnixMilli()}
 }
 
-// wantPutBack checks the start of each result, which has the form "KEY: back", "KEY: same" or "KEY: WHY".
+// wantPutBack checks the start of each result, which has the form "KEY: back", "KEY: same",
+// "KEY: withheld" or "KEY: WHY".
 func (a *archive) wantPutBack(n *node.Node, in *quernv1.HistoryServicePutBackRequest, want ...string) *quernv1.HistoryServicePutBackResponse {
 	a.Helper()
 	out, err := n.PutBack(a.Context(), in)
@@ -36,6 +37,7 @@ func (a *archive) wantPutBack(n *node.Node, in *quernv1.HistoryServicePutBackReq
 			quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK:  "back",
 			quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED: "same",
 			quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED:   r.GetWhy(),
+			quernv1.PutBackOutcome_PUT_BACK_OUTCOME_WITHHELD:  "withheld",
 		}[r.GetOutcome()]
 		if !strings.HasPrefix(r.GetKey()+": "+got, want[i]) {
 			a.Errorf("got %v, want %q", r, want[i])
@@ -78,6 +80,9 @@ func TestPutBackChangedGrains(t *testing.T) {
 		a.ring(n, "other", 5)
 		a.ring(n, "later", 6)
 		in.DryRun = false
+		a.wantPutBack(n.Node, in, "changed: withheld", "deleted: withheld", "new: withheld", "other: the grain has changed meanwhile")
+		a.wantTill(n, "new", "60 +60 1x60")
+		in.Partial = true
 		a.wantPutBack(n.Node, in, "changed: back", "deleted: back", "new: back", "other: the grain has changed meanwhile")
 		a.wantPutBack(n.Node, in, "changed: same", "deleted: same", "new: same", "other: the grain has changed meanwhile")
 		for key, want := range map[string]string{
@@ -274,7 +279,7 @@ func TestPutBackCountersAndMapEntries(t *testing.T) {
 		a.must(err)
 		a.pass(2 * time.Minute)
 
-		in := &quernv1.HistoryServicePutBackRequest{Kind: "counter", Changed: true, ToMs: before.UnixMilli()}
+		in := &quernv1.HistoryServicePutBackRequest{Kind: "counter", Changed: true, ToMs: before.UnixMilli(), Partial: true}
 		a.wantPutBack(n.Node, in, "brief: its past value would have expired", "k: back")
 		in.Kind = "map"
 		a.wantPutBack(n.Node, in, "k: back")

@@ -44,6 +44,9 @@ type changed struct {
 	laterAt, purgedAt int64
 }
 
+// written reports whether the log has had a state or heads of the grain since the time.
+func (g *changed) written() bool { return g.digests != [2]uint64{} }
+
 // start reads the period, and whatever follows it in the log.
 func (c *changes) start(ctx context.Context) (err error) {
 	c.reached, c.first = c.log.Start, math.MaxUint64

@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math"
 	"slices"
-	"sync"
+	"strconv"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -18,7 +18,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/moment"
-	"github.com/quern-io/quern/internal/transfer"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -26,11 +25,10 @@ import (
 )
 
 const (
-	// groupGrains is the number of grains that are compared before any of them is imported. Each group waits
-	// for the log, which takes up to a second.
-	groupGrains = 1000
-	// concurrentImports is the number of grains that are imported at a time.
-	concurrentImports = 16
+	// listedMessages is the number of pending messages that a response describes.
+	listedMessages = 100
+	// listedKeys is the number of keys that an error names.
+	listedKeys = 10
 	// grainTimeout limits each wait for a grain. It exceeds the time for which a slow handler may run.
 	grainTimeout = kind.SlowLimit + 5*time.Second
 	// holdTries is how often a comparison finds a grain held before it gives up.
@@ -43,6 +41,7 @@ const (
 	putBack   = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_PUT_BACK
 	unchanged = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED
 	refused   = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_REFUSED
+	withheld  = quernv1.PutBackOutcome_PUT_BACK_OUTCOME_WITHHELD
 )
 
 // PutBack implements HistoryService.PutBack. If it fails, it has changed nothing.
@@ -127,6 +126,8 @@ type run struct {
 type task struct {
 	result  *quernv1.PutBackResult
 	version []byte
+	// absent is set if the grain has no data, and had none at the time.
+	absent bool
 }
 
 func (t *task) end(outcome quernv1.PutBackOutcome, why error) {
@@ -165,30 +166,42 @@ func (r *run) rebuild(ctx context.Context, keys []string) error {
 	return r.past.Settle(ctx)
 }
 
-// putAllBack works through the grains in groups. An error that concerns all grains ends the work. It is
-// returned if nothing has been changed, and is otherwise the reason for refusing the remaining grains.
+// putAllBack checks all grains, and then imports them if the request and the check allow that.
 func (r *run) putAllBack(ctx context.Context, keys []string) (*quernv1.HistoryServicePutBackResponse, error) {
+	tasks := make([]task, len(keys))
+	for i, key := range keys {
+		tasks[i].result = &quernv1.PutBackResult{Key: key, Outcome: putBack}
+	}
+	if err := r.check(ctx, tasks); err != nil {
+		return nil, err
+	}
 	out := new(quernv1.HistoryServicePutBackResponse)
+	if err := r.listMessages(ctx, out); err != nil {
+		return nil, err
+	}
 	var fatal error
-	for group := range slices.Chunk(keys, groupGrains) {
-		tasks := make([]task, len(group))
-		for i, key := range group {
-			tasks[i].result = &quernv1.PutBackResult{Key: key, Outcome: putBack}
-		}
-		if fatal == nil {
-			fatal = r.prepare(ctx, tasks)
-		}
-		if fatal != nil || !r.in.GetDryRun() {
-			fatal = r.importAll(ctx, tasks, fatal)
-		}
-		for _, t := range tasks {
-			count(out, t.result)
+	if !r.in.GetDryRun() {
+		ready := withOutcome(tasks, putBack)
+		if r.in.GetPartial() || len(withOutcome(tasks, refused)) == 0 {
+			fatal = r.importAll(ctx, ready)
+		} else {
+			for _, t := range ready {
+				t.result.Outcome = withheld
+			}
 		}
 	}
-	if fatal != nil && (r.in.GetDryRun() || out.GetPutBack()+out.GetUnknown() == 0) {
+	for _, t := range tasks {
+		count(out, t.result)
+	}
+	if fatal != nil && out.GetPutBack()+out.GetUnknown() == 0 {
 		return nil, fatal
 	}
 	return out, nil
+}
+
+// withOutcome returns copies of the tasks that have an outcome. They share their results with the originals.
+func withOutcome(tasks []task, outcome quernv1.PutBackOutcome) []task {
+	return slices.DeleteFunc(slices.Clone(tasks), func(t task) bool { return t.result.GetOutcome() != outcome })
 }
 
 func count(out *quernv1.HistoryServicePutBackResponse, result *quernv1.PutBackResult) {
@@ -200,13 +213,15 @@ func count(out *quernv1.HistoryServicePutBackResponse, result *quernv1.PutBackRe
 		out.Unchanged++
 	case refused:
 		out.Refused++
+	case withheld:
+		out.Withheld++
 	case unknown:
 		out.Unknown++
 	}
 }
 
-// prepare compares a group of grains, and then refuses those that have changed after the period.
-func (r *run) prepare(ctx context.Context, tasks []task) error {
+// check compares the grains, and refuses those that cannot be put back.
+func (r *run) check(ctx context.Context, tasks []task) error {
 	for i := range tasks {
 		if r.changes.grains[tasks[i].result.GetKey()].purgedAt != 0 {
 			continue
@@ -215,6 +230,56 @@ func (r *run) prepare(ctx context.Context, tasks []task) error {
 			return err
 		}
 	}
+	if err := r.refuseChanged(ctx, tasks); err != nil {
+		return err
+	}
+	return r.checkKeys(tasks)
+}
+
+// checkKeys fails if a key has named no grain since the time. A grain that has existed in between is no
+// mistake: an earlier call may have deleted it.
+func (r *run) checkKeys(tasks []task) error {
+	var keys []string
+	for _, t := range withOutcome(tasks, unchanged) {
+		if key := t.result.GetKey(); t.absent && !r.changes.grains[key].written() {
+			keys = append(keys, strconv.Quote(key))
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	list := strings.Join(keys[:min(len(keys), listedKeys)], ", ")
+	if len(keys) > listedKeys {
+		list += fmt.Sprintf(" and %d more", len(keys)-listedKeys)
+	}
+	return failure.New(failure.ConditionFailed, "these keys of the kind %s have no state now, and had none at %s: %s; nothing was changed",
+		r.in.GetKind(), moment.Format(time.UnixMilli(r.in.GetToMs())), list)
+}
+
+// listMessages adds the pending messages that were sent after the time to a response.
+func (r *run) listMessages(ctx context.Context, out *quernv1.HistoryServicePutBackResponse) error {
+	current, err := r.catchUp(ctx)
+	if err != nil {
+		return errStore(err)
+	}
+	err = r.past.LaterMessages(current, r.cfg.Store, r.changes.log.Began.UnixMilli(), r.changes.to, func(m *quernv1.LaterMessage) {
+		out.Pending++
+		if len(out.GetMessages()) < listedMessages {
+			out.Messages = append(out.Messages, m)
+		}
+	})
+	if err != nil {
+		return cmp.Or(ctx.Err(), errStore(err))
+	}
+	return nil
+}
+
+func errStore(err error) error {
+	return failure.Wrap(err, failure.StoreUnavailable, "cannot read the store: %v", err)
+}
+
+// refuseChanged reads the rest of the log, and refuses the grains that have been purged, or have changed after the period.
+func (r *run) refuseChanged(ctx context.Context, tasks []task) error {
 	if err := r.changes.catchUp(ctx); err != nil {
 		return err
 	}
@@ -241,13 +306,14 @@ func (r *run) compare(ctx context.Context, t *task) error {
 	case ofGrain:
 		t.end(refused, err)
 	case err != nil:
-		return failure.Wrap(err, failure.StoreUnavailable, "cannot read the store: %v", err)
+		return errStore(err)
 	case c.Difference == nil:
 		t.result.Outcome = unchanged
 	case c.Refusal != nil:
 		t.end(refused, c.Refusal)
 	}
 	t.version = c.Version
+	t.absent = c.Absent
 	if r.in.GetDryRun() && r.room > 0 && c.Difference != nil {
 		r.room -= proto.Size(c.Difference)
 		t.result.Difference = c.Difference
@@ -277,53 +343,4 @@ func (r *run) catchUp(ctx context.Context) (context.Context, error) {
 		return replica.CatchUp(ctx)
 	}
 	return ctx, nil
-}
-
-// importAll imports the grains of a group that have not been refused. Once there is an error that concerns all
-// grains, such as the given one, it refuses the others, and returns that error.
-func (r *run) importAll(ctx context.Context, tasks []task, fatal error) error {
-	importing, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	if fatal != nil {
-		stop(fatal)
-	}
-	var all sync.WaitGroup
-	running := make(chan struct{}, concurrentImports)
-	for i := range tasks {
-		t := &tasks[i]
-		if t.result.GetOutcome() != putBack {
-			continue
-		}
-		running <- struct{}{}
-		all.Go(func() {
-			defer func() { <-running }()
-			if err := context.Cause(importing); err != nil {
-				t.end(refused, err)
-				return
-			}
-			err := r.importOne(ctx, t)
-			if errors.Is(err, failure.ReadOnly) || errors.Is(err, failure.Stopping) {
-				stop(err)
-			}
-		})
-	}
-	all.Wait()
-	return context.Cause(importing)
-}
-
-func (r *run) importOne(ctx context.Context, t *task) error {
-	name, key := r.in.GetKind(), t.result.GetKey()
-	replacement := transfer.Replacement{Target: r.cfg.Operator, Kind: name, Version: t.version, Timeout: grainTimeout}
-	err := replacement.Write(ctx, func(yield func(*quernv1.KeyRecord) error) error { return r.past.Export(ctx, key, yield) })
-	about := []slog.Attr{slog.String("kind", name), slog.String("key", key), slog.Time("to", time.UnixMilli(r.in.GetToMs()))}
-	switch {
-	case err == nil:
-		r.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "put a grain back", about...)
-	case failure.OutcomeOf(err) == failure.Unknown:
-		r.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a grain may have been put back", about...)
-		t.end(unknown, err)
-	default:
-		t.end(refused, err)
-	}
-	return err
 }

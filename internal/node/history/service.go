@@ -14,16 +14,20 @@
 //
 //  1. It finds the grains in the log, and when they have changed.
 //  2. It rebuilds their past in a temporary store.
-//  3. For one group of grains at a time, it compares them with the present, which yields their versions.
+//  3. It compares all grains with the present, which yields their versions.
 //  4. It reads the rest of the log, and refuses the grains that have changed after the period.
-//  5. It imports the others, each on the condition that it still has its version.
+//  5. It lists the pending messages that were sent after the time.
+//  6. It ends if a grain has been refused, unless the caller accepts a partial result.
+//  7. It writes the keys of the remaining grains to the audit trail.
+//  8. It imports those grains, each on the condition that it still has its version.
 //
-// A change before stage 3 is therefore found in the log, and a later one fails the import.
+// A change before stage 3 is therefore found in the log, and a later one fails the import. The other imports
+// then go on, because stopping would leave more transactions divided.
 //
 // # Bounds
 //
-// A call keeps one segment in memory, its response, and the keys of at most 100,000 grains. A node runs a few
-// calls of List and one of PutBack at a time, and the others wait.
+// A call keeps one segment in memory, its response, and the keys and versions of at most 100,000 grains. A node
+// runs a few calls of List and one of PutBack at a time, and the others wait.
 package history
 
 import (

@@ -31,6 +31,8 @@ const (
 	// The grain already has the past state and collections.
 	PutBackOutcome_PUT_BACK_OUTCOME_UNCHANGED PutBackOutcome = 2
 	PutBackOutcome_PUT_BACK_OUTCOME_REFUSED   PutBackOutcome = 3
+	// The grain was left as it is, because another was refused. A dry run never has this outcome.
+	PutBackOutcome_PUT_BACK_OUTCOME_WITHHELD PutBackOutcome = 4
 )
 
 // Enum value maps for PutBackOutcome.
@@ -40,12 +42,14 @@ var (
 		1: "PUT_BACK_OUTCOME_PUT_BACK",
 		2: "PUT_BACK_OUTCOME_UNCHANGED",
 		3: "PUT_BACK_OUTCOME_REFUSED",
+		4: "PUT_BACK_OUTCOME_WITHHELD",
 	}
 	PutBackOutcome_value = map[string]int32{
 		"PUT_BACK_OUTCOME_UNSPECIFIED": 0,
 		"PUT_BACK_OUTCOME_PUT_BACK":    1,
 		"PUT_BACK_OUTCOME_UNCHANGED":   2,
 		"PUT_BACK_OUTCOME_REFUSED":     3,
+		"PUT_BACK_OUTCOME_WITHHELD":    4,
 	}
 )
 
@@ -332,7 +336,9 @@ type HistoryServicePutBackRequest struct {
 	// A grain that has changed after this time is refused. 0 means the start of the call.
 	UntilMs int64 `protobuf:"varint,6,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
 	// If set, the call changes nothing, and describes the differences.
-	DryRun        bool `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// If set, the other grains are put back even if the check refuses some. Otherwise they are withheld.
+	Partial       bool `protobuf:"varint,8,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +422,13 @@ func (x *HistoryServicePutBackRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *HistoryServicePutBackRequest) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
 type HistoryServicePutBackResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In key order.
@@ -423,10 +436,15 @@ type HistoryServicePutBackResponse struct {
 	// The value of `until_ms` with which a later call undoes the same changes, and no others.
 	UntilMs int64 `protobuf:"varint,2,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
 	// The numbers of the results with each outcome.
-	PutBack       uint32 `protobuf:"varint,3,opt,name=put_back,json=putBack,proto3" json:"put_back,omitempty"`
-	Unchanged     uint32 `protobuf:"varint,4,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	Refused       uint32 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
-	Unknown       uint32 `protobuf:"varint,6,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	PutBack   uint32 `protobuf:"varint,3,opt,name=put_back,json=putBack,proto3" json:"put_back,omitempty"`
+	Unchanged uint32 `protobuf:"varint,4,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Refused   uint32 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
+	Unknown   uint32 `protobuf:"varint,6,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Withheld  uint32 `protobuf:"varint,7,opt,name=withheld,proto3" json:"withheld,omitempty"`
+	// The first 100 of the pending messages, reminders and tasks that the grains have sent or been sent
+	// after `to_ms`, and the number of all of them. PutBack does not drop them.
+	Messages      []*LaterMessage `protobuf:"bytes,8,rep,name=messages,proto3" json:"messages,omitempty"`
+	Pending       uint64          `protobuf:"varint,9,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -503,6 +521,116 @@ func (x *HistoryServicePutBackResponse) GetUnknown() uint32 {
 	return 0
 }
 
+func (x *HistoryServicePutBackResponse) GetWithheld() uint32 {
+	if x != nil {
+		return x.Withheld
+	}
+	return 0
+}
+
+func (x *HistoryServicePutBackResponse) GetMessages() []*LaterMessage {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+func (x *HistoryServicePutBackResponse) GetPending() uint64 {
+	if x != nil {
+		return x.Pending
+	}
+	return 0
+}
+
+// LaterMessage is a pending message, reminder or task that was sent after the time to which grains go back.
+type LaterMessage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The grain that lists the message, and the message's ID.
+	Ref *MessageRef `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// The sender and the recipient, each as KIND/KEY.
+	From string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To   string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	// The name of the method or task.
+	Method string `protobuf:"bytes,4,opt,name=method,proto3" json:"method,omitempty"`
+	// `message`, `reminder` or `task`.
+	Type          string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
+	SentAtMs      int64  `protobuf:"varint,6,opt,name=sent_at_ms,json=sentAtMs,proto3" json:"sent_at_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LaterMessage) Reset() {
+	*x = LaterMessage{}
+	mi := &file_quern_v1_history_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LaterMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LaterMessage) ProtoMessage() {}
+
+func (x *LaterMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_history_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LaterMessage.ProtoReflect.Descriptor instead.
+func (*LaterMessage) Descriptor() ([]byte, []int) {
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *LaterMessage) GetRef() *MessageRef {
+	if x != nil {
+		return x.Ref
+	}
+	return nil
+}
+
+func (x *LaterMessage) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *LaterMessage) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *LaterMessage) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *LaterMessage) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *LaterMessage) GetSentAtMs() int64 {
+	if x != nil {
+		return x.SentAtMs
+	}
+	return 0
+}
+
 // PutBackResult says what PutBack has done with one grain, or would do.
 type PutBackResult struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -518,7 +646,7 @@ type PutBackResult struct {
 
 func (x *PutBackResult) Reset() {
 	*x = PutBackResult{}
-	mi := &file_quern_v1_history_proto_msgTypes[5]
+	mi := &file_quern_v1_history_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +658,7 @@ func (x *PutBackResult) String() string {
 func (*PutBackResult) ProtoMessage() {}
 
 func (x *PutBackResult) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[5]
+	mi := &file_quern_v1_history_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +671,7 @@ func (x *PutBackResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutBackResult.ProtoReflect.Descriptor instead.
 func (*PutBackResult) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PutBackResult) GetKey() string {
@@ -588,7 +716,7 @@ type GrainDifference struct {
 
 func (x *GrainDifference) Reset() {
 	*x = GrainDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[6]
+	mi := &file_quern_v1_history_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +728,7 @@ func (x *GrainDifference) String() string {
 func (*GrainDifference) ProtoMessage() {}
 
 func (x *GrainDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[6]
+	mi := &file_quern_v1_history_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +741,7 @@ func (x *GrainDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainDifference.ProtoReflect.Descriptor instead.
 func (*GrainDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GrainDifference) GetPresent() string {
@@ -653,7 +781,7 @@ type CollectionDifference struct {
 
 func (x *CollectionDifference) Reset() {
 	*x = CollectionDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[7]
+	mi := &file_quern_v1_history_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +793,7 @@ func (x *CollectionDifference) String() string {
 func (*CollectionDifference) ProtoMessage() {}
 
 func (x *CollectionDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[7]
+	mi := &file_quern_v1_history_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +806,7 @@ func (x *CollectionDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionDifference.ProtoReflect.Descriptor instead.
 func (*CollectionDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CollectionDifference) GetName() string {
@@ -728,7 +856,7 @@ type EntryDifference struct {
 
 func (x *EntryDifference) Reset() {
 	*x = EntryDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[8]
+	mi := &file_quern_v1_history_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +868,7 @@ func (x *EntryDifference) String() string {
 func (*EntryDifference) ProtoMessage() {}
 
 func (x *EntryDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[8]
+	mi := &file_quern_v1_history_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +881,7 @@ func (x *EntryDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryDifference.ProtoReflect.Descriptor instead.
 func (*EntryDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *EntryDifference) GetKey() string {
@@ -781,7 +909,7 @@ var File_quern_v1_history_proto protoreflect.FileDescriptor
 
 const file_quern_v1_history_proto_rawDesc = "" +
 	"\n" +
-	"\x16quern/v1/history.proto\x12\bquern.v1\x1a\x12quern/v1/key.proto\"\x8d\x01\n" +
+	"\x16quern/v1/history.proto\x12\bquern.v1\x1a\x12quern/v1/key.proto\x1a\x16quern/v1/message.proto\"\x8d\x01\n" +
 	"\x19HistoryServiceListRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x19\n" +
@@ -800,7 +928,7 @@ const file_quern_v1_history_proto_rawDesc = "" +
 	"\ainitial\x18\x02 \x01(\bR\ainitial\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x12<\n" +
-	"\vcollections\x18\x05 \x03(\v2\x1a.quern.v1.ListedCollectionR\vcollections\"\xc1\x01\n" +
+	"\vcollections\x18\x05 \x03(\v2\x1a.quern.v1.ListedCollectionR\vcollections\"\xdb\x01\n" +
 	"\x1cHistoryServicePutBackRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x18\n" +
@@ -808,14 +936,26 @@ const file_quern_v1_history_proto_rawDesc = "" +
 	"\x06prefix\x18\x04 \x01(\tR\x06prefix\x12\x13\n" +
 	"\x05to_ms\x18\x05 \x01(\x03R\x04toMs\x12\x19\n" +
 	"\buntil_ms\x18\x06 \x01(\x03R\auntilMs\x12\x17\n" +
-	"\adry_run\x18\a \x01(\bR\x06dryRun\"\xda\x01\n" +
+	"\adry_run\x18\a \x01(\bR\x06dryRun\x12\x18\n" +
+	"\apartial\x18\b \x01(\bR\apartial\"\xc4\x02\n" +
 	"\x1dHistoryServicePutBackResponse\x121\n" +
 	"\aresults\x18\x01 \x03(\v2\x17.quern.v1.PutBackResultR\aresults\x12\x19\n" +
 	"\buntil_ms\x18\x02 \x01(\x03R\auntilMs\x12\x19\n" +
 	"\bput_back\x18\x03 \x01(\rR\aputBack\x12\x1c\n" +
 	"\tunchanged\x18\x04 \x01(\rR\tunchanged\x12\x18\n" +
 	"\arefused\x18\x05 \x01(\rR\arefused\x12\x18\n" +
-	"\aunknown\x18\x06 \x01(\rR\aunknown\"\xa2\x01\n" +
+	"\aunknown\x18\x06 \x01(\rR\aunknown\x12\x1a\n" +
+	"\bwithheld\x18\a \x01(\rR\bwithheld\x122\n" +
+	"\bmessages\x18\b \x03(\v2\x16.quern.v1.LaterMessageR\bmessages\x12\x18\n" +
+	"\apending\x18\t \x01(\x04R\apending\"\xa4\x01\n" +
+	"\fLaterMessage\x12&\n" +
+	"\x03ref\x18\x01 \x01(\v2\x14.quern.v1.MessageRefR\x03ref\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\tR\x02to\x12\x16\n" +
+	"\x06method\x18\x04 \x01(\tR\x06method\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\x12\x1c\n" +
+	"\n" +
+	"sent_at_ms\x18\x06 \x01(\x03R\bsentAtMs\"\xa2\x01\n" +
 	"\rPutBackResult\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x122\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x18.quern.v1.PutBackOutcomeR\aoutcome\x12\x10\n" +
@@ -836,12 +976,13 @@ const file_quern_v1_history_proto_rawDesc = "" +
 	"\x0fEntryDifference\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\apresent\x18\x02 \x01(\tR\apresent\x12\x12\n" +
-	"\x04past\x18\x03 \x01(\tR\x04past*\x8f\x01\n" +
+	"\x04past\x18\x03 \x01(\tR\x04past*\xae\x01\n" +
 	"\x0ePutBackOutcome\x12 \n" +
 	"\x1cPUT_BACK_OUTCOME_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19PUT_BACK_OUTCOME_PUT_BACK\x10\x01\x12\x1e\n" +
 	"\x1aPUT_BACK_OUTCOME_UNCHANGED\x10\x02\x12\x1c\n" +
-	"\x18PUT_BACK_OUTCOME_REFUSED\x10\x032\xbf\x01\n" +
+	"\x18PUT_BACK_OUTCOME_REFUSED\x10\x03\x12\x1d\n" +
+	"\x19PUT_BACK_OUTCOME_WITHHELD\x10\x042\xbf\x01\n" +
 	"\x0eHistoryService\x12Q\n" +
 	"\x04List\x12#.quern.v1.HistoryServiceListRequest\x1a$.quern.v1.HistoryServiceListResponse\x12Z\n" +
 	"\aPutBack\x12&.quern.v1.HistoryServicePutBackRequest\x1a'.quern.v1.HistoryServicePutBackResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
@@ -859,7 +1000,7 @@ func file_quern_v1_history_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_history_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_quern_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_quern_v1_history_proto_goTypes = []any{
 	(PutBackOutcome)(0),                   // 0: quern.v1.PutBackOutcome
 	(*HistoryServiceListRequest)(nil),     // 1: quern.v1.HistoryServiceListRequest
@@ -867,29 +1008,33 @@ var file_quern_v1_history_proto_goTypes = []any{
 	(*PastState)(nil),                     // 3: quern.v1.PastState
 	(*HistoryServicePutBackRequest)(nil),  // 4: quern.v1.HistoryServicePutBackRequest
 	(*HistoryServicePutBackResponse)(nil), // 5: quern.v1.HistoryServicePutBackResponse
-	(*PutBackResult)(nil),                 // 6: quern.v1.PutBackResult
-	(*GrainDifference)(nil),               // 7: quern.v1.GrainDifference
-	(*CollectionDifference)(nil),          // 8: quern.v1.CollectionDifference
-	(*EntryDifference)(nil),               // 9: quern.v1.EntryDifference
-	(*ListedCollection)(nil),              // 10: quern.v1.ListedCollection
+	(*LaterMessage)(nil),                  // 6: quern.v1.LaterMessage
+	(*PutBackResult)(nil),                 // 7: quern.v1.PutBackResult
+	(*GrainDifference)(nil),               // 8: quern.v1.GrainDifference
+	(*CollectionDifference)(nil),          // 9: quern.v1.CollectionDifference
+	(*EntryDifference)(nil),               // 10: quern.v1.EntryDifference
+	(*ListedCollection)(nil),              // 11: quern.v1.ListedCollection
+	(*MessageRef)(nil),                    // 12: quern.v1.MessageRef
 }
 var file_quern_v1_history_proto_depIdxs = []int32{
 	3,  // 0: quern.v1.HistoryServiceListResponse.states:type_name -> quern.v1.PastState
-	10, // 1: quern.v1.PastState.collections:type_name -> quern.v1.ListedCollection
-	6,  // 2: quern.v1.HistoryServicePutBackResponse.results:type_name -> quern.v1.PutBackResult
-	0,  // 3: quern.v1.PutBackResult.outcome:type_name -> quern.v1.PutBackOutcome
-	7,  // 4: quern.v1.PutBackResult.difference:type_name -> quern.v1.GrainDifference
-	8,  // 5: quern.v1.GrainDifference.collections:type_name -> quern.v1.CollectionDifference
-	9,  // 6: quern.v1.CollectionDifference.entries:type_name -> quern.v1.EntryDifference
-	1,  // 7: quern.v1.HistoryService.List:input_type -> quern.v1.HistoryServiceListRequest
-	4,  // 8: quern.v1.HistoryService.PutBack:input_type -> quern.v1.HistoryServicePutBackRequest
-	2,  // 9: quern.v1.HistoryService.List:output_type -> quern.v1.HistoryServiceListResponse
-	5,  // 10: quern.v1.HistoryService.PutBack:output_type -> quern.v1.HistoryServicePutBackResponse
-	9,  // [9:11] is the sub-list for method output_type
-	7,  // [7:9] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	11, // 1: quern.v1.PastState.collections:type_name -> quern.v1.ListedCollection
+	7,  // 2: quern.v1.HistoryServicePutBackResponse.results:type_name -> quern.v1.PutBackResult
+	6,  // 3: quern.v1.HistoryServicePutBackResponse.messages:type_name -> quern.v1.LaterMessage
+	12, // 4: quern.v1.LaterMessage.ref:type_name -> quern.v1.MessageRef
+	0,  // 5: quern.v1.PutBackResult.outcome:type_name -> quern.v1.PutBackOutcome
+	8,  // 6: quern.v1.PutBackResult.difference:type_name -> quern.v1.GrainDifference
+	9,  // 7: quern.v1.GrainDifference.collections:type_name -> quern.v1.CollectionDifference
+	10, // 8: quern.v1.CollectionDifference.entries:type_name -> quern.v1.EntryDifference
+	1,  // 9: quern.v1.HistoryService.List:input_type -> quern.v1.HistoryServiceListRequest
+	4,  // 10: quern.v1.HistoryService.PutBack:input_type -> quern.v1.HistoryServicePutBackRequest
+	2,  // 11: quern.v1.HistoryService.List:output_type -> quern.v1.HistoryServiceListResponse
+	5,  // 12: quern.v1.HistoryService.PutBack:output_type -> quern.v1.HistoryServicePutBackResponse
+	11, // [11:13] is the sub-list for method output_type
+	9,  // [9:11] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_history_proto_init() }
@@ -898,13 +1043,14 @@ func file_quern_v1_history_proto_init() {
 		return
 	}
 	file_quern_v1_key_proto_init()
+	file_quern_v1_message_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_history_proto_rawDesc), len(file_quern_v1_history_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,8 +34,9 @@ const (
 type HistoryServiceClient interface {
 	// List returns the states that a grain has had in a period. It returns none from before a purge.
 	List(ctx context.Context, in *HistoryServiceListRequest, opts ...grpc.CallOption) (*HistoryServiceListResponse, error)
-	// PutBack gives grains the states and collections that they had at a time. No handler runs, and each
-	// grain is put back or refused by itself. Repeating a call is safe if it has `until_ms`.
+	// PutBack gives grains the states and collections that they had at a time. No handler runs. All
+	// grains are checked before any is changed, but one that changes after its check is refused by itself. The
+	// call fails if a named grain has not existed since the time. Repeating a call is safe if it has `until_ms`.
 	PutBack(ctx context.Context, in *HistoryServicePutBackRequest, opts ...grpc.CallOption) (*HistoryServicePutBackResponse, error)
 }
 
@@ -78,8 +79,9 @@ func (c *historyServiceClient) PutBack(ctx context.Context, in *HistoryServicePu
 type HistoryServiceServer interface {
 	// List returns the states that a grain has had in a period. It returns none from before a purge.
 	List(context.Context, *HistoryServiceListRequest) (*HistoryServiceListResponse, error)
-	// PutBack gives grains the states and collections that they had at a time. No handler runs, and each
-	// grain is put back or refused by itself. Repeating a call is safe if it has `until_ms`.
+	// PutBack gives grains the states and collections that they had at a time. No handler runs. All
+	// grains are checked before any is changed, but one that changes after its check is refused by itself. The
+	// call fails if a named grain has not existed since the time. Repeating a call is safe if it has `until_ms`.
 	PutBack(context.Context, *HistoryServicePutBackRequest) (*HistoryServicePutBackResponse, error)
 	mustEmbedUnimplementedHistoryServiceServer()
 }

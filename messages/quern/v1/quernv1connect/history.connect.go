@@ -43,8 +43,9 @@ const (
 type HistoryServiceClient interface {
 	// List returns the states that a grain has had in a period. It returns none from before a purge.
 	List(context.Context, *v1.HistoryServiceListRequest) (*v1.HistoryServiceListResponse, error)
-	// PutBack gives grains the states and collections that they had at a time. No handler runs, and each
-	// grain is put back or refused by itself. Repeating a call is safe if it has `until_ms`.
+	// PutBack gives grains the states and collections that they had at a time. No handler runs. All
+	// grains are checked before any is changed, but one that changes after its check is refused by itself. The
+	// call fails if a named grain has not existed since the time. Repeating a call is safe if it has `until_ms`.
 	PutBack(context.Context, *v1.HistoryServicePutBackRequest) (*v1.HistoryServicePutBackResponse, error)
 }
 
@@ -102,8 +103,9 @@ func (c *historyServiceClient) PutBack(ctx context.Context, req *v1.HistoryServi
 type HistoryServiceHandler interface {
 	// List returns the states that a grain has had in a period. It returns none from before a purge.
 	List(context.Context, *v1.HistoryServiceListRequest) (*v1.HistoryServiceListResponse, error)
-	// PutBack gives grains the states and collections that they had at a time. No handler runs, and each
-	// grain is put back or refused by itself. Repeating a call is safe if it has `until_ms`.
+	// PutBack gives grains the states and collections that they had at a time. No handler runs. All
+	// grains are checked before any is changed, but one that changes after its check is refused by itself. The
+	// call fails if a named grain has not existed since the time. Repeating a call is safe if it has `until_ms`.
 	PutBack(context.Context, *v1.HistoryServicePutBackRequest) (*v1.HistoryServicePutBackResponse, error)
 }
 

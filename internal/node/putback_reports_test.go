@@ -1,0 +1,201 @@
+package node_test
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+var (
+	payTill      = grains.Write[string, int]("Till", "Pay")      // sends 7 cents to another till
+	payTillLater = grains.Write[string, int]("Till", "PayLater") // in a day
+)
+
+func payingTills() []*grains.Kind {
+	pay := func(options ...grains.SendOption) func(*till, *grains.Turn, string) (int, error) {
+		return func(s *till, t *grains.Turn, to string) (int, error) {
+			s.Cents -= 7
+			ringUp.Send(t, to, 7, options...)
+			return s.Cents, nil
+		}
+	}
+	return []*grains.Kind{tills(grains.OnWrite(payTill, pay()), grains.OnWrite(payTillLater, pay(grains.After(24*time.Hour))))}
+}
+
+// wantMessages checks the messages of a response, each of which has the form "TYPE FROM TO at KEY".
+func (a *archive) wantMessages(out *quernv1.HistoryServicePutBackResponse, want ...string) {
+	a.Helper()
+	var got []string
+	for _, m := range out.GetMessages() {
+		got = append(got, fmt.Sprintf("%s %s %s at %s", m.GetType(), m.GetFrom(), m.GetTo(), m.GetRef().GetKey()))
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) || out.GetPending() != uint64(len(want)) {
+		a.Errorf("got %d messages: %q; want %q", out.GetPending(), got, want)
+	}
+}
+
+func TestPutBackReportsLaterMessages(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		ctx := a.Context()
+		a.kinds = payingTills()
+		n := a.open("/data", continuously)
+		a.pass(time.Second)
+		pay := func(method grains.WriteMethod[string, int], from, to string) {
+			_, err := method.Call(ctx, n, from, to)
+			a.must(err)
+			a.pass(time.Second)
+		}
+		a.ring(n, "lord", 100)
+		_, err := n.Block(ctx, &quernv1.MaintenanceServiceBlockRequest{Kind: "Till", Key: "lord"})
+		a.must(err)
+		pay(payTillLater, "tenant", "early")
+		pay(payTill, "tenant", "lord")
+		before := a.ring(n, "tenant", 114)
+		pay(payTill, "tenant", "lord")
+		pay(payTillLater, "tenant", "lord")
+		pay(payTillLater, "stranger", "other")
+		pay(payTill, "tenant", "other") // which arrives
+
+		want := []string{"message Till/tenant Till/lord at lord", "reminder Till/tenant Till/lord at tenant"}
+		in := tillsBack(before, "lord")
+		in.DryRun = true
+		a.wantMessages(a.wantPutBack(n.Node, in, "lord: same"), want...)
+		in = tillsBack(before, "tenant")
+		out := a.wantPutBack(n.Node, in, "tenant: back")
+		a.wantMessages(out, want...)
+
+		for _, m := range out.GetMessages() {
+			_, err := n.DropMessages(ctx, &quernv1.MessageServiceDropRequest{Messages: []*quernv1.MessageRef{m.GetRef()}})
+			a.must(err)
+		}
+		a.wantMessages(a.wantPutBack(n.Node, in, "tenant: same"))
+		_, err = n.Unblock(ctx, &quernv1.MaintenanceServiceUnblockRequest{Kind: "Till", Key: "lord"})
+		a.must(err)
+		a.pass(time.Minute)
+		a.wantTill(n, "lord", "107 +100 +7 1x7 1x100")
+
+		a.must(n.PauseGrains(ctx))
+		pay(payTill, "tenant", "other") // which stays in the outbox
+		a.wantMessages(a.wantPutBack(n.Node, in, "tenant: back"), "message Till/tenant Till/other at tenant")
+	})
+}
+
+// TestPutBackReportsAMessageThatWasCommittedLater goes back to a time between a turn and its commit, which waits
+// for the one before it.
+func TestPutBackReportsAMessageThatWasCommittedLater(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		const syncTime = 50 * time.Millisecond
+		var slow atomic.Bool
+		disk := faultfs.Wrap(a.disk, func(op, path string) error {
+			if slow.Load() && op == "sync" && strings.HasPrefix(path, "/data/journal") {
+				time.Sleep(syncTime)
+			}
+			return nil
+		})
+		cfg := node.Config{DataDir: "/data", Shards: 1, MinFreeBytes: -1, Kinds: payingTills()}
+		continuously(&cfg)
+		n, err := node.OpenIn(a.Context(), cfg, node.Environment{FS: disk})
+		a.must(err)
+		defer func() { a.must(n.Close(a.Context())) }()
+		a.pass(time.Second)
+		a.ring(n, "tenant", 100)
+		slow.Store(true)
+		var running sync.WaitGroup
+		running.Go(func() {
+			if _, err := handles.NewCounter(n, "first").Add(a.Context(), 1); err != nil {
+				a.Error(err)
+			}
+		})
+		time.Sleep(syncTime / 5)
+		to := time.Now().Add(syncTime / 5)
+		_, err = payTillLater.Call(a.Context(), n, "tenant", "lord")
+		a.must(err)
+		running.Wait()
+		slow.Store(false)
+		a.wantMessages(a.wantPutBack(n, tillsBack(to, "tenant"), "tenant: back"), "reminder Till/tenant Till/lord at tenant")
+	})
+}
+
+func TestPutBackFailsForUnknownKeys(t *testing.T) {
+	inShop(t, func(a *archive, n *single) {
+		before := a.ring(n, "a1", 1)
+		a.ring(n, "a1", 2)
+		a.ring(n, "new", 3)
+		in := tillsBack(before, "a1", "A1", "a1,a2")
+		in.Partial = true
+		for _, in.DryRun = range []bool{true, false} {
+			_, err := n.PutBack(a.Context(), in)
+			a.wantFailure(err, failure.ConditionFailed, `: "A1", "a1,a2"; nothing was changed`)
+		}
+		a.wantTill(n, "a1", "3 +1 +2 1x1 1x2")
+
+		a.wantPutBack(n.Node, tillsBack(before, "new"), "new: back")
+		a.wantPutBack(n.Node, tillsBack(before, "new"), "new: same")
+	})
+}
+
+// intentLog receives the lines of a log that announce a call of PutBack.
+type intentLog func(line string)
+
+func (l intentLog) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "command=put-back") {
+		l(string(line))
+	}
+	return len(line), nil
+}
+
+func TestPutBackLogsItsIntentFirst(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		// The node's logger has a lock, so the test cannot call the node while it is writing a line.
+		type entry struct {
+			line    string
+			written int64
+		}
+		var writes atomic.Int64
+		disk := faultfs.Wrap(a.disk, func(op, path string) error {
+			if op == "sync" && strings.HasPrefix(path, "/data/journal") {
+				writes.Add(1)
+			}
+			return nil
+		})
+		var logged []entry
+		log := intentLog(func(line string) { logged = append(logged, entry{line, writes.Load()}) })
+		cfg := node.Config{
+			DataDir: "/data", Shards: 4, MinFreeBytes: -1, Kinds: []*grains.Kind{tills()}, Logger: slog.New(slog.NewTextHandler(log, nil)),
+		}
+		continuously(&cfg)
+		n, err := node.OpenIn(a.Context(), cfg, node.Environment{FS: disk})
+		a.must(err)
+		defer func() { a.must(n.Close(a.Context())) }()
+		a.pass(time.Second)
+		before := a.ring(n, "idle", 1)
+		a.ring(n, "a", 1)
+		a.ring(n, "b", 1)
+		a.pass(time.Minute)
+
+		in := tillsBack(before)
+		in.DryRun = true
+		a.wantPutBack(n, in, "a: back", "b: back")
+		written := writes.Load()
+		_, err = n.PutBack(callinfo.With(a.Context(), &callinfo.Info{User: "ann"}), tillsBack(before))
+		a.must(err)
+		want := fmt.Sprintf(`msg=audit command=put-back user=ann result=started kind=Till keys=2 refs="\"a\", \"b\"" to_ms=%d`, before.UnixMilli())
+		if len(logged) != 1 || !strings.Contains(logged[0].line, want) || logged[0].written != written || writes.Load() == written {
+			a.Errorf("got %+v, and %d commits in all; want %s after %d commits", logged, writes.Load(), want, written)
+		}
+	})
+}
