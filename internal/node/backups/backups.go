@@ -152,7 +152,10 @@ func (s *Service) backUp(ctx context.Context, store backedUp, target Target, sch
 	defer release()
 	o.TakeOver = !scheduled
 	logged := own && s.continuous != nil
-	if logged {
+	switch {
+	case logged && o.TakeOver:
+		o.Chain = s.continuous.Claim(ctx)
+	case logged:
 		o.Chain = s.continuous.Chain(ctx)
 	}
 	made, added, err := write(ctx, store, o, progress)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -30,8 +31,8 @@ type continuous struct {
 	// wanted holds at most one signal that the schedule should check whether the log needs a backup.
 	wanted chan struct{}
 
-	stop    func()        // nil until the shipper runs
-	stopped chan struct{} // closed when Shipper.Run has returned
+	stop    func()         // nil until the shipper runs
+	running sync.WaitGroup // counts Shipper.Run and Service.recordLag
 
 	// target and release belong to whoever runs the shipper. release is nil until the target is open.
 	target  backup.Options
@@ -44,7 +45,7 @@ func (s *Service) newContinuous() *continuous {
 	if !ok || !s.cfg.Continuous {
 		return nil
 	}
-	c := &continuous{wanted: make(chan struct{}, 1), stopped: make(chan struct{})}
+	c := &continuous{wanted: make(chan struct{}, 1)}
 	gaps := s.cfg.Metrics.GetOrCreateCounter("quern_backup_gaps_total")
 	c.Shipper = segments.NewShipper(segments.Config{
 		Store: store, Marks: purges.Marks, Logger: s.cfg.Logger,
@@ -56,7 +57,11 @@ func (s *Service) newContinuous() *continuous {
 			place, source := backup.Log(store.Info(), c.target)
 			return place, source, nil
 		},
-		Base: func(ctx context.Context) (segments.Point, error) { return backup.Base(ctx, store.Info(), c.target) },
+		Base: func(ctx context.Context, takeOver bool) (segments.Point, error) {
+			target := c.target
+			target.TakeOver = takeOver
+			return backup.Base(ctx, store.Info(), target)
+		},
 		NeedsBackup: func() {
 			select {
 			case c.wanted <- struct{}{}:
@@ -78,13 +83,12 @@ func (s *Service) startShipping(ctx context.Context) {
 	if c == nil {
 		return
 	}
+	recorded := s.recallLag(ctx)
 	s.cfg.Metrics.UnregisterMetric("quern_backup_lag_seconds") // an earlier node may have used the same set
 	s.cfg.Metrics.NewGauge("quern_backup_lag_seconds", func() float64 { return s.Status().GetLagSeconds() })
 	ctx, c.stop = context.WithCancel(context.WithoutCancel(ctx))
-	go func() {
-		defer close(c.stopped)
-		c.Run(ctx)
-	}()
+	c.running.Go(func() { c.Run(ctx) })
+	c.running.Go(func() { s.recordLag(ctx, recorded) })
 }
 
 // FinishLog ends the continuous backup. It must be called after the node's last commit, and before the
@@ -99,7 +103,7 @@ func (s *Service) FinishLog(ctx context.Context) {
 	defer cancel()
 	finished := make(chan error, 1)
 	go func() { // a file system can hang
-		<-c.stopped
+		c.running.Wait()
 		err := c.Finish(ctx)
 		if c.release != nil {
 			c.release()

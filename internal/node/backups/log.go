@@ -68,6 +68,7 @@ func (s *Service) OpenLog(ctx context.Context, at time.Time) (_ *Log, err error)
 		return nil, s.unreadable(ctx, err)
 	}
 	if len(chain.Backups) == 0 {
+		s.continuous.Recheck()
 		return nil, s.behind("the history begins with the next backup, which has not finished")
 	}
 	base := chain.Backups[0]
@@ -121,6 +122,7 @@ func (l *Log) Skim(
 		case stopped != nil:
 			return reached, stopped
 		case isBroken:
+			l.service.continuous.Damaged(segments.Point{Chain: from.Chain, Position: broken.End}, broken)
 			return reached, damaged(broken, l.backups, broken.End)
 		case err != nil:
 			return reached, l.service.unreadable(ctx, err)
@@ -129,6 +131,7 @@ func (l *Log) Skim(
 		case reached != from:
 			from, advanced = reached, time.Now()
 		case time.Since(advanced) > shipTimeout:
+			l.service.continuous.Recheck()
 			return reached, l.service.behind("the continuous backup lacks the latest commits")
 		}
 		select {

@@ -146,6 +146,9 @@ func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 		return s.pause()
 	}
 	if s.continuous != nil && s.continuous.NeedsBackup() { // the node that ships the log has the turn
+		if s.Status().GetRunning() { // that backup may be the one that the log needs
+			return MinEvery
+		}
 		if !s.backUpOnSchedule(ctx, store) {
 			return s.pause()
 		}

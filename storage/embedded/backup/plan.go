@@ -46,7 +46,7 @@ func (b *Backup) stop() segments.Stop {
 }
 
 // Base returns the point of the store's newest good backup that has one, or no point. It returns ErrOther
-// if the target that o names belongs to another store.
+// if the target that o names belongs to another store, which o does not take over.
 func Base(ctx context.Context, store storage.Info, o Options) (segments.Point, error) {
 	o = o.withDefaults()
 	s, err := openShelf(ctx, o)
@@ -89,6 +89,8 @@ type Plan struct {
 	follows bool
 	// all holds the good backups of all stores with the ID of Base, oldest first.
 	all []*Backup
+	// witnesses also holds the damaged and unfinished ones. Each shows that its store existed at its time.
+	witnesses []*Backup
 }
 
 // Plan decides how to restore the store as it was at a time. A zero time stands for the latest one. If b
@@ -153,7 +155,11 @@ func (p *Plan) readShelf(ctx context.Context, target Options) error {
 		if err != nil && !errors.Is(err, ErrNewer) {
 			return err
 		}
-		if good && b.list.Cluster == p.Base.list.Cluster {
+		if b == nil || b.list.Cluster != p.Base.list.Cluster {
+			continue
+		}
+		p.witnesses = append(p.witnesses, b)
+		if good {
 			p.all = append(p.all, b)
 		}
 	}
@@ -205,8 +211,8 @@ type Outcome struct {
 	// Replayed counts the commits between the backup and that time, and LeftOut those after it.
 	// Purges counts the purges among the latter.
 	Replayed, LeftOut, Purges int64
-	// Incomplete is set if the log after that time has a gap or is damaged, so that the last two counts
-	// may be too low.
+	// Incomplete is set if the log lacks any part of what has happened after that time, in this store or
+	// in one that has replaced it. The last two counts may then be too low.
 	Incomplete bool
 }
 
@@ -238,6 +244,10 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (
 	if !p.at.IsZero() {
 		out.At = p.at
 	}
+	out.Incomplete, err = p.goesBeyondLog(ctx, reached)
+	if err != nil {
+		return out, err
+	}
 	for _, from := range p.leftOut(reached) {
 		rest, err := segments.Survey(ctx, p.place, from, purges.Marks, func(shard uint32, mark []byte) error {
 			out.Purges++
@@ -262,21 +272,41 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (
 // of the stores that have taken the target over since.
 func (p *Plan) leftOut(reached segments.Stop) []segments.Stop {
 	stops := []segments.Stop{reached}
-	for _, b := range p.all {
-		source := b.Point().Source()
+	for _, b := range p.witnesses {
+		source := b.list.source()
 		known := slices.ContainsFunc(stops, func(s segments.Stop) bool { return s.Source() == source })
-		if source != "" && !known && b.MadeAt.After(p.Base.MadeAt) {
+		if !known && b.MadeAt.After(p.Base.MadeAt) {
 			stops = append(stops, segments.Stop{Point: segments.Start(source), Time: reached.Time})
 		}
 	}
 	return stops
 }
 
+// goesBeyondLog reports whether a later backup shows commits to which the log does not lead from a stop. That
+// is true of any other store, which had no log between its restore and its first backup.
+func (p *Plan) goesBeyondLog(ctx context.Context, from segments.Stop) (bool, error) {
+	later := slices.DeleteFunc(slices.Clone(p.witnesses), func(b *Backup) bool { return !b.MadeAt.After(p.Base.MadeAt) })
+	if len(later) == 0 || p.Base.list.Chain == "" {
+		return len(later) > 0, nil
+	}
+	end, err := segments.Follow(ctx, p.place, from, time.Time{}, nil)
+	if err != nil && !errors.Is(err, segments.ErrUnreachable) {
+		return false, err
+	}
+	return slices.ContainsFunc(later, func(b *Backup) bool {
+		at := b.stop()
+		if b.list.Chain == "" {
+			return at.Source() != end.Source() || at.Time.After(end.Time)
+		}
+		return at.Chain != end.Chain || at.Position > end.Position
+	}), nil
+}
+
 // Period is a range of times that can be restored, including both ends.
 type Period struct{ From, To time.Time }
 
-// Periods returns the times that can be restored from the target, in order. It lists the whole log, but
-// reads no segment.
+// Periods returns the times that can be restored from the target, in order. It reads the whole log, but
+// not the files of the backups.
 func (p *Plan) Periods(ctx context.Context) (periods []Period, err error) {
 	var reached segments.Stop
 	for _, b := range p.all {
@@ -289,8 +319,8 @@ func (p *Plan) Periods(ctx context.Context) (periods []Period, err error) {
 			periods[len(periods)-1].To = reached.Time
 			continue
 		default:
-			reached, err = segments.Follow(ctx, p.place, from, time.Time{}, nil)
-			if err != nil && !errors.Is(err, segments.ErrUnreachable) {
+			reached, err = segments.Verify(ctx, p.place, from)
+			if err != nil {
 				return nil, err
 			}
 		}

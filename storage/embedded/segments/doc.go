@@ -18,6 +18,8 @@
 // Invariant: a chain begins with an empty segment, and pruning keeps the last segment before a backup. So
 // a chain that a backup names always has a segment, from which a shipper can continue.
 //
+// A shipper also checks that the place keeps what it has stored; see audit.go.
+//
 // # Keys
 //
 // A segment has the key

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/internal/payload"
 )
 
 // The shippers of a store's replicas know of each other only through the place, at which each looks every
@@ -25,7 +26,7 @@ import (
 const (
 	// lookEvery is the average interval between two looks.
 	lookEvery = 5 * time.Second
-	// baseEvery is how often a shipper checks that the backup to which the log belongs still exists.
+	// baseEvery is how often the shipper of an idle store checks that its backup and its log still exist.
 	baseEvery = 10 * time.Minute
 	// gapLooks is the number of looks at which nobody must have continued a chain before it is replaced.
 	gapLooks = 4
@@ -55,7 +56,19 @@ type view struct {
 	// stalls counts the consecutive looks at which the store could not continue from the same tip.
 	stalls int
 
+	// audited is the point at which the next audit continues, or no point if it begins at the base.
+	audited Point
+	// forgotten is the newest chain whose tip has disappeared.
+	forgotten string
+	// loss describes something that has disappeared, until reportLoss has judged it.
+	loss error
+	// onlyWitness is set while this shipper knows of damage that the others cannot see in a listing.
+	onlyWitness bool
+	// claiming is set during the cycle that Claim has asked for.
+	claiming bool
+
 	nextLook, nextBase time.Time
+	baseRead           time.Time
 	baseChanged        bool
 	lookErr            error
 }
@@ -63,16 +76,17 @@ type view struct {
 // lookIsDue reports whether the shipper should look at the place, given the end of the store's log.
 func (s *Shipper) lookIsDue(now time.Time, end uint64) bool {
 	s.mu.Lock()
-	recheck, anchored := s.mu.recheck, s.anchored()
+	recheck, anchored := s.mu.recheck || s.claiming, s.anchored()
 	s.mu.recheck = false
 	s.mu.Unlock()
-	if recheck || !anchored {
+	grows := end > s.tip.Last
+	if recheck || !anchored || (grows && now.Sub(s.baseRead) >= auditEvery) {
 		s.nextBase = now
 	}
 	if recheck {
 		return true
 	}
-	atRest := s.trusted && s.lookErr == nil && (s.cfg.Store.Info().Exclusive || end <= s.tip.Last)
+	atRest := s.trusted && s.lookErr == nil && (s.cfg.Store.Info().Exclusive || !grows)
 	return !now.Before(s.nextLook) && (!atRest || !now.Before(s.nextBase))
 }
 
@@ -80,6 +94,9 @@ func (s *Shipper) lookIsDue(now time.Time, end uint64) bool {
 func (s *Shipper) look(ctx context.Context, end uint64) error {
 	defer func() { s.nextLook = time.Now().Add(lookEvery*4/5 + rand.N(lookEvery*2/5)) }()
 	before, wasActive, exclusive := s.tip, s.active, s.cfg.Store.Info().Exclusive
+	if err := s.audit(ctx); err != nil {
+		return err
+	}
 	if err := s.survey(ctx); err != nil {
 		return err
 	}
@@ -107,7 +124,7 @@ func (s *Shipper) look(ctx context.Context, end uint64) error {
 	}
 	s.trusted = false
 	s.stalls++
-	if exclusive || s.stalls >= gapLooks || (s.stalls > 1 && errors.Is(err, errNoChain)) {
+	if exclusive || s.stalls >= gapLooks || (errors.Is(err, errNoChain) && (s.stalls > 1 || s.claiming)) {
 		return s.begin(ctx, fresh, err)
 	}
 	return nil
@@ -151,12 +168,16 @@ func (s *Shipper) readBase(ctx context.Context) (Point, error) {
 	base := s.mu.base
 	s.mu.Unlock()
 	if !time.Now().Before(s.nextBase) {
-		found, err := s.cfg.Base(ctx)
+		found, err := s.cfg.Base(ctx, s.claiming)
 		if err != nil {
 			return Point{}, err
 		}
-		s.nextBase = time.Now().Add(baseEvery)
+		s.baseRead = time.Now()
+		s.nextBase = s.baseRead.Add(baseEvery)
 		s.baseChanged = found != base
+		if found.Before(base) {
+			s.loss = fmt.Errorf("the newest backup in %s is missing or incomplete", s.place)
+		}
 		s.mu.Lock()
 		if s.mu.base == base { // otherwise this node has just finished a newer backup
 			s.mu.base = found
@@ -200,7 +221,14 @@ func (s *Shipper) join(ctx context.Context) error {
 	if err := r.load(ctx, s.tip); err != nil {
 		return err
 	}
-	if _, err := s.cfg.Store.ReadLog(ctx, r.end, func(uint64, []byte) bool { return false }); err != nil {
+	_, err := s.cfg.Store.ReadLog(ctx, r.end, func(_ uint64, batches []byte) bool {
+		first := builder{marks: s.cfg.Marks, batches: batches}
+		if payload.Walk(batches, &first) == nil && first.latest > 0 { // ship reports a malformed commit
+			s.Behind(time.UnixMilli(first.latest))
+		}
+		return false
+	})
+	if err != nil {
 		return err
 	}
 	s.next = r.end
@@ -212,7 +240,7 @@ func (s *Shipper) join(ctx context.Context) error {
 // begin starts a chain at the end of the store's log. The cause says why the previous chain has ended.
 func (s *Shipper) begin(ctx context.Context, end storage.Position, cause error) error {
 	s.mu.Lock()
-	previous := max(s.tip.Chain, s.mu.base.Chain)
+	previous := max(s.tip.Chain, s.mu.base.Chain, s.forgotten)
 	s.mu.Unlock()
 	chain := nextChain(s.source, previous)
 	s.kept = end.Number
@@ -225,6 +253,7 @@ func (s *Shipper) begin(ctx context.Context, end storage.Position, cause error) 
 	if previous != "" {
 		s.cfg.Gap(cause)
 	}
+	s.loss = nil
 	s.cfg.Logger.InfoContext(ctx, "continuous backup began", slog.String("path", s.place.String()+"/"+root+chain))
 	return nil
 }

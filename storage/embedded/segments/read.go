@@ -131,7 +131,7 @@ func (f *follower) pass(s Segment) {
 // Rest describes the part of a source's log that follows a stop.
 type Rest struct {
 	Commits int64
-	// Incomplete is set if that part has a gap, or a missing or damaged segment.
+	// Incomplete is set if that part begins after the stop, or has a gap, or a missing or damaged segment.
 	Incomplete bool
 }
 
@@ -175,7 +175,7 @@ func (v *surveyor) take(ctx context.Context, s Segment) error {
 		return nil
 	}
 	if s.Chain != from.Chain || s.After > from.Position {
-		v.rest.Incomplete = v.rest.Incomplete || IsChain(from.Chain)
+		v.rest.Incomplete = true
 		from.Position = s.After
 	}
 	since := v.since

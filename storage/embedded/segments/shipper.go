@@ -22,12 +22,12 @@ type Config struct {
 	// Open returns the place and the store's [Source]. It is called until it has succeeded once.
 	Open func() (_ Place, source string, _ error)
 	// Base returns the point of the store's newest backup that has one, or no point. It must fail if
-	// the place belongs to another store.
-	Base func(context.Context) (Point, error)
+	// the place belongs to another store, unless takeOver is set and the store may replace that one.
+	Base func(ctx context.Context, takeOver bool) (Point, error)
 	// Marks is the prefix of the keys that Segment.Marks counts. It must not be empty.
 	Marks []byte
 	// NeedsBackup is called when Shipper.NeedsBackup becomes true, and Gap is called for each chain
-	// that replaces an earlier one.
+	// that replaces an earlier one, and for each loss that cuts the tip off from the newest backup.
 	NeedsBackup func()
 	Gap         func(cause error)
 	Logger      *slog.Logger
@@ -39,6 +39,9 @@ type Shipper struct {
 	cfg    Config
 	writer string
 	ready  chan struct{} // closed after the first cycle
+	done   chan struct{} // closed when Run returns
+	// claims carries the requests of Claim. Each is closed after a cycle.
+	claims chan chan struct{}
 
 	// The goroutine of Run owns the fields from here to mu.
 	place   Place // nil until Config.Open has succeeded
@@ -62,23 +65,32 @@ type Shipper struct {
 		base    Point
 		recheck bool
 		// whole is the point from which the tip's chain has no hole, or no point if the chain is not trusted.
-		whole  Point
-		active bool
-		// restorable is the latest time to which a backup and the log are known to lead.
-		restorable time.Time
-		err        error
+		whole Point
+		// responsible is set if it is this shipper's job to ask for the backup that the log needs.
+		responsible bool
+		// damaged and damage are the arguments of Damaged, until an audit has taken them.
+		damaged Point
+		damage  error
+		// restorable is the latest time to which a backup and the log are known to lead, or zero.
+		// Until there is one, the lag counts from assumed.
+		restorable, assumed time.Time
+		err                 error
 	}
 }
 
 // NewShipper returns a Shipper that does nothing until it runs.
 func NewShipper(cfg Config) *Shipper {
-	s := &Shipper{cfg: cfg, writer: newTag(), ready: make(chan struct{}), builder: builder{marks: cfg.Marks}}
-	s.mu.restorable = time.Now()
+	s := &Shipper{
+		cfg: cfg, writer: newTag(), builder: builder{marks: cfg.Marks},
+		ready: make(chan struct{}), done: make(chan struct{}), claims: make(chan chan struct{}),
+	}
+	s.mu.assumed = time.Now()
 	return s
 }
 
 // Run ships the log until ctx is done. It must be called only once.
 func (s *Shipper) Run(ctx context.Context) {
+	defer close(s.done)
 	tick := time.NewTicker(shipEvery)
 	defer tick.Stop()
 	more := s.cycle(ctx)
@@ -87,6 +99,12 @@ func (s *Shipper) Run(ctx context.Context) {
 		if !more {
 			select {
 			case <-tick.C:
+			case served := <-s.claims:
+				s.claiming = true
+				more = s.cycle(ctx)
+				s.claiming = false
+				close(served)
+				continue
 			case <-ctx.Done():
 				return
 			}
@@ -124,6 +142,7 @@ func (s *Shipper) cycle(ctx context.Context) (more bool) {
 	if endErr == nil && s.lookIsDue(now, end.Number) {
 		s.lookErr = s.look(ctx, end.Number)
 	}
+	s.reportLoss()
 	var err error
 	switch {
 	case s.active && endErr == nil:
@@ -207,7 +226,8 @@ func (s *Shipper) publish(ctx context.Context, err error) {
 	if s.trusted {
 		s.mu.whole = Point{Chain: s.tip.Chain, Position: s.whole}
 	}
-	s.mu.active, s.mu.err = s.active, err
+	s.mu.responsible = s.active || s.onlyWitness
+	s.mu.err = err
 	if s.anchored() {
 		s.mu.restorable = later(s.mu.restorable, s.covered)
 	}
@@ -226,14 +246,16 @@ func (s *Shipper) publish(ctx context.Context, err error) {
 }
 
 // anchored reports whether the log leads from the newest backup to the tip. s.mu must be held.
-func (s *Shipper) anchored() bool {
-	base, whole := s.mu.base, s.mu.whole
+func (s *Shipper) anchored() bool { return leads(s.mu.base, s.mu.whole) }
+
+// leads reports whether a backup is in the part of a chain that begins at whole.
+func leads(base, whole Point) bool {
 	return whole.Chain != "" && base.Chain == whole.Chain && base.Position >= whole.Position
 }
 
-func (s *Shipper) needsBackup() bool { return s.mu.active && !s.anchored() }
+func (s *Shipper) needsBackup() bool { return s.mu.responsible && !s.anchored() }
 
-// NeedsBackup reports whether this shipper uploads a log to which no backup leads.
+// NeedsBackup reports whether no backup leads to the tip, and this shipper's node should write one.
 func (s *Shipper) NeedsBackup() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -252,21 +274,64 @@ func (s *Shipper) Chain(ctx context.Context) string {
 	return s.mu.whole.Chain
 }
 
+// Claim is like Chain, for a backup that may take the place over. If the store has no chain there, Claim
+// begins one, so that the log has every commit after that backup.
+func (s *Shipper) Claim(ctx context.Context) string {
+	if chain := s.Chain(ctx); chain != "" {
+		return chain
+	}
+	served := make(chan struct{})
+	select {
+	case s.claims <- served:
+	case <-s.done:
+		return ""
+	case <-ctx.Done():
+		return ""
+	}
+	select {
+	case <-served:
+	case <-ctx.Done():
+	}
+	return s.Chain(ctx)
+}
+
 // BackedUp tells the shipper about a new backup in its place, which may have no point.
 func (s *Shipper) BackedUp(at Point) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if at.Chain != "" {
 		s.mu.base = at
-	} else {
+	}
+	if at.Chain == "" || s.mu.err != nil {
 		s.mu.recheck = true // the backup may have taken the place over
 	}
 }
 
-// Status returns the age of the latest moment that is known to be restorable, and the error of the last
-// cycle. Until such a moment is known, the age counts from the creation of the shipper.
-func (s *Shipper) Status() (lag time.Duration, err error) {
+// Behind tells the shipper that the commits since some time may not be restorable. It has no effect once the
+// shipper knows a restorable moment.
+func (s *Shipper) Behind(since time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return max(0, time.Since(s.mu.restorable)), s.mu.err
+	if since.Before(s.mu.assumed) {
+		s.mu.assumed = since
+	}
+}
+
+// Restorable returns the latest moment that is known to be restorable. Until one is known, it returns the
+// earliest of the shipper's creation, the arguments of Behind, and the first commit that the place lacks.
+func (s *Shipper) Restorable() (at time.Time, known bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.restorable.IsZero() {
+		return s.mu.assumed, false
+	}
+	return s.mu.restorable, true
+}
+
+// Status returns the age of the moment that Restorable returns, and the error of the last cycle.
+func (s *Shipper) Status() (lag time.Duration, err error) {
+	at, _ := s.Restorable()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return max(0, time.Since(at)), s.mu.err
 }

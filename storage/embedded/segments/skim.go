@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"sync"
 )
 
@@ -26,14 +27,28 @@ func (b *Break) Error() string { return b.Cause.Error() }
 // if that segment has not been shipped yet. It returns the point that it has reached, and a *Break, an error of
 // yield, or the place's error.
 func Skim(ctx context.Context, place Place, from Point, end uint64, wanted func(Segment) bool, yield func(Commit) error) (Point, error) {
+	reached, err := skim(ctx, place, Stop{Point: from}, end, wanted, yield)
+	return reached.Point, err
+}
+
+// Verify reads the log after a stop, and returns the last stop to which it leads, or the place's error.
+func Verify(ctx context.Context, place Place, from Stop) (Stop, error) {
+	reached, err := skim(ctx, place, from, math.MaxUint64, func(Segment) bool { return true }, func(Commit) error { return nil })
+	if _, broken := errors.AsType[*Break](err); broken {
+		return reached, nil
+	}
+	return reached, err
+}
+
+func skim(ctx context.Context, place Place, from Stop, end uint64, wanted func(Segment) bool, yield func(Commit) error) (Stop, error) {
 	if from.Position >= end {
 		return from, nil
 	}
 	k := skimmer{end: end, wanted: wanted, yield: yield, opened: &opened{Place: place}}
-	k.follower = follower{reader: reader{place: k.opened}, reached: Stop{Point: from}}
+	k.follower = follower{reader: reader{place: k.opened}, reached: from}
 	var window []Segment
 	more := true
-	err := list(ctx, place, from, func(s Segment) bool {
+	err := list(ctx, place, from.Point, func(s Segment) bool {
 		window = append(window, s)
 		if len(window) == readAhead || s.Last >= end {
 			more = k.takeAll(ctx, window)
@@ -45,9 +60,9 @@ func Skim(ctx context.Context, place Place, from Point, end uint64, wanted func(
 		k.takeAll(ctx, window)
 	}
 	if err := cmp.Or(k.failed, err); err != nil || k.broken == nil {
-		return k.follower.reached.Point, err
+		return k.follower.reached, err
 	}
-	return k.follower.reached.Point, k.broken
+	return k.follower.reached, k.broken
 }
 
 // skimmer is the state of a call of Skim.

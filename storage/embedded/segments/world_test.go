@@ -144,7 +144,7 @@ func (w *world) start(exclusive bool, prepare ...func(*node)) *node {
 	n.shipper = NewShipper(Config{
 		Store: n, Marks: testMarks, Logger: slog.New(slog.DiscardHandler),
 		Open: func() (Place, string, error) { return n, testSource, nil },
-		Base: func(context.Context) (Point, error) {
+		Base: func(context.Context, bool) (Point, error) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			if len(w.backups) == 0 {
