@@ -109,6 +109,7 @@ type policy struct {
 	mu             sync.Mutex // guards all fields
 	timed, untimed losses
 	leavers        leavers
+	refused        bool // a call was refused on arrival in the current tick
 }
 
 // sheds reports whether a call must leave the queue, and then counts it as lost. p.mu must be held.
@@ -130,6 +131,7 @@ func (p *policy) shedsEarly(w wait, expected time.Duration) bool {
 	lost := p.cannotAfford(w, expected)
 	if lost {
 		p.lossesOf(w).lost++
+		p.refused = true
 	}
 	return lost
 }
@@ -168,6 +170,8 @@ func (p *policy) run(now time.Duration, w wait) {
 func (p *policy) tick(queued bool) (overloaded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	queued = queued || p.refused // a queue that refusals keep short is no sign of relief
+	p.refused = false
 	p.timed.tick(queued)
 	p.leavers.tick(&p.untimed, queued)
 	return p.timed.overloaded() || p.untimed.overloaded()

@@ -57,7 +57,11 @@ func (q *Queue[C]) Contains(match func(C) bool) bool {
 // Refuses reports whether a new call would only wait to be shed, and then counts it as shed. That is so if the
 // queue has just shed a call after a wait that this one cannot afford either, and has a backlog again.
 func (q *Queue[C]) Refuses(now, deadline time.Duration) bool {
-	if len(q.entries) == 0 || q.shedAfter == 0 || now-q.shedAt > 2*q.shedAfter || now-q.entries[0].since < q.shedAfter/4 {
+	if q.shedAfter == 0 || now-q.shedAt > 2*q.shedAfter {
+		return false
+	}
+	// The node's last call needs a successor, or the processor would be idle until the next one arrives.
+	if len(q.entries) == 0 || now-q.entries[0].since < q.shedAfter/4 || q.node.queued.Load() == 1 {
 		return false
 	}
 	p := &q.node.policy

@@ -19,7 +19,7 @@ import (
 )
 
 // TestReminderEndsTheProcess runs a reminder that crashes the node. The
-// log of the second crashed process must name the grain, a paused start must succeed, and the reminder
+// log of the last crashed process must name the grain, a paused start must succeed, and the reminder
 // can then be dropped.
 func TestReminderEndsTheProcess(t *testing.T) {
 	t.Parallel()
@@ -56,15 +56,18 @@ func TestReminderEndsTheProcess(t *testing.T) {
 	if err := node.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	var out []byte
-	for range 2 {
+	// A crash just after an orderly restart can go unnoticed, and then costs one more process.
+	for crashes := 1; ; crashes++ {
 		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=1m")
 		child.Env = append(os.Environ(), dirVariable+"="+dir)
-		out, _ = child.CombinedOutput() // the child is expected to fail
-	}
-	before, _, died := bytes.Cut(out, []byte("panic: boom"))
-	if !died || !strings.Contains(string(before), "kind=Bomb key=culprit method=Bomb/Ring") {
-		t.Fatalf("the log does not name the grain before the crash:\n%s", out)
+		out, _ := child.CombinedOutput() // the child is expected to fail
+		before, _, died := bytes.Cut(out, []byte("panic: boom"))
+		if died && strings.Contains(string(before), "kind=Bomb key=culprit method=Bomb/Ring") {
+			break
+		}
+		if !died || crashes == 4 {
+			t.Fatalf("the log does not name the grain before the crash:\n%s", out)
+		}
 	}
 
 	node = open(dir, true, nil)
