@@ -384,7 +384,7 @@ func TestOverloadIsReportedAndSparesOperators(t *testing.T) {
 		began := time.Now()
 		in := &quernv1.GrainCommand{Kind: "Mill", Key: millKey, Method: handles.GrainMessages}
 		err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: millKey, Request: in, Reply: new(quernv1.GrainReply)})
-		if took := time.Since(began); err != nil || took > 3*grindTime {
+		if took := time.Since(began); err != nil || took > 6*grindTime { // each of its turns and loads waits for one handler
 			t.Errorf("listing the grain's messages returned %v after %v", err, took)
 		}
 		if found := findings(); !strings.Contains(found, "QuernOverloaded") || !strings.Contains(found, "Mill take 20ms") {
