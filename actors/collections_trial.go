@@ -34,10 +34,10 @@ func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
 
 // try gives a trial to a call that is about to wait for its busy grain, if a trial may find a new key.
 // The call must have the same method as the running write, because only that method is known to use a
-// table. Other handlers are not required to tolerate a second run.
+// table. Other handlers are not required to tolerate a second run. A call that may need a crash mark gets no trial.
 func (cs *collections) try(g *grain, c *call) {
 	s, t := cs.shard, &c.trials
-	if t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched()) {
+	if g.is(doubted) || c.info.IsResent() || (t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched())) {
 		return
 	}
 	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {

@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/polls"
@@ -51,16 +50,12 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 	if err := keyspace.Check(in.GetKey()); err != nil {
 		return "", err
 	}
-	index, method := r.catalog.Index(in.GetKind()), in.GetMethod()
+	index := r.catalog.Index(in.GetKind())
 	switch {
 	case index < 0:
 		return "", r.catalog.Unknown(in.GetKind())
 	case !r.kinds[index].userCode:
 		return "", failure.New(failure.UnknownMethod, "%s is a built-in kind, which has neither read methods nor feeds", in.GetKind())
-	case len(method) > polls.MaxRequestBytes:
-		return "", failure.New(failure.UnknownMethod, "the method's name is too long: %d bytes, limit %d", len(method), polls.MaxRequestBytes)
-	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
-		return "", failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, handles.GrainState)
 	default:
 		return r.kinds[index].kind.Name(), nil
 	}
@@ -83,14 +78,17 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 }
 
 // polledRead is the work that runs the first turn of a read on behalf of polls, and reports how long
-// the turn took. From then on, the call is an ordinary operation.
+// the turn took. From then on, the call is an ordinary operation, unless it waits for a crash mark.
 type polledRead polls.Read
 
 func (*polledRead) needs() needs { return needsGrain | needsUnheld | needsWorker }
 
 func (read *polledRead) turn(s *shard, g *grain, c *call) {
 	began := time.Now()
-	c.becomeOperation()
-	s.turn(g, c)
+	if s.suspects.admit(g, c, nil) {
+		c.becomeOperation()
+		s.turn(g, c)
+		s.crashes.End()
+	}
 	(*polls.Read)(read).Ran(time.Since(began))
 }

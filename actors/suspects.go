@@ -52,8 +52,10 @@ func (sp *suspects) admit(g *grain, c *call, steps []Step) bool {
 		}
 		return s.rt.hash(&Operation{Method: c.method, Command: c.command}, c.kindIndex, nil)
 	}
+	_, polled := c.work.(*polledRead)
 	verdict, err := s.crashes.BeginCall(crashes.Call{
-		Grain: g.storedAddress(), Method: methodName(c.method, c.command), Steps: steps, Resent: c.info.IsResent(), Hash: hash,
+		Grain: g.storedAddress(), Method: methodName(c.method, c.command), Command: c.command, Steps: steps,
+		Resent: c.info.IsResent(), Polled: polled, Hash: hash,
 	})
 	if err != nil {
 		c.complete(err)
@@ -81,15 +83,12 @@ func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) cra
 	return verdict
 }
 
-// admitAttempt is like admit for a task. If the result is Refuse, the task has left the queue.
+// admitAttempt is like admit for a task. If the result is Refuse, the task must wait until its NextAtMs.
 func (sp *suspects) admitAttempt(g *grain, msg *message, c *call) crashes.Verdict {
 	s := sp.shard
 	verdict := s.crashes.BeginAttempt(g.storedAddress(), &msg.MessageRecord)
 	if verdict == crashes.Wait {
 		sp.waiting.add(&s.waiting, c)
-	}
-	if verdict == crashes.Refuse {
-		s.mail.delayTask(g, msg, msg.GetNextAtMs())
 	}
 	return verdict
 }

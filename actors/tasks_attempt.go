@@ -129,6 +129,7 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		case crashes.Wait:
 			return
 		case crashes.Refuse:
+			s.mail.delayTask(g, msg, msg.GetNextAtMs())
 			ts.forget(a)
 		case crashes.Proceed:
 			a.mark = s.crashes.Extend()

@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -36,6 +37,7 @@ type minefield struct {
 	t       *testing.T
 	n       *node.Node
 	store   *faultstore.Store
+	program *grains.Kind // replaces the usual handlers, unless it is nil
 	crashed atomic.Bool
 	defused atomic.Bool
 	crashes int
@@ -83,8 +85,11 @@ func (m *minefield) open() {
 				return nil
 			}),
 		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
-	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{mines}, Logger: slog.New(slog.DiscardHandler)}
+	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{cmp.Or(m.program, mines)}, Logger: slog.New(slog.DiscardHandler)}
 	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes = true }}
+	if m.program != nil {
+		m.store.OnCommit(m.commitSlowly)
+	}
 	var err error
 	m.n, err = node.OpenIn(m.t.Context(), cfg, env)
 	if err != nil {

@@ -28,6 +28,8 @@
 // method has not been seen to return, a message if its sender is, and a call that comes back without saying that
 // it is resent. Counting all of them would let two kills make suspects of all runs that are in progress.
 //
+// A read for watchers or followers counts as a call that is never resent, and so does the visit of a pass.
+//
 // The attempts of tasks need no such marks, because a task's own record says whether one was lost.
 //
 // # Suspects

@@ -18,6 +18,8 @@ const (
 	backlogFor = 10 * time.Second
 	// maxArming is the number of new marks in one commit. Further runs wait for the next commit.
 	maxArming = 1024
+	// maxYields is the number of commits for which a polled read waits, beyond the one that stores its mark.
+	maxYields = 3
 )
 
 // Run describes a handler that is about to run.
@@ -30,6 +32,8 @@ type Run struct {
 	// Message is false for a call.
 	Message bool  `json:"message,omitempty"`
 	Doubt   Doubt `json:"-"`
+	// Polled is set for a read on behalf of watchers or followers; see [Ledger.yields].
+	Polled bool `json:"-"`
 }
 
 // Doubt is what the shard knows against a run, apart from the ledger.
@@ -84,6 +88,7 @@ type entry struct {
 	inherited bool
 	spared    bool // see storedEntry.witness
 	isAttempt bool // the run is an attempt of a task
+	yielded   int  // see Ledger.yields
 	// running counts the handlers that have not returned, and slow those of them that run outside the shard.
 	running, slow int
 }
@@ -214,7 +219,12 @@ func (l *Ledger) Begin(r Run) Verdict {
 		}
 		return Refuse
 	case armed, returned:
+		if r.Polled && l.yields(e) {
+			return Wait
+		}
+		l.stored.othersRan = l.stored.othersRan || !r.Polled
 		e.enter(armed)
+		e.yielded = 0
 		e.running++
 		l.current = e
 		return Proceed
@@ -226,6 +236,19 @@ func (l *Ledger) Begin(r Run) Verdict {
 	default:
 		return Wait
 	}
+}
+
+// yields reports whether a polled read must wait for one more commit, although its mark is durable. Such a read
+// directly follows the write that has caused it. If it crashed before that write's commit, the writer would be
+// blamed too, and the read would prove harmless on the old state.
+func (l *Ledger) yields(e *entry) bool {
+	if !l.stored.othersRan || e.running > 0 || e.yielded == maxYields || !l.mayMark() {
+		return false
+	}
+	e.yielded++
+	e.enter(arming)
+	l.change()
+	return true
 }
 
 // doubtAbout returns the doubt about a run that has no entry.

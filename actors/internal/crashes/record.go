@@ -65,6 +65,7 @@ type storedState struct {
 	// signed is set if the durable record names this process, and willBeSigned if the record in flight does.
 	signed, willBeSigned bool
 	freesSlot            bool // the record in flight ends the turn of the slot's holder
+	othersRan            bool // a marked run that is not polled has begun since the record was encoded
 	arming               int  // the marks that the next commit adds
 }
 

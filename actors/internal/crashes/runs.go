@@ -1,10 +1,15 @@
 package crashes
 
 import (
+	"hash/fnv"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -12,31 +17,31 @@ import (
 
 // This file turns calls and messages into runs, and applies the verdicts to them.
 
-// Call describes a call of a user-defined kind, or the steps of a transaction that run in one turn.
+// Call describes a call of a user-defined kind, a read for its watchers or followers, the visit of a pass, or the
+// steps of a transaction that run in one turn.
 type Call struct {
-	Grain  kind.Address
-	Method string
-	Steps  []kind.Step // nil unless the call is a transaction
-	Resent bool
-	// Hash returns the hash of the request. It may panic, because it runs the user's code.
+	Grain   kind.Address
+	Method  string
+	Command proto.Message
+	Steps   []kind.Step // nil unless the call is a transaction
+	Resent  bool
+	Polled  bool // see Run.Polled
+	// Hash returns the hash of the request to a declared method. It may panic, because it runs the user's code.
 	Hash func() (kind.Hash, error)
 }
 
 // BeginCall is like [Ledger.Begin]. If the error is not nil, the call must fail with it.
 func (l *Ledger) BeginCall(c Call) (Verdict, error) {
-	if l.entries == nil || strings.Contains(c.Method, "/$") { // a built-in method runs no handler
+	if l.entries == nil {
 		return Proceed, nil
 	}
-	run := Run{Kind: c.Grain.Kind, Key: c.Grain.Key, Method: c.Method}
-	if c.Steps != nil {
-		run.Method = "a transaction with " + stepNames(c.Steps)
+	hash, mayCrash := c.hash()
+	if !mayCrash {
+		return Proceed, nil
 	}
+	run := Run{Kind: c.Grain.Kind, Key: c.Grain.Key, Method: c.name(), Polled: c.Polled}
 	if c.Resent {
 		run.Doubt = LostOnce
-	}
-	hash, valid := c.hash()
-	if !valid {
-		return Proceed, nil
 	}
 	run.Identify(hash.Released, hash.Exact)
 	switch verdict := l.Begin(run); {
@@ -49,11 +54,44 @@ func (l *Ledger) BeginCall(c Call) (Verdict, error) {
 	}
 }
 
-// hash leaves it to the turn to report an invalid request or a panic.
-func (c *Call) hash() (_ kind.Hash, valid bool) {
+// name returns what reports call the code that runs.
+func (c *Call) name() string {
+	if _, visit := c.Command.(*kind.Visit); visit {
+		return "an upgrade or an index function of " + c.Grain.Kind
+	}
+	if c.Steps != nil {
+		return "a transaction with " + stepNames(c.Steps)
+	}
+	return c.Method
+}
+
+// hash distinguishes the call from the others at its grain. It returns false if the call runs none of the
+// user's code. It leaves it to the turn to report an invalid request or a panic.
+func (c *Call) hash() (_ kind.Hash, mayCrash bool) {
+	switch q := c.Command.(type) {
+	case *kind.Visit: // a grain has one at a time
+		return kind.Hash{}, true
+	case *quernv1.GrainCommand:
+		if strings.HasPrefix(q.GetMethod(), "$") {
+			return hashBuiltIn(q)
+		}
+	}
 	defer func() { _ = recover() }()
 	hash, err := c.Hash()
 	return hash, err == nil
+}
+
+// hashBuiltIn is like Call.hash for a method that every kind has. Those that decode a state or an entry run the
+// user's upgrades and unmarshalers. The others must always work, because they are the remedies.
+func hashBuiltIn(q *quernv1.GrainCommand) (_ kind.Hash, mayCrash bool) {
+	switch q.GetMethod() {
+	case handles.GrainState, handles.GrainFollow, handles.GrainDelete, kind.MethodEdit:
+		h := fnv.New64a()
+		_, _ = h.Write(append([]byte(q.GetMethod()+"\x00"), q.GetRequest()...)) // never fails
+		return kind.Hash{Released: h.Sum64()}, true
+	default:
+		return kind.Hash{}, false
+	}
 }
 
 // stepNames lists the first few methods that a transaction calls.
@@ -129,7 +167,11 @@ func (l *Ledger) BeginMessage(grain kind.Address, m *storev1.MessageRecord, doub
 }
 
 func messageRun(grain kind.Address, m *storev1.MessageRecord, doubt Doubt) Run {
-	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + record.Handler(m), Message: true, Doubt: doubt}
+	handler := record.Handler(m)
+	if handler == fanout.MethodEntry { // the subscriber's method ends the name; see fanout.Name
+		handler = m.GetName()[strings.LastIndexByte(m.GetName(), '/')+1:]
+	}
+	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + handler, Message: true, Doubt: doubt}
 	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
 	return run
 }

@@ -2,11 +2,13 @@ package polls
 
 import (
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -63,7 +65,12 @@ func (h *Hub) Table(shard uint32) *Table { return &h.tables[shard] }
 // admit counts a new poll with the given weight, or returns the reason for refusing it.
 func (h *Hub) admit(in *quernv1.GrainServicePollRequest, weight int32) error {
 	limit := int64(h.cfg.Limit)
+	method := in.GetMethod()
 	switch {
+	case len(method) > MaxRequestBytes:
+		return failure.New(failure.UnknownMethod, "the method's name is too long: %d bytes, limit %d", len(method), MaxRequestBytes)
+	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
+		return failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, handles.GrainState)
 	case len(in.GetRequest()) > MaxRequestBytes:
 		return failure.New(failure.Limit, "the request of a watch is too large: %d bytes, limit %d", len(in.GetRequest()), MaxRequestBytes)
 	case len(in.GetDigest()) > maxDigestBytes:

@@ -74,7 +74,8 @@ func (tb *Table) newRead(q *query) *Read {
 	return r
 }
 
-// Ran reports that the read has had its turn, and how long the turn took.
+// Ran reports that the read has had its turn, and how long the turn took. A read that waits for a crash
+// mark has several turns.
 func (r *Read) Ran(took time.Duration) {
 	tb, t := r.table, r.query.topic
 	tb.mu.Lock()

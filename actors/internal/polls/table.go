@@ -107,6 +107,7 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 	} else {
 		untraced := info.Copy() // each poll may belong to another trace
 		untraced.SetTrace("", "")
+		untraced.Resent = false // polls spend their time waiting, so a lost one is no sign of a crash
 		info = untraced.OrNil()
 	}
 	weight := int32(op.PollWeight(len(in.GetMethod()) + len(in.GetRequest()) + info.Size()))

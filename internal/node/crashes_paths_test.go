@@ -1,0 +1,334 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// These tests crash the node from code that no caller has called directly.
+
+var (
+	armMine   = grains.Write[bool, int]("Mine", "Arm")
+	probeMine = grains.Read[bool, int]("Mine", "Probe")
+)
+
+// deploy stops the node in an orderly way, and starts it with another program.
+func (m *minefield) deploy(program *grains.Kind) {
+	m.t.Helper()
+	if err := m.n.Close(m.t.Context()); err != nil {
+		m.t.Fatal(err)
+	}
+	m.program = program
+	m.open()
+	m.quiesce()
+}
+
+// commitSlowly takes so long that a crash undoes all turns that have directly preceded it.
+func (m *minefield) commitSlowly(c faultstore.Commit) []storage.Verdict {
+	time.Sleep(5 * time.Millisecond)
+	if m.crashed.Load() {
+		return faultstore.Refuse(c)
+	}
+	return c.Do()
+}
+
+// quiesce lets the shards finish their loads and commits.
+func (m *minefield) quiesce() {
+	time.Sleep(100 * time.Millisecond)
+	synctest.Wait()
+}
+
+// blowUp crashes the node if live is true, and then returns an error.
+func (m *minefield) blowUp(live bool) error {
+	_, err := m.detonate(new(int), live)
+	return err
+}
+
+// repeat tries again after each crash, without saying so.
+func (m *minefield) repeat(try func() error) error {
+	err := try()
+	for m.restart(time.Second) {
+		err = try()
+	}
+	return err
+}
+
+// settle restarts the node until it stays up.
+func (m *minefield) settle() {
+	for restarted := true; restarted; {
+		restarted = m.restart(70 * time.Second)
+	}
+}
+
+func (m *minefield) arm(key string) {
+	m.t.Helper()
+	if _, err := armMine.Call(m.t.Context(), m.n, key, true); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+// wantBlamed checks that the node has crashed three times, and blames only the given code.
+func (m *minefield) wantBlamed(name string) {
+	m.t.Helper()
+	found := problemsOf(m.t, m.n)
+	if m.crashes != 3 || strings.Count(found, "crashes the node") != 1 || !strings.Contains(found, name) {
+		m.t.Fatalf("after %d crashes, the findings do not name only %s: %s", m.crashes, name, found)
+	}
+}
+
+func (m *minefield) wantRefused(err error) {
+	m.t.Helper()
+	if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), "has crashed nodes") {
+		m.t.Fatalf("after %d crashes, the result is %v", m.crashes, err)
+	}
+}
+
+// probed returns a kind whose read crashes the node if its request is true, or the grain is armed.
+func (m *minefield) probed() *grains.Kind {
+	return grains.New("Mine",
+		grains.OnWrite(armMine, func(n *int, _ *grains.Turn, armed bool) (int, error) {
+			if armed {
+				*n = 1
+			}
+			return *n, nil
+		}),
+		grains.OnRead(probeMine, func(n *int, _ *grains.View, live bool) (int, error) {
+			return *n, m.blowUp(live || *n == 1)
+		}))
+}
+
+// watch returns the error that ends a watch within ten seconds.
+func (m *minefield) watch(live bool) error {
+	ctx, cancel := context.WithTimeout(m.t.Context(), 10*time.Second)
+	defer cancel()
+	for _, err := range probeMine.Watch(ctx, m.n, "culprit", live) {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func firstError[T any](results iter.Seq2[T, error]) error {
+	for _, err := range results {
+		return err
+	}
+	return nil
+}
+
+func TestWatchThatCrashesTheNodeIsRefused(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "at once", func(t *testing.T, m *minefield) {
+		m.deploy(m.probed())
+		m.wantRefused(m.repeat(func() error { return m.watch(true) }))
+		m.wantBlamed("Mine/Probe")
+		if err := firstError(probeMine.Watch(t.Context(), m.n, "culprit", false)); err != nil {
+			t.Errorf("a watch with another request: %v", err)
+		}
+		_, err := probeMine.Call(t.Context(), m.n, "culprit", true)
+		m.wantRefused(err)
+		m.retry("calls")
+		if err := firstError(probeMine.Watch(t.Context(), m.n, "culprit", true)); err != nil {
+			t.Errorf("after the release: %v", err)
+		}
+	})
+	inMinefield(t, "after a write", func(t *testing.T, m *minefield) {
+		m.deploy(m.probed())
+		var clients sync.WaitGroup
+		var watched error
+		written := errors.New("not sent")
+		ctx := t.Context()
+		watch := func() { watched = m.watch(false) }
+		write := func() { _, written = armMine.Call(ctx, m.n, "culprit", true) }
+		clients.Go(watch)
+		m.quiesce()
+		clients.Go(write)
+		clients.Wait()
+		if written == nil {
+			t.Fatal("the crash has not undone the write")
+		}
+
+		// The writer and the watcher return together, so their marks share a commit.
+		ctx = callinfo.With(ctx, &callinfo.Info{Resent: true})
+		for m.restart(time.Second) {
+			if written != nil {
+				clients.Go(write)
+				synctest.Wait()
+			}
+			clients.Go(watch)
+			clients.Wait()
+			if written != nil {
+				t.Fatalf("after %d crashes, the write returned %v", m.crashes, written)
+			}
+		}
+		m.wantRefused(watched)
+		m.wantBlamed("Mine/Probe")
+	})
+}
+
+func TestWatchCostsNoCommitUnlessTheShardIsCautious(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "resent", func(t *testing.T, m *minefield) {
+		m.wantCount(0)
+		defer m.store.HoldCommits()()
+		ctx, cancel := context.WithTimeout(callinfo.With(t.Context(), &callinfo.Info{Resent: true}), time.Second)
+		defer cancel()
+		if err := firstError(readMine.Watch(ctx, m.n, "culprit", 0)); err != nil {
+			t.Errorf("a watch waits for a commit: %v", err)
+		}
+	})
+}
+
+func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
+	t.Parallel()
+	type mine struct{ Armed bool }
+	program := func(log grains.Feed[bool], upgrades ...grains.Part[mine]) *grains.Kind {
+		arm := grains.OnWrite(armMine, func(s *mine, t *grains.Turn, _ bool) (int, error) {
+			s.Armed = true
+			log.Append(t, true)
+			return 0, nil
+		})
+		return grains.New("Mine", append(upgrades, arm)...).Keeps(log)
+	}
+	oldLog := func() grains.Feed[bool] { return grains.NewFeed[bool]("Mine", "log").Public() }
+	upgradeState := func(m *minefield) {
+		m.deploy(program(oldLog()))
+		m.arm("culprit")
+		m.deploy(program(oldLog(), grains.Upgrade(1, func(old, _ *mine) error { return m.blowUp(old.Armed) })))
+	}
+	inMinefield(t, "for a follower", func(t *testing.T, m *minefield) {
+		m.deploy(program(oldLog()))
+		m.arm("culprit")
+		upgrade := grains.UpgradeValue(1, func(live bool) (bool, error) { return live, m.blowUp(live) })
+		log := grains.NewFeed("Mine", "log", upgrade).Public()
+		m.deploy(program(log))
+		m.wantRefused(m.repeat(func() error { return firstError(log.Follow(t.Context(), m.n, "culprit", 0)) }))
+		m.wantBlamed("Mine/$follow")
+	})
+	inMinefield(t, "for a watcher of the state", func(t *testing.T, m *minefield) {
+		upgradeState(m)
+		in := &quernv1.GrainServiceWatchRequest{Kind: "Mine", Key: "culprit", Method: handles.GrainState}
+		m.wantRefused(m.repeat(func() error {
+			return handles.WatchRead(t.Context(), m.n, in, 0, func(*handles.Update) error { return errors.New("a reply") })
+		}))
+		m.wantBlamed("Mine/$state")
+	})
+	inMinefield(t, "in a migration", func(t *testing.T, m *minefield) {
+		upgradeState(m)
+		_, _ = m.n.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Mine"}) // the crash may come first
+		m.settle()
+		m.wantBlamed("an upgrade or an index function of Mine")
+		m.retry("calls")
+		m.settle()
+		progress, err := m.n.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Mine", ProgressOnly: true})
+		if err != nil || progress.GetShardsLeft() != 0 {
+			t.Errorf("after the release, the migration reports %v, %v", progress, err)
+		}
+	})
+}
+
+// TestReactionThatCrashesTheNodeIsParked covers the messages that the runtime sends on behalf of a grain.
+func TestReactionThatCrashesTheNodeIsParked(t *testing.T) {
+	t.Parallel()
+	var (
+		log      = grains.NewFeed[bool]("Mine", "log")
+		decline  = grains.Write[bool, int]("Mine", "Decline")
+		harmless = grains.NewTask[bool, int]("Mine", "Harmless")
+	)
+	for name, row := range map[string]struct{ key, how, blamed string }{
+		"subscriber in the shard":     {"culprit", "publish", "Mine/Detonate"},
+		"subscriber in another shard": {elsewhere, "publish", "Mine/Detonate"},
+		"refusal in the shard":        {"culprit", "culprit", "Mine/Decline"},
+		"refusal from another shard":  {"culprit", elsewhere, "Mine/Decline"},
+		"result of a task":            {"culprit", "task", "Mine/Harmless"},
+	} {
+		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			m.deploy(grains.New("Mine",
+				grains.OnWrite(armMine, func(_ *int, t *grains.Turn, _ bool) (int, error) {
+					grains.SubscribeValues(t, log, detonate, "culprit")
+					return 0, nil
+				}),
+				grains.OnWrite(layMine, func(_ *int, t *grains.Turn, how string) (int, error) {
+					switch how {
+					case "publish":
+						log.Append(t, true)
+					case "task":
+						harmless.Start(t, true)
+					default:
+						decline.Send(t, how, true)
+					}
+					return 0, nil
+				}),
+				grains.OnWrite(detonate, func(n *int, _ *grains.Turn, live bool) (int, error) { return m.detonate(n, live) }),
+				grains.OnWrite(decline, func(*int, *grains.Turn, bool) (int, error) { return 0, failure.Refusal("DECLINED") }),
+				grains.OnRefusal(decline, func(*int, *grains.Turn, grains.Refused[bool]) error { return m.blowUp(true) }),
+				grains.OnTask(harmless, func(*grains.TaskTurn, bool) (int, error) { return 0, nil },
+					func(*int, *grains.Turn, grains.Result[bool, int]) error { return m.blowUp(true) }),
+			).Keeps(log))
+			m.arm(row.key)
+			err := m.call(func(ctx context.Context, n *node.Node) error {
+				_, err := layMine.Call(ctx, n, row.key, row.how)
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			m.settle()
+			m.wantBlamed("Mine/culprit crashes the node: " + row.blamed)
+		})
+	}
+}
+
+// TestWriteHasNoTrialInACautiousShard checks that a write does not run without a mark while it waits for
+// another write, which would be blamed for its crash.
+func TestWriteHasNoTrialInACautiousShard(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "table", func(t *testing.T, m *minefield) {
+		table := grains.NewTable[int, int]("Mine", "table")
+		proceed := make(chan struct{})
+		m.deploy(grains.New("Mine",
+			grains.OnWrite(armMine, func(_ *int, t *grains.Turn, _ bool) (int, error) {
+				for key := range 200 { // only a large table has trials
+					table.Put(t, key, 1)
+				}
+				return 0, nil
+			}),
+			grains.OnWrite(detonate, func(n *int, t *grains.Turn, live bool) (int, error) {
+				if !live && table.Has(t, 1) { // the entry has been fetched
+					<-proceed
+				}
+				return m.detonate(n, live)
+			})).Keeps(table))
+		m.arm("culprit")
+		_ = m.blowUp(true)
+		m.restart(0)
+		var callers sync.WaitGroup
+		for _, live := range []bool{false, true} {
+			callers.Go(func() { _, _ = detonate.Call(t.Context(), m.n, "culprit", live) })
+			m.quiesce()
+		}
+		if m.crashed.Load() {
+			t.Error("the second write has run during the first")
+		}
+		close(proceed)
+		callers.Wait()
+		if !m.crashed.Load() {
+			t.Error("the second write has not run")
+		}
+	})
+}
