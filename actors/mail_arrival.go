@@ -1,9 +1,8 @@
 package actors
 
-// The calls and messages that wait for a busy or held grain run in the order of their arrival. When the
-// grain becomes free, the waiting calls are resumed before anything else. Before each call runs,
-// that call yields to the messages that were already due when the call arrived. The calls of
-// transactions have another order; see holds_lines.go.
+// The calls and messages that wait for a busy or held grain run in the order of their arrival. When the grain
+// becomes free, the waiting calls are resumed before anything else. Each first yields to the messages that were
+// already due when it arrived. The calls of transactions have another order; see holds_lines.go.
 
 // arrival is the moment at which a call first found its grain busy. The zero value means that the
 // call has never found its grain busy.

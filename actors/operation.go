@@ -304,3 +304,9 @@ func RefusedEarly(err error) error {
 	}
 	return failure.Wrap(err, failure.Canceled, "canceled before the operation started")
 }
+
+// Waiter lets one goroutine wait for several submitted operations.
+type Waiter = op.Waiter
+
+// NewWaiter returns a [Waiter] for n operations.
+func NewWaiter(n int) *Waiter { return op.NewWaiter(n) }
