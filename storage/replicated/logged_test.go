@@ -150,3 +150,21 @@ func TestCompactWaitsForTheLog(t *testing.T) {
 		}
 	})
 }
+
+// TestSnapshotIncludesEntriesWithoutRecords checks that a backup of an idle store reaches the end of its log.
+func TestSnapshotIncludesEntriesWithoutRecords(t *testing.T) {
+	withReaders(t, []uint64{1}, func(r *readerRig) {
+		s := r.stores[0]
+		for range 2 {
+			r.raise(storage.Raise{Shard: 2, Epoch: 1}) // is refused
+			end := r.end(s)
+			snapshot, err := s.Snapshot(r.Context())
+			if err != nil {
+				r.Fatal(err)
+			}
+			if err := snapshot.Close(); err != nil || snapshot.Position != end.Number {
+				r.Errorf("the snapshot ends at %d, and the log at %d: %v", snapshot.Position, end.Number, err)
+			}
+		}
+	})
+}

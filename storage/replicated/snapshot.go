@@ -27,9 +27,16 @@ func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	if !s.snapshotting.TryLock() {
 		return nil, embedded.ErrSnapshot
 	}
-	return embedded.NewSnapshot(ctx, embedded.SnapshotSource{
+	applied := d.Applied()
+	n, err := embedded.NewSnapshot(ctx, embedded.SnapshotSource{
 		FS: d.o.fs, Dir: d.o.dir, Info: s.info, Reserve: d.space.Reserve(), States: d.link, Closed: s.snapshotting.Unlock,
 	})
+	if err != nil {
+		return nil, err
+	}
+	// Entries without records, such as that of an election, need no checkpoint, but the snapshot includes them.
+	n.Position = max(n.Position, applied)
+	return n, nil
 }
 
 // link creates a copy of the state database in dir, as of the last Apply, and returns the copy's
