@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/quern-io/quern/failure"
 )
 
@@ -23,15 +21,15 @@ type overloadBody struct {
 
 var lastOverload atomic.Pointer[overloadBody]
 
-// preparedError returns an error without details if the call's writer can put the complete body in its place.
-// Otherwise it returns nil.
-func preparedError(ctx context.Context, e *failure.Error) *connect.Error {
+// prepareBody reports whether the call's writer will send the complete body of an error, so that Connect need not
+// encode the details.
+func prepareBody(ctx context.Context, e *failure.Error) bool {
 	if e.Reason != failure.Overloaded || e.Owner != nil {
-		return nil
+		return false
 	}
 	to, _ := ctx.Value(calledGrain{}).(*calledGrain)
 	if to == nil || to.writer.ResponseWriter == nil {
-		return nil
+		return false
 	}
 	last := lastOverload.Load()
 	if last == nil || last.message != e.Message || last.retryAfter != e.RetryAfter {
@@ -41,7 +39,7 @@ func preparedError(ctx context.Context, e *failure.Error) *connect.Error {
 		lastOverload.Store(last)
 	}
 	to.writer.prepared = last
-	return connectErrorWith(e, nil)
+	return true
 }
 
 // preparedWriter is the writer of a call in plain JSON. Once it has a prepared body, it sends that body instead of

@@ -158,8 +158,8 @@ func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 			info.ResponseHeader()[httpCode] = []string{refusal}
 		}
 	}
-	if prepared := preparedError(ctx, e); prepared != nil {
-		return prepared
+	if prepareBody(ctx, e) {
+		return connectErrorWith(e, nil)
 	}
 	return connectError(e)
 }
