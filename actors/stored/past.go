@@ -198,7 +198,7 @@ func (k *Kind) scanner(of storage.Reader) *scan.Scanner {
 	return &scan.Scanner{Records: of, Shards: int(k.shards), DecodeTimeout: decodeTimeout, Log: k.log}
 }
 
-// readRecord returns the value of one record, or nil if there is none.
+// readRecord returns the value of one record, or nil if the record does not exist.
 func readRecord(ctx context.Context, from storage.Reader, shard uint32, key []byte) (value []byte, err error) {
 	err = from.Read(ctx, shard, [][]byte{key}, func(_ int, found []byte) { value = bytes.Clone(found) })
 	return value, err

@@ -8,7 +8,7 @@ const loadableBytes = 16 << 20
 // A Tally holds the number, total size and age of a set of stored results.
 type Tally struct {
 	Count, Bytes int
-	Oldest       int64 // the time of the oldest result, or 0 if there is none
+	Oldest       int64 // the time of the oldest result, or 0 if there is no result
 }
 
 // Add counts a result that was stored at the given time.

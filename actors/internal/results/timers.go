@@ -22,7 +22,7 @@ const ScansPerRetention = 8
 type Timers struct {
 	// stored is the due time of the grain's current timer in the store, or 0 if no such timer is known.
 	stored int64
-	// wanted is the earliest expiry for which the next commit must ensure a timer, or 0 if there is none.
+	// wanted is the earliest expiry for which the next commit must ensure a timer, or 0 if it needs no timer.
 	wanted int64
 	// fired holds the timers that wait for the scan in progress. Those timers stay in the store until the
 	// scan ends, so that a scan that is interrupted starts again.
