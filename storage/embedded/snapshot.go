@@ -66,6 +66,8 @@ type SnapshotSource struct {
 	States func(ctx context.Context, dir string) (position uint64, err error)
 	// Closed is called when the snapshot has been removed or has failed.
 	Closed func()
+	// Damaged, if not nil, is called when [Snapshot.CheckTable] finds that one of the store's tables is damaged.
+	Damaged func(error)
 }
 
 // NewSnapshot takes a snapshot of a store. The caller must ensure that the store has only one

@@ -30,6 +30,7 @@ func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	applied := d.Applied()
 	n, err := embedded.NewSnapshot(ctx, embedded.SnapshotSource{
 		FS: d.o.fs, Dir: d.o.dir, Info: s.info, Reserve: d.space.Reserve(), States: d.link, Closed: s.snapshotting.Unlock,
+		Damaged: d.damage,
 	})
 	if err != nil {
 		return nil, err

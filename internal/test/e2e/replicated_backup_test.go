@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -57,48 +58,61 @@ func TestReplicatedBackup(t *testing.T) {
 }
 
 // TestDamagedReplica damages a node's data directory. The node must never serve wrong data, and
-// must rebuild its replica, whether the node detects the damage at startup or during a read.
+// must rebuild its replica, whether it detects the damage at startup, during a read or during a backup.
 func TestDamagedReplica(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
 	w.open("n1", "n2", "n3")
 	dir := w.config("n3").DataDir
-	owner := func() string {
+	var value int64
+	var intact []byte
+	// A replica that is rebuilt gets a new id, which is in its format file.
+	rebuilt := func() bool {
 		format, err := os.ReadFile(filepath.Join(dir, "FORMAT"))
+		return err == nil && !bytes.Equal(format, intact)
+	}
+	backUp := func() error {
+		_, err := w.nodes["n3"].Backup(t.Context(), t.TempDir())
+		return err
+	}
+	write := func() {
+		value++
+		w.addToAll(value)
+		err := backUp() // flushes all states to table files
 		if err != nil {
 			t.Fatal(err)
 		}
-		return string(format)
-	}
-	var value int64
-	// rebuilds damages the given files, and reports whether the node has rebuilt its replica.
-	rebuilds := func(files string, running bool) bool {
-		before := owner()
-		value++
-		w.addToAll(value)
-		if _, err := w.nodes["n3"].Backup(t.Context(), t.TempDir()); err != nil { // the backup flushes all states to table files
+		intact, err = os.ReadFile(filepath.Join(dir, "FORMAT"))
+		if err != nil {
 			t.Fatal(err)
 		}
-		if !running {
-			w.close("n3")
-		}
-		overwrite(t, filepath.Join(dir, files))
-		if !running {
-			w.open("n3")
-		}
-		w.listAll("n3", value)
-		w.votes()
-		return owner() != before
 	}
-	// If a background read caches the new table before the test damages it, the running node does
-	// not read the damaged file. The next attempt writes another table.
-	for attempt := 1; !rebuilds("states/*.sst", true); attempt++ {
-		if attempt == 10 {
+
+	// A read does not see the damage in a block that is cached, but a backup does. Neither sees it if a
+	// compaction has replaced the tables meanwhile.
+	for try := 1; ; try++ {
+		write()
+		overwrite(t, filepath.Join(dir, "states/*.sst"))
+		w.listAll("n3", value)
+		if backUp() != nil || rebuilt() {
+			break
+		}
+		if try == 10 {
 			t.Fatal("the running node has not noticed that its tables are damaged")
 		}
 	}
+	poll.Within(t, clusterPatience, "the running node rebuilds its replica", rebuilt)
+	w.listAll("n3", value)
+	w.votes()
+
 	for _, files := range []string{"log/*.log", "states/*.sst"} {
-		if !rebuilds(files, false) {
+		write()
+		w.close("n3")
+		overwrite(t, filepath.Join(dir, files))
+		w.open("n3")
+		w.listAll("n3", value)
+		w.votes()
+		if !rebuilt() {
 			t.Errorf("the node has started with the damaged files %s, and has not rebuilt its replica", files)
 		}
 	}

@@ -187,10 +187,10 @@ func (w *writer) check(ctx context.Context, e entry) error {
 	if !e.isTable() {
 		return nil
 	}
-	err := embedded.CheckTable(ctx, w.FS, w.at(w.snapshot.Dir, e.Name))
+	err := w.snapshot.CheckTable(ctx, w.FS, w.at(w.snapshot.Dir, e.Name))
 	if errors.Is(err, embedded.ErrCorrupt) {
 		return fmt.Errorf("backup: no backup was written, because the store is damaged (%w): "+
-			"restore an earlier backup or, on the replicated store, give this node an empty data directory", err)
+			"restore an earlier backup or, on the replicated store, wait until this node has rebuilt its replica", err)
 	}
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)
