@@ -608,7 +608,9 @@ type PeerServiceDescribeResponse struct {
 	Activity *NodeActivity          `protobuf:"bytes,2,opt,name=activity,proto3" json:"activity,omitempty"`
 	// The shards that the receiver serves, as far as it knows where their stuck messages are. A
 	// shard that has too many of them is omitted.
-	Stuck         []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
+	Stuck []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
+	// Unset until the receiver has measured it.
+	Speed         *PeerSpeed `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -664,6 +666,68 @@ func (x *PeerServiceDescribeResponse) GetStuck() []*StuckInboxes {
 	return nil
 }
 
+func (x *PeerServiceDescribeResponse) GetSpeed() *PeerSpeed {
+	if x != nil {
+		return x.Speed
+	}
+	return nil
+}
+
+// PeerSpeed says how fast a node has been for the last 15 seconds.
+type PeerSpeed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The median time in which the node got an answer from another node and from its database.
+	RoundTripUs int64 `protobuf:"varint,1,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	// The number of processors that the node could have used, but did not.
+	IdleProcessors float64 `protobuf:"fixed64,2,opt,name=idle_processors,json=idleProcessors,proto3" json:"idle_processors,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *PeerSpeed) Reset() {
+	*x = PeerSpeed{}
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerSpeed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerSpeed) ProtoMessage() {}
+
+func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerSpeed.ProtoReflect.Descriptor instead.
+func (*PeerSpeed) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PeerSpeed) GetRoundTripUs() int64 {
+	if x != nil {
+		return x.RoundTripUs
+	}
+	return 0
+}
+
+func (x *PeerSpeed) GetIdleProcessors() float64 {
+	if x != nil {
+		return x.IdleProcessors
+	}
+	return 0
+}
+
 // StuckInboxes locates all stuck messages of a shard.
 type StuckInboxes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -676,7 +740,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +752,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,7 +765,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -731,7 +795,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +807,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +820,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -802,7 +866,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +878,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +891,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -880,7 +944,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +956,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +969,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 type PeerServiceHighestRequest struct {
@@ -922,7 +986,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +998,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +1011,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -981,7 +1045,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1057,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1070,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -1040,7 +1104,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1116,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1129,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1136,7 +1200,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1212,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1225,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1193,7 +1257,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1269,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1282,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1237,7 +1301,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1313,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1326,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1316,7 +1380,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1392,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1405,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
@@ -1379,7 +1443,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1455,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1468,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -1478,11 +1542,15 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x1aPeerServiceDescribeRequest\x12\x1a\n" +
 	"\bactivity\x18\x01 \x01(\bR\bactivity\x12\x19\n" +
 	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\x12\x14\n" +
-	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xaa\x01\n" +
+	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xd5\x01\n" +
 	"\x1bPeerServiceDescribeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.quern.v1.ClusterNodeR\x04node\x122\n" +
 	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x12,\n" +
-	"\x05stuck\x18\x03 \x03(\v2\x16.quern.v1.StuckInboxesR\x05stuck\"@\n" +
+	"\x05stuck\x18\x03 \x03(\v2\x16.quern.v1.StuckInboxesR\x05stuck\x12)\n" +
+	"\x05speed\x18\x04 \x01(\v2\x13.quern.v1.PeerSpeedR\x05speed\"X\n" +
+	"\tPeerSpeed\x12\"\n" +
+	"\rround_trip_us\x18\x01 \x01(\x03R\vroundTripUs\x12'\n" +
+	"\x0fidle_processors\x18\x02 \x01(\x01R\x0eidleProcessors\"@\n" +
 	"\fStuckInboxes\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\"k\n" +
@@ -1563,7 +1631,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
 	(*BlockChange)(nil),                    // 1: quern.v1.BlockChange
@@ -1574,58 +1642,60 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServicePauseShardsResponse)(nil), // 6: quern.v1.PeerServicePauseShardsResponse
 	(*PeerServiceDescribeRequest)(nil),     // 7: quern.v1.PeerServiceDescribeRequest
 	(*PeerServiceDescribeResponse)(nil),    // 8: quern.v1.PeerServiceDescribeResponse
-	(*StuckInboxes)(nil),                   // 9: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 10: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 11: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 12: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 13: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 14: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 15: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 16: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 17: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 18: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 19: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 20: quern.v1.PeerBacklog
-	nil,                                    // 21: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 22: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*ClusterNode)(nil),                    // 23: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 24: quern.v1.NodeActivity
+	(*PeerSpeed)(nil),                      // 9: quern.v1.PeerSpeed
+	(*StuckInboxes)(nil),                   // 10: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 11: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 12: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 13: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 14: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 15: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 16: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 17: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 18: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 19: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 20: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                    // 21: quern.v1.PeerBacklog
+	nil,                                    // 22: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 23: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*ClusterNode)(nil),                    // 24: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 25: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
 	1,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
 	3,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	16, // 2: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	21, // 3: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	23, // 4: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	24, // 5: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	9,  // 6: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	11, // 7: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	16, // 8: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	18, // 9: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	22, // 10: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	20, // 11: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	4,  // 12: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	10, // 13: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	13, // 14: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	15, // 15: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	18, // 16: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	7,  // 17: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	5,  // 18: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	3,  // 19: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 20: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	12, // 21: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	14, // 22: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	17, // 23: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	19, // 24: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	8,  // 25: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	6,  // 26: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	4,  // 27: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	2,  // 28: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	21, // [21:29] is the sub-list for method output_type
-	13, // [13:21] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	17, // 2: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	22, // 3: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	24, // 4: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	25, // 5: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	10, // 6: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	9,  // 7: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
+	12, // 8: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	17, // 9: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	19, // 10: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	23, // 11: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	21, // 12: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	4,  // 13: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	11, // 14: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	14, // 15: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	16, // 16: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	19, // 17: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	7,  // 18: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	5,  // 19: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	3,  // 20: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 21: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	13, // 22: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	15, // 23: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	18, // 24: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	20, // 25: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	8,  // 26: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	6,  // 27: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	4,  // 28: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	2,  // 29: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	22, // [22:30] is the sub-list for method output_type
+	14, // [14:22] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1643,14 +1713,14 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[15].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
