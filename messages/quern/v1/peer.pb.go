@@ -546,7 +546,9 @@ type PeerServiceDescribeRequest struct {
 	// The end of the latest ActivityPoint that the sender already has, in Unix milliseconds.
 	AfterMs int64 `protobuf:"varint,2,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
 	// Whether to include `stuck` in the response.
-	Stuck         bool `protobuf:"varint,3,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	Stuck bool `protobuf:"varint,3,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	// Whether the response needs no field but `speed`, because the sender times the call.
+	OnlySpeed     bool `protobuf:"varint,4,opt,name=only_speed,json=onlySpeed,proto3" json:"only_speed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -602,6 +604,13 @@ func (x *PeerServiceDescribeRequest) GetStuck() bool {
 	return false
 }
 
+func (x *PeerServiceDescribeRequest) GetOnlySpeed() bool {
+	if x != nil {
+		return x.OnlySpeed
+	}
+	return false
+}
+
 type PeerServiceDescribeResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Node     *ClusterNode           `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -609,7 +618,7 @@ type PeerServiceDescribeResponse struct {
 	// The shards that the receiver serves, as far as it knows where their stuck messages are. A
 	// shard that has too many of them is omitted.
 	Stuck []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
-	// Unset until the receiver has measured it.
+	// Set for `only_speed`, once the receiver has measured its speed.
 	Speed         *PeerSpeed `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1538,11 +1547,13 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"i\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"\x88\x01\n" +
 	"\x1aPeerServiceDescribeRequest\x12\x1a\n" +
 	"\bactivity\x18\x01 \x01(\bR\bactivity\x12\x19\n" +
 	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\x12\x14\n" +
-	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xd5\x01\n" +
+	"\x05stuck\x18\x03 \x01(\bR\x05stuck\x12\x1d\n" +
+	"\n" +
+	"only_speed\x18\x04 \x01(\bR\tonlySpeed\"\xd5\x01\n" +
 	"\x1bPeerServiceDescribeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.quern.v1.ClusterNodeR\x04node\x122\n" +
 	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x12,\n" +
