@@ -338,7 +338,9 @@ type SentMessage struct {
 	// reminder's ticks, 1 always, and 2 never.
 	Start uint32 `protobuf:"varint,13,opt,name=start,proto3" json:"start,omitempty"`
 	// The cancellation also removes the waiting messages, and erases the stored results.
-	Purge         bool `protobuf:"varint,14,opt,name=purge,proto3" json:"purge,omitempty"`
+	Purge bool `protobuf:"varint,14,opt,name=purge,proto3" json:"purge,omitempty"`
+	// If present, even if empty, it takes the place of Effects.info.
+	Info          []byte `protobuf:"bytes,15,opt,name=info,proto3,oneof" json:"info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -469,6 +471,13 @@ func (x *SentMessage) GetPurge() bool {
 		return x.Purge
 	}
 	return false
+}
+
+func (x *SentMessage) GetInfo() []byte {
+	if x != nil {
+		return x.Info
+	}
+	return nil
 }
 
 // CollectionChanges holds the changes that a turn has made to tables and feeds.
@@ -891,7 +900,7 @@ const file_quern_store_v1_holds_proto_rawDesc = "" +
 	"\aListing\x12\x18\n" +
 	"\aentries\x18\x01 \x01(\fR\aentries\x12\x14\n" +
 	"\x05empty\x18\x02 \x01(\bR\x05empty\x12\x18\n" +
-	"\atracked\x18\x03 \x01(\bR\atracked\"\x81\x03\n" +
+	"\atracked\x18\x03 \x01(\bR\atracked\"\xa3\x03\n" +
 	"\vSentMessage\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
@@ -908,7 +917,9 @@ const file_quern_store_v1_holds_proto_rawDesc = "" +
 	"\rlast_retry_ms\x18\v \x01(\rR\vlastRetryMs\x12\x1a\n" +
 	"\bschedule\x18\f \x01(\tR\bschedule\x12\x14\n" +
 	"\x05start\x18\r \x01(\rR\x05start\x12\x14\n" +
-	"\x05purge\x18\x0e \x01(\bR\x05purge\"\xa3\x01\n" +
+	"\x05purge\x18\x0e \x01(\bR\x05purge\x12\x17\n" +
+	"\x04info\x18\x0f \x01(\fH\x00R\x04info\x88\x01\x01B\a\n" +
+	"\x05_info\"\xa3\x01\n" +
 	"\x11CollectionChanges\x12:\n" +
 	"\achanges\x18\x01 \x03(\v2 .quern.store.v1.CollectionChangeR\achanges\x12\x10\n" +
 	"\x03due\x18\x02 \x03(\tR\x03due\x12\x18\n" +
@@ -985,6 +996,7 @@ func file_quern_store_v1_holds_proto_init() {
 	if File_quern_store_v1_holds_proto != nil {
 		return
 	}
+	file_quern_store_v1_holds_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

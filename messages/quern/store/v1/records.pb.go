@@ -96,7 +96,8 @@ type OnceRecord struct {
 	// have this hash, it takes precedence. 0 means that there is none.
 	ExactHash uint64 `protobuf:"fixed64,5,opt,name=exact_hash,json=exactHash,proto3" json:"exact_hash,omitempty"`
 	// The message whose handler made the write, as kind/id/key, or empty if there is none. The
-	// result is retained for as long as that message is pending.
+	// result is retained for as long as that message is pending. The id of resumable work is
+	// task:TASK:WORK, with the name of the work in unpadded base64url.
 	KeptFor string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	// The user who made the write, or empty if the result cannot depend on a user. The result is not
 	// returned to any other user.
@@ -1188,7 +1189,8 @@ type TaskRecord struct {
 	// stays the same if the task is imported into another store.
 	StoreId []byte `protobuf:"bytes,10,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	// The delay after the first failed attempt, and the longest delay. 0 means the default, which
-	// earlier releases always use.
+	// earlier releases always use. Once the task has ended, `first_retry_ms` is the delay that its
+	// error has asked for.
 	FirstRetryMs  uint32 `protobuf:"varint,11,opt,name=first_retry_ms,json=firstRetryMs,proto3" json:"first_retry_ms,omitempty"`
 	LastRetryMs   uint32 `protobuf:"varint,12,opt,name=last_retry_ms,json=lastRetryMs,proto3" json:"last_retry_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
