@@ -3,6 +3,7 @@ package actors
 import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/results"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // A message is retried until it is applied, which can take longer than the result of an
@@ -16,7 +17,7 @@ import (
 
 // messageName returns the name of a message in the inbox of g.
 func messageName(g *grain, msg *message) string {
-	return results.MessageName(g.kind.kind.Name(), g.key, msg.id()+msg.tick())
+	return kind.MessageName(g.kind.kind.Name(), g.key, msg.id()+msg.tick())
 }
 
 // adopt ties an existing result to the message whose handler has repeated the write. The result may

@@ -219,8 +219,13 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 		e.useEntries(nil)
 		s.collections.apply(g, tx)
 	}
-	if g.is(mayHaveLocals) {
-		s.locals.touch(g)
+	if g.is(mayHaveLocals | awaited) {
+		if g.is(mayHaveLocals) {
+			s.locals.touch(g)
+		}
+		if g.is(dirty) {
+			s.waits.changed(g)
+		}
 	}
 	if len(e.turn.Sent) > 0 {
 		behind = s.mail.send(g, e.turn)
@@ -258,8 +263,8 @@ func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects
 	if len(e.turn.Sent) > 0 {
 		into.Info = e.turn.Info.Inherited().Append(nil)
 	}
-	// Wake-ups need not wait for the decision, because a woken call checks the state again. A kind whose
-	// calls wait is never held, so that call runs after the deciding turn.
+	// Wake-ups need not wait for the decision, because a woken call checks the state again. Only locks
+	// wake calls by name. They are never held, so that call runs after the deciding turn.
 	s.waits.wakeUp(g, e.woken)
 	return nil
 }

@@ -19,6 +19,9 @@ const featureSubscriptions = "subscriptions"
 // Earlier releases can read them, but walk all of them in each turn, and count them as a backlog.
 const featureManyReminders = "many-reminders"
 
+// featureRequesters covers the messages of a hold that have their own user, metadata and trace context.
+const featureRequesters = "requesters"
+
 // featureVersions covers the stored requests and replies that have a tag; see kind.AppendVersion.
 const featureVersions = "request-versions"
 
@@ -45,6 +48,7 @@ const featureTransactions = "transactions"
 // rejects nodes that lack it.
 func Features() []string {
 	return []string{
+		featureRequesters,
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
 		featurePurges, featureTransactions,
 	}

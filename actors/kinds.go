@@ -37,6 +37,9 @@ func newKindInfo(k Kind) kindInfo {
 	info.restricter, _ = k.(kind.Restricter)
 	info.indexer, _ = k.(kind.Indexer)
 	_, info.parks = state.(Canceler)
+	if waiter, ok := k.(kind.Waiter); ok {
+		info.parks = len(waiter.Waiting()) > 0
+	}
 	_, info.userCode = state.(kind.Detacher)
 	if keeper, ok := k.(kind.Keeper); ok {
 		info.keeps = len(keeper.Collections()) > 0

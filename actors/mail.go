@@ -141,7 +141,11 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 	ib, inherited := g.extra.inbox, inheritedInfo(t)
 	for i := range t.Sent {
 		sent := &t.Sent[i]
-		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, inherited) {
+		info := inherited
+		if sent.Info != nil {
+			info, _ = callinfo.DecodeExtended(sent.Info) // the kind has validated it
+		}
+		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, info) {
 			continue
 		}
 		if sent.Cancel || sent.Name != "" {
@@ -159,8 +163,8 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		}
 		msg := s.rt.pools.messages.get()
 		msg.value = sent.Value
-		if inherited != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
-			msg.info = inherited
+		if info != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
+			msg.info = info
 		}
 		msg.Kind = sent.Kind
 		msg.Key = sent.Key

@@ -3,8 +3,9 @@ package actors
 import (
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/actors/internal/troubles"
 )
 
 // Messages are interleaved with calls and commits. A shard works in cycles, and each cycle handles
@@ -26,9 +27,6 @@ const (
 	// messages.
 	runawayBurst = 256
 	runawayRest  = time.Millisecond
-	// runawayReported is how long a runaway is reported after it was last seen. The same duration
-	// is the minimum time between two warnings about runaways from one shard.
-	runawayReported = time.Minute
 	// Settle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
 	endlessChain = 100
 )
@@ -50,25 +48,13 @@ type mailPace struct {
 // chain returns the length of the chain that the running turn continues.
 func (ml *mail) chain() uint32 { return ml.pace.chain }
 
-// runaways records the last runaway of a shard. The struct outlives activations, because a runaway
-// is reported for a minute after it was last seen.
-type runaways struct {
-	last   atomic.Pointer[Runaway] // any goroutine may read it
-	logged time.Time
-}
-
 // Runaway is a grain whose messages keep causing further messages without a delay.
-type Runaway struct {
-	Kind, Key, Method string
-	seen              time.Time
-}
+type Runaway = troubles.Runaway
 
 // Runaways returns the runaways of the last minute, at most one for each shard.
 func (r *Runtime) Runaways() (found []Runaway) {
 	for _, s := range r.shards {
-		if one := s.runaways.last.Load(); one != nil && time.Since(one.seen) < runawayReported {
-			found = append(found, *one)
-		}
+		found = s.runaways.AppendRecent(found)
 	}
 	return found
 }
@@ -131,10 +117,8 @@ func (ml *mail) isRunaway(msg *message) bool {
 // endless, reportRunaway also fails the waiting calls of Settle.
 func (ml *mail) reportRunaway(g *grain, msg *message) {
 	s := ml.shard
-	p, name, now := &s.runaways, g.kind.kind.Name(), time.Now()
-	p.last.Store(&Runaway{name, g.key, msg.GetMethod(), now})
-	if now.Sub(p.logged) >= runawayReported {
-		p.logged = now
+	name := g.kind.kind.Name()
+	if s.runaways.Note(Runaway{Kind: name, Key: g.key, Method: msg.GetMethod()}) {
 		s.rt.log.Warn("runaway chain of messages: each one sends the next without a delay; check the period of the grain's reminder",
 			slog.String("kind", name), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.Any("messages", msg.chain))
 	}

@@ -40,12 +40,6 @@ func (msg *message) queued() bool { return msg.GetTask().GetTicket() != 0 }
 // handler returns the name under which the kind has declared the message's method or task.
 func (msg *message) handler() string { return record.Handler(&msg.MessageRecord) }
 
-// homeStore returns the ID of the store in which a task was started.
-func (msg *message) homeStore() (id [16]byte) {
-	copy(id[:], msg.GetTask().GetStoreId())
-	return id
-}
-
 // replyBytes returns the part of the message's size that is the reply of a task.
 func (msg *message) replyBytes() int { return len(msg.GetTask().GetReply()) }
 
@@ -194,10 +188,7 @@ func (ml *mail) taskRetryDelay(msg *message, e *failure.Error) int64 {
 func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error) {
 	s, ib, result := ml.shard, g.inbox(), msg.forward()
 	s.counts.tasksEnded.Add(1)
-	result.Task = &storev1.TaskRecord{Attempt: msg.GetTask().GetAttempt(), Ended: true, Reply: reply, StoreId: msg.GetTask().GetStoreId()}
-	if err != nil {
-		result.Task.Error = storedRefusal(record.KeptRefusal(err))
-	}
+	result.Task = record.EndedTask(msg.GetTask(), reply, err)
 	result.DueAtMs = s.now()
 	result.NextAtMs = s.now()
 	result.chain = 0
@@ -209,13 +200,8 @@ func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error
 
 // taskResult returns the result that the message holds, or nil if the message is not a task.
 func (msg *message) taskResult() *kind.TaskResult {
-	state := msg.GetTask()
-	if state == nil {
+	if msg.GetTask() == nil {
 		return nil
 	}
-	result := &kind.TaskResult{Name: msg.GetName(), Identity: msg.identity(), Cluster: msg.homeStore(), Reply: state.GetReply()}
-	if state.GetError() != nil {
-		result.Err = record.RefusalOf(state.GetError())
-	}
-	return result
+	return record.TaskResult(&msg.MessageRecord, msg.identity())
 }

@@ -349,9 +349,7 @@ func (ml *mail) sendBack(msg *message, why *failure.Error) {
 	ml.route(msg, nil)
 }
 
-func storedRefusal(why *failure.Error) *storev1.Refusal {
-	return &storev1.Refusal{Reason: why.Reason.String(), Message: why.Message, Name: string(why.Refusal()), Details: why.Details()}
-}
+func storedRefusal(why *failure.Error) *storev1.Refusal { return record.StoredRefusal(why) }
 
 func (ml *mail) refusalKept(g *grain, msg *message) {
 	s := ml.shard

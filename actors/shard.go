@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"context"
 	"sync/atomic"
 
 	pactor "github.com/asynkron/protoactor-go/actor"
@@ -8,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/timers"
+	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -52,7 +54,7 @@ type shard struct {
 type lasting struct {
 	numbers  numbers
 	backlog  timers.Place
-	runaways runaways
+	runaways troubles.Runaways // they are reported for a minute after they were last seen
 	watchdog watchdog
 	screen   screen
 	settlers settlers
@@ -97,6 +99,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.mail.fanout,
 		KindName: rt.catalog.CurrentName,
 		Wake:     s.effects.wake,
+		Lifetime: func() context.Context { return rt.life.ctx },
 	})
 	s.effects.turn = &s.turnArg
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}

@@ -69,12 +69,16 @@ func (sl *settlers) settle() {
 		s.activation.post(s.tasks.sweep) // as an event, so that another batch starts the work that the sweep finds
 		return
 	}
+	if s.clock.reached(s.waits.nextDue()) {
+		s.activation.post(s.waits.endOverdue)
+		return
+	}
 	next := s.timers.Next()
 	if next != 0 && next <= s.now() {
 		s.timers.Sweep()
 		return
 	}
-	next = host.Earlier(next, s.tasks.nextDue())
+	next = host.Earlier(host.Earlier(next, s.tasks.nextDue()), s.waits.nextDue())
 	wait := time.Duration(0)
 	if next != 0 {
 		wait = time.Duration(next-s.now()) * time.Millisecond

@@ -50,7 +50,7 @@ type tasks struct {
 	next    atomic.Int64
 	awaited atomic.Bool
 	// Runtime.HoldTasks sets the grace period, and reads the count, which is the length of the map attempts.
-	grace atomic.Pointer[gracePeriod]
+	grace slots.Grace
 	count atomic.Int32
 }
 
@@ -262,7 +262,7 @@ func (r *Runtime) stopsTasks() bool {
 // mayStart reports whether an attempt may start now.
 func (ts *tasks) mayStart() bool {
 	s := ts.shard
-	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !ts.inGrace()
+	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !ts.grace.Active()
 }
 
 // sweepAt schedules tasks.sweep for the given time.
@@ -278,7 +278,7 @@ func (ts *tasks) nextDue() int64 { return ts.next.Load() }
 // due reports whether the sweeper must post tasks.sweep. Any goroutine may call it.
 func (ts *tasks) due() bool {
 	next := ts.next.Load()
-	return ts.graceLapsed() || (next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false)))
+	return ts.grace.Lapsed() || (next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false)))
 }
 
 // sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore

@@ -161,7 +161,7 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	run.Kind = s.rt.catalog.CurrentName(msg.GetKind())
 	run.Request = msg.GetRequest()
 	run.Attempt = msg.GetTask().GetAttempt()
-	run.Cluster = msg.homeStore()
+	run.Cluster = record.HomeStore(msg.GetTask())
 	run.Log = s.rt.log
 	run.Invoker = s.rt.cfg.Invoker
 	ts.note(taskStep{a, g, stepClaim})

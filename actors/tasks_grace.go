@@ -14,17 +14,9 @@ import (
 
 const (
 	defaultTaskGrace = 20 * time.Second
-	// graceLapse is how long a grace period outlasts its deadline, or the latest call of HoldTasks.
-	graceLapse = 3 * time.Second
 	// finishPoll is how often FinishTasks looks at the shards.
 	finishPoll = 10 * time.Millisecond
 )
-
-// gracePeriod is the time that running attempts get, during which a shard starts no others. It is immutable.
-type gracePeriod struct {
-	deadline time.Time // when the time for the running attempts is over
-	renewed  time.Time // the latest call of HoldTasks
-}
 
 // HoldTasks keeps a shard from starting attempts, and reports whether the shard may be given up: either
 // the results of its attempts are durable, or the time for them is over. HoldTasks does not block. The
@@ -34,34 +26,9 @@ func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
 	if !r.kinds.hasTasks() || r.cfg.TaskGrace < 0 {
 		return true
 	}
-	ts, now := &r.shards[shard].published.Load().tasks, time.Now()
-	period := &gracePeriod{deadline: now.Add(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace)), renewed: now}
-	if deadline := r.life.tasksEnd.Load(); deadline != nil {
-		period.deadline = *deadline
-	} else if last := ts.grace.Load(); last != nil {
-		period.deadline = last.deadline
-	}
-	ts.grace.Store(period) // before the count is read; see tasks.enqueue
-	return ts.count.Load() == 0 || !now.Before(period.deadline)
-}
-
-// inGrace reports whether a grace period is in effect.
-func (ts *tasks) inGrace() bool {
-	period := ts.grace.Load()
-	return period != nil && time.Since(period.deadline) < graceLapse
-}
-
-// graceLapsed reports whether a grace period has ended, so that waiting tasks may start. Only the sweeper
-// calls it.
-func (ts *tasks) graceLapsed() bool {
-	period := ts.grace.Load()
-	if period == nil {
-		return false
-	}
-	if time.Since(period.renewed) >= graceLapse {
-		ts.grace.CompareAndSwap(period, nil)
-	}
-	return !ts.inGrace()
+	ts := &r.shards[shard].published.Load().tasks
+	over := ts.grace.Renew(cmp.Or(r.cfg.TaskGrace, defaultTaskGrace), r.life.tasksEnd.Load())
+	return ts.count.Load() == 0 || over // the count is read last; see tasks.enqueue
 }
 
 // EndTasksBy announces that the node is stopping, and sets the time until which [Runtime.HoldTasks]

@@ -83,7 +83,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	}
 	a := ts.newAttempt(line, kindIndex, g.key, msg.GetTask().GetTicket())
 	switch {
-	case ts.inGrace(): // HoldTasks may have just counted the attempts without this one
+	case ts.grace.Active(): // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
 	case msg.GetTask().GetCrashes() > 0: // a suspect needs a call that can wait
 		ts.queueTurn(a)

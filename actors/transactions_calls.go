@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
@@ -61,7 +62,7 @@ func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
 	if hasher := t[st.KindIndex].hasher; hasher != nil && st.Call != nil {
 		return hasher.Hash(st.Command)
 	}
-	return hashRequest(string(proto.MessageName(st.Command)), st.Command)
+	return record.HashRequest(string(proto.MessageName(st.Command)), st.Command)
 }
 
 // replayCalls converts the results of the calls in a stored reply to the versions and encodings of a retry.

@@ -30,7 +30,7 @@ func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
 	}
 	o.turn = s.turnArg.Detached()
 	o.turn.Enter(g.key)
-	o.turn.Info = c.info
+	o.turn.Info, o.turn.MayWait = c.info, false
 	return o
 }
 

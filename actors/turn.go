@@ -46,9 +46,7 @@ func (s *shard) turn(g *grain, c *call) {
 		if c.finished {
 			s.waits.leaveSlow(c.slow)
 		}
-		if last && err != nil {
-			s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
-		}
+		s.waits.ended(g, c, last && err != nil)
 		changed, err = s.keepResult(g, c, changed, err)
 		if c.client != nil {
 			flags = c.client.flags
@@ -118,7 +116,7 @@ func unencodedReply(cause error) error {
 func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, resumed bool) bool {
 	switch waits := err.(type) {
 	case *Parked:
-		s.waits.parkedTurn(g, c, waits.Waiter, before, changed, resumed)
+		s.waits.parkedTurn(g, c, waits, before, changed, resumed)
 	case kind.Slow:
 		s.waits.beginSlow(g, c, waits, openedMessage{})
 	default:

@@ -91,6 +91,8 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 // finished, introduce passes that handler too.
 func (s *shard) introduce(c *call) {
 	s.turnArg.Identity = c.identify()
+	s.turnArg.MayWait = c.work == nil && c.steps == nil
+	s.turnArg.WaitingSince = c.parking.since
 	s.turnArg.Ended = nil
 	if c.finished {
 		s.turnArg.Ended = c.slow.handler

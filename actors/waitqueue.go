@@ -84,6 +84,14 @@ func (q *waitQueue) remove(c *call) {
 	q.count.add(-1)
 }
 
+// moveToFront makes a call of the queue its first.
+func (q *waitQueue) moveToFront(c *call) {
+	var front callList
+	q.calls.remove(c)
+	front.push(c)
+	q.calls.prepend(&front)
+}
+
 // take empties the queue and returns its calls, which are no longer counted.
 func (q *waitQueue) take() callList {
 	if q.calls.n > 0 {

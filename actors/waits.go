@@ -36,9 +36,11 @@ func (*waits) runsSlowHandler(g *grain) bool { return g.is(busy) && !g.extra.slo
 // anySlow reports whether a slow handler is running. Any goroutine may call it.
 func (wt *waits) anySlow() bool { return wt.slow.n.Load() > 0 }
 
-// overdue reports whether a parked call's deadline has passed. The argument is the current time,
-// measured since clockOrigin. Any goroutine may call overdue.
+// overdue reports whether a parked call's deadline has passed, or its patience has ended. The argument is
+// the current time, measured since clockOrigin. Any goroutine may call overdue.
 func (wt *waits) overdue(now int64) bool {
-	next := wt.parked.next.Load()
-	return next != 0 && next <= now
+	return wt.parked.byDeadline.Passed(now) || wt.shard.clock.reached(wt.nextDue())
 }
+
+// nextDue returns the time at which the patience of a call ends, by the shard's clock, or 0.
+func (wt *waits) nextDue() int64 { return wt.parked.byPatience.Next() }

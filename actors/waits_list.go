@@ -67,6 +67,9 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 	s := wt.shard
 	var waits []*quernv1.KeyWaits
 	for _, g := range wt.awaitedGrains() {
+		if g.kind.detaches { // its calls are idle, and do not compete for the grain
+			continue
+		}
 		first, remaining := s.now(), comparedWaits
 		for _, w := range g.extra.waiters {
 			if c := w.calls.first(); c != nil {

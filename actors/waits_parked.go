@@ -2,7 +2,6 @@ package actors
 
 import (
 	"cmp"
-	"container/heap"
 	"log/slog"
 	"runtime/debug"
 	"slices"
@@ -11,7 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/deadlines"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/op"
 )
 
 // parkedCalls tracks a shard's parked calls. A call is parked while it waits for a wake-up, for
@@ -20,11 +21,9 @@ type parkedCalls struct {
 	n   int
 	seq uint64 // the sequence number of the call that was parked last
 	// byDeadline holds the calls whose deadlines the shard must enforce, because no goroutine is
-	// blocked waiting for those calls.
-	byDeadline deadlines
-	// next is the earliest of these deadlines (see moment), or 0 if there is no deadline. The
-	// sweeper reads this field.
-	next atomic.Int64
+	// blocked waiting for those calls; see moment. byPatience holds the calls that wait for a change, by
+	// the time on the shard's clock at which they run in any case.
+	byDeadline, byPatience deadlines.Set[*call]
 	// grains lists the grains at which calls are parked, and may include grains that no longer have
 	// a parked call. The field "listed" is the length of that list.
 	grains []*grain
@@ -41,13 +40,15 @@ type waiters struct {
 
 // parking is a parked call's entry in its group. The entry is stored inside the call.
 type parking struct {
-	call       *call
-	grain      *grain
-	group      *waiters // nil unless the call is parked
-	activation *activation
-	seq        uint64
-	since      int64 // when the call was first parked, by the shard's clock
-	heapIndex  int   // index in byDeadline, or -1
+	call               *call
+	grain              *grain
+	group              *waiters // nil unless the call is parked
+	activation         *activation
+	seq                uint64
+	since              int64  // when the call was first parked, by the shard's clock
+	line               string // the name of the group
+	woken              bool
+	deadline, patience deadlines.Entry[*call]
 }
 
 // parked reports whether the call is between the turn that parked it and its next turn.
@@ -98,8 +99,12 @@ func (wt *waits) mayPark(g *grain, c *call, command proto.Message, err error) bo
 var errWaitTimeout = failure.New(failure.DeadlineExceeded, "deadline exceeded while the operation was waiting; its request was withdrawn")
 
 // parkedTurn parks a call whose handler asked to wait.
-func (wt *waits) parkedTurn(g *grain, c *call, name string, before int, changed, resumed bool) {
+func (wt *waits) parkedTurn(g *grain, c *call, wait *Parked, before int, changed, resumed bool) {
 	s := wt.shard
+	if wait.For != 0 {
+		wt.awaitChange(g, c, wait)
+		return
+	}
 	if refused := wt.parkRefusal(resumed); refused != nil {
 		s.effects.undo(g)
 		c.complete(refused)
@@ -107,7 +112,7 @@ func (wt *waits) parkedTurn(g *grain, c *call, name string, before int, changed,
 	}
 	c.wrote = true
 	s.effects.apply(s, g, changed, before)
-	wt.park(g, c, name)
+	wt.park(g, c, wait.Waiter)
 }
 
 func (wt *waits) parkRefusal(resumed bool) error {
@@ -129,7 +134,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	w := g.extras().group(name)
 	wt.parked.seq++
 	p := &c.parking
-	*p = parking{call: c, grain: g, group: w, activation: s.activation, seq: wt.parked.seq, since: cmp.Or(p.since, s.now()), heapIndex: -1}
+	*p = parking{call: c, grain: g, group: w, activation: s.activation, seq: wt.parked.seq, since: cmp.Or(p.since, s.now()), line: name}
 	wt.parked.note(g)
 	if c.client != nil {
 		c.client.extras().pins++ // keep the session resident
@@ -141,8 +146,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 		c.ticket.parked = c
 	}
 	if c.done != nil && c.deadline != 0 {
-		heap.Push(&wt.parked.byDeadline, p)
-		wt.publishDeadline()
+		wt.parked.byDeadline.Add(&p.deadline, c, c.deadline)
 	}
 }
 
@@ -175,10 +179,8 @@ func (wt *waits) unpark(c *call) {
 		g.extra.pins--
 		g.tidy()
 	}
-	if p.heapIndex >= 0 {
-		heap.Remove(&wt.parked.byDeadline, p.heapIndex)
-		wt.publishDeadline()
-	}
+	wt.parked.byDeadline.Remove(&p.deadline)
+	wt.parked.byPatience.Remove(&p.patience)
 }
 
 // leaveGroup removes an unparked call from its group's count, and reports whether the call was the
@@ -207,13 +209,18 @@ func (wt *waits) wakeUp(g *grain, names []string) {
 	for _, name := range names {
 		w := g.extra.waiters[name]
 		for w != nil && w.calls.len() > 0 {
-			c := w.calls.first()
-			wt.unpark(c)
-			c.grain = g
-			g.extra.pins++
-			wt.shard.box.ready.push(c)
+			wt.wake(w.calls.first())
 		}
 	}
+}
+
+// wake gives a parked call another turn.
+func (wt *waits) wake(c *call) {
+	wt.unpark(c)
+	c.parking.woken = true
+	c.grain = c.parking.grain
+	c.grain.extra.pins++
+	wt.shard.box.ready.push(c)
 }
 
 // resumeWaiter begins the next turn of a call that was parked. It has three results:
@@ -229,7 +236,7 @@ func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	resumed = p.activation == s.activation && p.grain == g
 	var err *failure.Error
 	switch {
-	case c.givenUp():
+	case c.givenUp(), g.kind.detaches && op.Gone(c.done):
 		err = errGivenUp
 	case c.done != nil && s.deadlinePassed(c):
 		err = errWaitTimeout
@@ -269,6 +276,16 @@ func (wt *waits) abandonWait(c *call) {
 	if last := c.leaveGroup(); last && p.activation == wt.shard.activation && p.grain.flags&(dropped|loading) == 0 {
 		wt.cancel(p.grain, c)
 	}
+	c.passOn()
+}
+
+// ended follows the last run of a call's handler. If the call has failed, and no other call waits under the same
+// name, its entry must be removed from the state.
+func (wt *waits) ended(g *grain, c *call, removes bool) {
+	if removes {
+		wt.cancel(g, c)
+	}
+	c.passOn()
 }
 
 // cancel runs the turn that removes whatever a call has added to the state.
@@ -317,10 +334,7 @@ func (wt *waits) failWaiters(g *grain, err error) {
 // failParked fails all parked calls with err. The calls' entries stay in the grains' states, so
 // that a client that retries finds its entry again.
 func (wt *waits) failParked(err error) {
-	if wt.parked.n == 0 {
-		return
-	}
-	for g := range wt.shard.residents.all {
+	for _, g := range wt.awaitedGrains() {
 		wt.failWaiters(g, err)
 	}
 }
@@ -330,13 +344,7 @@ func (wt *waits) failParked(err error) {
 func (wt *waits) deferParked() {
 	s := wt.shard
 	var calls []*call
-	for g := range s.residents.all {
-		if wt.parked.n == 0 {
-			break
-		}
-		if g.extra == nil {
-			continue
-		}
+	for _, g := range wt.awaitedGrains() {
 		for _, w := range g.extra.waiters {
 			for w.calls.len() > 0 {
 				c := w.calls.first()
@@ -353,53 +361,12 @@ func (wt *waits) deferParked() {
 	}
 }
 
-// endOverdue ends the parked calls whose deadline has passed.
+// endOverdue ends the parked calls whose deadline has passed, and wakes those whose patience has ended.
 func (wt *waits) endOverdue() {
-	now := int64(time.Since(clockOrigin))
-	for len(wt.parked.byDeadline) > 0 && wt.parked.byDeadline[0].call.deadline <= now {
-		wt.endParked(wt.parked.byDeadline[0].call, errWaitTimeout)
+	for c := range wt.parked.byDeadline.Due(int64(time.Since(clockOrigin))) {
+		wt.endParked(c, errWaitTimeout)
 	}
-	wt.publishDeadline()
-}
-
-// publishDeadline tells the sweeper the earliest deadline.
-func (wt *waits) publishDeadline() {
-	next := int64(0)
-	if len(wt.parked.byDeadline) > 0 {
-		next = wt.parked.byDeadline[0].call.deadline
+	for c := range wt.parked.byPatience.Due(wt.shard.clock.seen()) {
+		wt.wake(c)
 	}
-	publishCount(&wt.parked.next, next)
-}
-
-// deadlines is a heap of parked calls, ordered by deadline.
-type deadlines []*parking
-
-// Len implements heap.Interface.
-func (h *deadlines) Len() int { return len(*h) }
-
-// Less implements heap.Interface.
-func (h *deadlines) Less(i, j int) bool { return (*h)[i].call.deadline < (*h)[j].call.deadline }
-
-// Swap implements heap.Interface.
-func (h *deadlines) Swap(i, j int) {
-	a, b := (*h)[j], (*h)[i]
-	(*h)[i], (*h)[j] = a, b
-	a.heapIndex, b.heapIndex = i, j
-}
-
-// Push implements heap.Interface.
-func (h *deadlines) Push(x any) {
-	p, _ := x.(*parking)
-	p.heapIndex = len(*h)
-	*h = append(*h, p)
-}
-
-// Pop implements heap.Interface.
-func (h *deadlines) Pop() any {
-	last := len(*h) - 1
-	p := (*h)[last]
-	(*h)[last] = nil
-	p.heapIndex = -1
-	*h = (*h)[:last]
-	return p
 }

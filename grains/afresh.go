@@ -17,7 +17,7 @@ import (
 // its refusal. A write through the invoker runs each time that it is made, unless it has its own idempotency
 // key. It does not count in the order of the other writes.
 func (t *TaskTurn) Afresh() handles.Invoker {
-	return afresh{calls: &t.innerCalls, to: t.attempt.Invoker, from: t, run: fmt.Sprint(t.ID(), ".", t.Attempt())}
+	return afresh{calls: &t.innerCalls, to: t.attempt.Invoker, from: t, run: fmt.Sprint(t.ownID(), ".", t.Attempt())}
 }
 
 // Afresh is like [TaskTurn.Afresh], for the writes that each run of the handler must make again.

@@ -16,6 +16,9 @@ func (m *machine) Bind(request proto.Message) kind.Bound {
 	if h == nil || h.slow != nil {
 		return nil
 	}
+	if h.waits {
+		return unbatched{}
+	}
 	if as, err := h.request.form(q.GetEncoding()); err != nil || as != h.request.own() {
 		return nil
 	}

@@ -178,6 +178,17 @@ func (c *coder) append(b []byte, at unsafe.Pointer, as encoding) ([]byte, error)
 	return codec.Append(b, c.asMessage(at))
 }
 
+// appendChecked is like append for the type's own encoding. It makes sure that the value can be decoded again,
+// which encoding does not check for the output of a marshaler.
+func (c *coder) appendChecked(b []byte, at unsafe.Pointer) ([]byte, error) {
+	if !c.message && c.plan.Flat() == nil {
+		if _, err := c.plan.Check(at); err != nil {
+			return b, describeInvalid(err)
+		}
+	}
+	return c.append(b, at, c.own())
+}
+
 // decode decodes b into a new value, and returns the value's address.
 func (c *coder) decode(b []byte, as encoding, strict bool) (unsafe.Pointer, error) {
 	at := c.empty()
@@ -206,8 +217,27 @@ func (c *coder) decodeJSON(b []byte, at unsafe.Pointer, strict bool) (err error)
 	} else {
 		_, err = c.plan.DecodeJSON(b, at, strict)
 	}
-	if err != nil || !strict || !bytes.Contains(b, []byte("null")) {
+	if err != nil || !strict {
 		return err
+	}
+	return c.refuseNullNumbers(b)
+}
+
+// decodeLeniently is like decode, for JSON that a person may have written; see method.decodeAgain.
+func (c *coder) decodeLeniently(b []byte, strict bool) (unsafe.Pointer, error) {
+	if c.message {
+		return c.decode(b, asJSON, strict)
+	}
+	at := c.empty()
+	if err := c.plan.DecodeRequest(b, at, strict); err != nil || !strict {
+		return at, err
+	}
+	return at, c.refuseNullNumbers(b)
+}
+
+func (c *coder) refuseNullNumbers(b []byte) error {
+	if !bytes.Contains(b, []byte("null")) {
+		return nil
 	}
 	if gap := c.findGap(b, nil, plan.Gap.IsNullNumber); gap != nil {
 		return errors.New(gap.Describe("the JSON"))

@@ -194,19 +194,24 @@ func (m *method) invalidRequest(err error) error {
 }
 
 // decodeAgain handles a request whose decoding has failed with the given error. It accepts JSON
-// integers that are written as 3.0 or 1e3, and explains a request that is not JSON at all.
+// integers that are written as 3.0 or 1e3, and durations such as "30s". It explains a request that is not
+// JSON at all.
 func (m *method) decodeAgain(q *command, as encoding, failed error) (in unsafe.Pointer, err error) {
 	if as != asJSON {
 		return nil, m.invalidRequest(failed)
 	}
 	if !json.Valid(q.GetRequest()) {
 		failed = fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, failed)
-	} else if plain, changed := jsonvalue.Integers(q.GetRequest()); changed {
-		if in, failed = m.request.decode(plain, asJSON, q.GetStrict()); failed == nil {
-			return in, nil
-		}
+		return nil, m.invalidRequest(failed)
 	}
-	return nil, m.invalidRequest(failed)
+	text := q.GetRequest()
+	if plain, changed := jsonvalue.Integers(text); changed {
+		text = plain
+	}
+	if in, err = m.request.decodeLeniently(text, q.GetStrict()); err != nil {
+		return nil, m.invalidRequest(err)
+	}
+	return in, nil
 }
 
 // describe returns a command's request as JSON.

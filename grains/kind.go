@@ -26,11 +26,13 @@ type Kind struct {
 	tracked       bool
 	publicQueries bool
 	history       *history
+	audits        []audit
+	invalid       []error
 	build         func(k *Kind, program []*Kind) (kind.Kind, error)
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
-// [OnWrite], [OnRead], [OnRefusal], [OnTask], [OnIndex] and [Upgrade].
+// [OnWrite], [OnRead], [OnRefusal], [OnAnyRefusal], [OnTask], [Resumable], [OnIndex], [Stores] and [Upgrade].
 type Part[S any] struct {
 	_    [0]func(*S) // prevents comparison, so that fields can be added later; see also erase.go
 	part part
@@ -38,13 +40,15 @@ type Part[S any] struct {
 
 // part is a Part with its state type erased.
 type part struct {
-	handler  *handler
-	refusal  *refusal
-	task     *boundTask
-	index    *boundIndex
-	upgrade  *stateUpgrade
-	site     string
-	internal bool
+	handler    *handler
+	refusal    *refusal
+	task       *boundTask
+	index      *boundIndex
+	upgrade    *stateUpgrade
+	resumption *resumption
+	value      *storedValue
+	site       string
+	internal   bool
 	// keepsIndexes is set by Part.KeepsIndexes.
 	keepsIndexes bool
 }
@@ -73,6 +77,15 @@ func newKind(name Name, site string, state stateType, parts []part) *Kind {
 func (k *Kind) StoredAs(old Name) *Kind {
 	k.stored = old
 	k.history.declare(old)
+	return k
+}
+
+// Invalid makes quern.Open fail with err, unless it is nil. A library can thus report a mistake in its arguments
+// like one in the declaration. Invalid returns k.
+func (k *Kind) Invalid(err error) *Kind {
+	if err != nil {
+		k.invalid = append(k.invalid, err)
+	}
 	return k
 }
 
@@ -142,6 +155,7 @@ type machine struct {
 	tasks         []*boundTask
 	collections   []*collection
 	indexes       []*boundIndex
+	values        []*storedValue
 	tracked       bool // see Kind.TrackChanges
 	publicQueries bool
 	declared      []kind.Index // the result of Indexes
@@ -151,6 +165,9 @@ type machine struct {
 	form          stateForm
 	shared        sharedState // used by states that have not had a turn yet
 	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
+	// tested and strict are the results of Turn.Testing.
+	tested, strict bool
+	audits         []audit
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
 }
@@ -158,9 +175,13 @@ type machine struct {
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
 	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, tracked: k.tracked, publicQueries: k.publicQueries, program: slices.Clone(program), form: newStateForm(of)}
 	m.states = newVersions(m.form.newCoder(), stateTerms)
+	m.audits = k.audits
 	var wrong []error
 	report := func(site, format string, args ...any) {
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
+	}
+	for _, err := range k.invalid {
+		report(k.site, "%s: %v", k.name, err)
 	}
 	for _, name := range slices.Compact([]Name{k.name, k.stored}) {
 		if problem := name.problem(); problem != "" {
@@ -186,8 +207,15 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 			m.addIndex(p.index, p.site, report)
 		case p.upgrade != nil:
 			m.addUpgrade(*p.upgrade, p.site, report)
-		default:
+		case p.value != nil:
+			m.addValue(p.value, p.site, report)
+		case p.resumption == nil:
 			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask, OnIndex or Upgrade", k.name)
+		}
+	}
+	for _, p := range parts {
+		if p.resumption != nil {
+			m.addResumption(p.resumption, p.site, report)
 		}
 	}
 	for _, c := range k.kept {
@@ -214,6 +242,11 @@ func (m *machine) addHandler(p part, report func(site, format string, args ...an
 		report(p.site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}
 	m.checkHandler(h, p.site, report)
+	if h.waits && h.slow != nil {
+		report(p.site, "%s is declared with Waits, but has a slow handler, which cannot call Wait", h)
+	} else if h.waits {
+		h.allowWaits()
+	}
 	m.handlers = append(m.handlers, h)
 }
 

@@ -84,6 +84,7 @@ type method struct {
 	kind  Name
 	name  string
 	write bool
+	waits bool   // see WriteMethod.Waits
 	site  string // file and line of the declaration
 
 	request, reply    *coder   // nil for a built-in method

@@ -27,7 +27,7 @@ const (
 // sender to the same recipient. The method's reply is discarded.
 //
 // If the recipient refuses the message, the sender's [OnRefusal] handler runs. If the sender has
-// no such handler, the message is retained and "quern grain show" lists it. The message is also
+// no such handler, nor one of [OnAnyRefusal], the message is retained and "quern grain show" lists it. The message is also
 // retained and listed if the recipient's handler keeps failing.
 //
 // The turn fails if the message cannot be sent, for example because the key is invalid, or because the
@@ -71,7 +71,7 @@ func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value
 	if err := m.pack(message, in, value); err != nil {
 		return err
 	}
-	e.bytes += len(message.Request) + message.Size
+	e.bytes += len(message.Request) + message.Size + len(message.Info)
 	if e.bytes > MaxSentBytes {
 		return errors.New("the turn would send more than 1 MiB")
 	}
@@ -206,9 +206,14 @@ func (r *refusal) run(s *state, t *Turn, q *command, back *kind.Returned) error 
 	if err != nil {
 		return err
 	}
+	return r.call(s, t, q, back, in)
+}
+
+// call is like run, for a request that has been decoded.
+func (r *refusal) call(s *state, t *Turn, q *command, back *kind.Returned, in unsafe.Pointer) error {
 	id := back.Identity.ID(t.turn.Cluster(), q.GetKind(), back.To)
 	t.begin()
-	err = r.code(s, t, Refused[unsafe.Pointer]{To: back.To, ID: id, Name: back.Name, In: in, Why: back.Why})
+	err := r.code(s, t, Refused[unsafe.Pointer]{To: back.To, ID: id, Name: back.Name, In: in, Why: back.Why})
 	t.end()
 	if isNil(err) {
 		return nil

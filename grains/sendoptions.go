@@ -12,7 +12,7 @@ import (
 )
 
 // SendOption is an option for [WriteMethod.Send] or [Task.Start]. Create one with [After], [At],
-// [Named], [Every], [Cron], [Timeout], [Attempts] or [Backoff].
+// [Named], [Every], [Cron], [Timeout], [Attempts], [Backoff] or [OnBehalfOf].
 type SendOption struct {
 	_        [0]func() // prevents comparison, so that fields can be added later
 	is       option
@@ -22,6 +22,8 @@ type SendOption struct {
 	at       time.Time
 	zone     *time.Location
 	number   int
+
+	requester *Requester
 }
 
 // option identifies the function that created a SendOption.
@@ -35,6 +37,7 @@ const (
 	optionTimeout
 	optionAttempts
 	optionBackoff
+	optionRequester
 )
 
 // After delays a message by d. A grain can use After to set a reminder for itself:
@@ -128,6 +131,8 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			err = o.limitTask(to)
 		case optionBackoff:
 			err = o.setBackoff(to)
+		case optionRequester:
+			to.Info, err = o.requester.encode()
 		}
 		if err != nil {
 			return err

@@ -48,6 +48,9 @@ func (m *machine) places() (all []storagePlace) {
 		add(shape.Task, task.name, &task.requests)
 		add(shape.Result, task.name, &task.replies)
 	}
+	for _, v := range m.values {
+		add(shape.Inner, v.name, new(newVersions(v.of.coder, valueTerms)))
+	}
 	slices.SortFunc(all, func(a, b storagePlace) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
 	return all
 }

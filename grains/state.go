@@ -275,6 +275,8 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return s.purge(t)
 	case method == kind.MethodEdit:
 		return s.edit(t, q)
+	case method == handles.GrainMessages && askedWork(q) != "":
+		return s.listWork(t, q, encodedAnswer(reply))
 	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits,
 		method == kind.MethodHold:
 		return false, kind.ErrMail
@@ -361,6 +363,10 @@ func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err
 		return s.entryRefused(t, q)
 	}
 	r := h.refusalOf(q, t.Returned.Kinds)
+	fallback := slices.IndexFunc(h.refusals, func(r *refusal) bool { return r.method == &anyMethod })
+	if r == nil && fallback >= 0 && !fanout.IsMethod(q.GetMethod()) {
+		return s.returnedAny(t, q, h.refusals[fallback])
+	}
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())
 	}

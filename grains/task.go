@@ -45,8 +45,8 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // failure.Refusal, or when the limit set by [Attempts] is reached. The grain then receives the
 // [Result], exactly once.
 //
-// The options are [Named], [Timeout], [Attempts], [Backoff], and either [After] or [At], which delay
-// the first attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or
+// The options are [Named], [Timeout], [Attempts], [Backoff], [OnBehalfOf], and either [After] or [At], which
+// delay the first attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or
 // sending a message under the same name. Canceling a task ends its context. The grain receives no
 // result from a canceled task.
 //
@@ -95,7 +95,7 @@ type Result[Q, A any] struct {
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
 	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
-	// refusal was too large.
+	// refusal was too large. RetryAfter is the delay for which the last attempt has asked.
 	Err error
 }
 
@@ -123,11 +123,15 @@ func (t *TaskTurn) Key() string { return t.attempt.Key }
 
 // ID returns a string of 26 letters and digits that uniquely identifies the task, across all
 // clusters. Every attempt has the same ID, so you can pass the ID to other systems as an idempotency
-// key. The ID is also the default owner of locks that the task acquires.
+// key. The ID is also the default owner of locks that the task acquires. The tasks for one piece of
+// [Resumable] work share their ID.
 func (t *TaskTurn) ID() string {
-	t.once.Do(func() { t.id = t.run.Identity.ID(t.attempt.Cluster, "", "") })
+	t.once.Do(func() { t.id = t.ownID() })
 	return t.id
 }
+
+// ownID returns an ID that the task shares with no other.
+func (t *TaskTurn) ownID() string { return t.run.Identity.ID(t.attempt.Cluster, "", "") }
 
 // Attempt returns the number of this attempt. The numbers of a task's attempts start at 1 and
 // increase. No number is used twice, not even after a crash, but a crash may cause a number to be
@@ -195,6 +199,10 @@ type boundTask struct {
 
 	attempt func(t *TaskTurn, in unsafe.Pointer) (out unsafe.Pointer, err error)
 	done    func(s *state, t *Turn, r erasedResult) error
+
+	// Each machine has its own copy of the task, in which it sets these fields.
+	stored     string      // the name under which the kind is stored
+	resumption *resumption // nil unless the task is resumable
 }
 
 // deliver decodes the result of the task q, and runs the function that receives the result.
@@ -207,6 +215,9 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 		r.Err = ended.Err
 	}
 	t.begin() // an upgrade is the user's code
+	if work := task.workOf(r.Request); work != "" {
+		r.ID = task.workID(t.key, work)
+	}
 	if r.Err == nil {
 		if r.Reply, err = task.decodeReply(ended.Reply); err != nil {
 			t.end()
@@ -253,6 +264,9 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	}
 	t := &TaskTurn{of: m.kind, attempt: run}
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
+	if err := task.resume(t, in); err != nil {
+		return nil, err
+	}
 	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
 	out, err := task.attempt(t, in)
 	if err != nil {
@@ -298,7 +312,9 @@ func (m *machine) addTask(task *boundTask, site string, report func(site, format
 		report(site, "%s has two tasks named %s, which are declared at %s and %s", m.name, task.name, other.site, task.site)
 	}
 	m.checkHandler(task.handler, site, report)
-	m.tasks = append(m.tasks, task)
+	own := *task
+	own.stored = string(m.stored)
+	m.tasks = append(m.tasks, &own)
 }
 
 // findTask returns the task with the given name, or nil if there is none.

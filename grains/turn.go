@@ -39,6 +39,10 @@ func (v *View) Log() *slog.Logger {
 // never done.
 func (v *View) TraceContext() context.Context { return tracing.Context(v.info) }
 
+// Lifetime returns a context that is done once the node has stopped. Each node always returns the same one.
+// A library can use it to drop what it keeps in memory beside the states.
+func (v *View) Lifetime() context.Context { return v.turn.Lifetime() }
+
 // Turn is passed to a write handler, along with the state and the request. The Turn is valid until
 // the handler returns. Turn is deliberately not a context: the handler must not do I/O or call
 // other grains, because all grains in the same shard have to wait until the handler returns.
@@ -51,7 +55,8 @@ type Turn struct {
 	machine        *machine // the kind that has used the Turn last
 	request, reply room
 
-	slices accessSlices // View.access points here
+	slices   accessSlices // View.access points here
+	patience *patience    // nil unless the running handler may wait
 }
 
 // AnyTurn is a [*Turn] or a [*SlowTurn].
@@ -63,6 +68,7 @@ type AnyTurn interface {
 	TraceContext() context.Context
 	Caller() Caller
 	Meta(key string) string
+	Requester() Requester
 	ID() string
 	Due() time.Time
 	Seq() uint64

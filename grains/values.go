@@ -89,13 +89,7 @@ func (c *collection) encode(b []byte, value unsafe.Pointer, at int64, unknown *p
 	f := c.values
 	b = kind.Entry{Version: f.version, Type: f.hash(), Time: at}.Append(b)
 	start := len(b)
-	if !f.coder.message && f.coder.plan.Flat() == nil { // encoding does not check that a marshaler's output can be read back
-		_, err = f.coder.plan.Check(value)
-		err = describeInvalid(err)
-	}
-	if err == nil {
-		b, err = f.coder.append(b, value, f.coder.own())
-	}
+	b, err = f.coder.appendChecked(b, value)
 	if err != nil {
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot store a value in %s: %v; the change was undone", c, err)
 	}

@@ -98,6 +98,8 @@ type Config struct {
 	// Reads reports whether a method of a user-defined kind is known to be read-only. If Reads is
 	// nil, no method is treated as read-only.
 	Reads func(kind, method string) bool
+	// Waits is like Reads, for a method that may wait for a change of its grain.
+	Waits func(kind, method string) bool
 	// Watches reports whether a name in a request for server-sent events is known to be a read method
 	// of the kind, and not also a feed. Intercept then sees only a watch, without a preceding attempt
 	// to follow. Watches may be nil.

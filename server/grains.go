@@ -29,7 +29,7 @@ func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCo
 // submitCommand runs a grain command through Backend.Submit instead of Invoke, so that the call can
 // return when ctx ends even if the handler never finishes.
 func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
-	e = e.Reading(in)
+	e = e.Reading(in).Waiting(in)
 	s := &submitted{backend: c.cfg.Backend, ended: make(chan struct{})}
 	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}
 	return &s.reply, e.Run(ctx, in, &s.origin, s)
@@ -61,7 +61,12 @@ func (s *submitted) Operation() *handles.Operation { return &s.op }
 func (s *submitted) Run(ctx context.Context) error {
 	s.op.Info = callinfo.From(ctx)
 	deadline, _ := ctx.Deadline()
-	s.backend.Submit(&s.op, deadline, s)
+	var cancel func(final bool)
+	if s.op.Method.Waits {
+		cancel = s.backend.SubmitWait(&s.op, deadline, s)
+	} else {
+		s.backend.Submit(&s.op, deadline, s)
+	}
 	select {
 	case <-s.ended:
 		s.origin = s.op.Origin
@@ -69,6 +74,9 @@ func (s *submitted) Run(ctx context.Context) error {
 		return s.err
 	case <-ctx.Done():
 		s.gone.Store(true)
+		if cancel != nil {
+			cancel(true)
+		}
 		return ctx.Err()
 	}
 }

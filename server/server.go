@@ -70,7 +70,7 @@ func newCore(cfg Config) *core {
 	peers, clustered := cfg.Backend.(Peer)
 	control := &admit.Control{
 		Calls: admit.NewLimiter(cfg.MaxInFlight), Watches: admit.NewWatches(cfg.MaxWatches, cfg.MaxWatchesPerConn, nil),
-		Memory: cfg.Memory, Access: cfg.Access, Reads: cfg.Reads, Intercept: cfg.Intercept, Clustered: clustered,
+		Memory: cfg.Memory, Access: cfg.Access, Reads: cfg.Reads, Waits: cfg.Waits, Intercept: cfg.Intercept, Clustered: clustered,
 		Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
 	}
 	if cfg.TLS != nil {

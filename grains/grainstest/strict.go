@@ -18,6 +18,7 @@ import (
 // or if a message or the result of a task is stuck when the test ends.
 // A task that is being retried is not lost, and is only logged, unless its retries get a replay of a
 // refusal; see [grains.TaskTurn.Afresh]. A reminder is lost if its recipient's kind has not bound its method.
+// The world also runs the checks of [grains.Kind.Audit].
 // Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
@@ -153,12 +154,24 @@ func (w *World) reportStuck() {
 	}
 	if w.strict != nil {
 		w.strict.reportReplayed(w.tb)
+		w.audit(ctx)
 	}
 	for _, m := range stuck {
 		if w.strict != nil && w.strict.isLost(m) {
 			w.tb.Errorf("grainstest: a message is stuck: %v", m)
 		} else {
 			w.tb.Logf("grainstest: a message is stuck: %v", m)
+		}
+	}
+}
+
+// audit runs the checks of the deployed kinds; see [grains.Kind.Audit].
+func (w *World) audit(ctx context.Context) {
+	kinds, _ := grains.Engines(w.node.Load().config.Kinds) // the node has accepted them
+	for _, k := range kinds {
+		e, _ := k.(engine)
+		if err := e.Audit(ctx, w); err != nil {
+			w.tb.Errorf("grainstest: %s: %v", e.API().Name, err)
 		}
 	}
 }

@@ -32,6 +32,9 @@ type engine interface {
 	kind.Tasker
 	kind.Measured
 	kind.Indexer
+	kind.Waiter
+	EnterWorld(strict bool)
+	Audit(ctx context.Context, to handles.Invoker) error
 }
 
 // watched wraps a kind and checks each of its turns.
@@ -50,6 +53,7 @@ func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
+	e.EnterWorld(strict != nil)
 	if strict != nil {
 		for _, name := range append(e.Aliases(), e.Name()) {
 			strict.kinds.Store(name, e)

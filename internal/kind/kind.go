@@ -36,6 +36,12 @@ type Kind interface {
 // Reader is a Kind that can report whether a method is read-only.
 type Reader interface{ Reads(method string) bool }
 
+// Waiter is a Kind whose commands may wait for a change of their grain; see [Parked].
+type Waiter interface {
+	// Waiting returns the names of the methods that may wait.
+	Waiting() []string
+}
+
 // State is the state of one grain. The shard calls the State's methods from one goroutine at a
 // time.
 type State interface {

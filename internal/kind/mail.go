@@ -46,6 +46,8 @@ type Message struct {
 	// time of the first tick.
 	Schedule string
 	Start    Start
+	// Info, unless it is nil, is the encoded callinfo.Info that the message has instead of its turn's.
+	Info []byte
 	// Ran is set by the runtime if the message takes effect later than its handler ran.
 	Ran Moment
 }
@@ -80,7 +82,7 @@ func (m *Message) Encode() (stored *storev1.SentMessage, err error) {
 		Kind: m.Kind, Key: m.Key, Method: m.Method, Request: m.Request,
 		DueAtMs: m.Due, Name: m.Name, Cancel: m.Cancel, Purge: m.Purge,
 		TimeoutMs: m.Timeout, MaxAttempts: m.Attempts, FirstRetryMs: m.FirstRetry, LastRetryMs: m.LastRetry,
-		Schedule: m.Schedule, Start: uint32(m.Start),
+		Schedule: m.Schedule, Start: uint32(m.Start), Info: m.Info,
 	}
 	if m.Value != nil {
 		stored.Request, err = m.Value.Encode()
@@ -94,9 +96,13 @@ func DecodeMessage(m *storev1.SentMessage) Message {
 		Kind: m.GetKind(), Key: m.GetKey(), Method: m.GetMethod(), Request: m.GetRequest(),
 		Due: m.GetDueAtMs(), Name: m.GetName(), Cancel: m.GetCancel(), Purge: m.GetPurge(),
 		Timeout: m.GetTimeoutMs(), Attempts: m.GetMaxAttempts(), FirstRetry: m.GetFirstRetryMs(), LastRetry: m.GetLastRetryMs(),
-		Schedule: m.GetSchedule(), Start: Start(m.GetStart()),
+		Schedule: m.GetSchedule(), Start: Start(m.GetStart()), Info: m.GetInfo(),
 	}
 }
+
+// MessageName returns the name under which a stored result refers to a message in a grain's inbox. Only the
+// last part of the name can contain a slash.
+func MessageName(kind, key, id string) string { return kind + "/" + id + "/" + key }
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {

@@ -1,6 +1,7 @@
 package kind
 
 import (
+	"context"
 	"log/slog"
 
 	"google.golang.org/protobuf/proto"
@@ -42,6 +43,10 @@ type Turn struct {
 	// Seq is the sequence number of the feed entry that the message carries, or 0. The kind sets the
 	// field, and the runtime clears it after the turn.
 	Seq uint64
+	// MayWait is true if the command is a single operation, and WaitingSince is the time at which it was first
+	// parked, or 0. Both are valid only for a [Waiter], and not in a batch.
+	MayWait      bool
+	WaitingSince int64
 	// Returned is set if the turn handles a message that was refused and returned to its sender.
 	Returned *Returned
 	// Result is set if the turn receives the result of a task.
@@ -94,6 +99,9 @@ type Shard struct {
 	// KindName returns the current name of the kind that has the given stored name. It may be called
 	// from any goroutine. If KindName is nil, the names are equal.
 	KindName func(stored string) string
+	// Lifetime returns a context that is done once the node has stopped. It may be called from any
+	// goroutine, and may be nil.
+	Lifetime func() context.Context
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -109,7 +117,7 @@ func TurnAt(key string, now int64) *Turn {
 func (t *Turn) Detached() Turn {
 	return Turn{
 		ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, Info: t.Info, From: t.From, Seq: t.Seq,
-		shard: t.shard, key: t.key,
+		MayWait: t.MayWait, WaitingSince: t.WaitingSince, shard: t.shard, key: t.key,
 	}
 }
 
@@ -175,6 +183,14 @@ func (t *Turn) Unnamed() (i Identity) {
 // Invoker returns the invoker that runs the calls of slow handlers, or nil if there is none.
 func (t *Turn) Invoker() handles.Invoker { return t.shard.Invoker }
 
+// Lifetime returns the result of Shard.Lifetime.
+func (t *Turn) Lifetime() context.Context {
+	if t.shard.Lifetime == nil {
+		return context.Background()
+	}
+	return t.shard.Lifetime()
+}
+
 // Warn logs an action that a caller took on the grain, with the caller's reason. The first
 // argument is the log message, and must be a constant.
 func (t *Turn) Warn(what, reason string) {
@@ -190,10 +206,15 @@ func (t *Turn) Warn(what, reason string) {
 // If the shard reloads its states, a parked call runs again as a new call, with Resumed false. If
 // the store rejects the call's change, the call fails with the store's error. Only a [Canceler]
 // may park a command, and it must never park a command that is part of a batch or a transaction.
+//
+// A [Waiter] parks a command in another way, by setting the field For. Its turn is undone, and it is woken
+// by the changes of its grain.
 type Parked struct {
 	// Waiter is the name under which the call can be woken. Several calls to a grain may be parked
 	// under the same name, and are woken together.
 	Waiter string
+	// For is the time after Turn.WaitingSince, in milliseconds, at which the call is woken in any case.
+	For int64
 }
 
 // Error implements error.

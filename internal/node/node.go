@@ -240,7 +240,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 	}
 	cfg := server.Config{
 		Store: store, Backend: b, Admin: admin, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
-		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
+		Access: n.access, Reads: n.reads, Waits: n.waits(), TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer, Memory: n.clientMemory,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
 	}
@@ -282,6 +282,23 @@ func (n *Node) reads(kindName, method string) bool {
 		}
 	}
 	return false
+}
+
+// waits returns the value of server.Config.Waits, which is nil if no method may wait.
+func (n *Node) waits() func(kindName, method string) bool {
+	waiting := make(map[[2]string]bool)
+	for i, k := range n.cfg.Kinds {
+		if w, ok := n.kinds[i].(kind.Waiter); ok {
+			for _, method := range w.Waiting() {
+				waiting[[2]string{string(k.Name()), method}] = true
+				waiting[[2]string{n.kinds[i].Name(), method}] = true
+			}
+		}
+	}
+	if len(waiting) == 0 {
+		return nil
+	}
+	return func(kindName, method string) bool { return waiting[[2]string{kindName, method}] }
 }
 
 // Close stops the node. Close lets tasks and slow handlers finish, rejects new operations and

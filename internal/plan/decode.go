@@ -30,15 +30,27 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if d.value(p.root, value) && d.at == len(b) {
 		return !d.uncertain, nil
 	}
+	return false, p.read(b, value, strict, false)
+}
+
+// DecodeRequest is like [Plan.DecodeJSON], but also accepts a string such as "30s" for a time.Duration. It
+// has no fast path.
+func (p *Plan) DecodeRequest(b []byte, value unsafe.Pointer, strict bool) error {
+	return p.read(bytes.TrimSpace(b), value, strict, true)
+}
+
+// read decodes with a reader, which gets the last two arguments.
+func (p *Plan) read(b []byte, value unsafe.Pointer, strict, durations bool) error {
 	p.root.value(value).SetZero()
 	if !utf8.Valid(b) {
-		return false, errNotUTF8
+		return errNotUTF8
 	}
 	r, err := newReader(b, strict)
 	if err != nil {
-		return false, err
+		return err
 	}
-	return false, r.read(p.root.value(value), true)
+	r.durations = durations
+	return r.read(p.root.value(value), true)
 }
 
 // decoder is a fast path for valid JSON that exactly matches the Go type being decoded. The

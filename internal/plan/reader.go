@@ -10,6 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
+
+	"github.com/quern-io/quern/internal/duration"
 )
 
 // A reader decodes any valid JSON into any Go type, by the rules that encoding/json has in Go 1.26. Later
@@ -18,7 +21,8 @@ import (
 type reader struct {
 	decoder
 
-	strict bool // an unknown member is an error
+	strict    bool // an unknown member is an error
+	durations bool // a time.Duration may be a string
 	// object and path say which field is being decoded, for error messages.
 	object reflect.Type
 	path   []string
@@ -206,6 +210,8 @@ func (r *reader) setText(text string, v reflect.Value) error {
 	switch {
 	case v.Type() == numberType:
 		return r.setNumber(text, v)
+	case v.Type() == durationType && r.durations:
+		return r.setDuration(text, v)
 	case v.Kind() == reflect.String:
 		v.SetString(text)
 		return nil
@@ -216,6 +222,17 @@ func (r *reader) setText(text string, v reflect.Value) error {
 	default:
 		return r.mismatch("string", v.Type())
 	}
+}
+
+var durationType = reflect.TypeFor[time.Duration]()
+
+func (r *reader) setDuration(text string, v reflect.Value) error {
+	d, err := duration.Parse(text)
+	if err != nil {
+		return fmt.Errorf("%w: %.200v", r.mismatch("string", v.Type()), err.Error())
+	}
+	v.SetInt(int64(d))
+	return nil
 }
 
 func (r *reader) setNumber(number string, v reflect.Value) error {

@@ -5,7 +5,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/quern-io/quern/internal/schema"
 )
@@ -36,6 +35,9 @@ func (d describer) nonNil(n *node) *schema.Schema {
 	case kindBool, kindInt, kindUint, kindFloat, kindString:
 		if n.mode&quoted != 0 {
 			return quotedSchema(n.kind)
+		}
+		if n.typ == durationType {
+			return durationSchema(d.direction)
 		}
 		return scalarSchema(n)
 	case kindTime:
@@ -68,10 +70,17 @@ func pointsToItself(n *node) bool {
 	return false
 }
 
+func durationSchema(d schema.Direction) *schema.Schema {
+	number := schema.Integer(64, true)
+	if d == schema.Reply {
+		return number.With("A duration in nanoseconds.")
+	}
+	text := schema.Matching(`^[-+]?(0|([0-9.]+(d|h|m|s|ms|us|µs|ns))+)$`, "0s")
+	return schema.Either(number, text).With(`A duration such as "30s", "1h30m" or "7d", or a number of nanoseconds.`)
+}
+
 func scalarSchema(n *node) *schema.Schema {
 	switch {
-	case n.typ == reflect.TypeFor[time.Duration]():
-		return schema.Integer(64, true).With("A duration in nanoseconds.")
 	case n.kind == kindBool:
 		return schema.Boolean()
 	case n.kind == kindString:

@@ -63,6 +63,8 @@ func (c *conflict) describe(of *Value) string {
 		convert = fmt.Sprintf("declare Upgrade(%d, …)", c.version)
 	case of.Place == Collection:
 		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
+	case of.Place == Inner:
+		convert = "give " + of.Name + " a new name"
 	case of.Place == Request, of.Place == Task:
 		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
 	default:

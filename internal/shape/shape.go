@@ -143,7 +143,8 @@ func (k *Kind) Current(v *Value) (version uint32) {
 // Place says where values are stored.
 type Place string
 
-// The places. Task and Result are the request and the reply of a task.
+// The places. Task and Result are the request and the reply of a task. The values of Inner are somewhere inside
+// states or entries.
 const (
 	State      Place = "state"
 	Collection Place = "collection"
@@ -152,6 +153,7 @@ const (
 	Task       Place = "task"
 	Result     Place = "result"
 	Index      Place = "index"
+	Inner      Place = "value"
 )
 
 // Label returns the name by which users know the place.

@@ -142,6 +142,9 @@ func (c *typeCheck) checkMissing(ctx context.Context) {
 // checkKind checks one kind. A change that is older than the check gets only a warning.
 func (c *typeCheck) checkKind(ctx context.Context, k *shape.Kind) {
 	stored := func(place *shape.Value) bool {
+		if place.Place == shape.Inner { // any grain may have such a value
+			return c.mayHave(ctx, k.Name, []source{sourceDecisions, sourceStates, sourceHeads}, func(*storedValue) bool { return true })
+		}
 		return c.mayHave(ctx, k.Name, sourcesOf(place.Place), func(v *storedValue) bool {
 			converted := v.fed && (v.Place == shape.Collection || (v.version != 0 && k.Converts(place)))
 			return v.in(place) && !converted

@@ -156,7 +156,7 @@ func (c *typeCheck) checkSample(ctx context.Context, k *shape.Kind, onlyWarn boo
 	var samples []*valueSample
 	for i := range k.Values {
 		v := &k.Values[i]
-		if v.Place != shape.Reply && (v.HasMarshaler() || c.history.Changed(*k, v)) {
+		if v.Place != shape.Reply && v.Place != shape.Inner && (v.HasMarshaler() || c.history.Changed(*k, v)) {
 			samples = append(samples, &valueSample{place: v})
 		}
 	}

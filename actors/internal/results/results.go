@@ -122,10 +122,6 @@ func (p *Page) add(id string, value []byte) {
 	p.Records = append(p.Records, one)
 }
 
-// MessageName returns the name under which a result refers to a message in a grain's inbox. Only the last part
-// of the name can contain a slash.
-func MessageName(kind, key, id string) string { return kind + "/" + id + "/" + key }
-
 // inquire asks whether the messages of the pages' due results are still waiting, and allows a result to be
 // deleted if its message is gone.
 func (r *Reader) inquire(ctx context.Context, pages []Page) {

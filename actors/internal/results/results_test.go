@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -47,9 +48,9 @@ func TestResultOutlastsItsMessage(t *testing.T) {
 		r := newReader(t, map[string]record.Result{
 			"fresh":   {At: 11},
 			"old":     {At: 10},
-			"gone":    {At: 10, KeptFor: MessageName("K", "a/b", "0-1")},
-			"waiting": {At: 10, KeptFor: MessageName("K", "a/b", "0-2")},
-			"unknown": {At: 10, KeptFor: MessageName("K", "silent", "0-3")},
+			"gone":    {At: 10, KeptFor: kind.MessageName("K", "a/b", "0-1")},
+			"waiting": {At: 10, KeptFor: kind.MessageName("K", "a/b", "0-2")},
+			"unknown": {At: 10, KeptFor: kind.MessageName("K", "silent", "0-3")},
 		})
 		r.Invoker = inboxes{"a/b": `[{"id": "0-2"}]`}
 		pages := []Page{{Kind: "K", Key: "g", Until: 10}}

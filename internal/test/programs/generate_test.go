@@ -26,6 +26,16 @@ type generator struct {
 	offspring int
 	// keyed has the earlier calls that have an idempotency key.
 	keyed []*spec.Call
+	// waits is set if clients may use the method spec.Waiting.
+	waits bool
+	// works has the earlier tasks that are resumable, by the keys of their grains.
+	works map[string][]work
+}
+
+// A work is a task that may be started again, with the offspring that it causes.
+type work struct {
+	start     spec.Action
+	offspring int
 }
 
 // weights says how often each choice is made. It is a list, because the order of a map would differ between runs.
@@ -96,7 +106,7 @@ var (
 )
 
 func generate(seed uint64) *program {
-	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
+	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0)), works: make(map[string][]work)}
 	p := &program{setup: setup{nodes: 1, shards: oneOf[uint32](g, 1, 2, 4, 4), cramped: g.oneIn(4), lanes: g.oneIn(2)}}
 	if g.oneIn(6) {
 		p.nodes = 3
@@ -109,6 +119,7 @@ func generate(seed uint64) *program {
 	g.keys = g.keys[:2+g.IntN(3)]
 	g.ops = opWeights.swarm(g, spec.Add)
 	g.verbs = verbWeights.swarm(g, send)
+	g.waits = g.oneIn(4)
 
 	for range 6 + g.IntN(14) {
 		p.commands = append(p.commands, g.command())
@@ -184,6 +195,9 @@ func (g *generator) commandWith(v verb) *command {
 				c.calls = append(c.calls, call)
 			}
 		}
+		if g.waits && g.oneIn(2) {
+			c.calls = append(g.waitingCalls(), c.calls[0])
+		}
 	case hold:
 		c.gate = oneOf(g, refuseEnds, refuseEnds, refuseEnds, delayDecision, delayVerdict)
 		c.calls = []*spec.Call{g.identify(g.heldTransaction())}
@@ -235,6 +249,23 @@ func (g *generator) clientCall() *spec.Call {
 		method = spec.Internal
 	}
 	return g.identify(&spec.Call{Steps: []spec.Step{g.step(oneOf(g, g.keys...), method)}})
+}
+
+// waitingCalls returns a call or a transaction that needs a number, and a call that may provide it.
+func (g *generator) waitingCalls() []*spec.Call {
+	key := oneOf(g, g.keys...)
+	needs := &spec.Call{Home: oneOf(g, "", "", "", key), Steps: []spec.Step{g.step(key, spec.Waiting)}}
+	script := needs.Steps[0].Script
+	script.Actions = slices.Insert(script.Actions, 0, spec.Action{Op: spec.Require, N: 1 + g.IntN(3)})
+
+	adds := g.newScript()
+	adds.Actions = []spec.Action{{Op: spec.Add, N: 2}}
+	provides := &spec.Call{Steps: []spec.Step{{To: key, Method: spec.Slow, Script: adds}}}
+	if g.oneIn(2) {
+		provides.Home = oneOf(g, keys...)
+		provides.Steps[0].Method = spec.Write
+	}
+	return []*spec.Call{g.identify(needs), provides}
 }
 
 // identify may give a client's call a user and an idempotency key.
@@ -353,9 +384,11 @@ func (g *generator) action(key string, op spec.Op) spec.Action {
 			return g.action(key, spec.Add)
 		}
 		if op == spec.Send {
-			return g.message(key)
+			a = g.message(key)
+		} else {
+			a = g.taskOf(key)
 		}
-		return g.task()
+		a.User = oneOf(g, "", "", "", "bob")
 	default:
 	}
 	return a
@@ -380,6 +413,23 @@ func (g *generator) message(from string) spec.Action {
 		return a
 	}
 	a.Script = g.step(a.To, a.Method).Script
+	return a
+}
+
+// taskOf returns a new task, or one that resumes an earlier one of the same grain.
+func (g *generator) taskOf(key string) spec.Action {
+	if len(g.works[key]) > 0 && g.oneIn(2) {
+		if w := oneOf(g, g.works[key]...); w.offspring <= g.offspring {
+			g.offspring -= w.offspring
+			return w.start
+		}
+	}
+	before := g.offspring
+	a := g.task()
+	if g.oneIn(2) {
+		a.Script.Resumable = true
+		g.works[key] = append(g.works[key], work{a, before - max(0, g.offspring)})
+	}
 	return a
 }
 

@@ -1,6 +1,7 @@
 package programs_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +39,7 @@ var (
 		spec.Write:    grains.Write[spec.Script, answer](kindName, string(spec.Write)),
 		spec.Internal: grains.Write[spec.Script, answer](kindName, string(spec.Internal)),
 		spec.Slow:     grains.Write[spec.Script, answer](kindName, string(spec.Slow)),
+		spec.Waiting:  grains.Write[spec.Script, answer](kindName, string(spec.Waiting)).Waits(),
 	}
 	task = grains.NewTask[spec.Script, answer](kindName, "Task")
 )
@@ -50,6 +52,8 @@ type interpreter struct {
 	performed sync.Map
 	// ahead is the time by which the clock of the grains is ahead of the bubble's.
 	ahead atomic.Int64
+	// waits is set if the kind has the method spec.Waiting, which keeps all its calls off the fast path.
+	waits bool
 }
 
 // now is the clock of the grains.
@@ -76,16 +80,23 @@ func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grain
 		grains.OnWrite(writes[spec.Internal], p.onWrite).Internal(),
 		grains.OnWrite(writes[spec.Slow], p.onSlowWrite),
 		grains.OnTask(task, p.attempt, p.onResult),
+		grains.Resumable(task, workOf, func(*S, *grains.View, string) bool { return true }),
 		grains.OnWrite(r.hear, p.onEntry).Internal(),
 		grains.OnRefusal(r.hear, func(s *S, _ *grains.Turn, refused grains.Refused[grains.Entry[V]]) error {
 			return p.note(s, spec.NoteRefusal(refused.To))
 		}),
+		grains.OnAnyRefusal(func(s *S, _ *grains.Turn, refused grains.Refused[grains.EncodedCall]) error {
+			return p.note(s, spec.NoteRefusal(refused.In.Key))
+		}),
 		grains.OnIndex(r.index, func(s *S) []int { return spec.IndexValues(r.meaning(s)) }),
 	}
-	for _, m := range writes {
-		parts = append(parts, grains.OnRefusal(m, func(s *S, _ *grains.Turn, refused grains.Refused[spec.Script]) error {
+	for _, m := range []spec.Method{spec.Write, spec.Slow} { // OnAnyRefusal gets the messages for spec.Internal
+		parts = append(parts, grains.OnRefusal(writes[m], func(s *S, _ *grains.Turn, refused grains.Refused[spec.Script]) error {
 			return p.note(s, spec.NoteRefusal(refused.To))
 		}))
+	}
+	if in != nil && in.waits {
+		parts = append(parts, grains.OnWrite(writes[spec.Waiting], p.onWaitingWrite))
 	}
 	return grains.New(kindName, append(parts, r.upgrades...)...).Keeps(r.table, r.feed).TrackChanges()
 }
@@ -103,6 +114,22 @@ func (p performer[S, V]) onRead(s *S, t *grains.View, script spec.Script) (answe
 
 func (p performer[S, V]) onWrite(s *S, t *grains.Turn, script spec.Script) (answer, error) {
 	return p.perform(s, t, &script, nil)
+}
+
+// onWaitingWrite waits for longer than the nodes need to do all that is due.
+func (p performer[S, V]) onWaitingWrite(s *S, t *grains.Turn, script spec.Script) (answer, error) {
+	out, err := p.perform(s, t, &script, nil)
+	if errors.Is(err, refusal) {
+		err = cmp.Or(t.Wait(fmt.Sprint(script.ID), 3*time.Second), err)
+	}
+	return out, err
+}
+
+func workOf(script spec.Script) string {
+	if !script.Resumable {
+		return ""
+	}
+	return fmt.Sprint(script.ID)
 }
 
 func (p performer[S, V]) onSlowWrite(s *S, t *grains.SlowTurn, script spec.Script) (answer, error) {
@@ -234,6 +261,9 @@ func optionsOf(a spec.Action) (options []grains.SendOption) {
 	}
 	if a.Attempts != 0 {
 		options = append(options, grains.Attempts(a.Attempts))
+	}
+	if a.User != "" {
+		options = append(options, grains.OnBehalfOf(grains.Requester{User: a.User}))
 	}
 	return options
 }

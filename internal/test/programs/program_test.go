@@ -170,6 +170,9 @@ func describeAction(a spec.Action) string {
 		text += fmt.Sprint(" ", a.To, ".", a.Method, describeScript(a.Script))
 	case spec.Start:
 		text += " " + describeScript(a.Script)
+		if a.Script.Resumable {
+			text += fmt.Sprint(" work=", a.Script.ID)
+		}
 	case spec.Invoke, spec.Afresh:
 		text += " " + describeCall(a.Call)
 	default:
@@ -186,6 +189,9 @@ func describeAction(a spec.Action) string {
 	}
 	if a.Attempts != 0 {
 		text += fmt.Sprint(" attempts=", a.Attempts)
+	}
+	if a.User != "" {
+		text += " user=" + a.User
 	}
 	return text
 }

@@ -78,6 +78,7 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 			reached:  coverage{},
 			life:     life,
 		}
+		r.waits = anyCommand(p.commands, (*command).mayWait)
 		r.release.Store(1)
 		r.follower <- newFollower()
 		err = r.run(p)
@@ -95,6 +96,13 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 // needsListeners reports whether anything will connect to the nodes. A listener makes a program slower.
 func (p *program) needsListeners() bool {
 	return p.nodes > 1 || anyCommand(p.commands, func(c *command) bool { return c.batched })
+}
+
+// mayWait reports whether one of the command's calls uses the method spec.Waiting.
+func (c *command) mayWait() bool {
+	return slices.ContainsFunc(c.calls, func(call *spec.Call) bool {
+		return slices.ContainsFunc(call.Steps, func(s spec.Step) bool { return s.Method == spec.Waiting })
+	})
 }
 
 func anyCommand(commands []*command, f func(*command) bool) bool {

@@ -115,6 +115,7 @@ func (s *shrinker) script(script *spec.Script) {
 	for i := range script.Actions {
 		a := &script.Actions[i]
 		simplify(s, &a.Attempts, 0)
+		simplify(s, &a.User, "")
 		if a.After != nil {
 			simplify(s, &a.Every, 0)
 		}

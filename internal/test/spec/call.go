@@ -90,6 +90,23 @@ func (w *world) mayServe(r request) bool {
 	return !running && !w.mustWait(r.call)
 }
 
+// waitsForChange reports whether a request is a call that waits instead of refusing. It has no effect until its
+// last run. A step of a transaction never waits, and neither does a call that may get a stored result.
+func (w *world) waitsForChange(r request) bool {
+	if r.call == nil || r.call.Home != "" || !r.call.uses(Waiting) {
+		return false
+	}
+	s := r.call.Steps[0]
+	if _, stored := w.grain(s.To).results[r.call.IdempotencyKey]; stored {
+		return false
+	}
+	trial := w.clone()
+	trial.either = func() bool { return false } // no choice affects a refusal
+	t := turn{now: w.hour}
+	reply, _ := t.run(trial.draft(s.To), s.Script)
+	return reply == Refused
+}
+
 // mustWait reports whether a call writes to a grain whose slow handler is running. Reads do not wait, and see
 // the grain as it was before that handler.
 func (w *world) mustWait(c *Call) bool {

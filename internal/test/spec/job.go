@@ -110,8 +110,9 @@ func (w *world) callFrom(j job) job {
 				position++
 			}
 		}
-		in.idempotencyKey = fmt.Sprint(j.id, "#", position)
-		// The results of a message's or a task's writes are kept for as long as it is pending.
+		in.idempotencyKey = fmt.Sprint(j.work(), "#", position)
+		// The results of a message's or a task's writes are kept for as long as it is pending, or its work is
+		// unfinished.
 		in.expires = forever
 		if j.ticket != 0 {
 			in.expires = w.hour + Retention
@@ -128,6 +129,15 @@ func (w *world) callFrom(j job) job {
 	j.replays = j.replays || (reply == Refused && a.isReplayed())
 	j.next++
 	return j
+}
+
+// work returns the ID that a job's writes derive their keys from. The tasks for one piece of work share it, also
+// after one of them has ended or was canceled, and in another cluster.
+func (j job) work() string {
+	if j.script.Resumable {
+		return fmt.Sprint("work ", j.script.ID, " of ", j.key)
+	}
+	return j.id
 }
 
 func (a Action) isReplayed() bool { return a.Op == Invoke && a.Call.Writes() }

@@ -48,11 +48,12 @@ type subscription struct {
 	refused bool
 }
 
-// send sends or schedules a message, or starts a task. All of them carry the turn's user.
+// send sends or schedules a message, or starts a task. All of them carry the turn's user, unless they
+// name another.
 func (t *turn) send(d *draft, a Action, id string) {
 	m := message{
 		id:       id,
-		from:     Caller{Key: d.key, User: t.caller.User},
+		from:     Caller{Key: d.key, User: cmp.Or(a.User, t.caller.User)},
 		to:       cmp.Or(a.To, d.key),
 		method:   a.Method,
 		script:   a.Script,

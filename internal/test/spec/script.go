@@ -13,6 +13,8 @@ type Script struct {
 	// ID tells requests apart. No two scripts of a program have the same one.
 	ID      int
 	Actions []Action `json:",omitempty"`
+	// Resumable makes all tasks that one grain starts with this script one piece of work, which stays unfinished.
+	Resumable bool `json:",omitempty"`
 }
 
 // Has reports whether one of the script's own actions has the given operation.
@@ -46,8 +48,8 @@ const (
 	Trim        Op = "trim"        // keep the newest N entries of the feed
 	Subscribe   Op = "subscribe"   // subscribe the grain To to the feed
 	Unsubscribe Op = "unsubscribe" // end that subscription
-	Send        Op = "send"        // send Script to the Method of the grain To, with Name, After and Every
-	Start       Op = "start"       // start Script as a task, with Name, After and Attempts
+	Send        Op = "send"        // send Script to the Method of the grain To, with Name, After, Every and User
+	Start       Op = "start"       // start Script as a task, with Name, After, Attempts and User
 	Cancel      Op = "cancel"      // cancel the message, reminder or task with the Name
 	Delete      Op = "delete"      // delete the grain
 	Purge       Op = "purge"       // purge the grain
@@ -75,6 +77,8 @@ type Action struct {
 	After    *int   `json:",omitempty"`
 	Every    int    `json:",omitempty"`
 	Attempts int    `json:",omitempty"`
+	// User, unless it is empty, is the user of the option OnBehalfOf.
+	User string `json:",omitempty"`
 }
 
 // A Method says how the handler that performs a script is bound.
@@ -86,6 +90,7 @@ const (
 	Write    Method = "Write"
 	Internal Method = "Internal" // a write that only grains may use
 	Slow     Method = "Slow"     // a write with a slow handler
+	Waiting  Method = "Waiting"  // a write that waits for some seconds before it refuses
 )
 
 // A Call is a call of one method, or a transaction.

@@ -64,11 +64,28 @@ type event func(*world)
 
 // events returns all that can happen next. The world has settled if there is nothing.
 func (w *world) events() (all []event) {
+	var timeouts []event
 	for ticket, r := range w.requests {
-		if w.mayServe(r) {
-			all = append(all, func(w *world) { w.serve(ticket) })
+		serve := func(w *world) { w.serve(ticket) }
+		switch {
+		case !w.mayServe(r):
+			continue
+		case w.waitsForChange(r):
+			timeouts = append(timeouts, serve)
+		default:
+			all = append(all, serve)
 		}
 	}
+	all = append(all, w.backgroundEvents()...)
+	// A waiting call misses no change. Without faults, all else happens before its time is over.
+	if len(all) == 0 || w.faulty {
+		all = append(all, timeouts...)
+	}
+	return all
+}
+
+// backgroundEvents returns the events of jobs and messages.
+func (w *world) backgroundEvents() (all []event) {
 	for id, j := range w.jobs {
 		if w.mayContinue(j) {
 			all = append(all, func(w *world) { w.continueJob(id) })

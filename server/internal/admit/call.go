@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/tracing"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -28,13 +29,14 @@ type Transport interface {
 }
 
 // Control holds the rules and the limits that all requests to a server share. Its exported fields must
-// not change once it is in use. Memory, Access, Reads, Intercept and Tracer may be nil; see server.Config.
+// not change once it is in use. Memory, Access, Reads, Waits, Intercept and Tracer may be nil; see server.Config.
 type Control struct {
 	Calls     *Limiter
 	Watches   *Watches
 	Memory    *listen.Memory
 	Access    *access.Control
 	Reads     func(kind, method string) bool
+	Waits     func(kind, method string) bool
 	Intercept Interceptor
 	// Logins is nil unless a program's middleware authenticates the requests.
 	Logins *Logins
@@ -61,11 +63,28 @@ type Endpoint struct {
 	control *Control
 	need    *access.Need
 	metrics *Metrics
+	// waiting has the metrics of handles.GrainWriteSlow if the method is handles.GrainWrite.
+	waiting *Metrics
 }
 
 // Endpoint returns the endpoint of a method on a transport, which has the given label in the metrics.
 func (c *Control) Endpoint(m *handles.Method, t Transport, label string) *Endpoint {
-	return &Endpoint{Method: m, Transport: t, control: c, need: access.NeedOf(m.Procedure), metrics: NewMetrics(c.Metrics, label, m)}
+	e := &Endpoint{Method: m, Transport: t, control: c, need: access.NeedOf(m.Procedure), metrics: NewMetrics(c.Metrics, label, m)}
+	if m == handles.GrainWrite {
+		e.waiting = NewMetrics(c.Metrics, label, handles.GrainWriteSlow)
+	}
+	return e
+}
+
+// Waiting returns the endpoint with which to run a command that a client has sent as a write. If this node
+// knows that the method may wait, the call counts neither as in flight nor in the latency of writes.
+func (e *Endpoint) Waiting(in *quernv1.GrainCommand) *Endpoint {
+	if e.Method != handles.GrainWrite || e.control.Waits == nil || !e.control.Waits(in.GetKind(), in.GetMethod()) {
+		return e
+	}
+	as := *e
+	as.Method, as.metrics = handles.GrainWriteSlow, e.waiting
+	return &as
 }
 
 // Over returns a copy of the endpoint that responds through t.

@@ -1,0 +1,64 @@
+package actors
+
+import "github.com/quern-io/quern/internal/op"
+
+// The calls of user-defined kinds wait for any change of their grain, and each group of them is a line. A change
+// wakes only the first call of a line. If that call ends, it wakes the next one. If it waits again, so would the
+// others. A woken call thus stands for its whole line, and while there is one, a change wakes no other.
+
+// awaitChange parks a call whose turn has been undone.
+func (wt *waits) awaitChange(g *grain, c *call, wait *Parked) {
+	s, p := wt.shard, &c.parking
+	if c.finished { // the handler has run off the shard
+		client := c.client
+		wt.restartSlow(c)
+		c.client = client
+	}
+	refused := wt.parkRefusal(p.call != nil)
+	if c.short {
+		refused = errSlow
+	} else if c.givenUp() || op.Gone(c.done) {
+		refused = errGivenUp
+	}
+	if refused != nil {
+		c.complete(refused)
+		return
+	}
+	c.rewind(s.rt)
+	c.arrival = arrival{}
+	c.waitUntil = 0
+	c.began = 0 // the wait is no part of the method's reply time
+	first, seq := p.woken && p.grain == g && p.line == wait.Waiter, p.seq
+	if !first {
+		c.passOn()
+	}
+	wt.park(g, c, wait.Waiter)
+	wt.parked.byPatience.Add(&p.patience, c, p.since+wait.For)
+	if first {
+		p.seq = seq
+		p.group.calls.moveToFront(c)
+	}
+}
+
+// changed wakes the lines of a grain, if its kind is user-defined.
+func (wt *waits) changed(g *grain) {
+	if g.kind.detaches && g.extra != nil {
+		for _, w := range g.extra.waiters {
+			wt.wakeFirst(w)
+		}
+	}
+}
+
+// wakeFirst wakes the first call of a line, which may be nil, unless one of its calls is awake.
+func (wt *waits) wakeFirst(w *waiters) {
+	if w != nil && w.n == w.calls.len() {
+		wt.wake(w.calls.first())
+	}
+}
+
+// passOn wakes the next call of the line that a woken call has left.
+func (c *call) passOn() {
+	if p := &c.parking; p.woken && p.grain.kind.detaches && p.grain.extra != nil {
+		p.activation.waits.wakeFirst(p.grain.extra.waiters[p.line])
+	}
+}

@@ -1,0 +1,122 @@
+package grains
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"unsafe"
+)
+
+// This file serves libraries that keep the values of a program's types inside their own states and entries.
+
+// valueType describes a type for Marshal, Unmarshal, Hash and Stores.
+type valueType struct {
+	*coder
+
+	invalid error // why the type cannot be encoded, or nil
+}
+
+var valueTypes sync.Map // maps a reflect.Type to its *valueType
+
+func valueTypeOf[V any]() *valueType {
+	known, ok := valueTypes.Load(reflect.TypeFor[V]())
+	if !ok {
+		known = addValueType(newCoder[V]())
+	}
+	of, _ := known.(*valueType)
+	return of
+}
+
+func addValueType(c *coder) any {
+	of := &valueType{coder: c}
+	if problems := problemsOf(c.goType); len(problems) > 0 {
+		of.invalid = errors.New(strings.Join(problems, "; "))
+	}
+	known, _ := valueTypes.LoadOrStore(c.goType, of)
+	return known
+}
+
+// checkPlain returns an error unless the type is a valid plain Go type.
+func (of *valueType) checkPlain() error {
+	if of.message {
+		return fmt.Errorf("%v is a protobuf message; use a plain Go type", of.goType)
+	}
+	return of.invalid
+}
+
+// Marshal returns the JSON that a state would have for a value. V must be a plain Go type that follows the
+// rules for states. Unlike json.Marshal, it fails if a part of the value would be lost.
+func Marshal[V any](value V) (json.RawMessage, error) {
+	return valueTypeOf[V]().marshal(unsafe.Pointer(&value))
+}
+
+func (of *valueType) marshal(value unsafe.Pointer) ([]byte, error) {
+	if err := of.checkPlain(); err != nil {
+		return nil, err
+	}
+	b, err := of.appendChecked(nil, value)
+	if err != nil {
+		return nil, fmt.Errorf("cannot encode %s: %w", typeName(of.goType), err)
+	}
+	return b, nil
+}
+
+// Unmarshal decodes a result of [Marshal] like a stored state. Empty data is the zero value.
+func Unmarshal[V any](data json.RawMessage) (value V, err error) {
+	of := valueTypeOf[V]()
+	if err = of.checkPlain(); err == nil {
+		_, err = of.decodeStored(data, unsafe.Pointer(&value))
+	}
+	return value, err
+}
+
+// Hash returns a hash of a value that can be stored. It is the same in all releases, and does not change if
+// the fields of a struct are reordered or a field with its zero value is added. V is a type that a request
+// can have.
+func Hash[V any](value V) (uint64, error) {
+	of := valueTypeOf[V]()
+	return of.hashValue(place(of.coder, value, nil))
+}
+
+func (of *valueType) hashValue(value unsafe.Pointer) (uint64, error) {
+	if of.invalid != nil {
+		return 0, of.invalid
+	}
+	if of.message {
+		text, err := of.append(nil, value, asProto)
+		return digest(text), err
+	}
+	text, _, err := of.plan.AppendCanonical(nil, value)
+	return digest(text), describeInvalid(err)
+}
+
+// Stores declares that the kind's grains hold results of [Marshal] for the type V. While the kind has any
+// grain, a node refuses to start if V has changed so that it would misread them. The name consists of letters,
+// digits and underscores. The path of a field for [Kind.Drops] is NAME.value.Field.
+//
+// Such values have no upgrades, so another type needs another name. A name may be removed at any time.
+func Stores[S, V any](name string) Part[S] {
+	return Part[S]{part: part{value: &storedValue{name: name, of: valueTypeOf[V]()}, site: caller()}}
+}
+
+// storedValue is a result of Stores with its types erased.
+type storedValue struct {
+	name string
+	of   *valueType
+}
+
+func (m *machine) addValue(v *storedValue, site string, report func(site, format string, args ...any)) {
+	switch err := v.of.checkPlain(); {
+	case err != nil:
+		report(site, "the value %s of %s: %v", v.name, m.name, err)
+	case v.name == "" || strings.ContainsFunc(v.name, func(r rune) bool { return !wordRune(r) }):
+		report(site, "value name %q must contain only letters, digits and underscores", v.name)
+	case slices.ContainsFunc(m.values, func(other *storedValue) bool { return other.name == v.name }):
+		report(site, "%s stores two values named %s", m.name, v.name)
+	}
+	m.values = append(m.values, v)
+}

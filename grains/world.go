@@ -1,0 +1,33 @@
+package grains
+
+import (
+	"context"
+	"errors"
+
+	"github.com/quern-io/quern/handles"
+)
+
+// Testing reports whether the turn runs in a world of package grainstest, and whether that world is strict. A
+// library can then make checks that would cost too much on a node.
+func (t *Turn) Testing() (world, strict bool) { return t.machine.tested, t.machine.strict }
+
+// Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is
+// idle. An error fails the test. Nodes never run the check. Audit returns k.
+func (k *Kind) Audit(check func(ctx context.Context, to handles.Invoker) error) *Kind {
+	k.audits = append(k.audits, check)
+	return k
+}
+
+// audit is an argument of Kind.Audit.
+type audit = func(context.Context, handles.Invoker) error
+
+// EnterWorld is for package grainstest, which calls it before the kind's first turn.
+func (m *machine) EnterWorld(strict bool) { m.tested, m.strict = true, strict }
+
+// Audit is for package grainstest. It runs the checks of Kind.Audit.
+func (m *machine) Audit(ctx context.Context, to handles.Invoker) (err error) {
+	for _, check := range m.audits {
+		err = errors.Join(err, check(ctx, to))
+	}
+	return err
+}
