@@ -44,6 +44,8 @@
 //
 // A slow handler can keep a connection or a similar resource between calls; see [Local].
 //
+// A call can also wait for a change of its grain, without occupying it; see [Turn.Wait].
+//
 // To reject a call, a handler returns a [failure.Refusal]. The state is left unchanged, and a
 // retry with the same idempotency key gets the same refusal. Any other error, or a panic, also
 // rolls back the call, but a retry runs the handler again.
@@ -67,7 +69,8 @@
 //
 // A [Task] does I/O in the background, while its grain keeps taking calls. A task runs once the
 // turn that started it is durable. Failed attempts are retried. When the task ends, the grain
-// receives the [Result] in another turn; see [OnTask].
+// receives the [Result] in another turn; see [OnTask]. With [Resumable], a later task can continue
+// the work of one that has ended.
 //
 // # States
 //

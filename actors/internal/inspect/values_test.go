@@ -37,6 +37,7 @@ var byteFields = map[string]string{
 	"TaskRecord.reply":       "readMessage",
 	"Effects.guards":         "only the names and tokens of locks",
 	"Effects.info":           "only the caller and the metadata",
+	"SentMessage.info":       "only the caller and the metadata",
 	"MessageRecord.info":     "only the caller and the metadata",
 	"Listing.entries":        "they follow from the state",
 	"MessageRecord.store_id": "an ID of the runtime",

@@ -53,7 +53,7 @@ var bounds = []struct {
 	{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
 	{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
 	{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
-	{"calls waiting for locks per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
+	{"calls waiting for locks or changes per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
 	{"queued calls per shard", "actors", "defaultQueueLimit", count, "`OVERLOADED`"},
 	{"Go client sessions per shard", "actors", "sessionLimit", count, "`OVERLOADED`"},
 	{"watches per key", "actors", "defaultWatchersPerKey", count, "`OVERLOADED`"},
