@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages=(. client failure grains grains/grainstest handles keyspace serve)
+packages=(. client failure grains grains/grainstest handles keyspace serve workflow)
 exceptions=internal/test/compat/testdata/api-exceptions.txt
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-apidiff.XXXXXX")
 trap 'rm -rf "$work"' EXIT

@@ -1,10 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -12,18 +12,35 @@ import (
 
 const (
 	maxQuestionBytes = 8 << 10
-	maxAnswerBytes   = 64 << 10
 	maxPromptBytes   = 32 << 10 // older messages are not sent to the model
 	keptMessages     = 100
 	keptEvents       = 10_000
 
 	Busy        = failure.Refusal("BUSY")
 	BadQuestion = failure.Refusal("BAD_QUESTION")
-	TooLong     = failure.Refusal("TOO_LONG")
+	Superseded  = failure.Refusal("SUPERSEDED")
 )
 
 // Conversation is the state of one conversation. The grain's key is the conversation's name.
-type Conversation struct{ Answering bool }
+type Conversation struct {
+	Answering bool
+	Latest    Writer // names the latest question, and the latest attempt that has written to its answer
+}
+
+// Writer identifies an attempt of a step. Later attempts have higher numbers.
+type Writer struct{ Question, Waits, Attempt int }
+
+// Piece is an event that an attempt adds to an answer.
+type Piece struct {
+	From  Writer
+	Event Event
+}
+
+// Result is the whole answer to a question, or else the problem.
+type Result struct {
+	Number        int
+	Text, Problem string
+}
 
 // Event tells followers how the conversation has changed.
 type Event struct {
@@ -37,6 +54,7 @@ const (
 	asked    = "asked"    // Text is the question.
 	began    = "began"    // An attempt begins. It replaces the partial answer of any earlier attempt.
 	wrote    = "wrote"    // Text continues the answer.
+	resumed  = "resumed"  // The answer so far is final, and continues after a wait.
 	answered = "answered" // The answer is complete.
 	stopped  = "stopped"  // The user has canceled the answer.
 	failed   = "failed"   // Text says why there is no answer.
@@ -55,23 +73,19 @@ var (
 	Ask    = grains.Write[string, struct{}]("Conversation", "Ask")
 	Stop   = grains.Write[struct{}, struct{}]("Conversation", "Stop")
 	Status = grains.Read[struct{}, Progress]("Conversation", "Status")
-	Emit   = grains.Write[Event, struct{}]("Conversation", "Emit") // called by the task
+	Emit   = grains.Write[Piece, struct{}]("Conversation", "Emit")    // called by the step
+	Finish = grains.Write[Result, struct{}]("Conversation", "Finish") // called by the workflow
 )
 
-// Answer is the task that asks the model. It takes the conversation so far, and returns the answer.
-var Answer = grains.NewTask[[]Message, string]("Conversation", "Answer")
+var conversations = grains.New("Conversation",
+	grains.OnWrite(Ask, (*Conversation).Ask),
+	grains.OnWrite(Stop, (*Conversation).Stop),
+	grains.OnRead(Status, (*Conversation).Status),
+	grains.OnWrite(Emit, (*Conversation).Emit).Internal(),
+	grains.OnWrite(Finish, (*Conversation).Finish).Internal(),
+).Keeps(Events, History)
 
-func conversations(m Model) *grains.Kind {
-	return grains.New("Conversation",
-		grains.OnWrite(Ask, (*Conversation).Ask),
-		grains.OnWrite(Stop, (*Conversation).Stop),
-		grains.OnRead(Status, (*Conversation).Status),
-		grains.OnWrite(Emit, (*Conversation).Emit).Internal(),
-		grains.OnTask(Answer, m.answer, (*Conversation).finish),
-	).Keeps(Events, History)
-}
-
-// Ask records a question, and starts the task that answers it.
+// Ask records a question, and starts the run that answers it.
 func (c *Conversation) Ask(t *grains.Turn, question string) (none struct{}, err error) {
 	switch {
 	case strings.TrimSpace(question) == "":
@@ -82,12 +96,18 @@ func (c *Conversation) Ask(t *grains.Turn, question string) (none struct{}, err 
 		return none, Busy.Refuse("the previous question is still being answered")
 	}
 	c.Answering = true
+	c.Latest = Writer{Question: c.Latest.Question + 1}
 	Events.Append(t, Event{asked, question})
 	Events.Trim(t, keptEvents)
 	History.Append(t, Message{"user", question})
 	History.Trim(t, keptMessages)
-	Answer.Start(t, prompt(t), grains.Named("answer"), grains.Timeout(10*time.Minute), grains.Attempts(5))
+	Answer.Start.Send(t, c.runKey(t), Question{Conversation: t.Key(), Number: c.Latest.Question, Messages: prompt(t)})
 	return none, nil
+}
+
+// runKey returns the key of the run that answers the latest question.
+func (c *Conversation) runKey(t *grains.Turn) string {
+	return fmt.Sprint(t.Key(), "#", c.Latest.Question)
 }
 
 // prompt returns the newest messages that fit into maxPromptBytes, oldest first.
@@ -104,53 +124,40 @@ func prompt(t *grains.Turn) (messages []Message) {
 	return messages
 }
 
-// answer is one attempt of the task. It streams the model's answer into the feed Events.
-func (m Model) answer(t *grains.TaskTurn, messages []Message) (string, error) {
-	emitted := 0
-	emit := func(e Event) error {
-		emitted++
-		// Each attempt writes different text, so each needs its own idempotency keys.
-		key := fmt.Sprintf("%s-%d-%d", t.ID(), t.Attempt(), emitted)
-		_, err := Emit.IdempotencyKey(key).Call(t, t, t.Key(), e)
-		return err
+// Emit appends an event on behalf of an attempt. Attempts can overlap after a shard has moved, so it
+// refuses an attempt that was canceled or replaced.
+func (c *Conversation) Emit(t *grains.Turn, p Piece) (none struct{}, err error) {
+	age := cmp.Or(c.Latest.Question-p.From.Question, c.Latest.Waits-p.From.Waits, c.Latest.Attempt-p.From.Attempt)
+	if !c.Answering || age > 0 {
+		return none, Superseded
 	}
-	if err := emit(Event{Type: began}); err != nil {
-		return "", err
+	if p.From.Waits > c.Latest.Waits {
+		Events.Append(t, Event{Type: resumed})
 	}
-	var answer strings.Builder
-	err := m.Stream(t, messages, func(text string) error {
-		answer.WriteString(text)
-		if answer.Len() > maxAnswerBytes {
-			return TooLong.Refuse("the answer is longer than %d bytes", maxAnswerBytes)
-		}
-		return emit(Event{wrote, text})
-	})
-	return answer.String(), err
-}
-
-// Emit appends an event on behalf of the task. It need not check which attempt is calling, because
-// Quern rejects the writes of an attempt that was canceled or replaced.
-func (c *Conversation) Emit(t *grains.Turn, e Event) (none struct{}, err error) {
-	Events.Append(t, e)
+	c.Latest = p.From
+	Events.Append(t, p.Event)
 	return none, nil
 }
 
-// finish receives the result of the task, exactly once.
-func (c *Conversation) finish(t *grains.Turn, r grains.Result[[]Message, string]) error {
+// Finish receives the result of a run, exactly once.
+func (c *Conversation) Finish(t *grains.Turn, r Result) (none struct{}, err error) {
+	if !c.Answering || r.Number != c.Latest.Question { // the user has stopped that answer
+		return none, nil
+	}
 	c.Answering = false
-	if r.Err != nil {
-		Events.Append(t, Event{failed, r.Err.Error()})
+	if r.Problem != "" {
+		Events.Append(t, Event{failed, r.Problem})
 	} else {
-		History.Append(t, Message{"assistant", r.Reply})
+		History.Append(t, Message{"assistant", r.Text})
 		Events.Append(t, Event{Type: answered})
 	}
-	return nil
+	return none, nil
 }
 
-// Stop cancels the task, which ends its request to the model. The method finish will not run.
+// Stop cancels the run, which ends its request to the model or its wait.
 func (c *Conversation) Stop(t *grains.Turn, _ struct{}) (none struct{}, err error) {
 	if c.Answering {
-		t.Cancel("answer")
+		Answer.Cancel.Send(t, c.runKey(t), "stopped by the user")
 		c.Answering = false
 		Events.Append(t, Event{Type: stopped})
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
@@ -21,7 +22,7 @@ func newWorld(t *testing.T, handler http.HandlerFunc) *grainstest.World {
 	t.Helper()
 	service := httptest.NewServer(handler)
 	t.Cleanup(service.Close)
-	return grainstest.Strict(t, conversations(Model{URL: service.URL}))
+	return grainstest.Strict(t, kinds(Model{URL: service.URL})...)
 }
 
 func ask(t *testing.T, w *grainstest.World, question string) {
@@ -45,7 +46,7 @@ func TestModelGetsTheConversationSoFar(t *testing.T) {
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
 			t.Error(err)
 		}
-		for _, m := range in.Messages {
+		for _, m := range in.Messages[1:] {
 			sendToken(w, m.Role[:1]+"("+m.Content+")")
 		}
 		fmt.Fprint(w, ": a comment\n\ndata: {\"choices\":[]}\r\n\r\ndata: [DONE]\n\n")
@@ -56,6 +57,26 @@ func TestModelGetsTheConversationSoFar(t *testing.T) {
 	}
 	if got, want := transcript(t, w), "you: 1\nagent: u(1)\n\nyou: 2\nagent: u(1)a(u(1))u(2)\n\n"; got != want {
 		t.Errorf("the transcript is %q, want %q", got, want)
+	}
+}
+
+func TestAnswerContinuesAfterAWait(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, standIn(time.Microsecond))
+	ask(t, w, "Remind me")
+	w.Settle()
+	w.Crash()
+	w.Advance(19 * time.Second)
+	if _, err := Ask.Call(t.Context(), w, "c", "Is it time?"); !errors.Is(err, Busy) {
+		t.Errorf("a question during the wait got %v, want %v", err, Busy)
+	}
+	step := w.As(grains.Caller{Kind: "Answer", Key: "c#1"})
+	if _, err := Emit.Call(t.Context(), step, "c", Piece{Writer{1, 0, 1}, Event{wrote, "late"}}); !errors.Is(err, Superseded) {
+		t.Errorf("a replaced attempt got %v, want %v", err, Superseded)
+	}
+	w.Advance(time.Second)
+	if got, want := transcript(t, w), "[wait 20s]\nagent: Here is your reminder.\n\n"; !strings.HasSuffix(got, want) {
+		t.Errorf("the transcript is %q, want it to end with %q", got, want)
 	}
 }
 
@@ -122,7 +143,7 @@ func TestFailuresOfTheService(t *testing.T) {
 
 func TestBadQuestions(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, conversations(Model{}))
+	w := grainstest.Strict(t, kinds(Model{})...)
 	for _, question := range []string{" ", strings.Repeat("?", maxQuestionBytes+1)} {
 		if _, err := Ask.Call(t.Context(), w, "c", question); !errors.Is(err, BadQuestion) {
 			t.Errorf("a question of %d bytes got %v, want %v", len(question), err, BadQuestion)
@@ -145,7 +166,7 @@ func TestTerminalErasesOnlyForANewAttempt(t *testing.T) {
 func TestClientsCannotSpeakForTheModel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, http.NotFound)
-	if _, err := Emit.Call(t.Context(), w, "c", Event{wrote, "forged"}); !errors.Is(err, failure.Denied) {
+	if _, err := Emit.Call(t.Context(), w, "c", Piece{Event: Event{wrote, "forged"}}); !errors.Is(err, failure.Denied) {
 		t.Errorf("got %v, want DENIED", err)
 	}
 }

@@ -1,10 +1,11 @@
-// Command agent holds a conversation with a language model in the terminal. A task streams the
-// model's answer into a feed, and the terminal follows that feed.
+// Command agent holds a conversation with a language model in the terminal. A workflow answers each
+// question. Its steps stream the model's replies into a feed, and the terminal follows that feed.
 //
 //	go run ./examples/agent
 //
 // Type a question, or /stop to cancel an answer. If you kill the program during an answer and start
-// it again, the task runs again and its new answer replaces the partial one.
+// it again, the step runs again and its new answer replaces the partial one. The model can also wait
+// before it continues, and that wait survives a crash too. Ask it to remind you of something.
 //
 // By default a built-in stand-in plays the model. To use a real model, pass the URL of its chat
 // completions endpoint with -url and its name with -model, and set AGENT_API_KEY if it needs a key.
@@ -60,11 +61,11 @@ func run(cfg quern.Config, model Model, name string) error {
 			return err
 		}
 		service := &http.Server{Handler: standIn(150 * time.Millisecond), ReadHeaderTimeout: timeout}
-		go service.Serve(listener) //nolint:errcheck // if the service fails, so do the task's attempts
+		go service.Serve(listener) //nolint:errcheck // if the service fails, so do the step's attempts
 		defer service.Close()
 		model = Model{URL: "http://" + listener.Addr().String()}
 	}
-	cfg.Kinds = []*grains.Kind{conversations(model)}
+	cfg.Kinds = kinds(model)
 	node, err := quern.Open(ctx, cfg)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ const maxLineBytes = 64 << 10
 // events. Key is the API key, and may be empty.
 type Model struct{ URL, Name, Key string }
 
-// Message is one question or answer. Role is "user" or "assistant".
+// Message is one question or answer. Role is "system", "user" or "assistant".
 type Message struct {
 	Role    string `json:"role"`
 	Content string `json:"content"`

@@ -30,6 +30,8 @@ func (s *screen) apply(e Event) {
 	case wrote:
 		s.partial += text
 		fmt.Fprint(s.out, text)
+	case resumed:
+		s.settle("\nagent: ")
 	case answered:
 		s.settle("\n\n")
 	case stopped:

@@ -23,6 +23,12 @@ func standIn(interval time.Duration) http.HandlerFunc {
 			"While I am writing, you can type /stop to cancel my answer. You can also kill this program and start it again. "+
 			"Your question will not be lost, and a new answer will replace this one.",
 			openings[rand.N(len(openings))], in.Messages[len(in.Messages)-1].Content)
+		switch last := in.Messages[len(in.Messages)-1].Content; {
+		case last == timeIsUp:
+			answer = "Here is your reminder."
+		case strings.Contains(strings.ToLower(last), "remind"):
+			answer = "I will remind you, even if you kill this program and start it again. [wait 20s]"
+		}
 		ticker := time.NewTicker(interval)
 		defer ticker.Stop()
 		w.Header().Set("Content-Type", "text/event-stream")

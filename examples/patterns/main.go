@@ -1,5 +1,5 @@
 // Command patterns is a node with small kinds that the guide shows: transfers by message, periodic work, a chat
-// room with collections, and timelines that subscribe to authors.
+// room with collections, timelines that subscribe to authors, and a workflow.
 package main
 
 import (
@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/serve"
+	"github.com/quern-io/quern/workflow"
 )
 
 func main() {
@@ -14,5 +15,9 @@ func main() {
 		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("until", term.To))
 		return id, nil
 	}}
-	serve.Main(accounts, subscriptions(billing), rooms, authors, timelines)
+	cards := Cards{
+		Charge: func(a *workflow.Attempt, _ Sale) (string, error) { return a.ID(), nil },
+		Refund: func(*workflow.Attempt, string) (none struct{}, _ error) { return none, nil },
+	}
+	serve.Main(accounts, subscriptions(billing), rooms, authors, timelines, purchases(cards))
 }

@@ -15,7 +15,7 @@ import (
 
 // topics lists the topics of the manual in reading order.
 var topics = []string{
-	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "queries", "live", "web", "go", "http",
+	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queries", "live", "web", "go", "http",
 	"testing", "types", "erasure", "production", "history",
 	"concepts", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",

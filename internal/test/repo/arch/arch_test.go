@@ -31,14 +31,15 @@ var layers = map[string][]string{
 	"storage":  {"messages"},
 	"actors":   {"messages", "handles", "storage"},
 	"grains":   {"messages", "handles"},
+	"workflow": {"messages", "handles", "grains"},
 	"cluster":  {"messages", "handles"},
 	"client":   {"messages", "handles"},
 	"server":   {"messages", "handles"},
 	".":        {"messages", "handles", "server", "grains"},
-	"bench":    {"messages", "handles", "client", "grains", "."},
+	"bench":    {"messages", "handles", "client", "grains", "workflow", "."},
 	"serve":    {"grains", "."},
 	"cmd":      {"messages", "handles", "client", "grains"},
-	"examples": {"messages", "handles", "client", "grains", "serve", "."},
+	"examples": {"messages", "handles", "client", "grains", "workflow", "serve", "."},
 
 	// These packages may import more than their parent directories.
 	"grains/grainstest":      {"messages", "handles"},
@@ -114,6 +115,7 @@ var barred = []struct {
 	{"grains/lock", stateful, "kinds are pure: no locks, no logs"},
 	{"grains/mapentry", stateful, "kinds are pure: no locks, no logs"},
 	{"grains/transaction", stateful, "kinds are pure: no locks, no logs"},
+	{"workflow", []string{"internal", "os", "net"}, "it is a library on the public API"},
 	{"handles", []string{"os", "net"}, "handles depend only on Invoker"},
 	{"actors", []string{"os", "net"}, "the runtime does not access files or the network"},
 	{"failure", []string{"google.golang.org/protobuf"}, "failures are plain values; the transports encode them"},
@@ -124,10 +126,11 @@ var stateful = []string{"sync", "log", "log/slog"}
 // This variable lists the packages that a package must not import, either directly or through
 // other packages of this module.
 var unlinked = map[string][]string{
-	"client":  {"actors", "storage", "cluster", "github.com/asynkron/protoactor-go", "github.com/cockroachdb/pebble", "github.com/minio/minio-go"},
-	"handles": {"actors", "storage", "cluster"},
-	"grains":  {"actors", "storage", "cluster", "server"},
-	".":       {"bench"},
+	"client":   {"actors", "storage", "cluster", "github.com/asynkron/protoactor-go", "github.com/cockroachdb/pebble", "github.com/minio/minio-go"},
+	"handles":  {"actors", "storage", "cluster"},
+	"grains":   {"actors", "storage", "cluster", "server"},
+	"workflow": {"actors", "storage", "cluster", "server"},
+	".":        {"bench"},
 }
 
 // TestLayering checks the import rules. The test parses the files itself instead of running "go

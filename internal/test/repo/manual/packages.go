@@ -24,7 +24,7 @@ const (
 
 // This variable lists the packages whose API is stable. The generated packages in the directory
 // messages are stable too, but the package table omits them.
-var public = []string{".", "client", "failure", "grains", "grains/grainstest", "handles", "keyspace", "serve"}
+var public = []string{".", "client", "failure", "grains", "grains/grainstest", "handles", "keyspace", "serve", "workflow"}
 
 // A Package is a package of the module.
 type Package struct {

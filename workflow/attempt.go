@@ -1,0 +1,109 @@
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+)
+
+// Retries says how the attempts of a step or a job are repeated. Zero fields have the defaults of tasks:
+// one minute for each attempt, no limit on attempts, and a delay that grows from a second to five minutes.
+type Retries struct {
+	Timeout        time.Duration `json:",omitempty"` // for a worker, the length of its lease
+	Attempts       int           `json:",omitempty"`
+	First, Longest time.Duration `json:",omitempty"`
+}
+
+// withDefaults returns r with all its durations set, or an error if no task can follow r.
+func (r Retries) withDefaults() (Retries, error) {
+	const longestDelay = 30 * 24 * time.Hour // see grains.Backoff
+	r.Timeout = cmp.Or(r.Timeout, grains.DefaultTaskTimeout)
+	r.Longest = cmp.Or(r.Longest, max(r.First, 5*time.Minute))
+	r.First = cmp.Or(r.First, min(r.Longest, time.Second))
+	switch {
+	case r.Timeout < time.Millisecond || r.Timeout > grains.MaxTaskTimeout:
+		return r, fmt.Errorf("invalid timeout %v: must be between 1ms and %v", r.Timeout, grains.MaxTaskTimeout)
+	case r.Attempts < 0:
+		return r, fmt.Errorf("invalid number of attempts %d: must not be negative", r.Attempts)
+	case r.First < time.Millisecond || r.Longest < r.First || r.Longest > longestDelay:
+		return r, fmt.Errorf("invalid delays from %v to %v: must be in order, and between 1ms and 30 days", r.First, r.Longest)
+	default:
+		return r, nil
+	}
+}
+
+// Attempt is passed to each attempt of a step or a job. It is a context and a handles.Invoker. If each
+// attempt makes the same writes to grains in the same order, they are applied once, however long the
+// attempts are apart.
+type Attempt struct {
+	context.Context
+
+	task   *grains.TaskTurn
+	id     string
+	number int
+}
+
+// ID is the same in all attempts, also after a Retry. Pass it to other systems as an idempotency key.
+func (a *Attempt) ID() string { return a.id }
+
+// Key returns the key of the run or of the queue.
+func (a *Attempt) Key() string { return a.task.Key() }
+
+// Number counts the attempts from 1.
+func (a *Attempt) Number() int { return a.number }
+
+// Log returns the node's logger.
+func (a *Attempt) Log() *slog.Logger { return a.task.Log() }
+
+// Invoke implements handles.Invoker.
+func (a *Attempt) Invoke(ctx context.Context, op *handles.Operation) error {
+	return a.task.Invoke(ctx, op)
+}
+
+// InvokeAll implements handles.Batcher, so that the writes of a batch keep their order in all attempts.
+func (a *Attempt) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	a.task.InvokeAll(ctx, ops)
+}
+
+// Afresh returns an invoker for the writes that each attempt must make again; see grains.TaskTurn.Afresh.
+func (a *Attempt) Afresh() handles.Invoker { return a.task.Afresh() }
+
+// ending is the reply of a task that performs a step, a call or a job. Its fault is one that is not a refusal,
+// and that no further attempt can avoid.
+type ending struct {
+	Reply json.RawMessage `json:",omitempty"`
+	Fault *Fault          `json:",omitempty"`
+}
+
+// attempter makes one attempt with an encoded request.
+type attempter func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error)
+
+// attemptWith returns the attempter that calls a function of the program.
+func attemptWith[Q, A any](attempt func(*Attempt, Q) (A, error)) attempter {
+	return func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error) {
+		in, err := grains.Unmarshal[Q](request)
+		if err != nil {
+			return ending{}, fmt.Errorf("cannot read the request: %w", err)
+		}
+		out, err := attempt(&Attempt{Context: t, task: t, id: id, number: number}, in)
+		if faultOf(err) != nil {
+			return ending{}, err
+		}
+		reply, err := grains.Marshal(out)
+		switch {
+		case err != nil:
+			return ending{Fault: faultOf(failure.New(failure.Limit, "cannot encode the result: %v", err))}, nil
+		case len(reply) > maxValueBytes:
+			return ending{Fault: faultOf(errLimit("the result", len(reply)))}, nil
+		default:
+			return ending{Reply: reply}, nil
+		}
+	}
+}

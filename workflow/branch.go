@@ -1,0 +1,223 @@
+package workflow
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"runtime/debug"
+	"slices"
+)
+
+// branch is the workflow's function, an undo function, or a function that Go has started. One branch of an
+// execution runs at a time, and a new branch runs before its parent continues.
+type branch struct {
+	of       *execution
+	parent   *branch // nil unless Go has started the branch
+	prefix   string  // of the paths of its operations
+	position []int   // see moment
+	moments  int
+	clock    int   // the End of the latest record that the branch has waited for
+	now      int64 // the time of that record
+	started  []*operation
+	canceled bool
+	ended    bool
+
+	// missing returns the number of results that the branch needs at least before it can continue.
+	missing func() int
+	// suspended is true once the branch is being unwound. Its code may recover, but can do nothing more.
+	suspended bool
+	// baton passes control to the branch's goroutine and back. It is nil unless the mode is parking.
+	baton  chan none
+	parked bool
+	// delayed starts the children that have yet to run if the mode is reversing.
+	delayed []func()
+}
+
+// moment is a point in the code of a run, as the calls of Undo and Report have. Its position is the place that
+// it has in a replay, however the branches were really scheduled.
+type moment struct {
+	clock    int
+	position []int
+}
+
+func (b *branch) moment() moment {
+	b.moments++
+	return moment{b.clock, append(slices.Clip(b.position), b.moments)}
+}
+
+func (m moment) compare(other moment) int {
+	return cmp.Or(cmp.Compare(m.clock, other.clock), slices.Compare(m.position, other.position))
+}
+
+// observe advances the branch's time to the end of a record.
+func (b *branch) observe(r *record) {
+	if r.End > b.clock {
+		b.clock, b.now = r.End, r.Ended
+	}
+}
+
+// fork starts a child, and returns the operation that ends with it.
+func (b *branch) fork(path string, code func(*Run)) *operation {
+	x := b.of
+	x.claim(path)
+	x.count()
+	child := &branch{of: x, parent: b, prefix: path + "/", position: b.moment().position, clock: b.clock, now: b.now}
+	child.canceled = b.canceled || x.cancels[child.prefix+cancelName]
+	op := &operation{path: path, branch: child}
+	b.started = append(b.started, op)
+	x.branches++
+	x.forked = true
+	start := func() {
+		child.start(code, func() {
+			op.record = x.mark(child.prefix+endName, markEnd)
+			x.branches--
+		})
+	}
+	if x.mode == reversing {
+		b.delayed = append(b.delayed, start)
+	} else {
+		start()
+	}
+	return op
+}
+
+// flush starts the delayed children, latest first.
+func (b *branch) flush() {
+	for last := len(b.delayed) - 1; last >= 0; last = len(b.delayed) - 1 {
+		start := b.delayed[last]
+		b.delayed = b.delayed[:last]
+		start()
+	}
+}
+
+// start runs the branch until it is suspended or has ended. The branch calls atEnd if it ends.
+func (b *branch) start(code func(*Run), atEnd func()) {
+	if b.of.mode == parking {
+		b.baton = make(chan none)
+		go func() {
+			defer close(b.baton)
+			<-b.baton
+			b.run(code, atEnd)
+		}()
+		b.proceed()
+		return
+	}
+	caller := b.of.current
+	b.of.current = b
+	b.run(code, atEnd)
+	b.flush()
+	b.of.current = caller
+}
+
+// proceed lets the branch's goroutine run until it parks or exits.
+func (b *branch) proceed() {
+	caller := b.of.current
+	b.of.current = b
+	b.baton <- none{}
+	<-b.baton
+	b.of.current = caller
+}
+
+// run calls the code, and then cancels and awaits what the code has started.
+func (b *branch) run(code func(*Run), atEnd func()) {
+	x := b.of
+	defer func() {
+		reason := recover()
+		if !b.ended && !b.suspended && x.problem == "" {
+			x.problem, x.stack = fmt.Sprintf("the function panicked: %v", reason), debug.Stack()
+		}
+	}()
+	w := &Run{branch: b}
+	code(w)
+	w.enter()
+	for _, op := range b.started {
+		x.cancel(op)
+	}
+	b.awaitAll(b.started...)
+	atEnd()
+	b.ended, b.started = true, nil
+}
+
+// awaitAll suspends the branch until all the operations have ended.
+func (b *branch) awaitAll(ops ...*operation) {
+	b.await(func() int {
+		for len(ops) > 0 && ops[0].hasEnded() {
+			ops = ops[1:]
+		}
+		if len(ops) == 0 {
+			return 0
+		}
+		pending := make(map[*operation]bool) // the same future may be listed twice
+		for _, op := range ops {
+			if op.branch == nil && op.End == 0 {
+				pending[op] = true
+			}
+		}
+		return cmp.Or(len(pending), math.MaxInt) // a child counts its missing results itself
+	})
+}
+
+// await suspends the branch until no result is missing.
+func (b *branch) await(missing func() int) {
+	b.missing = missing
+	if b.isReady() {
+		return
+	}
+	if b.baton == nil {
+		b.unwind()
+	}
+	b.parked = true
+	b.baton <- none{}
+	<-b.baton
+	b.parked = false
+	if b.suspended {
+		b.unwind()
+	}
+}
+
+func (b *branch) isReady() bool {
+	missing := b.missing()
+	if missing > 0 {
+		b.of.need = min(b.of.need, missing)
+	}
+	return missing == 0
+}
+
+// suspension is the value of the panic that unwinds a branch.
+type suspension struct{}
+
+// Error implements error, in case the program recovers the panic and logs it.
+func (suspension) Error() string {
+	return "workflow: this panic suspends the function of a run; it is intentional, not a bug"
+}
+
+func (b *branch) unwind() {
+	b.suspended = true
+	panic(suspension{}) //nolint:forbidigo // branch.run recovers it
+}
+
+// resume continues the parked branches under b that are ready, in the order in which a replay would reach them.
+func (b *branch) resume() {
+	b.started = slices.DeleteFunc(slices.Clone(b.started), (*operation).hasEnded) // awaitAll may hold the old slice
+	for _, op := range b.started {
+		if op.branch != nil {
+			op.branch.resume()
+		}
+	}
+	if b.parked && b.of.problem == "" && b.isReady() {
+		b.proceed()
+	}
+}
+
+// discard unwinds the parked branches under b.
+func (b *branch) discard() {
+	for _, op := range b.started {
+		if op.branch != nil {
+			op.branch.discard()
+		}
+	}
+	if b.parked {
+		b.suspended = true
+		b.proceed()
+	}
+}

@@ -1,0 +1,163 @@
+package workflow
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// callTask is the name of the task that makes the calls and commits the transactions of a run.
+const callTask = "workflow_call"
+
+// callRequest is the request of that task. One field is set.
+type callRequest struct {
+	Call        *grains.EncodedCall `json:",omitempty"`
+	Transaction []byte              `json:",omitempty"` // a TransactionServiceCommitRequest
+}
+
+// Call calls a method of a grain exactly once, and returns its reply or its refusal. The operation has
+// the name of the method, as in Account.Debit.
+func Call[Q, A any](w *Run, m grains.WriteMethod[Q, A], key string, in Q) (out A, err error) {
+	call, err := m.Encode(key, in)
+	if err != nil {
+		w.enter().of.block("cannot encode a call to %s: %v", key, err)
+	}
+	name := string(call.Kind) + "." + call.Method
+	op := w.beginCall(name, record{Kind: call.Kind, Key: key, Hash: hashOf(w, name, in)}, callRequest{Call: &call})
+	return Future[A]{op: op, decode: m.DecodeReply}.Wait(w)
+}
+
+func (w *Run) beginCall(name string, r record, request callRequest) *operation {
+	o := &order{record: r, task: w.branch.of.engine.calls}
+	o.Type = typeCall
+	o.prepare = func(unsent bool) {
+		if unsent {
+			o.retries, _ = Retries{}.withDefaults()
+			o.job.Request = encode(w, "the request of "+name, request)
+		}
+	}
+	return w.begin(name, o)
+}
+
+// Transact commits a transaction exactly once. The function fill adds its operations, and must not commit
+// it. After Transact has returned, the answers of those operations have their values.
+func Transact(w *Run, name, home string, fill func(*handles.Txn)) error {
+	to := &recorder{run: w, name: name}
+	txn := handles.NewTxn(to, home)
+	fill(txn)
+	to.filled = true
+	return txn.Commit(context.Background())
+}
+
+// recorder is an invoker that turns a transaction into an operation of a run.
+type recorder struct {
+	run    *Run
+	name   string
+	filled bool
+}
+
+// Invoke implements handles.Invoker.
+func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
+	w := c.run
+	q, _ := op.Request.(*quernv1.TransactionServiceCommitRequest)
+	if !c.filled {
+		w.enter().of.block("the function that fills the transaction %s has committed it", w.path(c.name))
+	}
+	request, err := proto.Marshal(q)
+	if err != nil {
+		w.enter().of.block("cannot encode the transaction %s: %v", w.path(c.name), err)
+	}
+	r := record{Kind: handles.KindTransaction, Key: q.GetKey(), Hash: hashOf(w, c.name, canonical(q))}
+	reply, err := Future[[]byte]{op: w.beginCall(c.name, r, callRequest{Transaction: request})}.Wait(w)
+	if err != nil {
+		return err
+	}
+	if err := proto.Unmarshal(reply, op.Reply); err != nil {
+		w.enter().of.block("the result of %s cannot be read: %v", w.path(c.name), err)
+	}
+	return nil
+}
+
+// canonical returns a copy of a transaction that stays the same if the requests of its calls get other fields with
+// zero values, or their fields are reordered.
+func canonical(q *quernv1.TransactionServiceCommitRequest) *quernv1.TransactionServiceCommitRequest {
+	q = proto.CloneOf(q)
+	for _, one := range q.GetOperations() {
+		var request any
+		decoder := json.NewDecoder(bytes.NewReader(one.GetCall().GetRequest()))
+		decoder.UseNumber()
+		if json.Valid(one.GetCall().GetRequest()) && decoder.Decode(&request) == nil {
+			dropZeros(request)
+			one.GetCall().Request, _ = json.Marshal(request) // it sorts the members
+		}
+	}
+	return q
+}
+
+// dropZeros removes the members with zero values from decoded JSON, and reports whether the value is then zero itself.
+func dropZeros(value any) (isZero bool) {
+	switch v := value.(type) {
+	case map[string]any:
+		maps.DeleteFunc(v, func(_ string, member any) bool { return dropZeros(member) })
+		return len(v) == 0
+	case []any:
+		for _, element := range v {
+			dropZeros(element)
+		}
+		return len(v) == 0
+	default:
+		return v == nil || v == false || v == json.Number("0") || v == "" || v == "0001-01-01T00:00:00Z"
+	}
+}
+
+// finalReasons are those that every retry of a call would get again.
+var finalReasons = []failure.Reason{
+	failure.Refused, failure.ConditionFailed, failure.Limit, failure.Overflow, failure.NotHolder, failure.FencedToken,
+	failure.InvalidField, failure.InvalidKey, failure.IDReused, failure.CrossShard, failure.Purged,
+}
+
+// attemptCall is the attempter of callTask.
+func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (ending, error) {
+	in, err := grains.Unmarshal[callRequest](request)
+	if err != nil {
+		return ending{}, err
+	}
+	var reply json.RawMessage
+	if in.Call != nil {
+		reply, err = in.Call.Call(t, t)
+	} else {
+		reply, err = commit(t, in.Transaction)
+	}
+	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) {
+		return ending{Fault: faultOf(err)}, nil
+	}
+	return ending{Reply: reply}, err
+}
+
+// commit commits an encoded transaction, and returns the encoded response as a JSON string.
+func commit(t *grains.TaskTurn, request []byte) (json.RawMessage, error) {
+	q, a := new(quernv1.TransactionServiceCommitRequest), new(quernv1.TransactionServiceCommitResponse)
+	if err := proto.Unmarshal(request, q); err != nil {
+		return nil, err
+	}
+	op := &handles.Operation{Method: handles.TransactionCommit, Key: q.GetKey(), Request: q, Reply: a}
+	op.IdempotencyKey = q.GetIdempotencyKey()
+	if err := t.Invoke(t, op); err != nil {
+		return nil, err
+	}
+	reply, err := proto.Marshal(a)
+	if err != nil {
+		return nil, err
+	}
+	return grains.Marshal(reply)
+}

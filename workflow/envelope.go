@@ -1,0 +1,92 @@
+package workflow
+
+import (
+	"encoding/json"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// Job is a request for a queue.
+type Job[Q any] struct {
+	Request  Q
+	ID       string    `json:",omitempty"` // while the queue has a job with this ID, adding another has no effect
+	Group    string    `json:",omitempty"` // such as a tenant; groups take turns
+	Priority int       `json:",omitempty"` // higher runs first
+	At       time.Time `json:",omitzero"`  // not before this time
+	Reply    string    `json:",omitempty"` // if a grain adds the job: its method that receives the Done, exactly once
+	Tag      string    `json:",omitempty"` // returned in the Done
+}
+
+// Done is the result of a job.
+type Done[A any] struct {
+	ID    string
+	Tag   string `json:",omitempty"`
+	Reply A      `json:",omitzero"`
+	Fault *Fault `json:",omitempty"`
+}
+
+type (
+	none    = struct{}
+	rawJob  = Job[json.RawMessage]
+	rawDone = Done[json.RawMessage]
+)
+
+// These are the internal methods through which runs and queues give each other work. The performer answers
+// each job either with a refusal, or with a Done.
+const (
+	beginMethod    = "workflow_begin"    // takes a rawJob, whose ID no other work has
+	withdrawMethod = "workflow_withdraw" // takes the ID of a job that its sender wants to cancel
+	doneMethod     = "workflow_done"     // takes a rawDone
+)
+
+// resendDelay is the time after which a message is sent again to a grain whose inbox was full.
+const resendDelay = time.Second
+
+// address is where the Done of a job goes.
+type address struct {
+	Kind            grains.Name
+	Key, Method, ID string
+	Tag             string `json:",omitempty"`
+}
+
+// senderOf returns the address of the grain that has sent a job.
+func senderOf(t *grains.Turn, method, id, tag string) *address {
+	from := t.Caller()
+	return &address{Kind: grains.Name(from.Kind), Key: from.Key, Method: method, ID: id, Tag: tag}
+}
+
+// send sends the Done, unless a is nil.
+func (a *address) send(t *grains.Turn, reply json.RawMessage, f *Fault, options ...grains.SendOption) {
+	if a != nil {
+		done := rawDone{ID: a.ID, Tag: a.Tag, Reply: reply, Fault: f}
+		method[rawDone](a.Kind, a.Method).Send(t, a.Key, done, options...)
+	}
+}
+
+// resend sends a message that has come back again, after resendDelay.
+func resend(t *grains.Turn, m grains.EncodedCall) {
+	method[json.RawMessage](m.Kind, m.Method).Send(t, m.Key, m.Request, grains.After(resendDelay))
+}
+
+// methods holds the results of declare, because a declaration costs more than a message.
+var methods sync.Map
+
+// method declares a write method whose kind or name is known only at run time, and whose reply is not needed.
+func method[Q any](kind grains.Name, name string) grains.WriteMethod[Q, none] {
+	return declare[Q, none](kind, name)
+}
+
+func declare[Q, A any](kind grains.Name, name string) grains.WriteMethod[Q, A] {
+	type key struct { // is a different type for each Q and A
+		kind grains.Name
+		name string
+	}
+	stored, ok := methods.Load(key{kind: kind, name: name})
+	if !ok {
+		stored, _ = methods.LoadOrStore(key{kind: kind, name: name}, grains.Write[Q, A](kind, name))
+	}
+	m, _ := stored.(grains.WriteMethod[Q, A])
+	return m
+}

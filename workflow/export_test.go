@@ -1,0 +1,15 @@
+package workflow
+
+import "github.com/quern-io/quern/grains"
+
+// CacheFrom sets the weight from which a run's function is parked, in place of a replay.
+func CacheFrom(weight int) Part { return Part{bind: func(e *engine) { e.cachedFrom = weight }} }
+
+// Cached returns the number of parked functions of a kind.
+func Cached(kind *grains.Kind) int {
+	stored, _ := engines.Load(kind)
+	c := &stored.(*engine).cache
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.entries.Len()
+}

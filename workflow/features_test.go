@@ -1,0 +1,257 @@
+package workflow_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/transfer"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/workflow"
+)
+
+func (n *realNode) export() []byte {
+	n.t.Helper()
+	var file bytes.Buffer
+	if _, err := transfer.Export(n.t.Context(), n, &file, transfer.Filter{}, nil); err != nil {
+		n.t.Fatal(err)
+	}
+	return file.Bytes()
+}
+
+// importFile imports an export. With statesOnly, that is like putting the grains back.
+func (n *realNode) importFile(content []byte, statesOnly bool) {
+	n.t.Helper()
+	name := filepath.Join(n.t.TempDir(), "keys")
+	if err := os.WriteFile(name, content, 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+	file, err := os.Open(name)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	defer file.Close()
+	i := transfer.Importer{
+		Target: n, File: file, Overwrite: transfer.Permission{Given: true}, StatesOnly: transfer.Permission{Given: statesOnly},
+		Progress: func(string, int64, int64, string) {}, Warn: func(string) {}, Paused: func() {},
+	}
+	if _, err = i.Compare(n.t.Context()); err == nil {
+		_, err = i.Write(n.t.Context())
+	}
+	if err = errors.Join(err, n.ResumeGrains(n.t.Context())); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// notes returns a function that joins three notes.
+func notes(w *workflow.Run, _ int) (text string, _ error) {
+	for i := range 3 {
+		more, err := note.Wait(w.Scope(i), 0)
+		if err != nil {
+			return "", err
+		}
+		text += more
+	}
+	return text, nil
+}
+
+func TestRunContinuesAfterAnImport(t *testing.T) {
+	t.Parallel()
+	onNode(t, func(t *testing.T, n *realNode) {
+		service := newOutage()
+		kinds := []*grains.Kind{accounts, ships(), newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+			step, child, timer := flaky.Go(w, 1), ship.Go(w, "s", "box"), w.Timer("rest", time.Minute)
+			_, _ = step.Wait(w)
+			_, _ = timer.Wait(w)
+			text, _ := note.Wait(w, 0)
+			child.Cancel(w)
+			_, err := child.Wait(w)
+			return text + err.Error(), nil
+		}, service.part(t))}
+		n.deploy(kinds...)
+		do(t, n, order.Start, "o", 0)
+		do(t, n, note.WriteMethod, "o", "unread ")
+		n.Settle()
+		if err := n.PauseGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		file := n.export()
+		n.stop()
+
+		other := newNode(t)
+		other.deploy(kinds...)
+		other.importFile(file, false)
+		service.over.Store(true)
+		other.Advance(time.Minute)
+		wantRun(t, other, workflow.Succeeded, "unread quern: RUN_CANCELED: canceled by Order/o")
+		if got := cents(t, other, "flaky"); got != 1 {
+			t.Errorf("the balance is %d, want 1", got)
+		}
+	})
+}
+
+// TestParkedFunctionFollowsTheState changes a run in each way that bypasses its parked function.
+func TestParkedFunctionFollowsTheState(t *testing.T) {
+	t.Parallel()
+	for name, undo := range map[string]func(t *testing.T, n *realNode, kinds []*grains.Kind){
+		"put back": func(t *testing.T, n *realNode, _ []*grains.Kind) {
+			t.Helper()
+			file := n.export()
+			do(t, n, note.WriteMethod, "o", "lost")
+			n.Settle()
+			n.importFile(file, true)
+		},
+		"a refused transaction": func(t *testing.T, n *realNode, _ []*grains.Kind) {
+			t.Helper()
+			do(t, n, setClosed, "{o}a", true)
+			txn := handles.NewTxn(n, "o")
+			note.In(txn, "o", "lost")
+			add.In(txn, "{o}a", 1)
+			if err := txn.Commit(t.Context()); !errors.Is(err, closed) {
+				t.Fatal(err)
+			}
+		},
+		"a purge": func(t *testing.T, n *realNode, _ []*grains.Kind) {
+			t.Helper()
+			do(t, n, note.WriteMethod, "o", "lost")
+			if _, err := n.Purge(t.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Order", Key: "o"}); err != nil {
+				t.Fatal(err)
+			}
+			do(t, n, order.Start, "o", 0)
+			do(t, n, note.WriteMethod, "o", "a")
+		},
+		"an edit": func(t *testing.T, n *realNode, _ []*grains.Kind) {
+			t.Helper()
+			var was quernv1.GrainReply
+			show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
+			err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "o", Request: show, Reply: &was})
+			edit := &quernv1.MaintenanceServiceEditRequest{Kind: "Order", Key: "o", Was: string(was.GetReply())}
+			edit.State = strings.Replace(edit.GetWas(), "{", `{"progress":"edited",`, 1)
+			if err == nil {
+				_, err = n.Edit(t.Context(), edit)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		},
+		"a restart": func(_ *testing.T, n *realNode, kinds []*grains.Kind) { n.deploy(kinds...) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			onNode(t, func(t *testing.T, n *realNode) {
+				kinds := []*grains.Kind{newBank().orders(notes, workflow.CacheFrom(0)), accounts}
+				n.deploy(kinds...)
+				do(t, n, order.Start, "o", 0)
+				do(t, n, note.WriteMethod, "o", "a")
+				n.Settle()
+				if workflow.Cached(kinds[0]) == 0 {
+					t.Error("the function is not parked")
+				}
+				undo(t, n, kinds)
+				do(t, n, note.WriteMethod, "o", "b")
+				do(t, n, note.WriteMethod, "o", "c")
+				if got := status(t, n, order, "o"); got.Result != "abc" {
+					t.Errorf("the run is %+v", got)
+				}
+			})
+		})
+	}
+}
+
+func TestBlockedKeyDelaysARun(t *testing.T) {
+	t.Parallel()
+	onNode(t, func(t *testing.T, n *realNode) {
+		n.deploy(accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return "", adding("a", 1)(w) }))
+		if _, err := n.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Account", Key: "a"}); err != nil {
+			t.Fatal(err)
+		}
+		do(t, n, order.Start, "o", 0)
+		n.Advance(3 * time.Second)
+		wantRun(t, n, workflow.Running, "")
+		if _, err := n.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Account", Key: "a"}); err != nil {
+			t.Fatal(err)
+		}
+		n.Advance(time.Minute)
+		wantRun(t, n, workflow.Succeeded, "")
+	})
+}
+
+func TestEraseLeavesNothing(t *testing.T) {
+	t.Parallel()
+	echo := grains.Write[string, string]("Echo", "Say")
+	onNode(t, func(t *testing.T, n *realNode) {
+		n.deploy(ships(),
+			grains.New("Echo", grains.OnWrite(echo, func(_ *int, _ *grains.Turn, text string) (string, error) { return text, nil })),
+			newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+				text, _ := note.Wait(w, 0)
+				w.Report(text)
+				_, _ = workflow.Call(w, echo, "e", text)
+				_ = workflow.Transact(w, "both", "home", func(txn *handles.Txn) { echo.In(txn, "e", text) })
+				_, err := workflow.All(w, ship.Go(w, "s", "box"))
+				return "", err
+			}))
+		do(t, n, order.Start, "o", 0)
+		do(t, n, note.WriteMethod, "o", "secret")
+		do(t, n, note.WriteMethod, "o", "secret")
+		n.Settle()
+		do(t, n, order.Erase, "o", none{})
+		wantRun(t, n, "", "")
+		if child := status(t, n, ship, "s"); child.Phase != workflow.Stopped {
+			t.Errorf("the child is %+v", child)
+		}
+		remains := func() (lines []string) {
+			for line := range strings.Lines(string(n.export())) {
+				if strings.Contains(line, "secret") || strings.Contains(line, "InNlY3JldC") || strings.Contains(line, "c2VjcmV0") || strings.Contains(line, "ZWNyZXQ") {
+					lines = append(lines, line)
+				}
+			}
+			return lines
+		}
+		// The replies of calls are stored results of the grain that was called.
+		if got := strings.Join(remains(), ""); got == "" || strings.Contains(got, `"Order"`) {
+			t.Errorf("after Erase, the export has %s", got)
+		}
+		if _, err := n.Purge(t.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Echo", Key: "e"}); err != nil {
+			t.Fatal(err)
+		}
+		n.Settle()
+		if got := remains(); len(got) > 0 {
+			t.Errorf("after both purges, the export has %s", got)
+		}
+	})
+}
+
+func TestEraseNeedsAnAbortWithManyChildren(t *testing.T) {
+	t.Parallel()
+	onNode(t, func(t *testing.T, n *realNode) {
+		n.deploy(ships(), order.Kind(func(w *workflow.Run, count int) (string, error) {
+			for i := range count {
+				ship.Go(w.Scope(i), string(rune('A'+i)), "box")
+			}
+			return "", w.Sleep("wait", time.Hour)
+		}))
+		const count = 1100 // more than a grain's pending messages
+		do(t, n, order.Start, "o", count)
+		n.Settle()
+		wantRefusal(t, n, order.Erase, "o", none{}, workflow.Full)
+		do(t, n, order.Abort, "o", "")
+		n.Settle()
+		do(t, n, order.Erase, "o", none{})
+		stopped := 0
+		for _, err := range ship.List(t.Context(), n, workflow.Stopped) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			stopped++
+		}
+		if stopped != count {
+			t.Errorf("%d children have stopped, want %d", stopped, count)
+		}
+	})
+}

@@ -1,0 +1,100 @@
+package workflow
+
+import (
+	"encoding/json"
+	"math"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// Future is an operation or a branch that has been started. When the function that has started it returns,
+// it is canceled and awaited.
+type Future[A any] struct {
+	_      [0]func() A // prevents comparison, so that fields can be added later
+	op     *operation
+	decode func(json.RawMessage) (A, error) // nil for grains.Unmarshal
+	result *branchResult[A]                 // nil unless op is a branch
+}
+
+type branchResult[A any] struct {
+	value A
+	err   error
+}
+
+// AnyFuture is a Future of any type.
+type AnyFuture interface{ future() *operation }
+
+func (f Future[A]) future() *operation { return f.op }
+
+// Wait suspends the branch w until the future has ended.
+func (f Future[A]) Wait(w *Run) (out A, err error) {
+	b := w.enter()
+	b.awaitAll(f.op)
+	b.observe(&f.op.record)
+	switch {
+	case f.result != nil:
+		return f.result.value, f.result.err
+	case f.op.Fault != nil:
+		return out, f.op.Fault.Err()
+	case f.decode != nil:
+		out, err = f.decode(f.op.Result)
+	default:
+		out, err = grains.Unmarshal[A](f.op.Result)
+	}
+	if err != nil {
+		b.of.block("the result of %s cannot be read: %v", f.op.path, err)
+	}
+	return out, nil
+}
+
+// Cancel is like Workflow.Cancel, for one operation or branch. It does not wait.
+func (f Future[A]) Cancel(w *Run) { w.enter().of.cancel(f.op) }
+
+// Go starts a branch, which is also a scope. A branch must pass on its findings only through its result.
+func Go[A any](w *Run, name string, code func(w *Run) (A, error)) Future[A] {
+	path, result := w.path(name), new(branchResult[A])
+	op := w.branch.fork(path, func(w *Run) { result.value, result.err = code(w) })
+	w.enter() // the new branch may have blocked the run
+	return Future[A]{op: op, result: result}
+}
+
+// All waits for all futures. It returns their results, and the first error in the order of the arguments.
+func All[A any](w *Run, futures ...Future[A]) (all []A, first error) {
+	ops := make([]*operation, len(futures))
+	for i, f := range futures {
+		ops[i] = f.op
+	}
+	w.enter().awaitAll(ops...)
+	all = make([]A, len(futures))
+	for i, f := range futures {
+		var err error
+		all[i], err = f.Wait(w)
+		if first == nil {
+			first = err
+		}
+	}
+	return all, first
+}
+
+// First waits until a future has ended, and returns the position of the one that ended first. The others continue.
+func First(w *Run, futures ...AnyFuture) int {
+	b := w.enter()
+	if len(futures) == 0 {
+		b.of.block("First has no future to wait for")
+	}
+	first := -1
+	b.await(func() (missing int) {
+		earliest := math.MaxInt
+		for i, f := range futures {
+			if op := f.future(); op.hasEnded() && op.End < earliest {
+				first, earliest = i, op.End
+			}
+		}
+		if first < 0 {
+			return 1
+		}
+		return 0
+	})
+	b.observe(&futures[first].future().record)
+	return first
+}

@@ -1,0 +1,138 @@
+package workflow
+
+import (
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// Part is an element of the declaration of a workflow's kind.
+type Part struct{ bind func(*engine) }
+
+// Keep sets how long a run is kept after it has ended. The default is 7 days, and the minimum is a second.
+func Keep(d time.Duration) Part {
+	return Part{bind: func(e *engine) { e.keep = max(d, time.Second) }}
+}
+
+// engine is a workflow with its code, and with its types erased. Only its cache changes after Kind has returned.
+type engine struct {
+	name    grains.Name
+	code    func(w *Run, request json.RawMessage) outcome
+	keep    time.Duration
+	steps   map[string]boundStep
+	signals map[string]grains.Name // the kind for which each signal was declared
+	parts   []grains.Part[state]
+
+	records grains.Table[string, record]
+	unread  grains.Table[signalKey, json.RawMessage]
+	calls   grains.Task[taskRequest, ending]
+	pages   grains.ReadMethod[pageRequest, page]
+
+	cache      cache
+	cachedFrom int // the weight of the lightest execution that is parked
+}
+
+// Kind binds the workflow to its function. The parts list its steps and signals.
+//
+// If the function returns an error, the run cancels what it has started, waits for it, runs the undo
+// functions, and fails. If the function panics, or does not match the run's records, the run is blocked.
+// A blocked run starts nothing, keeps what arrives for it, and continues once a deployment has fixed it.
+func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) *grains.Kind {
+	e := &engine{
+		name:    f.name,
+		code:    f.erase(code),
+		keep:    7 * 24 * time.Hour,
+		steps:   make(map[string]boundStep),
+		signals: make(map[string]grains.Name),
+		records: grains.NewTable[string, record](f.name, "records"),
+		unread:  grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
+		pages:   grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
+	}
+	e.cachedFrom = minCachedWeight
+	e.calls = e.bindTask(callTask, attemptCall)
+	for _, p := range parts {
+		if p.bind == nil {
+			e.parts = append(e.parts, grains.Part[state]{}) // the node reports it
+			continue
+		}
+		p.bind(e)
+	}
+	e.parts = append(e.parts,
+		onWrite(e, f.Start, start[Q]),
+		onWrite(e, f.Cancel, (*turn).cancel),
+		onWrite(e, f.Abort, (*turn).abort),
+		onWrite(e, f.Retry, (*turn).retry),
+		onWrite(e, f.Erase, (*turn).erase),
+		grains.OnRead(f.Status, statusOf[A]),
+		grains.OnRead(f.History, e.history),
+		grains.OnRead(e.pages, e.page),
+		onWrite(e, method[rawJob](f.name, beginMethod), (*turn).begin).Internal(),
+		onWrite(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
+		onWrite(e, method[rawDone](f.name, doneMethod), (*turn).done).Internal(),
+		onWrite(e, method[none](f.name, wakeMethod), (*turn).wake).Internal(),
+		grains.OnAnyRefusal(func(s *state, t *grains.Turn, m grains.Refused[grains.EncodedCall]) error {
+			return e.turn(s, t).refused(m)
+		}),
+		grains.OnIndex(byPhase(f.name), func(s *state) []listing { return []listing{{s.Phase, s.Since}} }),
+		grains.Stores[state, Q]("request"),
+		grains.Stores[state, A]("result"))
+	kind := grains.New(f.name, e.parts...).Keeps(e.records, e.unread).Audit(e.audit)
+	engines.Store(kind, e)
+	return kind
+}
+
+// erase returns the workflow's function without its types.
+func (f Workflow[Q, A]) erase(code func(*Run, Q) (A, error)) func(*Run, json.RawMessage) outcome {
+	return func(w *Run, request json.RawMessage) (o outcome) {
+		x := w.branch.of
+		in, err := grains.Unmarshal[Q](request)
+		if err != nil {
+			x.block("the request of the run cannot be read: %v", err)
+		}
+		out, err := code(w, in)
+		w.enter() // the function may have recovered from its suspension
+		switch next, isAgain := errors.AsType[*again](err); {
+		case isAgain:
+			in, fits := next.request.(Q)
+			if !fits || next.kind != f.name {
+				x.block("the function has returned the Again of %s", next.kind)
+			}
+			o.next = encode(w, "the request of the next round", in)
+		case faultOf(err) != nil:
+			o.fault = faultOf(err)
+		default:
+			o.result = encode(w, "the result of the run", out)
+		}
+		if size := len(o.next) + len(o.result); size > maxValueBytes {
+			return outcome{fault: faultOf(errLimit("the value that the function has returned", size))}
+		}
+		return o
+	}
+}
+
+// onWrite binds a method to a function of a turn.
+func onWrite[Q, A any](e *engine, m grains.WriteMethod[Q, A], handle func(*turn, Q) (A, error)) grains.Part[state] {
+	return grains.OnWrite(m, func(s *state, t *grains.Turn, in Q) (A, error) { return handle(e.turn(s, t), in) })
+}
+
+// bindTask binds the task that performs a step, or all calls.
+func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskRequest, ending] {
+	task := grains.NewTask[taskRequest, ending](e.name, name)
+	run := func(t *grains.TaskTurn, q taskRequest) (ending, error) {
+		return attempt(t, q.ID, t.Attempt(), q.Request)
+	}
+	ended := func(s *state, t *grains.Turn, result grains.Result[taskRequest, ending]) error {
+		r, path := e.turn(s, t), result.Request.Path
+		if result.Err != nil {
+			result.Reply.Fault = faultOf(result.Err)
+		}
+		if pending, ok := r.awaited(path, result.Request.ID); ok {
+			r.finish(path, pending, result.Reply.Reply, result.Reply.Fault)
+		}
+		return nil
+	}
+	e.parts = append(e.parts, grains.OnTask(task, run, ended))
+	return task
+}

@@ -1,0 +1,155 @@
+package workflow
+
+import (
+	"crypto/sha256"
+	"encoding/base32"
+	"encoding/json"
+	"strconv"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// state is the state of a run. Whatever grows with the run is in its tables. Times are in Unix milliseconds.
+type state struct {
+	ID        string           `json:"id"` // known only to those who may read the state
+	Phase     Phase            `json:"phase"`
+	Since     int64            `json:"since"`
+	Hash      uint64           `json:"hash,omitempty"` // of the first request
+	Requester grains.Requester `json:"requester,omitzero"`
+	Parent    *address         `json:"parent,omitempty"`
+	Round     int              `json:"round,omitempty"`   // counts the returns of Again
+	Retries   int              `json:"retries,omitempty"` // counts the calls of Retry that have changed records
+	Seq       int              `json:"seq,omitempty"`     // the highest Start or End of a record
+
+	// Need is the number of results before which another evaluation cannot get any further. Backlog is true
+	// if steps or calls are waiting for others to end.
+	Need    int  `json:"need,omitempty"`
+	Backlog bool `json:"backlog,omitempty"`
+	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values.
+	Waits   map[string]string `json:"waits,omitempty"`
+	Signals int               `json:"signals,omitempty"` // the highest number of an unread value
+
+	Cancel     *Fault          `json:"cancel,omitempty"` // is set by the method Cancel
+	Problem    string          `json:"problem,omitempty"`
+	UndoFailed bool            `json:"undoFailed,omitempty"` // the problem is the error of an undo function
+	Progress   json.RawMessage `json:"progress,omitempty"`
+	Result     json.RawMessage `json:"result,omitempty"`
+	Fault      *Fault          `json:"fault,omitempty"`
+
+	// Cached is the ticket of the run's execution in the cache, or 0. It is not stored, so a state that has been
+	// loaded, imported or edited has none. An undone turn restores a ticket that has already been used.
+	// Signaled is the path of a wait whose end that execution has yet to learn.
+	Cached   uint64 `json:"-"`
+	Signaled string `json:"-"`
+}
+
+// round names the run's current round among all rounds of all runs.
+func (s *state) round() string { return s.ID + "." + strconv.Itoa(s.Round) + "." }
+
+// idOf returns the ID of an operation in the current round. It does not disclose the ID of the run.
+func (s *state) idOf(path string) string {
+	sum := sha256.Sum256([]byte(s.round() + path))
+	return base32.StdEncoding.EncodeToString(sum[:20])[:26]
+}
+
+// The types of operations.
+const (
+	typeStep   = "step"
+	typeCall   = "call"
+	typeSleep  = "sleep"
+	typeSignal = "signal"
+	typeJob    = "job"
+	typeChild  = "child"
+)
+
+// The types of marks, which are the records that describe no operation.
+const (
+	markRequest = "request" // holds the request of the round in its Result
+	markSince   = "since"   // Run.Since has returned true
+	markEnd     = "end"     // a branch has ended
+	markCancel  = "cancel"  // a branch has been canceled
+)
+
+// The paths that the package itself uses. The function escape keeps the program's names apart from them.
+const (
+	requestPath = "$request"
+	undoPrefix  = "$undo/"
+	endName     = "$end"
+	cancelName  = "$cancel"
+)
+
+// record is the stored trace of an operation. Its key in the table is the operation's path.
+type record struct {
+	Type string `json:"type"`
+	Hash uint64 `json:"hash,omitempty"` // of the request
+	// Kind and Key name the grain of a call, a job or a child. For a signal, Kind is the signal's name.
+	Kind grains.Name `json:"kind,omitempty"`
+	Key  string      `json:"key,omitempty"`
+	// Start and End order all beginnings and ends of the round. End is 0 while the operation is pending.
+	Start  int             `json:"start,omitempty"`
+	End    int             `json:"end,omitempty"`
+	Began  int64           `json:"began,omitempty"`
+	Due    int64           `json:"due,omitempty"`
+	Ended  int64           `json:"ended,omitempty"`
+	Result json.RawMessage `json:"result,omitempty"`
+	Fault  *Fault          `json:"fault,omitempty"`
+
+	Bytes    int  `json:"bytes,omitempty"`    // the size of the pending task
+	Unsent   bool `json:"unsent,omitempty"`   // the operation is pending, but nobody is working on it
+	Canceled bool `json:"canceled,omitempty"` // the function has asked for the operation to end
+}
+
+// row is a record with its path.
+type row struct {
+	Path   string
+	Record record
+}
+
+func (r *record) isTask() bool      { return r.Type == typeStep || r.Type == typeCall }
+func (r *record) isTimer() bool     { return r.Type == typeSleep || r.Type == typeSignal }
+func (r *record) isDelegated() bool { return r.Type == typeJob || r.Type == typeChild }
+func (r *record) isOperation() bool { return r.isTask() || r.isTimer() || r.isDelegated() }
+
+// inFlight reports whether a task, a reminder, a signal or another grain is going to end the operation.
+func (r *record) inFlight() bool { return r.isOperation() && r.End == 0 && !r.Unsent }
+
+// finish gives the record its result.
+func (r *record) finish(seq int, now int64, result json.RawMessage, f *Fault) {
+	if r.Start == 0 {
+		r.Start, r.Began = seq, now
+	}
+	r.End, r.Ended = seq, now
+	r.Result, r.Fault = result, f
+	r.Bytes, r.Unsent = 0, false
+}
+
+// timeOf converts a stored time, of which 0 means none.
+func timeOf(millis int64) time.Time {
+	if millis == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(millis).UTC()
+}
+
+// signalKey is the key of an unread value of a signal.
+type signalKey struct {
+	Name   string
+	Number int
+}
+
+// listing is the value of a run in the index of phases.
+type listing struct {
+	Phase Phase
+	Since int64
+}
+
+func byPhase(kind grains.Name) grains.Index[state, listing] {
+	return grains.NewIndex[state, listing](kind, "workflow_phase")
+}
+
+// taskRequest is the request of the task that performs a step or a call.
+type taskRequest struct {
+	Round, ID, Path string
+	Request         json.RawMessage
+}

@@ -1,0 +1,238 @@
+package workflow
+
+import (
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// wakeMethod receives the one reminder that a run sets for itself. It evaluates the run, or deletes it if it has
+// ended. The method's name is also the reminder's.
+const wakeMethod = "workflow_wake"
+
+const (
+	blockedDelay = time.Minute            // between the evaluations of a blocked run
+	backlogDelay = 100 * time.Millisecond // for which the results of steps are collected before a replay
+
+	// maxTurnBytes bounds what a turn stores and sends for an evaluation. With one more operation of the largest
+	// size, that stays below grains.MaxSentBytes. rowBytes is what a record adds to its names and its request.
+	maxTurnBytes = 700 << 10
+	rowBytes     = 100
+)
+
+// turn is a turn of a run.
+type turn struct {
+	*engine
+	*state
+
+	t     *grains.Turn
+	spent int // toward maxTurnBytes
+}
+
+func (e *engine) turn(s *state, t *grains.Turn) *turn { return &turn{engine: e, state: s, t: t} }
+
+func (r *turn) now() int64 { return r.t.Now().UnixMilli() }
+
+func (r *turn) enter(p Phase) {
+	if r.Phase != p {
+		r.Phase, r.Since = p, r.now()
+	}
+}
+
+func (r *turn) wakeAfter(d time.Duration) {
+	method[none](r.name, wakeMethod).Send(r.t, r.t.Key(), none{}, grains.Named(wakeMethod), grains.After(d))
+}
+
+// takeCached returns the execution that belongs to the state, or nil. A turn that changes a record must call it.
+func (r *turn) takeCached() *execution {
+	ticket, signaled := r.Cached, r.Signaled
+	r.Cached, r.Signaled = 0, ""
+	if signaled == "" {
+		return r.cache.take(ticket)
+	}
+	ended, _ := r.records.Get(r.t, signaled)
+	x := r.cache.take(ticket)
+	if x != nil {
+		x.deliver(signaled, ended)
+	}
+	return x
+}
+
+// awaited returns the record of an operation, and reports whether the run awaits a result with the given ID for it.
+func (r *turn) awaited(path, id string) (record, bool) {
+	if r.Phase == "" || r.Phase.Final() || id != r.idOf(path) {
+		return record{}, false
+	}
+	pending, _ := r.records.Get(r.t, path)
+	return pending, pending.inFlight()
+}
+
+// finish records the result of an operation, and lets the run continue.
+func (r *turn) finish(path string, op record, result json.RawMessage, f *Fault) {
+	if len(result) > maxValueBytes {
+		f = faultOf(errLimit("the result of "+path, len(result)))
+	}
+	if f != nil {
+		result = nil
+	}
+	r.Seq++
+	op.finish(r.Seq, r.now(), result, f)
+	r.put(path, op)
+	r.Need--
+	if op.Type == typeSignal && r.Cached != 0 && r.Signaled == "" {
+		// The turn of a call is undone if the grain's inbox is not in memory, which would waste the ticket.
+		r.Signaled = path
+		r.wakeAfter(0)
+		return
+	}
+	x := r.takeCached()
+	if x != nil {
+		x.deliver(path, op)
+	}
+	switch {
+	case r.Need <= 0:
+		r.advance(x)
+	case x != nil:
+		defer r.release(x)
+		r.launch(x)
+	case r.Backlog:
+		r.wakeAfter(backlogDelay)
+	}
+}
+
+// put stores a record, and keeps the waits for signals in step with it.
+func (r *turn) put(path string, op record) {
+	r.records.Put(r.t, path, op)
+	r.spent += len(r.name) + len(r.t.Key()) + len(path) + len(op.Key) + rowBytes
+	name := string(op.Kind)
+	switch {
+	case op.Type != typeSignal:
+	case op.End == 0 && r.Waits == nil:
+		r.Waits = map[string]string{name: path}
+	case op.End == 0:
+		r.Waits[name] = path
+	case r.Waits[name] == path:
+		delete(r.Waits, name)
+	}
+}
+
+// advance evaluates the run, and carries out the decisions. It replays the run if x is nil.
+func (r *turn) advance(x *execution) {
+	if x == nil {
+		x = r.replay()
+	} else {
+		x.evaluate(r.now(), r.Seq)
+	}
+	defer r.release(x)
+	r.Need, r.Backlog = 0, false
+	if x.problem != "" {
+		r.block(x)
+		return
+	}
+	r.enter(Running)
+	r.Problem, r.UndoFailed = "", false
+	if x.progress != nil {
+		r.Progress = x.progress
+	}
+	switch {
+	case !r.store(x):
+		r.wakeAfter(0)
+	case x.hasEnded():
+		r.conclude(x.outcome)
+	default:
+		r.Need = x.need
+		r.launch(x)
+	}
+}
+
+// replay evaluates the run from the top.
+func (r *turn) replay() *execution {
+	records := maps.Collect(r.records.All(r.t))
+	var before map[string]record
+	inWorld, strict := r.t.Testing()
+	if strict {
+		before = maps.Clone(records)
+	}
+	x := r.newExecution(r.t.Key(), r.Cancel != nil, records)
+	if !inWorld && len(records)*operationWeight+x.weight >= r.cachedFrom {
+		x.mode = parking
+	}
+	x.evaluate(r.now(), r.Seq)
+	if strict && x.forked {
+		x.evaluateReversed(before)
+	}
+	return x
+}
+
+// release ends an execution, unless the turn has put it into the cache. It also runs if the turn is unwound.
+func (r *turn) release(x *execution) {
+	if r.Cached == 0 {
+		x.discard()
+	}
+}
+
+func (r *turn) block(x *execution) {
+	problem := clip(x.problem)
+	if problem != r.Problem {
+		r.t.Log().Error("a run is blocked", slog.String("problem", problem), slog.String("stack", string(x.stack)))
+	}
+	r.enter(Blocked)
+	r.Problem, r.UndoFailed = problem, x.undoFailed
+	r.Need = len(x.inFlight) // a replay for each result would most likely be wasted
+	r.wakeAfter(blockedDelay)
+}
+
+// store stores the decisions of an evaluation, and reports whether the turn had room for all. If not, the next
+// evaluation makes the remaining decisions again.
+func (r *turn) store(x *execution) bool {
+	r.Seq = x.seq
+	for _, c := range x.changes {
+		if r.spent > maxTurnBytes {
+			return false
+		}
+		r.put(c.Path, c.Record)
+		if c.stop {
+			r.stop(c.Path, &c.Record, grains.After(0))
+		}
+	}
+	return true
+}
+
+// stop cancels the task or the reminder of an operation, or asks its queue or child to give it up.
+func (r *turn) stop(path string, op *record, options ...grains.SendOption) {
+	if op.isDelegated() {
+		options = append(options, grains.OnBehalfOf(r.Requester))
+		method[string](op.Kind, withdrawMethod).Send(r.t, op.Key, r.idOf(path), options...)
+	} else {
+		r.t.Cancel(r.idOf(path))
+	}
+}
+
+// conclude acts on what the function has returned.
+func (r *turn) conclude(o outcome) {
+	switch {
+	case r.Cancel != nil && (o.next != nil || (o.fault != nil && o.fault.Refusal == string(Canceled))):
+		r.end(Stopped, nil, r.Cancel)
+	case o.next != nil:
+		r.records.Clear(r.t)
+		r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.now(), Result: o.next})
+		r.Round++
+		r.Seq = 0
+		r.wakeAfter(0) // in another turn, so that rounds without operations cannot keep the shard busy
+	case o.fault != nil:
+		r.end(Failed, nil, o.fault)
+	default:
+		r.end(Succeeded, o.result, nil)
+	}
+}
+
+func (r *turn) end(p Phase, result json.RawMessage, f *Fault) {
+	r.enter(p)
+	r.Result, r.Fault = result, f
+	r.Problem, r.UndoFailed = "", false
+	r.Parent.send(r.t, result, f, grains.OnBehalfOf(r.Requester))
+	r.wakeAfter(r.keep)
+}

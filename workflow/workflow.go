@@ -1,0 +1,139 @@
+package workflow
+
+import (
+	"context"
+	"encoding/json"
+	"iter"
+	"math"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+)
+
+// Phase is the condition of a run. It is empty if the key has no run.
+type Phase string
+
+// The phases of a run. The last three are final.
+const (
+	Running   Phase = "running"
+	Blocked   Phase = "blocked" // the run needs other code or an operator; see Status.Problem
+	Succeeded Phase = "succeeded"
+	Failed    Phase = "failed"  // the function has returned an error, and all undo functions have run
+	Stopped   Phase = "stopped" // the run was canceled or aborted
+)
+
+// Final reports whether a run in this phase has ended.
+func (p Phase) Final() bool { return p == Succeeded || p == Failed || p == Stopped }
+
+// Status describes a run.
+type Status[A any] struct {
+	Phase    Phase
+	Since    time.Time       // when the phase began
+	Progress json.RawMessage `json:",omitempty"` // see Run.Report
+	Problem  string          `json:",omitempty"` // why the run is blocked; names the operation
+	Result   A               `json:",omitzero"`
+	Fault    *Fault          `json:",omitempty"`
+}
+
+// Record describes one operation of a run. An operation outside all scopes and branches has its plain
+// name. Type is step, call, sleep, signal, job or child.
+type Record struct {
+	Name, Type string
+	Seq        int             // is higher for operations that began later
+	Target     string          `json:",omitempty"` // the grain of a call, a job or a child, as KIND/KEY
+	Began      time.Time       `json:",omitzero"`
+	Due        time.Time       `json:",omitzero"` // the end of a timer, or the timeout of a signal
+	Ended      time.Time       `json:",omitzero"` // zero while the operation is pending
+	Result     json.RawMessage `json:",omitempty"`
+	Fault      *Fault          `json:",omitempty"`
+}
+
+// Workflow declares a kind whose grains are runs. Q is the request and A the result. The fields are
+// ordinary methods, with the same names over HTTP. So they work with Call, Send, In, Allow and Watch.
+type Workflow[Q, A any] struct {
+	// Start begins the run of a key. Repeating it with the same request has no effect while the run is
+	// kept, so it needs no idempotency key. Another request is refused with Exists.
+	Start grains.WriteMethod[Q, Phase]
+	// Cancel takes a reason. Timers, signal waits, interruptible steps and everything that has not begun end
+	// with Canceled, and so does each later operation outside undo functions. Children are canceled. Other
+	// steps, calls and jobs that have begun run to their end, so that the function learns their results.
+	Cancel grains.WriteMethod[string, Phase]
+	// Abort ends the run at once, even if it is blocked. No undo function runs.
+	Abort grains.WriteMethod[string, Phase]
+	// Retry lets a blocked run try again now, and repeats its undo step if that has failed. For a failed
+	// run, it repeats the steps and jobs that failed last, with the same Attempt.ID. It is refused with Ended
+	// if the run has begun or canceled anything since, such as an undo step, or if a parent has the result.
+	Retry grains.WriteMethod[struct{}, Phase]
+	// Erase aborts the run, and purges it; see grains.Turn.Purge.
+	Erase  grains.WriteMethod[struct{}, struct{}]
+	Status grains.ReadMethod[struct{}, Status[A]]
+	// History returns up to 100 records whose names follow the given name. Only an empty page is the last.
+	History grains.ReadMethod[string, []Record]
+
+	name grains.Name
+}
+
+// New declares a workflow. A program that only starts and watches runs needs nothing else.
+func New[Q, A any](kind grains.Name) Workflow[Q, A] {
+	return Workflow[Q, A]{
+		Start:   grains.Write[Q, Phase](kind, "Start").Refuses(Exists, TooLarge),
+		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound),
+		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound),
+		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),
+		Erase:   grains.Write[none, none](kind, "Erase").Refuses(Full),
+		Status:  grains.Read[none, Status[A]](kind, "Status"),
+		History: grains.Read[string, []Record](kind, "History"),
+		name:    kind,
+	}
+}
+
+// Wait returns the result or the error of a run once it has ended, or NotFound. It survives restarts.
+func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string) (out A, err error) {
+	for s, err := range f.Status.Watch(ctx, to, key, none{}) {
+		switch {
+		case err != nil:
+			return out, err
+		case s.Phase == "":
+			return out, NotFound.Refuse("%s/%s has no run", f.name, key)
+		case s.Phase.Final():
+			return s.Result, s.Fault.Err()
+		}
+	}
+	return out, ctx.Err()
+}
+
+// List yields the keys of the runs in a phase, in the order in which they entered it.
+func (f Workflow[Q, A]) List(ctx context.Context, to handles.Invoker, phase Phase) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		for run, err := range runsIn(ctx, to, f.name, phase) {
+			if !yield(run.Key, err) {
+				return
+			}
+		}
+	}
+}
+
+func runsIn(ctx context.Context, to handles.Invoker, kind grains.Name, p Phase) iter.Seq2[grains.Match[state, listing], error] {
+	all := grains.Range[listing]{From: &listing{p, 0}, To: &listing{p, math.MaxInt64}}
+	return byPhase(kind).Scan(ctx, to, all)
+}
+
+// Again returns an error with which the function begins again with another request. The run forgets its
+// records and undo functions. It keeps its key, its parent and its unread signals.
+func (f Workflow[Q, A]) Again(in Q) error { return &again{kind: f.name, request: in} }
+
+type again struct {
+	kind    grains.Name
+	request any
+}
+
+func (a *again) Error() string { return "the run of " + string(a.kind) + " begins again" }
+
+// Go starts a child run with the given key, which must be free. The operation's name is the child's kind.
+func (f Workflow[Q, A]) Go(w *Run, key string, in Q) Future[A] {
+	return delegate[A](w, typeChild, f.name, key, Job[Q]{Request: in})
+}
+
+// Do is Go followed by Wait.
+func (f Workflow[Q, A]) Do(w *Run, key string, in Q) (A, error) { return f.Go(w, key, in).Wait(w) }
