@@ -96,14 +96,19 @@ func attemptWith[Q, A any](attempt func(*Attempt, Q) (A, error)) attempter {
 		if faultOf(err) != nil {
 			return ending{}, err
 		}
-		reply, err := grains.Marshal(out)
-		switch {
-		case err != nil:
-			return ending{Fault: faultOf(failure.New(failure.Limit, "cannot encode the result: %v", err))}, nil
-		case len(reply) > maxValueBytes:
-			return ending{Fault: faultOf(errLimit("the result", len(reply)))}, nil
-		default:
-			return ending{Reply: reply}, nil
-		}
+		return endingOf(out), nil
+	}
+}
+
+// endingOf returns the ending of an attempt that has returned a result.
+func endingOf[A any](out A) ending {
+	reply, err := grains.Marshal(out)
+	switch {
+	case err != nil:
+		return ending{Fault: faultOf(failure.New(failure.Limit, "cannot encode the result: %v", err))}
+	case len(reply) > maxValueBytes:
+		return ending{Fault: faultOf(errLimit("the result", len(reply)))}
+	default:
+		return ending{Reply: reply}
 	}
 }

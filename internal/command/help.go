@@ -15,8 +15,8 @@ import (
 
 // topics lists the topics of the manual in reading order.
 var topics = []string{
-	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queries", "live", "web", "go", "http",
-	"testing", "types", "erasure", "production", "history",
+	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
+	"web", "go", "http", "testing", "types", "erasure", "production", "history",
 	"concepts", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",
 }

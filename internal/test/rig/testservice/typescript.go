@@ -38,12 +38,18 @@ func TypeScript(tb testing.TB) Project {
 	return p
 }
 
-// Run runs Node.js in the project, and ends the test if it fails.
-func (p Project) Run(tb testing.TB, args ...string) {
+// Command returns a command that runs Node.js in the project.
+func (p Project) Command(tb testing.TB, args ...string) *exec.Cmd {
 	tb.Helper()
 	cmd := exec.CommandContext(tb.Context(), p.node, args...)
 	cmd.Dir = p.Dir
-	if output, err := cmd.CombinedOutput(); err != nil {
+	return cmd
+}
+
+// Run runs Node.js in the project, and ends the test if it fails.
+func (p Project) Run(tb testing.TB, args ...string) {
+	tb.Helper()
+	if output, err := p.Command(tb, args...).CombinedOutput(); err != nil {
 		tb.Fatalf("node %v: %v\n%s", args, err, output)
 	}
 }

@@ -1,0 +1,36 @@
+"""Prints labels. Run it as: python3 worker.py http://localhost:7412"""
+
+import http.client, json, sys, time, urllib.error, urllib.request, uuid
+
+
+def call(method, body):
+    """Repeats a call, under one idempotency key, until its outcome is known."""
+    headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+    request = urllib.request.Request(f"{sys.argv[1]}/Labels/{method}?key=main", json.dumps(body).encode(), headers)
+    while True:
+        try:
+            with urllib.request.urlopen(request, timeout=40) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            if error.headers["Quern-Code"] == "LEASE_LOST":
+                return None  # the job has gone to another attempt
+            if error.code < 500 and error.code != 429:
+                sys.exit(error.read().decode())
+        except (OSError, http.client.HTTPException) as error:
+            print(error, file=sys.stderr)
+        time.sleep(1)
+
+
+def render(address, idempotency_key):
+    if not address:
+        raise ValueError("the address is empty")
+    return address.upper()
+
+
+while True:
+    for job in call("Take", {"Max": 1, "Wait": "30s"}):
+        try:
+            outcome = {"Reply": render(job["Request"], idempotency_key=job["ID"])}
+        except Exception as error:
+            outcome = {"Fault": {"Message": str(error)}}
+        call("Finish", {"Token": job["Token"], **outcome})

@@ -1,0 +1,125 @@
+package workflow
+
+import (
+	"encoding/json"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// Invalid is the refusal of a request that a queue cannot follow. Its message names the cause.
+const Invalid = failure.Refusal("INVALID")
+
+// Queue declares a kind whose grains are queues. Each key is an independent queue. The fields are ordinary
+// methods, with the same names over HTTP.
+//
+// The highest priority goes first. Within a priority, groups take turns, and each group is first in, first out.
+type Queue[Q, A any] struct {
+	Add       grains.WriteMethod[Job[Q], string] // returns the job's ID
+	Take      grains.WriteMethod[Take, []Lease[Q]]
+	Extend    grains.WriteMethod[string, time.Time]    // takes a token, and restarts the lease; or Lost
+	Finish    grains.WriteMethod[Outcome[A], struct{}] // or Lost
+	Retry     grains.WriteMethod[string, struct{}]     // takes the ID of a dead job
+	Drop      grains.WriteMethod[string, struct{}]     // takes the ID of a dead or waiting job
+	Interrupt grains.WriteMethod[string, struct{}]     // takes the ID of a running job, and fails its attempt
+	Stats     grains.ReadMethod[struct{}, Stats]
+	Describe  grains.ReadMethod[string, QueueInfo]    // takes "", or QueueInfo.Next
+	Dead      grains.ReadMethod[string, []DeadJob[Q]] // up to 100 jobs whose IDs follow the given ID
+	Pause     grains.WriteMethod[bool, struct{}]      // while true, no attempt starts
+	SetLimit  grains.WriteMethod[Override, struct{}]
+
+	name grains.Name
+}
+
+// NewQueue declares a queue.
+func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
+	return Queue[Q, A]{
+		Add:       grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge),
+		Take:      grains.Write[Take, []Lease[Q]](kind, "Take").Refuses(Invalid).Waits(),
+		Extend:    grains.Write[string, time.Time](kind, "Extend").Refuses(Lost),
+		Finish:    grains.Write[Outcome[A], none](kind, "Finish").Refuses(Lost),
+		Retry:     grains.Write[string, none](kind, "Retry").Refuses(NotFound),
+		Drop:      grains.Write[string, none](kind, "Drop").Refuses(NotFound),
+		Interrupt: grains.Write[string, none](kind, "Interrupt").Refuses(NotFound),
+		Stats:     grains.Read[none, Stats](kind, "Stats"),
+		Describe:  grains.Read[string, QueueInfo](kind, "Describe"),
+		Dead:      grains.Read[string, []DeadJob[Q]](kind, "Dead"),
+		Pause:     grains.Write[bool, none](kind, "Pause"),
+		SetLimit:  grains.Write[Override, none](kind, "SetLimit").Refuses(Invalid),
+		name:      kind,
+	}
+}
+
+// Go adds a job on behalf of a run, and ignores j.ID, j.Reply and j.Tag. The operation's name is the queue's kind.
+func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
+	return delegate[A](w, typeJob, q.name, key, j)
+}
+
+// Do is Go followed by Wait.
+func (q Queue[Q, A]) Do(w *Run, key string, j Job[Q]) (A, error) { return q.Go(w, key, j).Wait(w) }
+
+// Limit bounds the attempts of a queue or a group. Zero fields set no bound. Starts are spread evenly,
+// except that the starts of 200 ms may come together. Repeated attempts count too.
+type Limit struct {
+	Running int           `json:",omitempty"`
+	Starts  int           `json:",omitempty"`
+	Per     time.Duration `json:",omitempty"`
+}
+
+// Limits are the rules of each queue of a kind. They hold across all nodes and workers.
+type Limits struct {
+	Total, Group Limit
+	Retries      Retries
+}
+
+// Override replaces the limit of a group, or of the whole queue if Group is nil. A nil Limit restores the program's.
+type Override struct {
+	Group *string
+	Limit *Limit
+}
+
+// Take asks for up to Max jobs, at most 100; 0 means 1. If none may start, the call waits for up to Wait, at most 30 s.
+type Take struct {
+	Max  int
+	Wait time.Duration `json:",omitempty"`
+}
+
+// Lease is one attempt of a job that a worker has taken. ID is like Attempt.ID.
+type Lease[Q any] struct {
+	Token, ID, Group string
+	Attempt          int
+	Request          Q
+	Until            time.Time
+}
+
+// Outcome ends a lease. A Fault with a Refusal ends the job. Any other fails only the attempt.
+type Outcome[A any] struct {
+	Token string
+	Reply A      `json:",omitzero"`
+	Fault *Fault `json:",omitempty"`
+}
+
+// DeadJob is a job that was refused or has run out of attempts, and has nobody to reply to.
+type DeadJob[Q any] struct {
+	ID, Group string
+	Request   Q
+	Fault     *Fault
+	// Done is set instead of Group and Request if the job's Reply method has refused this Done. Retry sends it again.
+	Done json.RawMessage `json:",omitempty"`
+}
+
+// Stats counts the jobs of a queue.
+type Stats struct{ Waiting, Running, Dead int }
+
+// QueueInfo describes a queue.
+type QueueInfo struct {
+	Stats
+
+	Paused    bool
+	Oldest    time.Time  `json:",omitzero"` // the second since which a job that is due has been waiting
+	Performer string     // function, workflow or workers
+	Limits    Limits     // the program's
+	Overrides []Override `json:",omitempty"` // for the whole queue, and for up to 100 groups
+	Next      string     `json:",omitempty"` // the first group whose override is left out
+}

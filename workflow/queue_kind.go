@@ -1,0 +1,116 @@
+package workflow
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// Kind serves the queue with a function. If that is nil, workers Take the jobs.
+func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grains.Kind {
+	k := &queueKind{limits: l}
+	if attempt != nil {
+		k.function = attemptWith(attempt)
+	}
+	return q.bind(k)
+}
+
+// KindFor serves each job with one run of a workflow, whose key is the job's ID. The limits then apply to
+// whole runs. l.Retries is ignored.
+func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
+	l.Retries = Retries{}
+	return q.bind(&queueKind{limits: l, workflow: f.name})
+}
+
+// queueKind is what the queues of a kind share. It does not change after Queue.bind.
+type queueKind struct {
+	queueTables
+
+	name   grains.Name
+	limits Limits
+	// At most one of these is set. Otherwise, workers take the jobs.
+	function attempter
+	workflow grains.Name
+
+	tick  grains.WriteMethod[none, none]
+	task  grains.Task[jobTask, jobEnding]
+	fetch grains.ReadMethod[string, json.RawMessage]
+}
+
+func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow == "" }
+
+// bind returns the kind. It has the same methods whoever performs the jobs, so that the attempts of the
+// previous deployment can end.
+func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
+	k.name = q.name
+	k.queueTables = newQueueTables(q.name)
+	k.tick = grains.Write[none, none](q.name, "workflow_tick")
+	k.task = grains.NewTask[jobTask, jobEnding](q.name, "Work")
+	k.fetch = grains.Read[string, json.RawMessage](q.name, "workflow_request")
+
+	var wrong error
+	k.limits.Retries, wrong = k.limits.Retries.withDefaults()
+	wrong = errors.Join(wrong, k.limits.Total.check(), k.limits.Group.check())
+	if wrong != nil {
+		wrong = fmt.Errorf("the limits of the queue %s: %w", q.name, wrong)
+	}
+	return grains.New(q.name,
+		queueMethod(k, q.Add, addJob[Q]),
+		queueCommand(k, method[rawJob](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
+		queueCommand(k, method[string](q.name, withdrawMethod), (*queueTurn).withdraw).Internal(),
+		queueCommand(k, k.tick, (*queueTurn).runTimers).Internal(),
+
+		grains.OnWrite(q.Take, func(s *queueState, t *grains.Turn, in Take) ([]Lease[Q], error) { return takeJobs[Q](k, s, t, in) }),
+		queueMethod(k, q.Extend, (*queueTurn).extend),
+		queueCommand(k, q.Finish, finishLease[A]),
+
+		grains.OnTask(k.task, k.attempt, queueEvent(k, (*queueTurn).taskEnded)),
+		grains.Resumable(k.task, func(in jobTask) string { return in.Work }, k.isUnfinished),
+		grains.OnRead(k.fetch, k.request).Internal(),
+		queueCommand(k, method[rawDone](q.name, doneMethod), (*queueTurn).runEnded).Internal(),
+		grains.OnAnyRefusal(queueEvent(k, (*queueTurn).returned)),
+
+		queueCommand(k, q.Retry, (*queueTurn).retry),
+		queueCommand(k, q.Drop, (*queueTurn).drop),
+		queueCommand(k, q.Interrupt, (*queueTurn).interrupt),
+		queueCommand(k, q.Pause, (*queueTurn).pause),
+		queueCommand(k, q.SetLimit, (*queueTurn).setLimit),
+		grains.OnRead(q.Stats, func(s *queueState, _ *grains.View, _ none) (Stats, error) { return s.Stats, nil }),
+		grains.OnRead(q.Describe, k.describe),
+		grains.OnRead(q.Dead, func(_ *queueState, t *grains.View, after string) ([]DeadJob[Q], error) { return deadJobs[Q](k, t, after) }),
+
+		grains.OnIndex(grains.NewIndex[queueState, queueListing](q.name, "workflow_queue"), (*queueState).listing),
+		grains.Stores[queueState, Q]("request"),
+	).Keeps(k.all()...).Invalid(wrong)
+}
+
+// queueEvent returns a handler that makes a change, and then settles the queue.
+func queueEvent[Q any](k *queueKind, change func(*queueTurn, Q) error) func(*queueState, *grains.Turn, Q) error {
+	return func(s *queueState, t *grains.Turn, in Q) error {
+		q := k.open(s, t)
+		if err := change(q, in); err != nil {
+			return err
+		}
+		q.settle()
+		return nil
+	}
+}
+
+// queueMethod binds a method to a handler that is like the result of queueEvent, but has a reply.
+func queueMethod[Q, A any](k *queueKind, m grains.WriteMethod[Q, A], change func(*queueTurn, Q) (A, error)) grains.Part[queueState] {
+	return grains.OnWrite(m, func(s *queueState, t *grains.Turn, in Q) (A, error) {
+		q := k.open(s, t)
+		out, err := change(q, in)
+		if err == nil {
+			q.settle()
+		}
+		return out, err
+	})
+}
+
+// queueCommand is queueMethod for a method without a reply.
+func queueCommand[Q any](k *queueKind, m grains.WriteMethod[Q, none], change func(*queueTurn, Q) error) grains.Part[queueState] {
+	return queueMethod(k, m, func(q *queueTurn, in Q) (none, error) { return none{}, change(q, in) })
+}

@@ -1,0 +1,141 @@
+package workflow
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// This file has the methods for operators.
+
+const (
+	queuePage      = 100
+	queuePageBytes = 512 << 10 // a page ends with the job that exceeds this size
+)
+
+func (q *queueTurn) errNoJob(condition, id string) error {
+	return NotFound.Refuse("%s/%s has no %s job %.256q", q.name, q.t.Key(), condition, id)
+}
+
+func (q *queueTurn) retry(id string) error {
+	j, ok := jobIn(q.t, q.dead, id)
+	if !ok {
+		return q.errNoJob("dead", id)
+	}
+	q.dead.Delete(q.t, id)
+	if j.Returned {
+		done, _ := q.bodies.Get(q.t, id)
+		q.bodies.Delete(q.t, id)
+		q.post(done)
+		return nil
+	}
+	j.Failures = 0
+	j.Fault = nil
+	j.Seq = q.nextSeq()
+	q.enqueue(j, q.now)
+	return nil
+}
+
+func (q *queueTurn) drop(id string) error {
+	j, ok := jobIn(q.t, q.waiting, id)
+	switch {
+	case ok:
+		q.remove(j)
+	case q.dead.Has(q.t, id):
+		q.dead.Delete(q.t, id)
+	default:
+		return q.errNoJob("dead or waiting", id)
+	}
+	q.forget(j, nil, faultOf(Canceled.Refuse("the job was dropped")))
+	return nil
+}
+
+// interrupt does not wait for the task or the run, which may no longer exist.
+func (q *queueTurn) interrupt(id string) error {
+	j, ok := jobIn(q.t, q.running, id)
+	if !ok {
+		return q.errNoJob("running", id)
+	}
+	q.t.Cancel(j.Key)
+	if j.Run != "" {
+		q.cancelRun(j)
+	}
+	q.finish(j, nil, &Fault{Reason: failure.Canceled.String(), Message: "the attempt was interrupted"}, 0)
+	return nil
+}
+
+func (q *queueTurn) pause(paused bool) error {
+	q.s.Paused = paused
+	return nil
+}
+
+func (q *queueTurn) setLimit(o Override) error {
+	if o.Limit != nil {
+		if err := o.Limit.check(); err != nil {
+			return Invalid.Refuse("%v", err)
+		}
+		o.Limit = new(*o.Limit) // the request belongs to the caller
+	}
+	switch {
+	case o.Group == nil:
+		q.s.Limit = o.Limit
+		return nil
+	case len(*o.Group) > jobNameBytes:
+		return Invalid.Refuse("the group is too long: %d bytes, limit %d", len(*o.Group), jobNameBytes)
+	case o.Limit == nil:
+		q.overrides.Delete(q.t, *o.Group)
+	default:
+		q.overrides.Put(q.t, *o.Group, *o.Limit)
+	}
+	q.review(*o.Group, q.group(*o.Group))
+	return nil
+}
+
+func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueInfo, error) {
+	info := QueueInfo{Stats: s.Stats, Paused: s.Paused, Performer: "workers", Limits: k.limits}
+	if k.function != nil {
+		info.Performer = "function"
+	} else if k.workflow != "" {
+		info.Performer = "workflow"
+	}
+	if s.Oldest != 0 {
+		info.Oldest = time.Unix(s.Oldest, 0).UTC()
+	}
+	if s.Limit != nil && from == "" {
+		info.Overrides = []Override{{Limit: new(*s.Limit)}}
+	}
+	groups := 0
+	for group, limit := range k.overrides.From(t, from) {
+		if groups == queuePage {
+			info.Next = group
+			break
+		}
+		groups++
+		info.Overrides = append(info.Overrides, Override{Group: &group, Limit: &limit})
+	}
+	return info, nil
+}
+
+func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], error) {
+	page, size := []DeadJob[Q]{}, 0
+	for id, j := range k.dead.From(t, after+"\x00") {
+		one := DeadJob[Q]{ID: id, Group: j.Group, Fault: j.Fault}
+		body, _ := k.bodies.Get(t, id)
+		if j.Returned {
+			one.Done = body.Request
+		} else {
+			one.Request, _ = grains.Unmarshal[Q](body.Request) // a job must be listed even if it has died of its request
+		}
+		encoded, err := grains.Marshal(one)
+		if err != nil {
+			return nil, err
+		}
+		page = append(page, one)
+		size += len(encoded)
+		if len(page) == queuePage || size > queuePageBytes {
+			break
+		}
+	}
+	return page, nil
+}

@@ -1,0 +1,145 @@
+package workflow
+
+import (
+	"encoding/json"
+	"iter"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// This file has all that a queue stores. Times are Unix milliseconds, unless a comment names another unit.
+
+// queueState is the state of a queue. Everything that can grow is in its tables.
+type queueState struct {
+	Stats // the lengths of three tables
+
+	Paused bool    `json:",omitempty"`
+	Limit  *Limit  `json:",omitempty"` // overrides Limits.Total
+	Pace   pace    `json:",omitempty"`
+	Seq    int64   `json:",omitempty"` // the latest number of a job, a timer or a group's place
+	Oldest int64   `json:",omitempty"` // the first key of ages, or 0
+	Load   int     `json:",omitempty"` // the sum of jobState.Load
+	Wake   int64   `json:",omitempty"` // when the reminder is due, or 0; no timer is earlier
+	Rules  Limit   `json:",omitzero"`  // the Limits.Group of the program that has made the latest change
+	Sweep  *string `json:",omitempty"` // the first group that has not been reviewed under Rules
+}
+
+// queueTables are the tables of a queue. A job is in exactly one of the first three, and has a body.
+type queueTables struct {
+	waiting, running, dead grains.Table[string, jobState]
+	bodies                 grains.Table[string, jobBody]
+	line                   grains.Table[jobPlace, string]   // the IDs of the waiting jobs that are due
+	ages                   grains.Table[int64, int]         // counts the jobs in line by jobState.Since
+	groups                 grains.Table[string, groupState] // those with a job that is due or running, or a recent start
+	rotation               grains.Table[groupPlace, string] // the groups that may start a job
+	overrides              grains.Table[string, Limit]
+	timers                 grains.Table[queueTimerKey, queueTimer]
+	failed                 grains.Table[string, queueTimerKey] // the ended jobs that their runs can retry
+}
+
+func newQueueTables(kind grains.Name) queueTables {
+	return queueTables{
+		waiting:   grains.NewTable[string, jobState](kind, "waiting"),
+		running:   grains.NewTable[string, jobState](kind, "running"),
+		dead:      grains.NewTable[string, jobState](kind, "dead"),
+		bodies:    grains.NewTable[string, jobBody](kind, "bodies"),
+		line:      grains.NewTable[jobPlace, string](kind, "line"),
+		ages:      grains.NewTable[int64, int](kind, "ages"),
+		groups:    grains.NewTable[string, groupState](kind, "groups"),
+		rotation:  grains.NewTable[groupPlace, string](kind, "rotation"),
+		overrides: grains.NewTable[string, Limit](kind, "overrides"),
+		timers:    grains.NewTable[queueTimerKey, queueTimer](kind, "timers"),
+		failed:    grains.NewTable[string, queueTimerKey](kind, "failed"),
+	}
+}
+
+func (q *queueTables) all() []grains.Collection {
+	return []grains.Collection{q.waiting, q.running, q.dead, q.bodies, q.line, q.ages, q.groups, q.rotation, q.overrides, q.timers, q.failed}
+}
+
+// jobState is the part of a job that changes. It is small, except for the Fault of a dead job.
+type jobState struct {
+	ID        string        `json:"-"` // the key of the entry
+	Key       string        // the Attempt.ID, which differs if a later job has the same ID
+	Group     string        `json:",omitempty"`
+	Priority  int           `json:",omitempty"`
+	Seq       int64         // orders the jobs of a group
+	Replies   bool          `json:",omitempty"` // the body has an address
+	Attempt   int           `json:",omitempty"` // the number of the latest attempt
+	Failures  int           `json:",omitempty"` // since the job was added or retried
+	Since     int64         `json:",omitempty"` // the second at which the job became due, while it is in line
+	Timer     queueTimerKey `json:",omitzero"`  // ends a delay or a lease
+	Token     string        `json:",omitempty"` // names the running attempt
+	Load      int           `json:",omitempty"` // about the size of the attempt's task, if it has one
+	Run       grains.Name   `json:",omitempty"` // the kind of the attempt's run, if it has one
+	Withdrawn bool          `json:",omitempty"` // the sender has canceled that run
+	Fault     *Fault        `json:",omitempty"` // the latest one; shortened unless the job is dead
+	Returned  bool          `json:",omitempty"` // the job is dead, and its body is a Done that was refused
+}
+
+// jobBody is the part of a job that never changes. A message of the queue has the same form.
+type jobBody struct {
+	Request   json.RawMessage
+	Requester grains.Requester `json:",omitzero"`
+	To        *address         `json:",omitempty"`
+}
+
+// groupState is the state of a group.
+type groupState struct {
+	Running int           `json:",omitempty"`
+	Pace    pace          `json:",omitempty"`
+	Place   groupPlace    `json:",omitzero"` // set while the group is in the rotation
+	Timer   queueTimerKey `json:",omitzero"` // set while only time has to pass for its next start, or for its removal
+}
+
+// These are the keys of tables. An Urgency is the complement of a priority, so that the highest comes first.
+type (
+	jobPlace struct {
+		Group        string
+		Urgency, Seq int64
+	}
+	groupPlace    struct{ Urgency, Seq int64 }
+	queueTimerKey struct{ At, Seq int64 }
+)
+
+func (j *jobState) place() jobPlace { return jobPlace{j.Group, ^int64(j.Priority), j.Seq} }
+
+// queueTimer says what a timer ends.
+type queueTimer struct {
+	Of      string
+	Name    string   `json:",omitempty"` // of the job or the group
+	Message *jobBody `json:",omitempty"`
+}
+
+// The values of queueTimer.Of.
+const (
+	timerDelay  = "delay"
+	timerLease  = "lease"
+	timerGroup  = "group"
+	timerFailed = "failed"
+	timerResend = "resend"
+)
+
+// queueListing is the value of a queue in the index of its kind, from which nodes compute metrics.
+type queueListing struct {
+	Oldest int64
+	Dead   int
+	Paused bool
+}
+
+func (s *queueState) listing() []queueListing { return []queueListing{{s.Oldest, s.Dead, s.Paused}} }
+
+// jobIn returns the job with the given ID, if the table has it.
+func jobIn(t grains.Reader, table grains.Table[string, jobState], id string) (*jobState, bool) {
+	j, ok := table.Get(t, id)
+	j.ID = id
+	return &j, ok
+}
+
+// firstEntry returns the first of the entries, if there is one.
+func firstEntry[K, V any](entries iter.Seq2[K, V]) (key K, value V, ok bool) {
+	for key, value := range entries {
+		return key, value, true
+	}
+	return key, value, false
+}

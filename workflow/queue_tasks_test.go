@@ -1,0 +1,198 @@
+package workflow_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/workflow"
+)
+
+// Each job writes once and replies once, wherever the power fails.
+func TestQueueCrashPoints(t *testing.T) {
+	t.Parallel()
+	large := strings.Repeat("x", 1000)
+	for commit := 1; commit <= 30; commit++ {
+		r := newQueueRig(t, chores.Kind(workflow.Limits{Total: workflow.Limit{Running: 1}}, func(a *workflow.Attempt, request string) (string, error) {
+			if _, err := tally.Call(a, a, "main", len(request)); err != nil || a.Number() > 1 {
+				return "done", err
+			}
+			return "", io.ErrUnexpectedEOF
+		}))
+		r.CrashAt(commit)
+		queueDo(r, assign, textJob{Request: "x", ID: "small", Tag: "t"})
+		queueDo(r, assign, textJob{Request: large, ID: "large"})
+		r.Advance(time.Hour)
+		r.CrashAt(0)
+		b := r.boss()
+		if b.Total != 1001 || len(b.Heard) != 2 || !slices.Contains(b.Heard, textDone{ID: "small", Tag: "t", Reply: "done"}) {
+			t.Fatalf("after a crash at commit %d: %+v", commit, b)
+		}
+		r.counts(0, 0, 0)
+	}
+}
+
+func TestQueueRemembersWrites(t *testing.T) {
+	t.Parallel()
+	const threeDays = 72 * time.Hour
+	var ids sync.Map
+	limits := workflow.Limits{Retries: workflow.Retries{Attempts: 2, First: threeDays}}
+	r := newQueueRig(t, chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
+		ids.Store(a.ID(), true)
+		if _, err := tally.Call(a, a, "main", 1); err != nil || a.Number() == 4 {
+			return "", err
+		}
+		if a.Number() == 3 {
+			return "", unwanted
+		}
+		return "", io.ErrUnexpectedEOF
+	}))
+	r.add("a1")
+	r.counts(1, 0, 0)
+	for _, want := range []error{failure.HandlerFailed, unwanted} {
+		r.Advance(3 * threeDays)
+		if dead := queueRead(r, chores.Dead, ""); len(dead) != 1 || dead[0].Request != "a1" || !errors.Is(dead[0].Fault.Err(), want) {
+			t.Fatalf("the dead jobs are %+v, want one with %v", dead, want)
+		}
+		queueDo(r, chores.Retry, "a1")
+	}
+	r.counts(0, 0, 0)
+	distinct := 0
+	for range ids.Range {
+		distinct++
+	}
+	if total := r.boss().Total; total != 1 || distinct != 1 {
+		t.Errorf("the job has written %d times, under %d IDs", total, distinct)
+	}
+}
+
+func TestQueueBacksOff(t *testing.T) {
+	t.Parallel()
+	var latest atomic.Int64
+	limits := workflow.Limits{Retries: workflow.Retries{Longest: 3 * time.Second}}
+	r := newQueueRig(t, chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
+		latest.Store(int64(a.Number()))
+		if a.Number() == 4 {
+			return "", failure.New(failure.Overloaded, "not now").After(time.Minute)
+		}
+		return "", io.ErrUnexpectedEOF
+	}))
+	r.add("a1")
+	for n, delay := range []time.Duration{time.Second, 2 * time.Second, 3 * time.Second, time.Minute, 3 * time.Second} {
+		r.Advance(delay - time.Millisecond)
+		before := latest.Load()
+		r.Advance(time.Millisecond)
+		if before != int64(n+1) || latest.Load() != before+1 {
+			t.Fatalf("attempt %d has not followed after %v", n+2, delay)
+		}
+	}
+}
+
+// A job runs and replies on behalf of the user who has added it, whoever has let it start.
+func TestQueueKeepsTheUser(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.Kind(workflow.Limits{}, func(a *workflow.Attempt, _ string) (string, error) {
+		return grains.UserFrom(a), nil
+	}))
+	queueDo(r, chores.Pause, true)
+	for _, user := range []string{"ann", ""} {
+		if _, err := assign.Call(grains.WithUser(t.Context(), user), r, "main", textJob{Tag: user}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	queueDo(r, assign, textJob{ID: "dropped"})
+	operator := grains.WithUser(t.Context(), "operator")
+	_, dropErr := chores.Drop.Call(operator, r, "main", "dropped")
+	_, pauseErr := chores.Pause.Call(operator, r, "main", false)
+	r.Settle()
+	b := r.boss()
+	if dropErr != nil || pauseErr != nil || len(b.Heard) != 3 || !errors.Is(b.Heard[0].Fault.Err(), workflow.Canceled) {
+		t.Fatal(dropErr, pauseErr, b)
+	}
+	for i, done := range b.Heard {
+		if done.Reply != done.Tag || b.Users[i] != done.Tag {
+			t.Errorf("the job of %q has run as %q, and replied as %q", done.Tag, done.Reply, b.Users[i])
+		}
+	}
+}
+
+// A queue stays within the limits on a grain's tasks, and accepts further jobs meanwhile.
+func TestQueueBoundsItsTasks(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		jobs, request, meta int
+		least, most         int
+	}{
+		"many":           {jobs: 510, least: 500, most: 500},
+		"large requests": {jobs: 6, request: 250 << 10, least: 6, most: 6},
+		"large metadata": {jobs: 140, meta: 8000, least: 80, most: 120},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				var running atomic.Int64
+				open := make(chan struct{})
+				r := newQueueRig(t, chores.Kind(workflow.Limits{}, func(_ *workflow.Attempt, request string) (string, error) {
+					running.Add(1)
+					<-open
+					if len(request) != c.request {
+						return "", unwanted
+					}
+					return "", nil
+				}))
+				ctx := grains.WithMeta(t.Context(), "m", strings.Repeat("x", c.meta))
+				for range c.jobs {
+					if _, err := chores.Add.Call(ctx, r, "main", textJob{Request: strings.Repeat("x", c.request)}); err != nil {
+						t.Error(err)
+						break
+					}
+				}
+				synctest.Wait()
+				if n := int(running.Load()); n < c.least || n > c.most {
+					t.Errorf("%d attempts are running, want %d to %d", n, c.least, c.most)
+				}
+				close(open)
+				r.Settle()
+				r.counts(0, 0, 0)
+			})
+		})
+	}
+}
+
+func TestQueueEndsAttemptsThatHang(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var ended atomic.Int64
+		limits := workflow.Limits{Total: workflow.Limit{Running: 1}, Retries: workflow.Retries{Attempts: 1, Timeout: time.Hour}}
+		r := newQueueRig(t, chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
+			<-a.Done()
+			ended.Add(1)
+			return "", a.Err()
+		}))
+		r.add("a1", "a2")
+		r.counts(1, 1, 0)
+		queueRefuses(r, chores.Drop, "a1", workflow.NotFound, "dead or waiting")
+		queueDo(r, chores.Interrupt, "a1")
+		r.counts(0, 1, 1)
+		if ended.Load() != 1 {
+			t.Error("the interrupted attempt goes on")
+		}
+		r.Advance(2 * time.Hour)
+		var reasons []string
+		for _, j := range queueRead(r, chores.Dead, "") {
+			reasons = append(reasons, j.Fault.Reason)
+		}
+		if got := fmt.Sprint(reasons); got != "[CANCELED DEADLINE_EXCEEDED]" {
+			t.Errorf("the jobs have died of %s", got)
+		}
+	})
+}

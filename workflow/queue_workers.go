@@ -1,0 +1,124 @@
+package workflow
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// This file leases jobs to workers.
+
+const (
+	leasesPerTake = 100
+	leaseWait     = 30 * time.Second
+)
+
+var leaseExpired = &Fault{Reason: failure.DeadlineExceeded.String(), Message: "the lease has expired"}
+
+func takeJobs[Q any](k *queueKind, s *queueState, t *grains.Turn, in Take) ([]Lease[Q], error) {
+	switch {
+	case !k.hasWorkers():
+		return nil, Invalid.Refuse("the program performs the jobs of %s itself", k.name)
+	case in.Max < 0 || in.Max > leasesPerTake:
+		return nil, Invalid.Refuse("invalid Max %d: must be between 1 and %d", in.Max, leasesPerTake)
+	case in.Wait != 0 && (in.Wait < time.Millisecond || in.Wait > leaseWait):
+		return nil, Invalid.Refuse(`invalid Wait %v: must be between "1ms" and "%v"`, in.Wait, leaseWait)
+	}
+	leases, before := []Lease[Q]{}, *s
+	if before != (queueState{}) { // an idle worker does not create the queue
+		q := k.open(s, t)
+		leases = leaseJobs[Q](q, max(in.Max, 1))
+		q.settle()
+	}
+	if *s != before { // waiting would undo the change, even if it has only cleared the way
+		return leases, nil
+	}
+	return leases, t.Wait("", in.Wait)
+}
+
+// leaseJobs starts up to n jobs, as far as they fit into a reply. A job that no reply can carry, because
+// another program has added it, fails for good.
+func leaseJobs[Q any](q *queueTurn, n int) []Lease[Q] {
+	const room = grains.MaxReplyBytes - len("[]")
+	leases, used := []Lease[Q]{}, 0
+	q.left = leasesPerTake
+	for len(leases) < n {
+		j := q.next()
+		if j == nil {
+			break
+		}
+		lease, size, err := newLease[Q](q, j)
+		if err == nil && size > room {
+			err = failure.New(failure.Limit, "the job is too large for a worker: %d bytes, limit %d", size, room)
+		}
+		if err != nil {
+			q.remove(j)
+			q.end(j, nil, faultOf(err))
+			continue
+		}
+		if used+size > room {
+			break
+		}
+		used += size + len(",")
+		q.start(j, lease.Token)
+		q.lease(j)
+		leases = append(leases, lease)
+	}
+	return leases
+}
+
+// newLease returns the lease for a job's next attempt, and its size in a reply.
+func newLease[Q any](q *queueTurn, j *jobState) (lease Lease[Q], size int, err error) {
+	body, _ := q.bodies.Get(q.t, j.ID)
+	request, err := grains.Unmarshal[Q](body.Request)
+	if err != nil {
+		return lease, 0, failure.New(failure.HandlerFailed, "cannot read the request: %v", err)
+	}
+	lease = Lease[Q]{Token: j.newToken(), ID: j.Key, Group: j.Group, Attempt: j.Attempt + 1, Request: request, Until: q.leaseEnd()}
+	encoded, err := grains.Marshal(lease)
+	return lease, len(encoded), err
+}
+
+func (q *queueTurn) leaseEnd() time.Time {
+	return time.UnixMilli(q.now + q.limits.Retries.Timeout.Milliseconds()).UTC()
+}
+
+// lease starts or restarts the lease of a running job.
+func (q *queueTurn) lease(j *jobState) {
+	q.setTimer(&j.Timer, q.leaseEnd().UnixMilli(), queueTimer{Of: timerLease, Name: j.ID})
+	q.running.Put(q.t, j.ID, *j)
+}
+
+// leased returns the job whose lease has the given token.
+func (q *queueTurn) leased(token string) (*jobState, error) {
+	j, ok := q.attemptOf(token)
+	if !ok || j.Timer.At <= q.now {
+		return nil, Lost.Refuse("%s/%s has no lease with this token; it may have expired or been finished", q.name, q.t.Key())
+	}
+	return j, nil
+}
+
+func (q *queueTurn) extend(token string) (time.Time, error) {
+	j, err := q.leased(token)
+	if err != nil {
+		return time.Time{}, err
+	}
+	q.lease(j)
+	return q.leaseEnd(), nil
+}
+
+func finishLease[A any](q *queueTurn, o Outcome[A]) error {
+	j, err := q.leased(o.Token)
+	if err != nil {
+		return err
+	}
+	if o.Fault != nil {
+		q.finish(j, nil, faultOf(o.Fault.Err()), 0)
+		return nil
+	}
+	result := endingOf(o.Reply)
+	q.release(j)
+	q.end(j, result.Reply, result.Fault)
+	return nil
+}
