@@ -152,6 +152,7 @@ type simulatedDisk struct {
 func (d *simulatedDisk) Info() storage.Info {
 	info := d.Store.Info()
 	info.Durable = true
+	info.Joint = false // so that CrashAt reaches the stages of a transaction that spans nodes
 	return info
 }
 

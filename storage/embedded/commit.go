@@ -18,8 +18,8 @@ import (
 // is ignored, so a disk that hangs blocks the call.
 //
 // A Fenced verdict carries ErrFenced, and an Unclear verdict carries ErrBroken. A Refused verdict
-// carries ErrClosed, ErrBroken, ErrDiskFull, ErrGrow, ErrBehind, ErrTooLarge, ErrShard or the
-// context's error.
+// carries ErrClosed, ErrBroken, ErrDiskFull, ErrGrow, ErrBehind, ErrTooLarge, ErrShard,
+// storage.ErrJoint or the context's error.
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(batches))
 	use := files.ForCommits
@@ -99,26 +99,42 @@ func notGrown(err error) error {
 
 // choose takes batches from the start of the list until the frame is full, and sets the verdicts
 // of the batches that cannot be written. It returns the number of batches taken, and an upper
-// bound on the encoded size of the writable batches.
+// bound on the encoded size of the writable batches. A joint is never divided between frames.
 func (s *Store) choose(batches []storage.Batch, verdicts []storage.Verdict) (n, size int) {
 	for n < len(batches) {
-		b := &batches[n]
-		need := payload.BatchBound(b)
-		switch {
-		case b.Shard >= s.info.Shards:
-			verdicts[n] = storage.Verdict{Status: storage.Refused, Err: fmt.Errorf("%w: shard %d, shard count %d", ErrShard, b.Shard, s.info.Shards)}
-		case b.Epoch != s.rows[b.Shard].Epoch || b.Epoch == 0:
-			verdicts[n] = storage.Verdict{Status: storage.Fenced, Err: fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", ErrFenced, b.Shard, b.Epoch, s.rows[b.Shard].Epoch)}
-		case need > s.o.MaxBatchBytes:
-			verdicts[n] = storage.Verdict{Status: storage.Refused, Err: fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, need, s.o.MaxBatchBytes)}
-		case size > 0 && size+need > s.o.MaxFrameBytes:
-			return n, size
-		default:
-			size += need
+		end, need := storage.JointEnd(batches, n), 0
+		for i := n; i < end; i++ {
+			bound := payload.BatchBound(&batches[i])
+			verdicts[i] = s.judge(&batches[i], bound)
+			need += bound
 		}
-		n++
+		switch {
+		case storage.FailTogether(verdicts[n:end]):
+			need = 0
+		case need > s.o.MaxFrameBytes:
+			storage.RefuseJoint(verdicts[n:end])
+			need = 0
+		case size+need > s.o.MaxFrameBytes:
+			return n, size
+		}
+		size += need
+		n = end
 	}
 	return n, size
+}
+
+// judge returns Done if a batch of the given size can be written.
+func (s *Store) judge(b *storage.Batch, size int) storage.Verdict {
+	switch {
+	case b.Shard >= s.info.Shards:
+		return storage.Verdict{Status: storage.Refused, Err: fmt.Errorf("%w: shard %d, shard count %d", ErrShard, b.Shard, s.info.Shards)}
+	case b.Epoch != s.rows[b.Shard].Epoch || b.Epoch == 0:
+		return storage.Verdict{Status: storage.Fenced, Err: fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", ErrFenced, b.Shard, b.Epoch, s.rows[b.Shard].Epoch)}
+	case size > s.o.MaxBatchBytes:
+		return storage.Verdict{Status: storage.Refused, Err: fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, size, s.o.MaxBatchBytes)}
+	default:
+		return storage.Verdict{}
+	}
 }
 
 // settle sets the verdicts of the batches that were about to be written.

@@ -29,6 +29,8 @@ type Store struct {
 	info   storage.Info
 	closed atomic.Bool
 	shards []shard
+	// joining is held by whoever locks several shards.
+	joining sync.Mutex
 }
 
 // shard is one shard's row and records.
@@ -67,7 +69,7 @@ func New(shards uint32) *Store {
 // own stores.
 func NewIn(clusterID [16]byte, shards uint32) *Store {
 	return &Store{
-		info:   storage.Info{Name: "memory", ClusterID: clusterID, Shards: shards},
+		info:   storage.Info{Name: "memory", Joint: true, ClusterID: clusterID, Shards: shards},
 		shards: make([]shard, shards),
 	}
 }
@@ -224,24 +226,49 @@ func (sh *shard) sort() {
 // or Refused (ErrClosed, ErrShard, the context's error).
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(batches))
-	for i := range batches {
-		b := &batches[i]
-		if err := s.check(ctx, b.Shard); err != nil {
-			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: err}
-			continue
-		}
-		verdicts[i] = s.shards[b.Shard].commit(b)
+	for i := 0; i < len(batches); {
+		end := storage.JointEnd(batches, i)
+		s.commit(ctx, batches[i:end], verdicts[i:end])
+		i = end
 	}
 	return verdicts
 }
 
-func (sh *shard) commit(b *storage.Batch) storage.Verdict {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	if b.Epoch != sh.epoch || b.Epoch == 0 {
-		err := fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", errFenced, b.Shard, b.Epoch, sh.epoch)
-		return storage.Verdict{Status: storage.Fenced, Err: err}
+// commit writes a joint or a single batch.
+func (s *Store) commit(ctx context.Context, batches []storage.Batch, verdicts []storage.Verdict) {
+	if len(batches) > 1 {
+		s.joining.Lock()
+		defer s.joining.Unlock()
 	}
+	for i := range batches {
+		if err := s.check(ctx, batches[i].Shard); err != nil {
+			verdicts[i] = storage.Verdict{Status: storage.Refused, Err: err}
+		}
+	}
+	if storage.FailTogether(verdicts) {
+		return
+	}
+	for i := range batches {
+		b := &batches[i]
+		sh := &s.shards[b.Shard]
+		sh.mu.Lock()
+		if b.Epoch != sh.epoch || b.Epoch == 0 {
+			err := fmt.Errorf("%w: shard %d, batch epoch %d, stored epoch %d", errFenced, b.Shard, b.Epoch, sh.epoch)
+			verdicts[i] = storage.Verdict{Status: storage.Fenced, Err: err}
+		}
+	}
+	failed := storage.FailTogether(verdicts)
+	for i := range batches {
+		sh := &s.shards[batches[i].Shard]
+		if !failed {
+			sh.commit(&batches[i])
+		}
+		sh.mu.Unlock()
+	}
+}
+
+// commit writes a batch. sh.mu must be held.
+func (sh *shard) commit(b *storage.Batch) {
 	if sh.records == nil {
 		sh.records = make(map[string]*[]byte)
 	}
@@ -249,7 +276,6 @@ func (sh *shard) commit(b *storage.Batch) storage.Verdict {
 		sh.write(&b.Records[i])
 	}
 	sh.time, sh.written = b.Time, b.Epoch
-	return storage.Verdict{}
 }
 
 func (sh *shard) write(r *storage.Record) {

@@ -37,16 +37,17 @@ func (it *item) settle(status storage.Status, err error) {
 // offending batch is alone; that batch is Refused with ErrRecord. If the server is unreachable,
 // Commit retries for Options.Patience and then returns Refused with ErrUnavailable for all
 // batches. A batch is Unclear if the COMMIT for that batch was sent but not confirmed.
+//
+// The batches of a joint are always in the same transaction, and are skipped together.
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(batches))
 	items := make([]*item, 0, len(batches))
 	for i := range batches {
 		it := &item{batch: &batches[i], verdict: &verdicts[i]}
 		s.prepare(it)
-		if !it.settled {
-			items = append(items, it)
-		}
+		items = append(items, it)
 	}
+	items = writable(items)
 	slices.SortStableFunc(items, func(a, b *item) int { return int(a.batch.Shard) - int(b.batch.Shard) })
 	for len(items) > 0 {
 		var now, later []*item
@@ -57,8 +58,9 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 			}
 			now = append(now, it)
 		}
-		s.commit(ctx, now)
-		items = later
+		refuseDivided(now, later)
+		s.commit(ctx, writable(now))
+		items = writable(later)
 	}
 	return verdicts
 }
@@ -102,15 +104,23 @@ func describe(shard uint32, r *storage.Record) string {
 // commit commits items and sets their verdicts. The items must belong to distinct shards and be
 // sorted by shard.
 func (s *Store) commit(ctx context.Context, items []*item) {
+	if len(items) == 0 {
+		return
+	}
 	err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error { return s.transact(ctx, conn, items) })
 	if err == nil {
 		return
 	}
-	open := slices.DeleteFunc(slices.Clone(items), func(it *item) bool { return it.settled })
+	open := writable(items)
 	switch {
 	case blamesRecords(err) && len(open) > 1:
-		s.commit(ctx, open[:len(open)/2])
-		s.commit(ctx, open[len(open)/2:])
+		first, second := halve(open)
+		if len(second) == 0 { // one joint, whose shards find the culprit by committing alone
+			refuseDivided(open, open)
+			return
+		}
+		s.commit(ctx, first)
+		s.commit(ctx, second)
 	case blamesRecords(err) && len(open) == 1:
 		open[0].settle(storage.Refused, s.blame(ctx, open[0], err))
 	default:
@@ -138,7 +148,7 @@ func (s *Store) transact(ctx context.Context, conn *pgx.Conn, items []*item) err
 	if s.options.hooks.locked != nil {
 		s.options.hooks.locked()
 	}
-	live := slices.DeleteFunc(slices.Clone(items), func(it *item) bool { return it.settled })
+	live := writable(items)
 	if len(live) == 0 {
 		return nil
 	}

@@ -185,24 +185,20 @@ func pick[T any](all []T, indexes []int) []T {
 	return some
 }
 
-// verdicts runs a method of Store that returns a verdict for each request.
-func verdicts[T any](ctx context.Context, s *Spread, requests []T, shards []uint32, method func(*Store, context.Context, []T) []storage.Verdict) []storage.Verdict {
-	all := make([]storage.Verdict, len(requests))
+// verdicts runs requests that each get a verdict. The function run stores those of one server's requests.
+func (s *Spread) verdicts(ctx context.Context, shards []uint32, run func(context.Context, *Store, []int, []storage.Verdict)) []storage.Verdict {
+	all := make([]storage.Verdict, len(shards))
 	s.scatter(ctx, job{
 		shards: shards,
-		run: func(ctx context.Context, store *Store, slice []int) {
-			for n, v := range method(store, ctx, pick(requests, slice)) {
-				all[slice[n]] = v
-			}
-		},
-		fail: func(i int, err error) { all[i] = storage.Verdict{Status: storage.Refused, Err: err} },
-		err:  func(i int) error { return all[i].Err },
+		run:    func(ctx context.Context, store *Store, slice []int) { run(ctx, store, slice, all) },
+		fail:   func(i int, err error) { all[i] = storage.Verdict{Status: storage.Refused, Err: err} },
+		err:    func(i int) error { return all[i].Err },
 	})
 	return all
 }
 
 // Commit makes one [Store.Commit] on each server that has any of the shards. A batch whose server is
-// down is Refused with ErrServer.
+// down is Refused with ErrServer, and a joint whose shards are on different servers with storage.ErrJoint.
 func (s *Spread) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	shards := make([]uint32, len(batches))
 	for i := range batches {
@@ -213,7 +209,9 @@ func (s *Spread) Commit(ctx context.Context, batches []storage.Batch) []storage.
 	for _, shard := range gated {
 		s.places[shard].gate.RLock()
 	}
-	all := verdicts(ctx, s, batches, shards, (*Store).Commit)
+	all := s.verdicts(ctx, shards, func(ctx context.Context, store *Store, slice []int, all []storage.Verdict) {
+		commitWhole(func(some []storage.Batch) []storage.Verdict { return store.Commit(ctx, some) }, batches, slice, all)
+	})
 	for i, shard := range shards {
 		if shard < s.info.Shards {
 			s.places[shard].committed(&batches[i], all[i].Status)
@@ -231,7 +229,11 @@ func (s *Spread) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []sto
 	for i, e := range epochs {
 		shards[i] = e.Shard
 	}
-	return verdicts(ctx, s, epochs, shards, (*Store).Confirm)
+	return s.verdicts(ctx, shards, func(ctx context.Context, store *Store, slice []int, all []storage.Verdict) {
+		for n, v := range store.Confirm(ctx, pick(epochs, slice)) {
+			all[slice[n]] = v
+		}
+	})
 }
 
 // Raise makes one [Store.Raise] on each server that has any of the shards. If the store has several servers,

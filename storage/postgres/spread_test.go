@@ -155,7 +155,7 @@ func TestConformanceWhileMoving(t *testing.T) {
 			t.Error("no shard moved during the tests")
 		}
 	})
-	storagetest.Run(t, storagetest.Target{Name: "postgres", Durable: true, Seed: seeds.One(t), Steps: tier.Size(200, 600), New: func(tb testing.TB) func(testing.TB) storage.Store {
+	storagetest.Run(t, storagetest.Target{Name: "postgres", Durable: true, Scattered: true, Seed: seeds.One(t), Steps: tier.Size(200, 600), New: func(tb testing.TB) func(testing.TB) storage.Store {
 		tb.Helper()
 		f := all.fresh()
 		s := f.grow(tb, f.options(nil))

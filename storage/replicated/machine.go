@@ -78,6 +78,7 @@ func (m *machine) decideAll(data []byte) (out outcome, err error) {
 	if out.header, body, err = cutHeader(data); err != nil {
 		return out, err
 	}
+	decided, written := 0, 0 // the numbers of verdicts and of batches in the effects before the current joint
 	for len(body) > 0 {
 		if out.kind == kindRaise {
 			var r storage.Raise
@@ -87,12 +88,19 @@ func (m *machine) decideAll(data []byte) (out outcome, err error) {
 			out.raised = append(out.raised, m.raise(&r))
 			continue
 		}
-		b, rest, ok := payload.CutBatch(body)
-		if !ok || b.Shard >= uint32(len(m.changed)) {
+		b, continues, rest, err := cutBatch(out.kind, body)
+		if err != nil || b.Shard >= uint32(len(m.changed)) {
 			return out, errEntry
 		}
 		body = rest
 		out.verdicts = append(out.verdicts, m.commit(b))
+		if continues {
+			continue
+		}
+		if storage.FailTogether(out.verdicts[decided:]) {
+			m.effects.batches = m.effects.batches[:written]
+		}
+		decided, written = len(out.verdicts), len(m.effects.batches)
 	}
 	return out, nil
 }

@@ -19,6 +19,8 @@ type Target struct {
 	// Name and Durable are the values that Info must return.
 	Name    string
 	Durable bool
+	// Scattered is set if the shards are on several servers, so that any joint may be refused.
+	Scattered bool
 	// New prepares empty storage with Shards shards, and returns a function that opens a store on
 	// that storage. The suite calls that function again only if the store is Durable, and only
 	// after closing the previous store. Failures are reported to t.
@@ -32,10 +34,11 @@ type Target struct {
 // Run runs the suite as parallel subtests.
 func Run(t *testing.T, target Target) {
 	t.Helper()
-	tests := []struct {
+	type test struct {
 		name string
 		run  func(*fixture)
-	}{
+	}
+	tests := []test{
 		{"Info", testInfo},
 		{"RaiseAbove", testRaiseAbove},
 		{"RaiseCompareAndSet", testRaiseCompareAndSet},
@@ -47,6 +50,7 @@ func Run(t *testing.T, target Target) {
 		{"CommitOpaqueBytes", testCommitOpaqueBytes},
 		{"CommitFenced", testCommitFenced},
 		{"CommitVerdictsAreIndependent", testVerdictsAreIndependent},
+		{"JointIsNeverDivided", testJointIsNeverDivided},
 		{"CommitEmpty", testCommitEmpty},
 		{"CommitLarge", testCommitLarge},
 		{"Time", testTime},
@@ -64,6 +68,12 @@ func Run(t *testing.T, target Target) {
 		{"Close", testClose},
 		{"Reopen", testReopen},
 		{"Random", testRandom},
+	}
+	if !target.Scattered {
+		tests = append(tests,
+			test{"JointIsAllOrNone", testJointIsAllOrNone},
+			test{"JointsAreIndependent", testJointsAreIndependent},
+			test{"JointDuringRaise", testJointDuringRaise})
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -269,6 +269,9 @@ func (c *serversClient) commit(call faultstore.Commit) []storage.Verdict {
 		}
 	}
 	return scatter(c.servers, batches, func(b storage.Batch) uint32 { return b.Shard }, func(lane int, part []storage.Batch) []storage.Verdict {
+		if dividesJoint(batches, part) { // a shard has just moved
+			return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: storage.ErrJoint}}, len(part))
+		}
 		if err := c.reach(ctx, lane); err != nil {
 			c.world.take(refusedCommit)
 			return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: err}}, len(part))
@@ -281,6 +284,18 @@ func (c *serversClient) commit(call faultstore.Commit) []storage.Verdict {
 		}
 		return call.Write(part...)
 	})
+}
+
+// dividesJoint reports whether some batches of a commit include only a part of a joint.
+func dividesJoint(all, some []storage.Batch) bool {
+	missing := make(map[uint64]int)
+	for _, b := range all {
+		missing[b.Joint]++
+	}
+	for _, b := range some {
+		missing[b.Joint]--
+	}
+	return slices.ContainsFunc(some, func(b storage.Batch) bool { return b.Joint != 0 && missing[b.Joint] > 0 })
 }
 
 func (c *serversClient) raise(call faultstore.Raise) ([]storage.Raised, error) {

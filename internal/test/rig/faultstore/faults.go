@@ -27,19 +27,22 @@ type Rule func(storage.Batch) (status storage.Status, written bool)
 
 // Decide applies the rule to each batch, and then writes the chosen batches in one commit. A batch that
 // is Done and written gets the verdict of the wrapped store, which may still fence it.
+//
+// The batches of a joint share one fate. They are written only if the rule writes all of them. If any is Unclear,
+// all are. Otherwise the failure of one refuses the others with [storage.ErrJoint].
 func (c Commit) Decide(rule Rule) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(c.Batches))
 	var chosen []storage.Batch
 	var indexes []int // of the chosen batches in c.Batches
-	for i, batch := range c.Batches {
-		status, written := rule(batch)
-		if status != storage.Done {
-			verdicts[i] = storage.Verdict{Status: status, Err: ErrInjected}
+	for first := 0; first < len(c.Batches); {
+		end := storage.JointEnd(c.Batches, first)
+		if decide(rule, c.Batches[first:end], verdicts[first:end]) {
+			for i := first; i < end; i++ {
+				chosen = append(chosen, c.Batches[i])
+				indexes = append(indexes, i)
+			}
 		}
-		if written {
-			chosen = append(chosen, batch)
-			indexes = append(indexes, i)
-		}
+		first = end
 	}
 	if len(chosen) == 0 {
 		return verdicts
@@ -50,6 +53,25 @@ func (c Commit) Decide(rule Rule) []storage.Verdict {
 		}
 	}
 	return verdicts
+}
+
+// decide sets the verdicts of a joint or a single batch, and reports whether it is written.
+func decide(rule Rule, batches []storage.Batch, verdicts []storage.Verdict) (all bool) {
+	all = true
+	unclear := false
+	for i, batch := range batches {
+		status, written := rule(batch)
+		if status != storage.Done {
+			verdicts[i] = storage.Verdict{Status: status, Err: ErrInjected}
+		}
+		all = all && written
+		unclear = unclear || status == storage.Unclear
+	}
+	if unclear {
+		copy(verdicts, failed(storage.Unclear, len(verdicts)))
+	}
+	storage.FailTogether(verdicts)
+	return all
 }
 
 // OnBatch sets the hook of Commit to one that applies the rule, which must not be nil.

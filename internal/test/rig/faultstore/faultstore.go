@@ -63,8 +63,16 @@ func WrapAs(inner storage.Store, durable bool) *Store {
 	return s
 }
 
-// Durable returns an empty memory store that claims to be durable.
-func Durable(shards uint32) *Store { return WrapAs(memory.New(shards), true) }
+// Durable returns an empty memory store that claims to be durable. It does not offer joints, so that the commits of
+// its shards can fail independently.
+func Durable(shards uint32) *Store {
+	s := WrapAs(memory.New(shards), true)
+	s.OfferJoints(false)
+	return s
+}
+
+// OfferJoints sets [storage.Info.Joint]. It must be called before the store is used.
+func (s *Store) OfferJoints(offer bool) { s.info.Joint = offer }
 
 // Inner returns the wrapped store, whose calls bypass the hooks.
 func (s *Store) Inner() storage.Store { return s.inner }
