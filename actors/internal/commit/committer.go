@@ -59,7 +59,9 @@ type Committer struct {
 	mu        sync.Mutex
 	announced []Source // each source at most once
 	submitted []Commit // at most one for each source
-	// wakeAt is the total length of the two lists at which wake is signaled, or 0.
+	refused   []Source // their commits belong to broken joints, and have no verdict yet
+	joints    uint64   // the number of joints that have been completed
+	// wakeAt is the total length of the three lists at which wake is signaled, or 0.
 	// Invariant: it is 0, or greater than that length.
 	wakeAt int
 
@@ -82,7 +84,7 @@ func (k *Committer) Submit(c Commit) {
 }
 
 func (k *Committer) unlockAndWake() {
-	wake := k.wakeAt != 0 && len(k.announced)+len(k.submitted) >= k.wakeAt
+	wake := k.wakeAt != 0 && k.length() >= k.wakeAt
 	if wake {
 		k.wakeAt = 0
 	}
@@ -104,8 +106,13 @@ func signal(to chan<- struct{}) {
 func (k *Committer) queued() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return len(k.announced) + len(k.submitted)
+	return k.length()
 }
+
+// length is like queued, but k.mu must be held.
+func (k *Committer) length() int { return len(k.announced) + len(k.submitted) + len(k.refused) }
+
+func (k *Committer) now() time.Duration { return time.Since(k.lanes.cfg.Origin) }
 
 // run commits one group after another until ctx ends.
 func (k *Committer) run(ctx context.Context) {
@@ -135,9 +142,13 @@ func (k *Committer) run(ctx context.Context) {
 func (k *Committer) collect() (postponed bool) {
 	k.mu.Lock()
 	k.asked, k.announced = k.announced, k.asked[:0]
+	anyRefused := len(k.refused) > 0
 	k.mu.Unlock()
+	if anyRefused {
+		k.deliverRefusals()
+	}
 
-	now := time.Since(k.lanes.cfg.Origin)
+	now := k.now()
 	busy := false
 	for _, source := range k.asked {
 		response := source.Collect(now, k, &k.shared, len(k.asked))
@@ -183,7 +194,7 @@ func (k *Committer) write(ctx context.Context) ([]storage.Verdict, time.Duration
 // deliver gives each source of the group its verdict. It returns the number of calls that the group
 // has served.
 func (k *Committer) deliver(verdicts []storage.Verdict) (calls int) {
-	now := time.Since(k.lanes.cfg.Origin)
+	now := k.now()
 	for i := range k.group {
 		if verdicts[i].Status != storage.Done {
 			k.lanes.failed.Add(1)

@@ -18,6 +18,12 @@
 // records. An idle source therefore encodes its commit during Collect, into the committer's [Buffer].
 // The committer never waits for a busy source, which submits its commit later, from its own buffer.
 //
+// # Joints
+//
+// [Join] ties the next commits of several sources together. Each of them submits its commit through its
+// [Member], and the committer keeps those commits until it has all of them. No other commit waits meanwhile.
+// The file joint.go describes the states of a joint.
+//
 // # Invariants
 //
 // The committer guarantees the following, until its context ends:
@@ -25,8 +31,10 @@
 //   - Each announcement is followed by one call of Collect, and by another after each response
 //     [Postponed].
 //   - Each submitted commit is written once, and gets exactly one verdict, which is the store's verdict
-//     on that commit. The committer never repeats a commit, whatever its verdict.
-//   - A commit that is submitted during Collect belongs to the group that is being collected.
+//     on that commit. The committer never repeats a commit, whatever its verdict. The commits of a
+//     broken joint are not written, and are refused.
+//   - A commit that is submitted during Collect belongs to the group that is being collected, unless its
+//     joint is incomplete. The commits of a joint are adjacent in one group.
 //   - The committer's buffer is emptied only after the store has returned, and all verdicts of the group
 //     have been delivered.
 //   - A committer has one call of the store in progress at most, and waits for no other committer.

@@ -43,6 +43,7 @@ type shard struct {
 	asked      bool // Collect has found the shard busy
 	postpones  int  // the number of further calls of Collect that are postponed
 	buffer     commit.Buffer
+	member     commit.Member
 }
 
 type write struct {
@@ -85,6 +86,9 @@ func (s *shard) postpone(times int) {
 }
 
 func (s *shard) submit(k *commit.Committer, b *commit.Buffer) {
+	if s.member.Joined() {
+		b = &s.buffer
+	}
 	first := len(b.Records)
 	for _, w := range s.dirty {
 		start := len(b.Arena)
@@ -95,7 +99,12 @@ func (s *shard) submit(k *commit.Committer, b *commit.Buffer) {
 	s.dirty = nil
 	s.announced = false
 	batch := storage.Batch{Shard: s.id, Records: b.Records[first:]}
-	k.Submit(commit.Commit{Source: s, Batch: batch, Calls: len(s.committing)})
+	c := commit.Commit{Source: s, Batch: batch, Calls: len(s.committing)}
+	if s.member.Joined() {
+		s.member.Submit(c)
+	} else {
+		k.Submit(c)
+	}
 }
 
 func (s *shard) Collect(_ time.Duration, k *commit.Committer, shared *commit.Buffer, _ int) commit.Response {
@@ -112,7 +121,9 @@ func (s *shard) Collect(_ time.Duration, k *commit.Committer, shared *commit.Buf
 		s.postpones--
 		return commit.Postponed
 	}
-	s.submit(k, shared)
+	if !s.member.Pass(s) {
+		s.submit(k, shared)
+	}
 	return commit.Collected
 }
 
@@ -126,6 +137,7 @@ func (s *shard) Deliver(_ time.Duration, verdict storage.Verdict) {
 		w.verdict <- verdict.Status
 	}
 	s.committing = nil
+	s.member.CaughtUp()
 	s.buffer.Reset()
 	s.announce()
 }

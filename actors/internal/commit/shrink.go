@@ -15,16 +15,26 @@ import (
 // their records, which covers every way of removing data, and costs nothing until a disk is full.
 
 // retryShrinking commits again the batches that were refused for lack of space although they shrink the store,
-// and replaces their verdicts.
+// and replaces their verdicts. A joint is retried only if all its batches shrink. Otherwise those that do are
+// refused with storage.ErrJoint, so that their shards try again alone.
 func retryShrinking(ctx context.Context, store storage.Store, batches []storage.Batch, verdicts []storage.Verdict) {
 	var again []storage.Batch
 	var at []int
-	for i := range verdicts {
-		v := &verdicts[i]
-		if v.Status == storage.Refused && errors.Is(v.Err, storage.ErrFull) && shrinks(ctx, store, &batches[i]) {
-			again = append(again, batches[i])
-			at = append(at, i)
+	for first := 0; first < len(batches); {
+		end, before := storage.JointEnd(batches, first), len(at)
+		for i := first; i < end; i++ {
+			v := &verdicts[i]
+			if v.Status == storage.Refused && errors.Is(v.Err, storage.ErrFull) && shrinks(ctx, store, &batches[i]) {
+				v.Err = storage.ErrJoint
+				at = append(at, i)
+			}
 		}
+		if len(at)-before == end-first {
+			again = append(again, batches[first:end]...)
+		} else {
+			at = at[:before]
+		}
+		first = end
 	}
 	if len(again) == 0 {
 		return

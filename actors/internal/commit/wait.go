@@ -27,7 +27,7 @@ func (k *Committer) wakeAfter(n int) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.wakeAt = 0
-	if len(k.announced)+len(k.submitted) < n {
+	if k.length() < n {
 		k.wakeAt = n
 	}
 	return k.wakeAt != 0

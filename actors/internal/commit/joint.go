@@ -1,0 +1,247 @@
+package commit
+
+import "github.com/quern-io/quern/storage"
+
+// A joint is a set of sources whose next commits the store must write all or none, because a transaction has used
+// them together. Joints that share a source merge, so each connected set of sources has one.
+//
+//	open ──► closed ──► complete: its commits enter one group, next to each other
+//	  └────────┴──────► broken: each of its commits is refused with storage.ErrJoint
+//
+// The first commit that is submitted closes the joint, because that source's later changes belong to another
+// commit. The other members then owe their commits, and can join nothing until they have submitted them. A member
+// that discards its changes breaks the joint.
+//
+// A closed joint may wait for a member whose previous commit has no verdict yet. That commit was submitted before
+// the member joined, so a joint waits only for joints that were closed earlier, and no cycle can form.
+//
+// The committer's mutex guards all fields.
+type joint struct {
+	// members is valid while the joint is open.
+	members []*Member
+	closed  bool
+	broken  bool
+	bytes   int // the sum of the members' sizes when they last joined
+	// commits has those that have been submitted. Invariant: empty unless the joint is closed and not broken.
+	commits []Commit
+
+	// behind counts the members whose previous commit has no verdict yet. If the joint were closed now, they
+	// could take part in no transaction until that verdict. The other members therefore let the committer pass
+	// them over, but only until the first such verdict, which sets overdue.
+	behind  int
+	overdue bool
+	// passed has the sources that were passed over. Invariant: empty if the joint is closed or overdue.
+	passed []Source
+}
+
+// jointBytes is the size at which a joint is closed, so that it stays well within what a store can write at once.
+const jointBytes = 4 << 20
+
+// A Member is a source's place in a joint. The zero value is in no joint. Only the source may call the methods.
+type Member struct {
+	// committer is nil unless the source is in a joint. The committer's mutex guards the other fields.
+	committer *Committer
+	joint     *joint
+	behind    bool
+	bytes     int
+}
+
+// A Candidate is a source that is about to join others.
+type Candidate struct {
+	*Member
+
+	// Lane is the source's committer.
+	Lane *Committer
+	// Behind is set if the source's previous commit has no verdict yet. It must then call [Member.CaughtUp].
+	Behind bool
+	// Bytes is the size of the source's next commit so far.
+	Bytes int
+}
+
+// JoinResult is the result of [Join].
+type JoinResult uint8
+
+const (
+	// Joined means that the sources are in one joint. Each must submit its next commit through its Member,
+	// even without records, or else call [Member.Leave].
+	Joined JoinResult = iota
+	// Owing means that nothing has changed, because a source owes its commit to a closed joint.
+	Owing
+	// Apart means that nothing has changed, because the sources are in different lanes.
+	Apart
+)
+
+// Join puts the next commits of some sources into one joint. The caller must act for all of them.
+func Join(candidates []Candidate) JoinResult {
+	k := candidates[0].Lane
+	for _, c := range candidates {
+		if c.Lane != k || (c.Joined() && c.committer != k) {
+			return Apart
+		}
+	}
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	var j *joint // the largest, which absorbs the others
+	for _, c := range candidates {
+		if c.joint == nil {
+			continue
+		}
+		if c.joint.closed {
+			return Owing
+		}
+		if j == nil || len(c.joint.members) > len(j.members) {
+			j = c.joint
+		}
+	}
+	if j == nil {
+		j = &joint{members: make([]*Member, 0, 2*len(candidates))}
+	}
+	for _, c := range candidates {
+		if c.joint == nil {
+			j.add(k, c)
+		} else if c.joint != j {
+			j.absorb(c.joint)
+		}
+		j.bytes += c.Bytes - c.bytes
+		c.bytes = c.Bytes
+	}
+	if j.bytes >= jointBytes {
+		j.closed = true
+	}
+	if j.closed || j.overdue {
+		k.recall(j)
+	}
+	return Joined
+}
+
+func (j *joint) add(k *Committer, c Candidate) {
+	*c.Member = Member{committer: k, joint: j, behind: c.Behind}
+	j.members = append(j.members, c.Member)
+	if c.Behind {
+		j.behind++
+	}
+}
+
+func (j *joint) absorb(other *joint) {
+	for _, m := range other.members {
+		m.joint = j
+	}
+	j.members = append(j.members, other.members...)
+	j.passed = append(j.passed, other.passed...)
+	j.bytes += other.bytes
+	j.behind += other.behind
+	j.overdue = j.overdue || other.overdue
+}
+
+// recall announces the sources that were passed over. k.mu must be held.
+func (k *Committer) recall(j *joint) {
+	k.announced = append(k.announced, j.passed...)
+	j.passed = nil
+}
+
+// Joined reports whether the source's next commit is in a joint.
+func (m *Member) Joined() bool { return m.committer != nil }
+
+// Owes reports whether the source is in a closed joint. It should then submit its commit as soon as it can.
+func (m *Member) Owes() bool { return m.Joined() && m.closed() }
+
+func (m *Member) closed() bool {
+	m.committer.mu.Lock()
+	defer m.committer.mu.Unlock()
+	return m.joint.closed
+}
+
+// Pass reports whether a source that has been asked for its commit should keep it for now. If so, the source counts
+// as announced, and will be asked again.
+func (m *Member) Pass(source Source) bool {
+	if !m.Joined() {
+		return false
+	}
+	m.committer.mu.Lock()
+	defer m.committer.mu.Unlock()
+	j := m.joint
+	if j.closed || j.overdue || j.behind == 0 {
+		return false
+	}
+	j.passed = append(j.passed, source)
+	return true
+}
+
+// CaughtUp notes that the source has the verdict on its previous commit.
+func (m *Member) CaughtUp() {
+	if !m.Joined() || !m.behind {
+		return
+	}
+	k := m.committer
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	j := m.joint
+	m.behind = false
+	j.behind--
+	if len(j.passed) > 0 {
+		j.overdue = true
+		k.recall(j)
+	}
+}
+
+// Submit is like [Committer.Submit] for a source in a joint, which it then leaves. The commit may wait for a later
+// group, so its records must not be in the committer's buffer.
+func (m *Member) Submit(c Commit) {
+	k := m.committer
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	j := m.depart()
+	if j.broken {
+		k.refused = append(k.refused, c.Source)
+		return
+	}
+	if j.commits == nil {
+		j.commits = make([]Commit, 0, len(j.members))
+	}
+	j.commits = append(j.commits, c)
+	if len(j.commits) < len(j.members) {
+		return
+	}
+	k.joints++
+	for i := range j.commits {
+		j.commits[i].Batch.Joint = k.joints
+	}
+	k.submitted = append(k.submitted, j.commits...)
+}
+
+// Leave breaks the source's joint, if it has one, because the source discards the changes for its next commit.
+func (m *Member) Leave() {
+	k := m.committer
+	if k == nil {
+		return
+	}
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	j := m.depart()
+	j.broken = true
+	for _, c := range j.commits {
+		k.refused = append(k.refused, c.Source)
+	}
+	j.commits = nil
+}
+
+// depart takes the source out of its joint, which it closes and returns. The committer's mutex must be held.
+func (m *Member) depart() *joint {
+	j := m.joint
+	j.closed = true
+	m.committer.recall(j)
+	*m = Member{}
+	return j
+}
+
+// deliverRefusals gives their verdicts to the commits of broken joints.
+func (k *Committer) deliverRefusals() {
+	k.mu.Lock()
+	refused := k.refused
+	k.refused = nil
+	k.mu.Unlock()
+	for _, source := range refused {
+		k.lanes.failed.Add(1)
+		source.Deliver(k.now(), storage.Verdict{Status: storage.Refused, Err: storage.ErrJoint})
+	}
+}
