@@ -169,7 +169,7 @@
 //
 //	done     The replies are sent.
 //	refused  Nothing was written. The shard discards what is not durable, and reports that the
-//	         writes were not applied.
+//	         writes were not applied. If the cause is another shard of its joint, they run again.
 //	unclear  The shard discards what is not durable, reports OUTCOME_UNKNOWN, and reads nothing
 //	         until it has raised its epoch.
 //	fenced   Another node owns the shard. This node reports NOT_OWNER from now on.
@@ -274,8 +274,9 @@
 //
 // A transaction is one call on several grains. Its steps run on copies of the states, and their effects
 // are adopted only if all succeed. The grains of the call's own shard do both in one turn
-// (transactions_turn.go). Any other grain stores its effects as a hold (holds.go), until that turn's
-// decision is durable. docs/adr/0051-transactions.md has the protocol. If a state cannot be encoded, all
+// (transactions_turn.go). That turn can borrow the node's other shards, whose next commits then form a joint
+// (transactions_joint.go). Any other grain stores its effects as a hold (holds.go), until that turn's
+// decision is durable. Decisions 0051 and 0055 in docs/adr have the protocols. If a state cannot be encoded, all
 // dirty states are rolled back. Receipts let a purge reach a transaction's result (dedup_receipts.go).
 //
 // # Messages

@@ -42,6 +42,9 @@ const featureIndexes = "indexes"
 // featureTransactions covers holds and decisions, and the requests that concern them.
 const featureTransactions = "transactions"
 
+// featureJoints covers the joint commits of a store that has a separate form for them; see storage.Info.
+const featureJoints = "joint-commits"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
@@ -50,6 +53,6 @@ func Features() []string {
 	return []string{
 		featureRequesters,
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions,
+		featurePurges, featureTransactions, featureJoints,
 	}
 }

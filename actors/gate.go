@@ -41,7 +41,7 @@ type gate struct {
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
 	deletions [][]byte
-	// stalled holds the calls that have had no turn yet because the next commit is full.
+	// stalled holds the calls that have had no turn yet because the next commit is full, or is owed to a joint.
 	stalled waitQueue
 	// Invariant: empty unless the next commit has changes.
 	dirtyCalls waitQueue
@@ -60,6 +60,11 @@ type gate struct {
 	commitWaiters []commitWaiter
 	// onAsked is the event with which the committer asks a busy shard for the next commit.
 	onAsked func()
+
+	// Invariant: if the next commit is in a joint, forced and allOrNothing are set.
+	member commit.Member
+	// rolledBack is set from a rollback until the next commit that succeeds.
+	rolledBack bool
 }
 
 func (gt *gate) audit(a *audit) {
@@ -68,6 +73,7 @@ func (gt *gate) audit(a *audit) {
 	willCommit := gt.inFlight || gt.request != notRequested || s.needsFlush
 	a.require("gate.request", willCommit || len(gt.dirtyGrains) == 0 || !s.ownership.is(serving))
 	a.require("gate.dirtyCalls", gt.dirtyCalls.len() == 0 || len(gt.dirtyGrains) > 0 || s.hasChanges())
+	a.require("gate.member", !gt.joined() || (gt.forced && gt.allOrNothing && (willCommit || !s.ownership.is(serving))))
 	a.require("gate.buffer", gt.inFlight || len(gt.buffer.Records) == 0)
 	a.require("gate.committingGrains", gt.inFlight || len(gt.committingGrains)+gt.committingCalls.len() == 0)
 }
@@ -161,7 +167,12 @@ func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	}
 	gt.forced = false
 	batch := storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: slices.Clip(records)}
-	k.Submit(commit.Commit{Source: gt, Batch: batch, Calls: gt.carried})
+	c := commit.Commit{Source: gt, Batch: batch, Calls: gt.carried}
+	if gt.joined() {
+		gt.member.Submit(c)
+	} else {
+		k.Submit(c)
+	}
 }
 
 // committed marks the grains of the commit as durable.
@@ -176,6 +187,7 @@ func (gt *gate) committed() {
 
 // answerCommitted sends the replies that waited for the commit.
 func (gt *gate) answerCommitted() {
+	gt.rolledBack = false
 	gt.answerCarried()
 	gt.answerAll(&gt.committingCalls)
 }
@@ -183,6 +195,8 @@ func (gt *gate) answerCommitted() {
 // rollback discards every grain that is not durable. The states are read again when they are
 // needed.
 func (gt *gate) rollback(err error) {
+	gt.member.Leave()
+	gt.rolledBack = true
 	for _, grains := range [][]*grain{gt.committingGrains, gt.dirtyGrains} {
 		for i, g := range grains {
 			if !g.is(dropped) {
@@ -207,6 +221,7 @@ func (gt *gate) answerRolledBack(err error) {
 // commit's verdict is dropped.
 func (gt *gate) reset(err error) {
 	s := gt.shard
+	gt.member.Leave()
 	if s.ownership.leased() && s.ownership.is(idle) {
 		gt.withhold()
 	}
@@ -225,9 +240,9 @@ func (gt *gate) reset(err error) {
 // full.
 func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.ownership.turnless() }
 
-// unstall resumes the stalled calls if the next commit has room again.
+// unstall resumes the stalled calls if the next commit has room again, and may join others.
 func (gt *gate) unstall() {
-	if gt.stalled.len() > 0 && !gt.full() {
+	if gt.stalled.len() > 0 && !gt.full() && !gt.owes() {
 		gt.stalled.resume()
 	}
 }
@@ -246,12 +261,19 @@ func (gt *gate) answerAll(q *waitQueue) {
 // commit fails again.
 const maxReruns = 8
 
-// undoAll fails the writes in q with err, and runs the reads in q again on the durable states.
+// undoAll fails the writes in q with err, and runs the reads in q again on the durable states. If the commit
+// has failed only because of its joint, the writes run again too.
 func (gt *gate) undoAll(q *waitQueue, err error) {
 	s := gt.shard
 	var again callList
+	innocent := errors.Is(err, storage.ErrJoint)
 	calls := q.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
+		if innocent && c.repeatable() {
+			c.wrote = false
+			c.numbered = false
+			c.client = nil
+		}
 		if c.wrote || c.reruns == maxReruns || c.abandoned() {
 			c.complete(err)
 			continue
@@ -418,6 +440,7 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 // store.
 func (gt *gate) commitEnded() {
 	gt.inFlight = false
+	gt.member.CaughtUp()
 	gt.buffer.Reset()
 	gt.commits++
 	gt.notifyCommitWaiters()

@@ -39,7 +39,11 @@ func (gt *gate) commitDue() bool {
 	case gt.inFlight || s.transitions.raisingLive():
 	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
 		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
-	case wasAsked || gt.full() || s.ownership.turnless():
+	case gt.full() || s.ownership.turnless() || gt.owes():
+		return true
+	case wasAsked && gt.member.Pass(gt):
+		gt.request = requested
+	case wasAsked:
 		return true
 	default:
 		gt.announce()
@@ -93,7 +97,7 @@ func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
 func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
 	s := gt.shard
 	gt.request = asked
-	shares := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k
+	shares := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k && !gt.joined()
 	if shares && s.ownership.is(serving) && gt.commitDue() {
 		s.commitTo(k, shared)
 		if gt.inFlight && !s.needsFlush {

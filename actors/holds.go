@@ -128,6 +128,11 @@ func (hs *holds) dropped(g *grain) {
 // tryOf returns the try that holds a grain.
 func (*holds) tryOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
 
+// age returns how long a grain has had its hold.
+func (hs *holds) age(g *grain) time.Duration {
+	return time.Duration(hs.shard.now()-g.extra.hold.GetAtMs()) * time.Millisecond
+}
+
 // cancels reports whether a grain has a hold that may cancel one of its tasks.
 func (*holds) cancels(g *grain) bool {
 	return g.is(held) && slices.ContainsFunc(g.extra.hold.GetEffects().GetMessages(), func(m *storev1.SentMessage) bool {

@@ -17,7 +17,7 @@ func lineOf(g *grain) lines.ID { return lines.ID{Kind: g.kind.kind.Name(), Key: 
 // grain changes hands.
 func (hs *holds) contend(g *grain, c *call, try *storev1.Attempt, limit int64, patient bool) bool {
 	s := hs.shard
-	if patient && (!g.is(held) || s.now()-g.extra.hold.GetAtMs() < callPatience.Milliseconds()) {
+	if patient && (!g.is(held) || hs.age(g) < callPatience) {
 		c.waitUntil = 0
 	}
 	if !c.waitsOn(limit) {

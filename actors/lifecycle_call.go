@@ -89,6 +89,14 @@ func (c *call) complete(err error) {
 	}
 }
 
+// repeatable reports whether a call has had all its effects in one turn, so that it can run again once that turn
+// has been rolled back. The slices of batches decide that for themselves; see commandSlice.fail.
+func (c *call) repeatable() bool {
+	independent := c.steps != nil && c.txn == nil // an import may have used up the chunks of earlier calls
+	_, aboutHold := c.work.(*holdCall)
+	return (c.work == nil || aboutHold) && len(c.slices) == 0 && c.slow == nil && c.parking.call == nil && !independent
+}
+
 // rewind resets a call's reply so that the call can run again.
 func (c *call) rewind(r *Runtime) {
 	if c.reply != nil {

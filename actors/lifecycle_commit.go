@@ -14,7 +14,8 @@ import (
 
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
-	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed()
+	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed() ||
+		s.gate.joined()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is

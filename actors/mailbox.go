@@ -51,6 +51,9 @@ type mailbox struct {
 	dead     func(*call)
 	// interrupted fails the call whose turn ended its goroutine.
 	interrupted func()
+	// heir and shunnedUntil serve loans; see mailbox_loan.go. Any goroutine may use the latter.
+	heir         func() bool
+	shunnedUntil atomic.Int64
 
 	busy call
 }
@@ -181,6 +184,12 @@ func (m *mailbox) drive(quota int, own *call) {
 		}
 		if m.suspended && !m.stopped {
 			if m.halt() {
+				break
+			}
+			continue
+		}
+		if m.heir != nil {
+			if m.handOn() {
 				break
 			}
 			continue

@@ -236,17 +236,19 @@ func (c Config) withDefaults() (Config, error) {
 type Runtime struct {
 	*inspector // answers the questions that need only the stored records
 
-	cfg         Config
-	store       storage.Store
-	log         *slog.Logger
-	shards      []*shard
-	kinds       kindTable
-	catalog     catalog.Catalog
-	process     string // random prefix for generated identities; see numbers.newIdentity
-	gated       bool   // replies wait for their commit
-	openWatches bool   // watch events do not wait for their commit
-	leases      lease.Rules
-	life        life
+	cfg           Config
+	store         storage.Store
+	log           *slog.Logger
+	shards        []*shard
+	kinds         kindTable
+	catalog       catalog.Catalog
+	process       string // random prefix for generated identities; see numbers.newIdentity
+	gated         bool   // replies wait for their commit
+	joins         bool   // transactions may join the commits of shards; see transactions_joint.go
+	jointIsFormat bool   // see storage.Info
+	openWatches   bool   // watch events do not wait for their commit
+	leases        lease.Rules
+	life          life
 
 	// The shards share these resources.
 	pools      pools
@@ -271,6 +273,7 @@ type Runtime struct {
 	loader        workers.Queue
 	sweeper       sweeper
 	workers       workers.Pool
+	borrower      chan struct{} // has a value while a goroutine waits for shards; see detour.gather
 	watchNotifier watchNotifier
 	polls         *polls.Hub
 	mail          sharedMail
@@ -324,6 +327,9 @@ func New(cfg Config) (*Runtime, error) {
 	r := &Runtime{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger, gated: info.Durable, openWatches: !info.Durable,
 	}
+	r.joins = info.Joint && info.Shards > 1 && (info.Durable || !cfg.Leased)
+	r.jointIsFormat = info.JointIsFormat
+	r.borrower = make(chan struct{}, 1)
 	logWarnings(r.log, cfg.Kinds)
 	r.catalog, err = catalog.New(cfg.Node, cfg.Kinds)
 	if err != nil {

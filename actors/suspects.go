@@ -39,11 +39,16 @@ func (g *grain) storedAddress() kind.Address {
 	return kind.Address{Kind: g.kind.kind.Name(), Key: g.key}
 }
 
+// doubts reports whether the handlers of a call may need a mark before they run at g.
+func (sp *suspects) doubts(g *grain, c *call) bool {
+	return g.kind.detaches && (c.info.IsResent() || (g.is(doubted) && sp.watch(g)))
+}
+
 // admit reports whether a call may run its handler at g now, or its steps if there are any. If so, the caller
 // runs them and calls Ledger.End. Otherwise admit has queued or completed the call.
 func (sp *suspects) admit(g *grain, c *call, steps []Step) bool {
 	s := sp.shard
-	if !g.kind.detaches || (!c.info.IsResent() && (!g.is(doubted) || !sp.watch(g))) {
+	if !sp.doubts(g, c) {
 		return true
 	}
 	hash := func() (kind.Hash, error) {

@@ -129,7 +129,7 @@ func (tx *transactions) admit(c *call) {
 		return
 	}
 	for i := range c.steps {
-		if !c.txn.prepares(i) && s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
+		if !c.txn.elsewhere(i) && s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
 			s.refuse(c, errMemoryFull)
 			return
 		}
@@ -146,7 +146,7 @@ func (tx *transactions) admit(c *call) {
 	for i := range c.steps {
 		st := &c.steps[i]
 		st.Grain = nil
-		if st.Err != nil || c.txn.prepares(i) {
+		if st.Err != nil || c.txn.elsewhere(i) {
 			continue
 		}
 		g := s.residents.find(st.KindIndex, st.Key)

@@ -35,6 +35,7 @@ type capture struct {
 	changed bool   // a step has changed the state of the copy
 	// stored has the effects, once all steps have succeeded.
 	stored storev1.Effects
+	moment kind.Moment // when the steps count as having run, if a deciding turn adopts them
 	// If err is set, failed is the index in steps of the step that has failed.
 	failed int
 	err    error

@@ -31,7 +31,7 @@ func hasData(st Step) bool {
 	})
 }
 
-// keepReceipts gives receipts to the grains of the home. It must precede the adoption of a purge.
+// keepReceipts gives receipts to the grains of the deciding turn. It must precede the adoption of a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
 	for _, p := range c.txn.parties {
@@ -39,7 +39,7 @@ func (tx *transactions) keepReceipts(c *call, refused bool) {
 			continue
 		}
 		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
-			s.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), c.key, c.receipt())
+			p.shard.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), c.key, c.receipt())
 			s.gate.requireAll()
 		}
 	}

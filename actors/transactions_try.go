@@ -49,6 +49,8 @@ type transaction struct {
 	parties []party
 	partyOf []uint8 // the index in parties of each step
 	calls   bool    // some step calls a user-defined kind
+	// homeShard never changes, and neither do the shards of the parties.
+	homeShard *shard
 
 	// The fields below are set by the first turn.
 	id       string // identifies the calls
@@ -69,13 +71,22 @@ type transaction struct {
 	lostReceipts uint64
 	// purgesAwaited is set once a retry may get the stored result.
 	purgesAwaited bool
+
+	// lenders are the shards that the running turn has borrowed; see transactions_joint.go.
+	lenders     []*shard
+	lenderSlots [2]*shard
+	detours     int
 }
 
 // party is one grain of a transaction.
 type party struct {
 	kindIndex int
 	id        lines.ID
+	shard     *shard
 	steps     []uint32
+	// borrowed is set if the deciding turn borrows the grain's shard. Invariant: no party prepares then.
+	borrowed bool
+	sends    bool // the steps on a borrowed grain need its inbox
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
 	// queues is set if the grain has been found taken. Invariant: a try that sets it has no holds, or ends.
@@ -94,23 +105,35 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 	t := &transaction{partyOf: make([]uint8, len(steps)), calls: slices.ContainsFunc(steps, isCall)}
 	t.parties = make([]party, 0, len(steps))
 	shards := uint32(len(r.shards))
-	home := keyspace.Shard(key, shards)
+	t.homeShard = r.shards[keyspace.Shard(key, shards)]
 	for i := range steps {
 		st := &steps[i]
 		at := slices.IndexFunc(t.parties, func(p party) bool { return p.kindIndex == st.KindIndex && p.id.Key == st.Key })
 		if at < 0 {
-			away := keyspace.Shard(st.Key, shards) != home || (r.holdsAll() && t.calls)
+			o := r.shards[keyspace.Shard(st.Key, shards)]
+			away := o != t.homeShard || (r.holdsAll() && t.calls)
 			at = len(t.parties)
 			id := lines.ID{Kind: r.kinds[st.KindIndex].kind.Name(), Key: st.Key}
-			t.parties = append(t.parties, party{kindIndex: st.KindIndex, id: id, prepares: away && r.mayPrepare(command, st.KindIndex)})
+			t.parties = append(t.parties, party{kindIndex: st.KindIndex, id: id, shard: o, prepares: away && r.mayPrepare(command, st.KindIndex)})
 		}
 		t.partyOf[i], t.parties[at].steps = uint8(at), append(t.parties[at].steps, uint32(i))
+	}
+	if t.mayBorrow(r) {
+		for i := range t.parties {
+			p := &t.parties[i]
+			p.borrowed = p.prepares
+			p.prepares = false
+		}
 	}
 	return t
 }
 
-// prepares reports whether the grain of a step takes part through a hold. t may be nil.
-func (t *transaction) prepares(step int) bool { return t != nil && t.parties[t.partyOf[step]].prepares }
+// elsewhere reports whether the grain of a step is held or borrowed, so that the home need not load it. t may be nil.
+func (t *transaction) elsewhere(step int) bool {
+	return t != nil && t.parties[t.partyOf[step]].elsewhere()
+}
+
+func (p *party) elsewhere() bool { return p.prepares || p.borrowed }
 
 // unasked returns the parties whose holds the try should ask for next.
 func (t *transaction) unasked() (parties []*party) {
@@ -151,7 +174,7 @@ func (t *transaction) describe() *storev1.Attempt {
 // blocked reports whether a grain of the home is held or busy. If so, the call waits or tries again.
 func (tx *transactions) blocked(c *call) bool {
 	s, t := tx.shard, c.txn
-	at := slices.IndexFunc(t.parties, func(p party) bool { return !p.prepares && grainOf(&c.steps[p.steps[0]]).is(held|busy) })
+	at := slices.IndexFunc(t.parties, func(p party) bool { return !p.elsewhere() && grainOf(&c.steps[p.steps[0]]).is(held|busy) })
 	if at < 0 {
 		return false
 	}
@@ -176,6 +199,7 @@ func (tx *transactions) blocked(c *call) bool {
 	}
 	t.abort()
 	if t.setbacks > maxSetbacks && len(t.parties) > 1 && s.rt.mayPrepare(c.command, p.kindIndex) {
+		t.useHolds()
 		for i := range t.parties {
 			p := &t.parties[i]
 			p.prepares = s.rt.mayPrepare(c.command, p.kindIndex)

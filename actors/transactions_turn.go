@@ -10,10 +10,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A transaction is decided in one turn of its home. That turn captures the steps on the home's own grains,
-// and adopts them only if all have succeeded. A commit starts between turns and takes all dirty states, so
-// it contains either all or none of those changes, with the stored result and the decision. The reply is
-// sent once every state that the steps have read or changed is durable.
+// A transaction is decided in one turn of its home. That turn captures the steps on all grains that have no
+// hold, and adopts them only if all have succeeded. Those grains are in the home, or in the shards that the turn has
+// borrowed and joined. A commit starts between turns and takes all dirty states, so the store gets either all or none
+// of those changes, with the stored result and the decision. The reply is sent once every state that the steps have
+// read or changed is durable.
 
 // turn lets a transaction advance. own is the grain that stores the result under the call's idempotency key,
 // or nil. Each turn looks for a stored result again, because a retry may have overtaken the call.
@@ -50,11 +51,16 @@ func (tx *transactions) turn(own *grain, c *call) {
 			return
 		}
 	}
-	called := slices.IndexFunc(c.steps, func(st Step) bool { return st.Call != nil && st.Grain != nil }) // in this turn
-	if called < 0 || s.suspects.admit(grainOf(&c.steps[called]), c, c.steps) {
-		tx.decidingTurn(own, c)
-		s.crashes.End()
-	}
+	called := slices.IndexFunc(c.steps, func(st Step) bool { return st.Call != nil && st.Grain != nil }) // in the home
+	t.lending(s, func() {
+		if t.borrows() && !tx.borrow(c) {
+			return
+		}
+		if called < 0 || s.suspects.admit(grainOf(&c.steps[called]), c, c.steps) {
+			tx.decidingTurn(own, c)
+			s.crashes.End()
+		}
+	})
 }
 
 // begin gives a transaction its age, its deadline and its ID.
@@ -88,30 +94,36 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		for j, step := range p.steps {
 			k.steps[j] = &c.steps[step]
 		}
-		tx.capture(g, c, k)
+		p.shard.transactions.capture(g, c, k)
 		switch {
 		case k.err == nil:
 		case first.err != nil && (k.missed() || k.failedStep() > first.failedStep()):
 		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
-			s.mail.awaitInbox(g, c)
+			tx.awaitInbox(c, p, g)
 			return
 		case k.missed(): // the entries are read while the grain prepares
 			p.prepares = true
 			c.rewind(s.rt)
-			s.box.ready.push(c)
+			tx.retryWithHolds(c)
 			return
 		default:
 			first.err, first.places[0], first.unkept = k.err, k.failedStep(), k.unkept
 		}
 	}
-	s.counts.turns.Add(uint64(len(c.steps)))
 	var err error
 	if first.err != nil {
 		err = blame(c.steps, int(first.failedStep()), first.err)
 	} else {
+		size := effectBytes(captures)
+		if size > maxEffectBytes && t.borrows() { // each hold has a limit of its own
+			c.rewind(s.rt)
+			tx.retryWithHolds(c)
+			return
+		}
 		t.gatherResults(c)
-		err = checkSizes(effectBytes(captures), c.reply)
+		err = checkSizes(size, c.reply)
 	}
+	s.counts.turns.Add(uint64(len(c.steps)))
 	if !first.unkept {
 		_, err = s.keepResult(own, c, false, err)
 		if own != nil && !isNoAnswer(err) {
@@ -123,8 +135,22 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	if err == nil {
 		flags = tx.commit(c, captures)
 	}
+	if t.borrows() { // the home's next commit stands for those of all shards
+		flags = dirty
+	}
 	t.abort()
 	s.gate.answer(own, flags|tx.stepFlags(c), c, err)
+}
+
+// awaitInbox gives a call another turn once the inbox of a party's grain has been read.
+func (tx *transactions) awaitInbox(c *call, p *party, g *grain) {
+	if !p.borrowed {
+		tx.shard.mail.awaitInbox(g, c)
+		return
+	}
+	p.sends = true
+	c.rewind(tx.shard.rt)
+	tx.awaitGrain(c, p)
 }
 
 // failedStep returns the index, among all steps of the transaction, of the step that has failed.
@@ -142,14 +168,18 @@ func (t *transaction) gatherResults(c *call) {
 	}
 }
 
-// commit adopts the captures of the home's grains, and decides the holds. It returns the flag dirty if the
+// commit adopts the captures, and decides the holds. It returns the flag dirty if the
 // reply must wait for a decision.
 func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
-	ran := kind.Moment{Number: s.numbers.latest()} // so that a purge spares the messages of its transaction
+	for i := range captures { // before any adoption, so that a purge spares the messages of its transaction
+		if p := &t.parties[i]; !p.prepares {
+			captures[i].moment = kind.Moment{Number: p.shard.numbers.latest()}
+		}
+	}
 	for i := range captures {
-		if k := &captures[i]; k.writes() {
-			s.effects.adopt(s, grainOf(&c.steps[k.places[0]]), &k.stored, k.changedState(), ran)
+		if k, o := &captures[i], t.parties[i].shard; k.writes() {
+			o.effects.adopt(o, grainOf(&c.steps[k.places[0]]), &k.stored, k.changedState(), k.moment)
 			c.wrote = true
 		}
 	}

@@ -103,6 +103,9 @@ func (wd *watchdog) loseHandler(run *hangs.Run, after time.Duration) {
 		s.mail.endTurn()
 		return
 	}
+	if c.txn != nil {
+		defer c.txn.takeOver(s)
+	}
 	g := s.transactions.abandon()
 	switch {
 	case c.runner != nil:

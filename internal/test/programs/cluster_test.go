@@ -90,7 +90,7 @@ func (c *cluster) start(i int) error {
 		Logger:        c.log.With(slog.String("node", name)),
 	}
 	env := node.Environment{
-		Store:   c.store.connect(p, c.lanes),
+		Store:   c.store.connect(p, c.setup),
 		Bind:    host.Listen,
 		Connect: host.Dial,
 		// A message that has failed runs again only after a jump of the clock.

@@ -371,7 +371,7 @@ func (r *runner) checkTypes() error {
 
 	life, end := context.WithCancel(r.life)
 	defer end()
-	n, refusal := node.OpenIn(life, cfg, node.Environment{Store: copied.connect(&process{life: life}, false), Now: c.now})
+	n, refusal := node.OpenIn(life, cfg, node.Environment{Store: copied.connect(&process{life: life}, setup{}), Now: c.now})
 	switch {
 	case refusal == nil:
 		return n.Close(life)

@@ -36,6 +36,7 @@ const (
 	fromTask      = "task's call"
 	atHome        = "at home"
 	whenHeld      = "held"
+	whenBorrowed  = "borrowed"
 )
 
 const (
@@ -52,12 +53,15 @@ const (
 )
 
 var (
-	paths      = []string{byCall, byBatch, byMessage, byReminder, bySlowHandler, fromSlow, fromTask, atHome, whenHeld}
+	paths      = []string{byCall, byBatch, byMessage, byReminder, bySlowHandler, fromSlow, fromTask, atHome, whenHeld, whenBorrowed}
 	placements = []string{oneShard, manyShards, threeNodes}
 
 	actionsByPath = &table{title: "action", rows: actionNames(), columns: paths}
-	pathsByPlace  = &table{title: "path", rows: paths, columns: placements}
-	disturbed     = &table{
+	pathsByPlace  = &table{
+		title: "path", rows: paths, columns: placements,
+		impossible: func(path, place string) bool { return path == whenBorrowed && place != manyShards },
+	}
+	disturbed = &table{
 		title: "disturbance", rows: texts(disturbances),
 		columns: []string{
 			oneShard + ", " + noHold, oneShard + ", " + undecided, oneShard + ", " + decided,
@@ -142,6 +146,8 @@ func (w scriptWalk) call(c *spec.Call, path string) {
 		switch {
 		case c.Home == "":
 			w.step(s, path)
+		case w.setup.holds(c.Home, s.To) && w.setup.joints && w.setup.nodes == 1:
+			w.step(s, whenBorrowed)
 		case w.setup.holds(c.Home, s.To):
 			w.step(s, whenHeld)
 		default:

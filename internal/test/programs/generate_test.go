@@ -113,6 +113,7 @@ func generate(seed uint64) *program {
 		p.shards = 4
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
+	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
 	g.setup = p.setup
 	g.keys = slices.Clone(keys)
 	g.Shuffle(len(keys), func(i, j int) { g.keys[i], g.keys[j] = g.keys[j], g.keys[i] })

@@ -24,6 +24,8 @@ type setup struct {
 	cramped bool
 	// lanes lets each shard commit by itself, as if it had a database server of its own.
 	lanes bool
+	// joints lets the store write joints, so that a transaction within a node and a lane needs no holds.
+	joints bool
 	// timeless leaves the nodes their own clock, which cannot jump. With the test's clock, a node that has one shard
 	// is like a test world, and holds every grain of a transaction.
 	timeless bool
@@ -79,6 +81,9 @@ func (s setup) String() string {
 	}
 	if s.lanes {
 		text += ", lanes"
+	}
+	if s.joints {
+		text += ", joints"
 	}
 	if s.timeless {
 		text += ", timeless"

@@ -28,6 +28,7 @@ func shrink(p *program, fails func() bool) {
 		}
 		simplify(s, &p.cramped, false)
 		simplify(s, &p.lanes, false)
+		simplify(s, &p.joints, false)
 		simplify(s, &p.timeless, false)
 		for _, c := range p.commands {
 			s.command(c)

@@ -38,11 +38,12 @@ const (
 	crashBefore harm = "a crash before writing"
 	crashAfter  harm = "a crash after writing"
 	refused     harm = "a refusal"
+	refusedOne  harm = "a refusal of one shard"
 	lostCommit  harm = "a lost request"
 	lostVerdict harm = "a lost verdict"
 )
 
-var harms = []harm{crashBefore, crashAfter, refused, lostCommit, lostVerdict}
+var harms = []harm{crashBefore, crashAfter, refused, refusedOne, lostCommit, lostVerdict}
 
 // A store holds the records of a cluster. It outlives the nodes, and injects the faults of their commits.
 //
@@ -87,9 +88,10 @@ func newStore(records *memory.Store) *store {
 }
 
 // connect returns a process's connection, which fails once the process has been killed.
-func (s *store) connect(p *process, lanes bool) storage.Store {
+func (s *store) connect(p *process, of setup) storage.Store {
 	c := faultstore.Witness{Store: faultstore.WrapAs(s.records, true)}
 	c.KeepOpen()
+	c.OfferJoints(of.joints)
 	c.OnCommit(func(commit faultstore.Commit) []storage.Verdict { return s.commit(p, commit) })
 	c.OnRaise(func(raise faultstore.Raise) ([]storage.Raised, error) {
 		s.mu.Lock()
@@ -107,7 +109,7 @@ func (s *store) connect(p *process, lanes bool) storage.Store {
 		}
 		return confirm.Do()
 	})
-	if lanes {
+	if of.lanes {
 		return laned{c}
 	}
 	return c
@@ -128,13 +130,14 @@ func (s *store) commit(p *process, c faultstore.Commit) []storage.Verdict {
 	return verdicts
 }
 
-// awaitGate delays a commit that has a decision while the given gate is closed.
+// awaitGate delays a commit that has a decision or a joint while the given gate is closed.
 func (s *store) awaitGate(g gate, p *process, c faultstore.Commit) {
 	s.mu.Lock()
-	closed, opened := s.gate == g && len(s.held) > 0, s.opened
+	closed, holds, opened := s.gate == g, len(s.held) > 0, s.opened
 	s.mu.Unlock()
 	decides := func(b storage.Batch) bool {
-		return slices.ContainsFunc(b.Records, func(r storage.Record) bool { return r.Key[0] == tableDecisions && !r.Delete })
+		decision := slices.ContainsFunc(b.Records, func(r storage.Record) bool { return r.Key[0] == tableDecisions && !r.Delete })
+		return (decision && holds) || b.Joint != 0
 	}
 	if closed && slices.ContainsFunc(c.Batches, decides) {
 		select {
@@ -159,6 +162,8 @@ func (s *store) write(p *process, c faultstore.Commit) []storage.Verdict {
 	}
 	verdicts := c.Decide(func(b storage.Batch) (status storage.Status, written bool) {
 		switch {
+		case h == refusedOne && b.Shard == c.Batches[len(c.Batches)-1].Shard:
+			return storage.Refused, false
 		case h == refused || (s.gate == refuseEnds && slices.ContainsFunc(b.Records, s.endsHold)):
 			return storage.Refused, false
 		case h == crashBefore || h == lostCommit:

@@ -3,7 +3,7 @@
 // programs on both, and requires that they agree.
 //
 // The model has one kind of grain, whose handlers perform the [Script] that they receive. It has no shards,
-// nodes, holds, commits, caches or stores. That is the first promise: none of them changes what a program
+// nodes, holds, joints, commits, caches or stores. That is the first promise: none of them changes what a program
 // means. An eviction, a move, a deployment, an import or a restore is not an event of the model at all.
 //
 // A world is the whole state of a cluster. It changes by events, such as the turn of a call, a transaction or

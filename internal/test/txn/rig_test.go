@@ -87,11 +87,31 @@ type rig struct {
 	env   node.Environment
 }
 
-// inBubble runs a test on a node that has the given kinds, or else the plain accounts.
+// inBubble runs a test on a node that has the given kinds, or else the plain accounts. Its store writes no joints, so
+// transactions use holds, as they do between nodes.
 func inBubble(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+	t.Helper()
+	onStore(t, false, test, kinds)
+}
+
+// withJoints is like inBubble, on a store that writes joints.
+func withJoints(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+	t.Helper()
+	onStore(t, true, test, kinds)
+}
+
+// inBothWays runs a test with holds and with joints.
+func inBothWays(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+	t.Helper()
+	t.Run("holds", func(t *testing.T) { inBubble(t, test, kinds...) })
+	t.Run("joints", func(t *testing.T) { withJoints(t, test, kinds...) })
+}
+
+func onStore(t *testing.T, joints bool, test func(*testing.T, *rig), kinds []*grains.Kind) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{t: t, store: faultstore.Durable(shards)}
+		r.store.OfferJoints(joints)
 		r.store.KeepOpen()
 		r.env.Store = r.store
 		t.Cleanup(r.stop)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,15 +26,7 @@ func (r *rig) slowCommits() {
 }
 
 // turns returns the number of turns on the node, which include each step of the protocol and each wake-up.
-func (r *rig) turns() (n float64) {
-	var all strings.Builder
-	r.Metrics().WritePrometheus(&all)
-	_, rest, _ := strings.Cut(all.String(), "\nquern_shard_turns_total ")
-	if _, err := fmt.Sscan(rest, &n); err != nil {
-		r.t.Fatal(err)
-	}
-	return n
-}
+func (r *rig) turns() float64 { return r.metric("quern_shard_turns_total") }
 
 // A crowd returns the home and the grains of its ith transaction.
 type crowd func(i int) (home string, keys []string)
@@ -108,7 +99,7 @@ func TestARushDrainsAtFullSpeed(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			inBothWays(t, func(t *testing.T, r *rig) {
 				n := tier.Size(250, 3000)
 				r.slowCommits()
 				measure := func(atOnce int) (turns, seconds float64) {
@@ -197,7 +188,7 @@ func TestATransactionDoesNotStarveBehindSlowHandlers(t *testing.T) {
 	for place, keys := range map[string][]string{"away": {bob, cat}, "home and away": {amy, bob}, "home": {ann, amy}} {
 		for _, each := range []time.Duration{300 * time.Millisecond, 4 * time.Second} {
 			t.Run(fmt.Sprint(place, ", ", each), func(t *testing.T) {
-				inBubble(t, func(t *testing.T, r *rig) {
+				inBothWays(t, func(t *testing.T, r *rig) {
 					r.slowCommits()
 					defer r.keepBusy(int(12*time.Second/each), each, keys...)()
 					for range 3 {

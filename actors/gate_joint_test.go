@@ -1,0 +1,33 @@
+package actors_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+// TestCommandsRunAgainAfterTheirJointHasFailed checks that the writes of a batch succeed, and are applied once.
+func TestCommandsRunAgainAfterTheirJointHasFailed(t *testing.T) {
+	t.Parallel()
+	store := faultstore.Durable(4)
+	b := &batcher{rig: newRig(t, store)}
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	if err := b.run(in, commandAdd("{x}a", 5), commandAdd("{x}b", 7)); err != nil {
+		t.Fatal(err)
+	}
+	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		store.OnCommit(nil)
+		verdicts := make([]storage.Verdict, len(c.Batches))
+		storage.RefuseJoint(verdicts)
+		return verdicts
+	})
+	in.Number = 3
+	all := []*command{commandAdd("{x}a", 1), commandAdd("{x}b", 1)}
+	err := b.run(in, all...)
+	if got := valuesOf(all); err != nil || !slices.Equal(got, []int64{6, 8}) {
+		t.Errorf("got %v, %v, %v; want [6 8]", got, err, all[0].err)
+	}
+}

@@ -1,0 +1,219 @@
+package actors
+
+import (
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// A transaction needs no holds if this node serves all its shards. Its deciding turn then borrows the other shards,
+// which means that its goroutine is their runner too. It treats their grains like those of the home, and joins the
+// next commits of all those shards (gate_joint.go). The caller waits for one commit, and no grain waits at all.
+//
+// A turn never waits. If a shard is busy or a grain is not ready, the turn gives back all shards, and the transaction
+// takes a detour (transactions_detour.go). Whatever could make one shard harm the others makes it use holds.
+
+// longHandler is the mean time of a kind's handlers from which they should not keep several shards waiting.
+const longHandler = time.Millisecond
+
+// mayBorrow reports whether a new transaction should try to do without holds. Any goroutine may call it.
+func (t *transaction) mayBorrow(r *Runtime) bool {
+	away := slices.ContainsFunc(t.parties, func(p party) bool { return p.prepares })
+	apart := func(p party) bool {
+		return !p.shard.ownership.isReady() || r.lanes.Of(p.shard.id) != r.lanes.Of(t.homeShard.id)
+	}
+	if !away || !r.joins || slices.ContainsFunc(t.parties, apart) || r.cfg.UseFeature(featureTransactions) != nil {
+		return false
+	}
+	return !r.jointIsFormat || r.cfg.UseFeature(featureJoints) == nil
+}
+
+// borrows reports whether the deciding turn needs other shards than the home.
+func (t *transaction) borrows() bool {
+	return slices.ContainsFunc(t.parties, func(p party) bool { return p.borrowed })
+}
+
+// useHolds makes the grains outside the home take part through holds from now on.
+func (t *transaction) useHolds() {
+	for i := range t.parties {
+		if p := &t.parties[i]; p.borrowed {
+			p.borrowed = false
+			p.prepares = true
+		}
+	}
+}
+
+// retryWithHolds gives a call another turn, in which it borrows no shard. The call keeps its place, because it may
+// have waited for a grain of the home.
+func (tx *transactions) retryWithHolds(c *call) {
+	c.txn.useHolds()
+	var q waitQueue
+	q.add(&tx.shard.waiting, c)
+	q.resumeFirst()
+}
+
+// borrow enters the other shards of a transaction, finds their grains, and joins the next commits. It reports whether
+// the deciding turn can follow. If not, it has arranged for another turn. It must run within transaction.lending.
+func (tx *transactions) borrow(c *call) bool {
+	s, t := tx.shard, c.txn
+	if c.reruns > 0 || t.detours > maxDetours+len(t.parties) { // holds find out which shard has failed, and cannot starve
+		tx.retryWithHolds(c)
+		return false
+	}
+	for i := range t.parties {
+		o := t.parties[i].shard
+		if o == s || slices.Contains(t.lenders, o) {
+			continue
+		}
+		if !o.box.enter() {
+			tx.awaitShards(c, o)
+			return false
+		}
+		t.addLender(o)
+	}
+	awaited, suitable := tx.findBorrowed(c)
+	switch {
+	case !suitable:
+		tx.retryWithHolds(c)
+	case awaited != nil:
+		tx.awaitGrain(c, awaited)
+	default:
+		return tx.join(c)
+	}
+	return false
+}
+
+// addLender notes that the goroutine that runs the home has become the runner of another shard.
+func (t *transaction) addLender(o *shard) {
+	if t.lenders == nil {
+		t.lenders = t.lenderSlots[:0]
+	}
+	t.lenders = append(t.lenders, o)
+	o.clock.begin()
+	o.current = t.call
+}
+
+// findBorrowed finds the grains in the borrowed shards, and starts all their loads. It returns a party that is not
+// ready, or nil. The second result is false if the transaction should use holds.
+func (tx *transactions) findBorrowed(c *call) (awaited *party, suitable bool) {
+	s, t := tx.shard, c.txn
+	if !tx.mayJoin() {
+		return nil, false
+	}
+	for _, o := range t.lenders {
+		if o.transactions.mayJoin() && o.gate.owes() {
+			o.startCommit()
+		}
+		if !o.transactions.mayJoin() {
+			return nil, false
+		}
+	}
+	for i := range t.parties {
+		p := &t.parties[i]
+		o := p.shard
+		if s.rt.overload.Cost(p.kindIndex) >= longHandler || o.residents.memoryFull(p.kindIndex, p.id.Key) {
+			return nil, false
+		}
+		if !p.borrowed {
+			continue
+		}
+		g := o.residents.find(p.kindIndex, p.id.Key)
+		for _, step := range p.steps {
+			c.steps[step].Grain = g
+		}
+		switch {
+		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full():
+			awaited = p
+		case g.is(busy) || o.suspects.doubts(g, c): // a mark belongs in the shard of its grain
+			return nil, false
+		}
+	}
+	return awaited, true
+}
+
+// mayJoin reports whether the shard accepts writes, and is unlikely to delay or to fail the commits of others.
+func (tx *transactions) mayJoin() bool {
+	s := tx.shard
+	serves := s.ownership.is(serving) && !s.ownership.stopping() && !s.ownership.leaseExpired()
+	return serves && !s.readOnly && !s.wary && !s.processors.Busy() && s.gate.mayJoin()
+}
+
+// join is the last stage of borrow. It precedes the handlers, so that they never run in vain.
+func (tx *transactions) join(c *call) bool {
+	s, t := tx.shard, c.txn
+	result := s.gate.join(t.lenders)
+	owing := -1
+	if result == commit.Owing {
+		owing = slices.IndexFunc(t.parties, func(p party) bool { return p.borrowed && p.shard.gate.owes() })
+	}
+	switch {
+	case result == commit.Apart:
+		tx.retryWithHolds(c)
+	case owing >= 0:
+		tx.awaitGrain(c, &t.parties[owing])
+	case result == commit.Owing:
+		t.detours++
+		c.client = nil
+		s.gate.stall(c)
+	}
+	return result == commit.Joined
+}
+
+// lending runs a function in the home, and then gives back the shards that have been borrowed by then.
+func (t *transaction) lending(home *shard, turn func()) {
+	finished := false
+	defer func() {
+		if !finished {
+			t.unwind(home, recover())
+		}
+	}()
+	turn()
+	for _, o := range t.lenders {
+		o.current = nil
+	}
+	for len(t.lenders) > 0 {
+		o := t.lenders[0]
+		t.lenders = t.lenders[1:]
+		o.giveBack()
+	}
+	t.lenders = nil
+	finished = true
+}
+
+// unwind is like mailbox.unwind for the borrowed shards. A panic restarts all of them, and continues in the home.
+func (t *transaction) unwind(home *shard, reason any) {
+	if _, lost := reason.(kind.Lost); !lost { // otherwise the watchdog has taken all shards
+		for _, o := range t.lenders {
+			if o.current == nil { // the call has been dealt with, so the home must not fail it
+				home.current = nil
+			}
+			o.current = nil
+			o.needsFlush = true
+			o.box.recover(reason)
+		}
+		t.lenders = nil
+	}
+	if reason != nil {
+		panic(reason) //nolint:forbidigo // for the home's own runner
+	}
+}
+
+// takeOver hands the other shards of a turn to new runners, once the watchdog has failed the call because of a
+// handler in the shard stuck.
+func (t *transaction) takeOver(stuck *shard) {
+	if len(t.lenders) == 0 {
+		return
+	}
+	all := append(slices.Clone(t.lenders), t.homeShard)
+	t.lenders = nil
+	for _, o := range all {
+		if o != stuck {
+			o.current = nil
+			o.needsFlush = true
+			o.crashes.Abandon()
+			o.box.takeOver()
+		}
+	}
+}
