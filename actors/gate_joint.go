@@ -41,3 +41,11 @@ func (gt *gate) joined() bool { return gt.member.Joined() }
 
 // owes reports whether the next commit must start before the shard can join others.
 func (gt *gate) owes() bool { return gt.member.Owes() }
+
+// breakJoint keeps the other shards of the joint, if there is one, from waiting for this shard. Any goroutine may
+// call it. Unless replies wait for commits, nobody is kept waiting, and acknowledged writes would be lost.
+func (gt *gate) breakJoint() {
+	if gt.shard.rt.gated {
+		gt.member.Break()
+	}
+}

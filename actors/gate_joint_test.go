@@ -9,6 +9,28 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
+// failJoint refuses the next commit as if another shard of its joint had failed.
+func failJoint(store *faultstore.Store) {
+	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		store.OnCommit(nil)
+		verdicts := make([]storage.Verdict, len(c.Batches))
+		storage.RefuseJoint(verdicts)
+		return verdicts
+	})
+}
+
+func TestASessionOpensAfterItsJointHasFailed(t *testing.T) {
+	t.Parallel()
+	store := faultstore.Durable(4)
+	b := &batcher{rig: newRig(t, store)}
+	b.mustOpen(t, "{x}")
+	failJoint(store)
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestCommandsRunAgainAfterTheirJointHasFailed checks that the writes of a batch succeed, and are applied once.
 func TestCommandsRunAgainAfterTheirJointHasFailed(t *testing.T) {
 	t.Parallel()
@@ -18,12 +40,7 @@ func TestCommandsRunAgainAfterTheirJointHasFailed(t *testing.T) {
 	if err := b.run(in, commandAdd("{x}a", 5), commandAdd("{x}b", 7)); err != nil {
 		t.Fatal(err)
 	}
-	store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
-		store.OnCommit(nil)
-		verdicts := make([]storage.Verdict, len(c.Batches))
-		storage.RefuseJoint(verdicts)
-		return verdicts
-	})
+	failJoint(store)
 	in.Number = 3
 	all := []*command{commandAdd("{x}a", 1), commandAdd("{x}b", 1)}
 	err := b.run(in, all...)

@@ -56,9 +56,9 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 // needs asks for no grain, because each request has its own rules for loads, holds and expiry.
 func (hc *holdCall) needs() needs {
 	if hc.userCode {
-		return needsWorker
+		return needsRepeat | needsWorker
 	}
-	return 0
+	return needsRepeat
 }
 
 func (hc *holdCall) turn(s *shard, _ *grain, c *call) {

@@ -93,8 +93,8 @@ func (c *call) complete(err error) {
 // has been rolled back. The slices of batches decide that for themselves; see commandSlice.fail.
 func (c *call) repeatable() bool {
 	independent := c.steps != nil && c.txn == nil // an import may have used up the chunks of earlier calls
-	_, aboutHold := c.work.(*holdCall)
-	return (c.work == nil || aboutHold) && len(c.slices) == 0 && c.slow == nil && c.parking.call == nil && !independent
+	asked := c.work == nil || c.needs&needsRepeat != 0
+	return asked && len(c.slices) == 0 && c.slow == nil && c.parking.call == nil && !independent
 }
 
 // rewind resets a call's reply so that the call can run again.

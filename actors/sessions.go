@@ -125,7 +125,7 @@ type closing func(epoch uint64, err error)
 func (f closing) Completed(epoch uint64, err error) { f(epoch, err) }
 
 // needs asks for no grain. The session's ID is new, so there is no record to load.
-func (*opening) needs() needs { return 0 }
+func (*opening) needs() needs { return needsRepeat }
 
 func (o *opening) turn(s *shard, _ *grain, c *call) {
 	ss := &s.sessions
@@ -151,7 +151,7 @@ func (o *opening) turn(s *shard, _ *grain, c *call) {
 	s.gate.answer(g, 0, c, nil)
 }
 
-func (closing) needs() needs { return needsGrain }
+func (closing) needs() needs { return needsGrain | needsRepeat }
 
 func (closing) turn(s *shard, g *grain, c *call) {
 	c.wrote = true
@@ -165,7 +165,7 @@ func (closing) turn(s *shard, g *grain, c *call) {
 // session stays open.
 type erasing struct{ upTo session.Numbers }
 
-func (erasing) needs() needs { return needsGrain }
+func (erasing) needs() needs { return needsGrain | needsRepeat }
 
 func (e erasing) turn(s *shard, g *grain, c *call) {
 	c.wrote = true

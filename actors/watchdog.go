@@ -25,6 +25,9 @@ type watchdog struct {
 	wary  bool // the last result of hangs.Node.Wary of which the shard was told
 }
 
+// jointPatience is how long a handler may delay the commits of the shards that are joined with its own.
+const jointPatience = 500 * time.Millisecond
+
 // check detaches a handler that runs for too long. The sweeper calls this method.
 func (wd *watchdog) check(now time.Time) {
 	s := wd.shard
@@ -32,8 +35,11 @@ func (wd *watchdog) check(now time.Time) {
 		wd.wary = wary
 		s.box.post(s.screen.update)
 	}
-	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, now.Sub(clockOrigin)); run != nil {
+	elapsed := now.Sub(clockOrigin)
+	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, elapsed); run != nil {
 		wd.loseHandler(run, after)
+	} else if wd.timer.Stalls(s.turnArg.Outside, elapsed, jointPatience) {
+		s.published.Load().gate.breakJoint()
 	}
 }
 

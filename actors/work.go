@@ -37,6 +37,8 @@ const (
 	// needsNoReply means that no client waits for the work, and that the shard finds it again in the
 	// store. The shard may therefore drop the call, and does so when the activation ends.
 	needsNoReply
+	// needsRepeat means that the turn must run again if it is rolled back for the sake of another shard.
+	needsRepeat
 )
 
 // assign makes the call run w instead of an operation.

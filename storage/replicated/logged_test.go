@@ -113,6 +113,33 @@ func TestLogOmitsFencedBatches(t *testing.T) {
 	})
 }
 
+// TestLogHasWholeJoints covers a restore to a time, which can stop after any commit of the log.
+func TestLogHasWholeJoints(t *testing.T) {
+	withReaders(t, []uint64{1}, func(r *readerRig) {
+		s := r.stores[0]
+		from := r.end(s)
+		commit := func(name string, epoch uint64) {
+			batches := []storage.Batch{keyBatch(1, 1, name, 1), keyBatch(2, epoch, name, 1)}
+			batches[0].Joint, batches[1].Joint = 1, 1
+			s.Commit(r.Context(), batches)
+		}
+		commit("fenced", 4)
+		commit("whole", 5)
+		var commits []int // the number of batches in each
+		_, err := s.ReadLog(r.Context(), from, func(_ uint64, batches []byte) bool {
+			n := 0
+			for ; len(batches) > 0; n++ {
+				_, batches, _ = payload.CutBatch(batches)
+			}
+			commits = append(commits, n)
+			return true
+		})
+		if err != nil || !slices.Equal(commits, []int{2}) {
+			r.Errorf("the commits have %v batches, %v", commits, err)
+		}
+	})
+}
+
 func TestLogIsKeptUpToALimit(t *testing.T) {
 	withReaders(t, []uint64{1}, func(r *readerRig) {
 		from := r.end(r.stores[0])

@@ -1,6 +1,10 @@
 package commit
 
-import "github.com/quern-io/quern/storage"
+import (
+	"sync/atomic"
+
+	"github.com/quern-io/quern/storage"
+)
 
 // A joint is a set of sources whose next commits the store must write all or none, because a transaction has used
 // them together. Joints that share a source merge, so each connected set of sources has one.
@@ -10,14 +14,14 @@ import "github.com/quern-io/quern/storage"
 //
 // The first commit that is submitted closes the joint, because that source's later changes belong to another
 // commit. The other members then owe their commits, and can join nothing until they have submitted them. A member
-// that discards its changes breaks the joint.
+// that discards its changes breaks the joint, and so does one that keeps the others waiting for too long.
 //
 // A closed joint may wait for a member whose previous commit has no verdict yet. That commit was submitted before
 // the member joined, so a joint waits only for joints that were closed earlier, and no cycle can form.
 //
 // The committer's mutex guards all fields.
 type joint struct {
-	// members is valid while the joint is open.
+	// Once the joint is closed, only the number of members is valid.
 	members []*Member
 	closed  bool
 	broken  bool
@@ -37,10 +41,11 @@ type joint struct {
 // jointBytes is the size at which a joint is closed, so that it stays well within what a store can write at once.
 const jointBytes = 4 << 20
 
-// A Member is a source's place in a joint. The zero value is in no joint. Only the source may call the methods.
+// A Member is a source's place in a joint. The zero value is in no joint. Only the source may call the methods,
+// except for Break.
 type Member struct {
 	// committer is nil unless the source is in a joint. The committer's mutex guards the other fields.
-	committer *Committer
+	committer atomic.Pointer[Committer]
 	joint     *joint
 	behind    bool
 	bytes     int
@@ -75,7 +80,7 @@ const (
 func Join(candidates []Candidate) JoinResult {
 	k := candidates[0].Lane
 	for _, c := range candidates {
-		if c.Lane != k || (c.Joined() && c.committer != k) {
+		if c.Lane != k || (c.Joined() && c.committer.Load() != k) {
 			return Apart
 		}
 	}
@@ -106,16 +111,19 @@ func Join(candidates []Candidate) JoinResult {
 		c.bytes = c.Bytes
 	}
 	if j.bytes >= jointBytes {
-		j.closed = true
+		k.close(j)
 	}
-	if j.closed || j.overdue {
+	if j.overdue {
 		k.recall(j)
 	}
 	return Joined
 }
 
 func (j *joint) add(k *Committer, c Candidate) {
-	*c.Member = Member{committer: k, joint: j, behind: c.Behind}
+	c.joint = j
+	c.behind = c.Behind
+	c.bytes = 0
+	c.committer.Store(k)
 	j.members = append(j.members, c.Member)
 	if c.Behind {
 		j.behind++
@@ -140,14 +148,15 @@ func (k *Committer) recall(j *joint) {
 }
 
 // Joined reports whether the source's next commit is in a joint.
-func (m *Member) Joined() bool { return m.committer != nil }
+func (m *Member) Joined() bool { return m.committer.Load() != nil }
 
 // Owes reports whether the source is in a closed joint. It should then submit its commit as soon as it can.
 func (m *Member) Owes() bool { return m.Joined() && m.closed() }
 
 func (m *Member) closed() bool {
-	m.committer.mu.Lock()
-	defer m.committer.mu.Unlock()
+	k := m.committer.Load()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	return m.joint.closed
 }
 
@@ -157,8 +166,9 @@ func (m *Member) Pass(source Source) bool {
 	if !m.Joined() {
 		return false
 	}
-	m.committer.mu.Lock()
-	defer m.committer.mu.Unlock()
+	k := m.committer.Load()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	j := m.joint
 	if j.closed || j.overdue || j.behind == 0 {
 		return false
@@ -172,7 +182,7 @@ func (m *Member) CaughtUp() {
 	if !m.Joined() || !m.behind {
 		return
 	}
-	k := m.committer
+	k := m.committer.Load()
 	k.mu.Lock()
 	defer k.unlockAndWake()
 	j := m.joint
@@ -187,10 +197,11 @@ func (m *Member) CaughtUp() {
 // Submit is like [Committer.Submit] for a source in a joint, which it then leaves. The commit may wait for a later
 // group, so its records must not be in the committer's buffer.
 func (m *Member) Submit(c Commit) {
-	k := m.committer
+	k := m.committer.Load()
 	k.mu.Lock()
 	defer k.unlockAndWake()
 	j := m.depart()
+	k.close(j)
 	if j.broken {
 		k.refused = append(k.refused, c.Source)
 		return
@@ -211,27 +222,51 @@ func (m *Member) Submit(c Commit) {
 
 // Leave breaks the source's joint, if it has one, because the source discards the changes for its next commit.
 func (m *Member) Leave() {
-	k := m.committer
+	k := m.committer.Load()
 	if k == nil {
 		return
 	}
 	k.mu.Lock()
 	defer k.unlockAndWake()
-	j := m.depart()
+	k.breakJoint(m.depart())
+}
+
+// Break breaks the joint of a source that is stuck, if it has one, so that the other members can go on. The source
+// stays in that joint, and its next commit is refused too. Any goroutine may call Break.
+func (m *Member) Break() {
+	k := m.committer.Load()
+	if k == nil {
+		return
+	}
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	if m.committer.Load() == k { // otherwise the source has just left
+		k.breakJoint(m.joint)
+	}
+}
+
+// depart takes the source out of its joint, which it returns. The committer's mutex must be held.
+func (m *Member) depart() *joint {
+	j := m.joint
+	m.joint = nil
+	m.committer.Store(nil)
+	return j
+}
+
+// close lets no further source join j. k.mu must be held.
+func (k *Committer) close(j *joint) {
+	j.closed = true
+	k.recall(j)
+}
+
+// breakJoint refuses the commits of j, both now and later. k.mu must be held.
+func (k *Committer) breakJoint(j *joint) {
+	k.close(j)
 	j.broken = true
 	for _, c := range j.commits {
 		k.refused = append(k.refused, c.Source)
 	}
 	j.commits = nil
-}
-
-// depart takes the source out of its joint, which it closes and returns. The committer's mutex must be held.
-func (m *Member) depart() *joint {
-	j := m.joint
-	j.closed = true
-	m.committer.recall(j)
-	*m = Member{}
-	return j
 }
 
 // deliverRefusals gives their verdicts to the commits of broken joints.

@@ -33,9 +33,9 @@ func join(bytes int, shards ...*shard) (result commit.JoinResult, verdicts []<-c
 	return commit.Joined, verdicts
 }
 
-// withJoints runs a test on a store whose commits take a millisecond. The function groups waits for the store, and
+// inBubble runs a test on a store whose commits take a millisecond. The function groups waits for the store, and
 // describes what it has received. It connects the shards of a joint with "+".
-func withJoints(t *testing.T, test func(t *testing.T, s []*shard, groups func() string)) {
+func inBubble(t *testing.T, test func(t *testing.T, s []*shard, groups func() string)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		store := faultstore.Durable(1)
@@ -74,7 +74,7 @@ func want[T comparable](t *testing.T, got, want T) {
 
 func TestEachConnectedSetIsOneJoint(t *testing.T) {
 	t.Parallel()
-	withJoints(t, func(t *testing.T, s []*shard, groups func() string) {
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
 		s[7].write("first")
 		synctest.Wait()
 		join(0, s[0], s[1])
@@ -88,7 +88,7 @@ func TestEachConnectedSetIsOneJoint(t *testing.T) {
 
 func TestAJointWaitsForABusyMemberAlone(t *testing.T) {
 	t.Parallel()
-	withJoints(t, func(t *testing.T, s []*shard, groups func() string) {
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
 		s[1].setBusy(true)
 		join(0, s[0], s[1])
 		synctest.Wait()
@@ -103,7 +103,7 @@ func TestAJointWaitsForABusyMemberAlone(t *testing.T) {
 
 func TestAJointStaysOpenForAMemberThatIsBehind(t *testing.T) {
 	t.Parallel()
-	withJoints(t, func(t *testing.T, s []*shard, groups func() string) {
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
 		s[1].setBusy(true)
 		join(0, s[0], s[1])
 		for _, other := range s[2:4] {
@@ -118,7 +118,7 @@ func TestAJointStaysOpenForAMemberThatIsBehind(t *testing.T) {
 
 func TestALargeJointIsClosed(t *testing.T) {
 	t.Parallel()
-	withJoints(t, func(t *testing.T, s []*shard, groups func() string) {
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
 		s[7].write("first")
 		synctest.Wait()
 		join(1<<20, s[0], s[1])
@@ -133,7 +133,7 @@ func TestALargeJointIsClosed(t *testing.T) {
 // One member has submitted its commit when another leaves, and a third submits later.
 func TestNothingOfABrokenJointIsWritten(t *testing.T) {
 	t.Parallel()
-	withJoints(t, func(t *testing.T, s []*shard, groups func() string) {
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
 		s[1].setBusy(true)
 		s[2].setBusy(true)
 		_, verdicts := join(0, s[0], s[1], s[2])
@@ -143,5 +143,35 @@ func TestNothingOfABrokenJointIsWritten(t *testing.T) {
 		s[2].setBusy(false)
 		want(t, <-verdicts[2], storage.Refused)
 		want(t, groups(), "[]")
+	})
+}
+
+func TestAStuckMemberCanBeLeftBehind(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+		s[1].setBusy(true)
+		_, verdicts := join(0, s[0], s[1])
+		synctest.Wait()
+		s[1].member.Break()
+		want(t, <-verdicts[0], storage.Refused)
+		join(0, s[0], s[2])
+		want(t, groups(), "[[0+2]]")
+		s[1].setBusy(false)
+		want(t, <-verdicts[1], storage.Refused)
+	})
+}
+
+// TestJointsBreakAtAnyMoment checks that all members get the same verdict, also if they are just submitting.
+func TestJointsBreakAtAnyMoment(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, s []*shard, _ func() string) {
+		for i := range 200 {
+			_, verdicts := join(0, s[0], s[1], s[2])
+			go s[i%3].member.Break()
+			first := <-verdicts[0]
+			want(t, <-verdicts[1], first)
+			want(t, <-verdicts[2], first)
+			synctest.Wait()
+		}
 	})
 }

@@ -72,6 +72,12 @@ func (w *Watchdog) Check(n *Node, calls *kind.Outside, now time.Duration) (_ *Ru
 	return &run.Run, limit
 }
 
+// Stalls reports whether the call that Check has last seen is still running, and has been for the given time. Only
+// the goroutine that calls Check may call it.
+func (w *Watchdog) Stalls(calls *kind.Outside, now, atLeast time.Duration) bool {
+	return w.call != 0 && calls.Running() == w.call && w.Took(now) >= atLeast
+}
+
 // Took returns for how long the call that Check has last seen has been running.
 func (w *Watchdog) Took(now time.Duration) time.Duration { return now - time.Duration(w.since.Load()) }
 

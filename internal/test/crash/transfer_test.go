@@ -27,8 +27,12 @@ const (
 	readers          = 2
 )
 
+// account returns the key of an account. Only the first bank keeps all its accounts in one shard.
 func account(bank, i int) string {
-	return "{bank:" + strconv.Itoa(bank) + "}" + strconv.Itoa(i%transferAccounts)
+	if bank == 0 {
+		return "{bank:0}" + strconv.Itoa(i%transferAccounts)
+	}
+	return "bank:" + strconv.Itoa(bank) + ":" + strconv.Itoa(i%transferAccounts)
 }
 
 // transfers moves money between a bank's accounts in transactions, while readers read all of the

@@ -34,6 +34,7 @@ const (
 	fewPolls            path = "polls of a few peers"
 	exportedMessages    path = "export with messages"
 	movedMoney          path = "transaction across shards"
+	jointCommit         path = "commit in a joint"
 	followedRestore     path = "restore with followers"
 	forgottenNode       path = "restore with a forgotten node"
 	fixedFault          path = "faulty release and its fix"

@@ -272,6 +272,9 @@ func (c *serversClient) commit(call faultstore.Commit) []storage.Verdict {
 		if dividesJoint(batches, part) { // a shard has just moved
 			return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: storage.ErrJoint}}, len(part))
 		}
+		if slices.ContainsFunc(part, func(b storage.Batch) bool { return b.Joint != 0 }) {
+			c.world.take(jointCommit)
+		}
 		if err := c.reach(ctx, lane); err != nil {
 			c.world.take(refusedCommit)
 			return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: err}}, len(part))

@@ -90,7 +90,10 @@ func (p *process) delaySync(o errorfs.Op) error {
 }
 
 // decideBatch implements faultstore.Rule for the fault failCommits.
-func (p *process) decideBatch(storage.Batch) (_ storage.Status, written bool) {
+func (p *process) decideBatch(b storage.Batch) (_ storage.Status, written bool) {
+	if b.Joint != 0 {
+		p.world.take(jointCommit)
+	}
 	if p.disk.failingCommits.Load() == 0 || p.node.Load() == nil {
 		return storage.Done, true
 	}

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -108,7 +109,7 @@ func failShard(shard uint32, status storage.Status, times int) faultstore.Rule {
 }
 
 func TestATransactionWithinANodeTakesOneCommit(t *testing.T) {
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		r.add(ann, 10)
 		pass(time.Second)
 		var commits []string
@@ -121,7 +122,7 @@ func TestATransactionWithinANodeTakesOneCommit(t *testing.T) {
 		r.commit(txn)
 		pass(time.Second)
 		if want := []string{"3 batches, 3 joined"}; !slices.Equal(commits, want) {
-			t.Errorf("the commits are %q, want %q", commits, want)
+			r.t.Errorf("the commits are %q, want %q", commits, want)
 		}
 		r.deploy()
 		r.want(balance, map[string]int{ann: 7, bob: 3})
@@ -130,14 +131,14 @@ func TestATransactionWithinANodeTakesOneCommit(t *testing.T) {
 
 // The transaction only reads a deposit whose commit is in flight, so no shard has anything more to write.
 func TestTheReplyWaitsForTheJoint(t *testing.T) {
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		release := r.store.HoldCommits()
 		deposit := r.startAdd(bob, 1)
 		txn := handles.NewTxn(r, ann)
 		balance.In(txn, bob, none{})
 		done := r.startCommit(txn)
 		if len(done) > 0 {
-			t.Error("the reply has arrived before the commit")
+			r.t.Error("the reply has arrived before the commit")
 		}
 		release()
 		r.wantDone(deposit, done)
@@ -146,15 +147,15 @@ func TestTheReplyWaitsForTheJoint(t *testing.T) {
 
 // The transaction spends a deposit whose commit is in flight, and is then refused.
 func TestAJointFailsWithTheCommitBeforeIt(t *testing.T) {
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		r.want(balance, map[string]int{ann: 0, bob: 0})
 		r.store.OnBatch(failShard(1, storage.Refused, 1))
 		release := r.store.HoldCommits()
 		deposit := r.startAdd(bob, 10)
 		spending := r.startCommit(r.transfer(bob, ann, 10))
 		release()
-		wantError(t, <-deposit, failure.Overloaded, "the store refused")
-		wantError(t, <-spending, noFunds, "")
+		wantError(r.t, <-deposit, failure.Overloaded, "the store refused")
+		wantError(r.t, <-spending, noFunds, "")
 		r.deploy()
 		r.want(balance, map[string]int{ann: 0, bob: 0})
 	})
@@ -162,18 +163,18 @@ func TestAJointFailsWithTheCommitBeforeIt(t *testing.T) {
 
 func TestAShardThatFailsTakesNoOtherCallsWithIt(t *testing.T) {
 	for status, reason := range map[storage.Status]error{storage.Refused: failure.Overloaded, storage.Fenced: failure.NotOwner} {
-		withJoints(t, func(t *testing.T, r *rig) {
+		withJoints(t, func(r *rig) {
 			r.add(ann, 10)
 			r.want(balance, map[string]int{amy: 0, bob: 0, cat: 0})
 			release := r.delayCommits(failShard(1, status, 1000))
 			before := r.startAdd(amy, 1)
 			healthy := r.startCommit(r.transfer(ann, cat, 1).IdempotencyKey("healthy"))
 			doomed := r.startCommit(r.transfer(ann, bob, 2))
-			keyed := start(func() error { _, err := add.IdempotencyKey("once").Call(t.Context(), r, cat, 100); return err })
+			keyed := start(func() error { _, err := add.IdempotencyKey("once").Call(r.t.Context(), r, cat, 100); return err })
 			batched := start(func() error {
 				b := handles.NewBatch(r)
 				answers := []grains.Answer[int]{add.Batch(b, amy, 10), add.Batch(b, cat, 10)}
-				err := b.Do(t.Context())
+				err := b.Do(r.t.Context())
 				for _, a := range answers {
 					_, failed := a.Value()
 					err = errors.Join(err, failed)
@@ -183,22 +184,22 @@ func TestAShardThatFailsTakesNoOtherCallsWithIt(t *testing.T) {
 			holding := start(func() *quernv1.HoldResponse { return r.prepare(keyIn(2, 1), attempt(1, 1)) })
 			release()
 			if got := (<-holding).GetStatus(); got != held {
-				t.Errorf("the request for a hold has returned %v", got)
+				r.t.Errorf("the request for a hold has returned %v", got)
 			}
 			r.wantDone(before, healthy, keyed, batched)
 			if err := <-doomed; !errors.Is(err, reason) && !errors.Is(err, failure.Overloaded) {
-				t.Errorf("the transaction with the failing shard has returned %v", err)
+				r.t.Errorf("the transaction with the failing shard has returned %v", err)
 			}
 
 			// The failing shard is not joined again, so no commit of another shard is lost.
 			r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 				if b.Joint != 0 {
-					t.Errorf("shard %d is in a joint", b.Shard)
+					r.t.Errorf("shard %d is in a joint", b.Shard)
 				}
 				return failShard(1, status, 1)(b)
 			})
-			if r.transfer(ann, bob, 2).Commit(t.Context()) == nil {
-				t.Error("the transaction has committed")
+			if r.transfer(ann, bob, 2).Commit(r.t.Context()) == nil {
+				r.t.Error("the transaction has committed")
 			}
 			r.deploy()
 			r.want(balance, map[string]int{ann: 9, amy: 11, bob: 0, cat: 111})
@@ -207,7 +208,7 @@ func TestAShardThatFailsTakesNoOtherCallsWithIt(t *testing.T) {
 }
 
 func TestATransactionQueuesForAHeldGrain(t *testing.T) {
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		r.add(ann, 10)
 		hold := r.prepare(bob, attempt(1, 1))
 		var waiting []chan error
@@ -215,7 +216,7 @@ func TestATransactionQueuesForAHeldGrain(t *testing.T) {
 			waiting = append(waiting, r.startCommit(r.transfer(ann, bob, 1)))
 		}
 		if err := r.finish(bob, hold.GetNumber(), true); err != nil {
-			t.Fatal(err)
+			r.t.Fatal(err)
 		}
 		r.wantDone(waiting...)
 		r.want(balance, map[string]int{ann: 5, bob: 6})
@@ -225,20 +226,78 @@ func TestATransactionQueuesForAHeldGrain(t *testing.T) {
 
 func TestATransactionWaitsForABusyShardOnlyBriefly(t *testing.T) {
 	for took, holds := range map[time.Duration]int{time.Millisecond: 0, 900 * time.Millisecond: 1} {
-		withJoints(t, func(t *testing.T, r *rig) {
+		withJoints(t, func(r *rig) {
 			r.add(ann, 10)
-			busy := start(func() error { _, err := stall.Call(t.Context(), r, bob, took); return err })
+			busy := start(func() error { _, err := stall.Call(r.t.Context(), r, bob, took); return err })
 			txn := r.startCommit(r.transfer(ann, bob, 1))
 			began := time.Now()
 			r.add(ann, 1)
 			if waited := time.Since(began); waited > 0 {
-				t.Errorf("a call of the home has waited %v", waited)
+				r.t.Errorf("a call of the home has waited %v", waited)
 			}
 			r.wantDone(busy, txn)
 			r.want(balance, map[string]int{ann: 10, bob: 1})
 			r.wantHolds(holds)
 		}, troublemakers())
 	}
+}
+
+// A handler blocks a shard whose next commit is in a joint.
+func TestABlockedShardDelaysItsJointOnlyBriefly(t *testing.T) {
+	withJoints(t, func(r *rig) {
+		r.add(ann, 10)
+		r.want(balance, map[string]int{amy: 0, bob: 0})
+		release := r.delayCommits(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
+		txn := r.startCommit(r.transfer(ann, bob, 1))
+		busy := start(func() error { _, err := stall.Call(r.t.Context(), r, bob, 3*time.Second); return err })
+		innocent := r.startAdd(amy, 1)
+		began := time.Now()
+		release()
+		r.wantDone(innocent)
+		if waited := time.Since(began); waited > time.Second {
+			r.t.Errorf("a call of another shard has waited %v", waited)
+		}
+		r.wantDone(busy, txn)
+		r.deploy()
+		r.want(balance, map[string]int{ann: 9, amy: 1, bob: 1})
+	}, troublemakers())
+}
+
+// newFormat is a store whose joints earlier releases cannot read.
+type newFormat struct{ storage.Store }
+
+func (s newFormat) Info() storage.Info {
+	info := s.Store.Info()
+	info.JointIsFormat = true
+	return info
+}
+
+func TestANewFormatWaitsForItsFeature(t *testing.T) {
+	withJoints(t, func(r *rig) {
+		var upgraded atomic.Bool
+		r.env.Store = newFormat{r.store}
+		r.env.Runtime = func(cfg *actors.Config) {
+			cfg.UseFeature = func(name string) error {
+				if name == "joint-commits" && !upgraded.Load() {
+					return failure.New(failure.StateTooNew, "another node lacks the feature")
+				}
+				return nil
+			}
+		}
+		r.deploy()
+		r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+			if b.Joint != 0 && !upgraded.Load() {
+				r.t.Errorf("shard %d is in a joint", b.Shard)
+			}
+			return storage.Done, true
+		})
+		r.add(ann, 10)
+		r.commit(r.transfer(ann, bob, 1))
+		r.wantHolds(1)
+		upgraded.Store(true)
+		r.commit(r.transfer(ann, bob, 1))
+		r.wantHolds(1)
+	})
 }
 
 // The step runs in the home or in a borrowed shard, in the call's first turn or after a detour.
@@ -251,7 +310,7 @@ func TestAStepThatDoesNotReturnFreesAllShards(t *testing.T) {
 		for _, key := range []string{amy, keyIn(1, 1)} {
 			for _, loaded := range []bool{false, true} {
 				t.Run(fmt.Sprint(name, " ", key, " ", loaded), func(t *testing.T) {
-					withJoints(t, func(t *testing.T, r *rig) {
+					withJoints(t, func(r *rig) {
 						r.add(ann, 10)
 						r.want(balance, map[string]int{key: 0, bob: 0})
 						if loaded {
@@ -262,8 +321,8 @@ func TestAStepThatDoesNotReturnFreesAllShards(t *testing.T) {
 						step(txn, key)
 						var caller sync.WaitGroup // the handler may end the caller's goroutine
 						caller.Go(func() {
-							if txn.Commit(t.Context()) == nil {
-								t.Error("the transaction has committed")
+							if txn.Commit(r.t.Context()) == nil {
+								r.t.Error("the transaction has committed")
 							}
 						})
 						pass(20 * time.Second)
@@ -300,7 +359,7 @@ func (r *rig) storedTotal(keys []string) (total int, known bool) {
 func TestJointCommitsUnderFaults(t *testing.T) {
 	const each = 1_000_000
 	seed := seeds.One(t)
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		keys := make([]string, 12)
 		for i := range keys {
 			keys[i] = keyIn(uint32(i%shards), i/shards)
@@ -326,7 +385,7 @@ func TestJointCommitsUnderFaults(t *testing.T) {
 			if total, known := r.storedTotal(keys); known {
 				checked++
 				if total != each*len(keys) {
-					t.Errorf("the stored balances are wrong by %d", total-each*len(keys))
+					r.t.Errorf("the stored balances are wrong by %d", total-each*len(keys))
 				}
 			}
 			return verdicts
@@ -340,16 +399,16 @@ func TestJointCommitsUnderFaults(t *testing.T) {
 					<-time.After(time.Duration(random.IntN(8)) * time.Millisecond)
 					from, to := random.IntN(len(keys)), random.IntN(len(keys))
 					if random.IntN(100) == 0 {
-						_, _ = stall.Call(t.Context(), r, keys[from], time.Millisecond) // it may meet a fault
+						_, _ = stall.Call(r.t.Context(), r, keys[from], time.Millisecond) // it may meet a fault
 					}
-					err := untilKnown(t.Context(), func(ctx context.Context) error {
+					err := untilKnown(r.t.Context(), func(ctx context.Context) error {
 						txn := handles.NewTxn(r, keys[i%len(keys)]).IdempotencyKey(fmt.Sprint(caller, "-", i))
 						add.In(txn, keys[from], -1)
 						add.In(txn, keys[to], 1)
 						return txn.Commit(ctx)
 					})
 					if err != nil {
-						t.Error(err)
+						r.t.Error(err)
 						return
 					}
 					moved[from].Add(-1)
@@ -363,9 +422,9 @@ func TestJointCommitsUnderFaults(t *testing.T) {
 		for i, key := range keys {
 			r.want(balance, map[string]int{key: each + int(moved[i].Load())})
 		}
-		t.Logf("%d commits were checked, and %d batches were in joints", checked, joints)
+		r.t.Logf("%d commits were checked, and %d batches were in joints", checked, joints)
 		if checked < 20 || joints < 100 {
-			t.Error("too few commits were checked")
+			r.t.Error("too few commits were checked")
 		}
 	}, troublemakers())
 }
@@ -382,10 +441,10 @@ func untilKnown(ctx context.Context, call func(context.Context) error) error {
 }
 
 func TestAFullDiskTakesAJointOnlyIfItShrinks(t *testing.T) {
-	withJoints(t, func(t *testing.T, r *rig) {
+	withJoints(t, func(r *rig) {
 		for _, key := range []string{ann, amy, bob, cat} {
-			if _, err := hoard.Call(t.Context(), r, key, none{}); err != nil {
-				t.Fatal(err)
+			if _, err := hoard.Call(r.t.Context(), r, key, none{}); err != nil {
+				r.t.Fatal(err)
 			}
 		}
 		r.fillDisk()
@@ -397,7 +456,7 @@ func TestAFullDiskTakesAJointOnlyIfItShrinks(t *testing.T) {
 		txn = handles.NewTxn(r, ann)
 		closeOut.In(txn, ann, none{})
 		add.In(txn, bob, 1_000_000)
-		wantError(t, txn.Commit(t.Context()), failure.Overloaded, "")
+		wantError(r.t, txn.Commit(r.t.Context()), failure.Overloaded, "")
 		r.deploy(hoarders())
 		r.want(balance, map[string]int{ann: 100, amy: 0, bob: 100, cat: 0})
 	}, hoarders())

@@ -125,7 +125,7 @@ func TestAHoldIsDurableBeforeItCounts(t *testing.T) {
 }
 
 func TestARetryThatOvertakesIsAppliedOnce(t *testing.T) {
-	inBothWays(t, func(t *testing.T, r *rig) {
+	inEachWay(t, func(t *testing.T, r *rig) {
 		r.add(bob, 10)
 		release := r.store.HoldCommits()
 		commit := func() error { return r.transfer(bob, cat, 3).IdempotencyKey("once").Commit(t.Context()) }
@@ -281,7 +281,7 @@ func TestPowerFailure(t *testing.T) {
 
 // TestContention has every transaction touch most of a few grains, from any home.
 func TestContention(t *testing.T) {
-	inBothWays(t, func(t *testing.T, r *rig) {
+	inEachWay(t, func(t *testing.T, r *rig) {
 		keys := []string{ann, amy, bob, cat, keyIn(3, 0)}
 		for _, key := range keys {
 			r.add(key, 1000)

@@ -95,16 +95,16 @@ func inBubble(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) 
 }
 
 // withJoints is like inBubble, on a store that writes joints.
-func withJoints(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+func withJoints(t *testing.T, test func(*rig), kinds ...*grains.Kind) {
 	t.Helper()
-	onStore(t, true, test, kinds)
+	onStore(t, true, func(_ *testing.T, r *rig) { test(r) }, kinds)
 }
 
-// inBothWays runs a test with holds and with joints.
-func inBothWays(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+// inEachWay runs a test with holds and with joints.
+func inEachWay(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
 	t.Helper()
 	t.Run("holds", func(t *testing.T) { inBubble(t, test, kinds...) })
-	t.Run("joints", func(t *testing.T) { withJoints(t, test, kinds...) })
+	t.Run("joints", func(t *testing.T) { onStore(t, true, test, kinds) })
 }
 
 func onStore(t *testing.T, joints bool, test func(*testing.T, *rig), kinds []*grains.Kind) {

@@ -99,7 +99,7 @@ func TestARushDrainsAtFullSpeed(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBothWays(t, func(t *testing.T, r *rig) {
+			inEachWay(t, func(t *testing.T, r *rig) {
 				n := tier.Size(250, 3000)
 				r.slowCommits()
 				measure := func(atOnce int) (turns, seconds float64) {
@@ -188,7 +188,7 @@ func TestATransactionDoesNotStarveBehindSlowHandlers(t *testing.T) {
 	for place, keys := range map[string][]string{"away": {bob, cat}, "home and away": {amy, bob}, "home": {ann, amy}} {
 		for _, each := range []time.Duration{300 * time.Millisecond, 4 * time.Second} {
 			t.Run(fmt.Sprint(place, ", ", each), func(t *testing.T) {
-				inBothWays(t, func(t *testing.T, r *rig) {
+				inEachWay(t, func(t *testing.T, r *rig) {
 					r.slowCommits()
 					defer r.keepBusy(int(12*time.Second/each), each, keys...)()
 					for range 3 {

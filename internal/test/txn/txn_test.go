@@ -27,7 +27,7 @@ func atHomeAndAway(t *testing.T, test func(r *rig, key string), kinds ...*grains
 	for name, key := range map[string]string{"home": amy, "away": bob} {
 		t.Run(name, func(t *testing.T) { inBubble(t, func(_ *testing.T, r *rig) { test(r, key) }, kinds...) })
 	}
-	t.Run("borrowed", func(t *testing.T) { withJoints(t, func(_ *testing.T, r *rig) { test(r, bob) }, kinds...) })
+	t.Run("borrowed", func(t *testing.T) { withJoints(t, func(r *rig) { test(r, bob) }, kinds...) })
 }
 
 func TestCallsSeeEarlierCallsAndRetriesGetTheirReplies(t *testing.T) {
