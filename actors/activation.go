@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/outbox"
 	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/actors/internal/passes"
+	"github.com/quern-io/quern/actors/internal/shapes"
 	"github.com/quern-io/quern/actors/internal/sweep"
 	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/actors/internal/troubles"
@@ -46,7 +47,7 @@ type activation struct {
 	tasks         tasks
 	collections   collections
 	subscriptions subscriptions
-	shapes        shapes
+	shapes        shapes.Writer
 	indexes       indexes
 	passes        passes.Passes
 	troubles      troubles.Table
@@ -83,9 +84,9 @@ func (s *shard) replaceActivation() {
 	a.outbox.Init(outboxHost{shardHost{a}}, outbox.Config{Durable: s.rt.gated, Batch: s.rt.cfg.Mail.Parcel})
 	a.mail.init(s)
 	a.tasks.init(s)
-	a.collections.init(s)
+	a.collections.init(s, a)
 	a.subscriptions.init(s)
-	a.shapes.init(s)
+	a.shapes.Init(&s.rt.unrecorded)
 	a.indexes.init(s)
 	a.troubles.Init(troubleHost{shardHost{a}}, s.rt.troubles)
 	a.suspects.init(s)
@@ -110,10 +111,10 @@ func (a *activation) postAndHost(event func(), hosts bool) {
 	box.submit(box.calls.event(event, a, hosts))
 }
 
-// postAfter posts an event after a delay. The timer keeps the activation in memory, so a part that
-// uses a long delay must stop the timer when the activation ends.
-func (a *activation) postAfter(delay time.Duration, event func()) *time.Timer {
-	return time.AfterFunc(delay, func() { a.post(event) })
+// postAfter posts an event after a delay. The delay must be short, because the timer keeps the activation
+// in memory.
+func (a *activation) postAfter(delay time.Duration, event func()) {
+	time.AfterFunc(delay, func() { a.post(event) })
 }
 
 // readStore runs the given function on a goroutine of the loader, and posts the event that the

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -48,9 +49,9 @@ type call struct {
 
 	common
 	rare
-	timed   []timedReply // the timed runs of handlers that wait for this reply
-	parking parking      // the call's latest wait for a wake-up; see call.parked
-	pins    []*grain     // grains that are kept resident while the call waits
+	timed   []meter.TimedRun // the timed runs of handlers that wait for this reply
+	parking parking          // the call's latest wait for a wake-up; see call.parked
+	pins    []*grain         // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
 	// slices holds the slices of batches that the call stands for. Until its turn, such a call has one

@@ -6,6 +6,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/imports"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -18,7 +19,7 @@ type collections struct {
 	entries *entries.Shard
 	// own is the Tx that is reused by all turns that run on the shard.
 	own     *entries.Tx
-	uploads map[uploadKey]*upload // see collections_import.go
+	uploads imports.Uploads
 }
 
 func (cs *collections) audit(a *audit) {
@@ -38,7 +39,7 @@ func (r *Runtime) limitEntryCache() {
 	r.entries.cache.SetLimit(min(limit, int64(r.cfg.EntryCacheBytes)))
 }
 
-func (cs *collections) init(s *shard) {
+func (cs *collections) init(s *shard, a *activation) {
 	rt := s.rt
 	cs.shard = s
 	cs.entries = entries.NewShard(entries.Config{
@@ -47,6 +48,7 @@ func (cs *collections) init(s *shard) {
 		MaySubscribe: func() error { return rt.cfg.UseFeature(featureSubscriptions) },
 	})
 	cs.own = cs.entries.NewTx()
+	cs.uploads.Init(uploadHost{shardHost{a}}, cs.entries)
 }
 
 // start makes the sweep look for garbage that an earlier activation has left behind.
@@ -185,13 +187,15 @@ func (cs *collections) committed() {
 func (cs *collections) rollback() {
 	cs.entries.Rollback()
 	cs.shard.sweep.Rollback()
-	cs.rollbackUploads()
+	cs.uploads.Reset()
+	if cs.entries.ForgetImports() { // the sweep deletes the chunks that were stored
+		cs.shard.sweep.StartOver()
+	}
 }
 
-// reset frees the cached entries. It also ends the uploads, whose timers would keep the activation in
-// memory.
+// reset ends the uploads, and frees the cached entries.
 func (cs *collections) reset() {
-	cs.dropUploads()
+	cs.uploads.Reset()
 	for g := range cs.shard.residents.all {
 		g.collections().Close()
 	}

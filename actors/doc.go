@@ -57,7 +57,7 @@
 //	collections*.go   tables and feeds; internal/sweep deletes their former entries
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
-//	shapes*.go        the shapes of the node's kinds, on their way into the store
+//	internal/shapes   the shapes of the node's kinds, on their way into the store
 //	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
 //	suspects*.go      runs that may crash the process; internal/crashes has their marks
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
@@ -258,11 +258,9 @@
 //
 // # Watches
 //
-// A watched key has a topic, which holds its latest event. Each watcher remembers the last event
-// that it has seen, and fetches the latest event. An event holds the state that a commit writes.
-// The event is captured when the commit starts, and published when the commit is durable. The turn
-// only stores the event; the watchNotifier wakes the watchers on another goroutine. Topics outlive
-// the eviction of their grains, and end with the activation.
+// A watched key has a topic, which holds its latest event; see internal/topics. An event holds the
+// state that a commit writes. The event is captured when the commit starts, and published when the
+// commit is durable. Topics outlive the eviction of their grains, and end with the activation.
 //
 // # Polls
 //
@@ -296,7 +294,7 @@
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
 // timers; see internal/timers. Messages are interleaved with calls and commits; see mail_pace.go.
-// An inbox keeps its reminders apart from the messages that must stay in order; see mail_agenda.go.
+// An inbox keeps its reminders apart from the messages that must stay in order; see internal/agenda.
 //
 // # Tasks and periodic reminders
 //
@@ -320,7 +318,7 @@
 //
 // effects.list computes a grain's index entries after each handler that changes the state, so a failure
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
-// before (indexes.go). A marker says which indexes are complete in the shard, and a pass
+// before (internal/listing). A marker says which indexes are complete in the shard, and a pass
 // visits the stored grains to complete the others, or to migrate them; see internal/passes. Queries and
 // followers read the records without running turns; see internal/inspect.
 //

@@ -166,7 +166,7 @@ func (r *Runtime) WatchersAt(shard uint32) (watchers, topics int) {
 		for i := range s.residents.kinds {
 			topics += len(s.residents.kinds[i].topics)
 		}
-		n <- [2]int{s.watches.n, topics}
+		n <- [2]int{s.watches.topicSet.Watchers(), topics}
 	})
 	got := <-n
 	return got[0], got[1]

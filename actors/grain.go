@@ -2,6 +2,7 @@ package actors
 
 import (
 	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/listing"
 	"github.com/quern-io/quern/actors/internal/session"
 )
 
@@ -86,7 +87,7 @@ type extra struct {
 	// collections holds the tables and feeds; see grain.collections.
 	collections *entries.Grain
 	// listing holds the index entries. The field is nil if the grain has had none since it was loaded.
-	listing *listing
+	listing *listing.Listing
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters

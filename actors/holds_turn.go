@@ -212,7 +212,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
 		hs.add(g, &hold{Hold: h, state: k.changedState(), askAt: int64(time.Since(clockOrigin) + askAfter)})
-		s.indexes.setHold(g, encoded, h.GetEffects().GetListing().GetEntries())
+		s.indexes.setHold(g, h, encoded)
 		c.wrote = true
 		out.Status = quernv1.HoldStatus_HOLD_STATUS_HELD
 		out.Number = h.GetNumber()

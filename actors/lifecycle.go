@@ -16,7 +16,10 @@ func (s *shard) beginActivation() {
 	s.troubles.Start()
 	s.tasks.start()
 	s.collections.start()
-	s.shapes.start()
+	if s.shapes.Take() {
+		s.gate.force()
+		s.needsFlush = true
+	}
 	s.indexes.start()
 	s.transactions.start()
 	s.screen.start()
@@ -181,7 +184,7 @@ func (s *shard) endActivation(err error) {
 	s.mail.reset()
 	s.troubles.Reset()
 	s.subscriptions.reset()
-	s.shapes.reset()
+	s.shapes.Rollback()
 	s.passes.Reset()
 	s.transactions.reset()
 	s.holds.reset()

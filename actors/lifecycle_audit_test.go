@@ -72,7 +72,7 @@ func TestAuditNotices(t *testing.T) {
 		"guardTable.changed":    func() { g.extras().guards = &guardTable{changed: true} },
 		"inbox.changed":         func() { g.ownInbox().changed = []*message{{}} },
 		"waits.slow":            func() { s.waits.slow.running = []*slowCall{{}} },
-		"watches.committing":    func() { s.watches.committing = []topicEvent{{}} },
+		"watches.committing":    func() { s.watches.topicSet.Encode(nil, nil) },
 		"timers.committing":     func() { s.timers.Put(new(commit.Buffer), record.TimerKey{Due: 1}) },
 		"sessions.openers":      func() { s.sessions.openers.add(&s.waiting, new(call)) },
 		"dedup.committing":      func() { s.dedup.committing = []*dedupEntry{{}} },

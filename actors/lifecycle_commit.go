@@ -57,7 +57,7 @@ func (s *shard) encode(f *commit.Buffer) error {
 	}
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
 	s.tasks.encode()        // after the states, for the same reason
-	s.shapes.encode(f)
+	s.shapes.Encode(f)
 	s.decisions.Encode(f)
 	s.crashes.Encode(f)
 	s.blocks.Encode(f)
@@ -123,7 +123,7 @@ func (s *shard) committed() {
 	s.troubles.Committed()
 	s.mail.committed()
 	s.tasks.committed()
-	s.shapes.committed()
+	s.shapes.Committed()
 	s.passes.Committed()
 	s.holds.committed()
 	s.decisions.Committed()
@@ -142,12 +142,12 @@ func (s *shard) rollback(err error) {
 	s.gate.rollback(err)
 	s.dedup.rollback()
 	s.collections.rollback()
-	s.watches.dropEvents()
+	s.watches.rollback()
 	s.outbox.Rollback()
 	s.mail.rollback()
 	s.troubles.Rollback()
 	s.tasks.rollback()
-	s.shapes.rollback()
+	s.shapes.Rollback()
 	s.passes.Rollback()
 	s.decisions.Rollback()
 	s.crashes.Rollback()

@@ -131,7 +131,7 @@ func (g *grain) bytes() int {
 		n += collectionsBytes
 	}
 	if g.is(listed) {
-		n += g.listing().bytes()
+		n += g.listing().Bytes()
 	}
 	return n
 }
@@ -139,7 +139,7 @@ func (g *grain) bytes() int {
 // due returns the time of the timer of the grain's state record, or 0.
 func (g *grain) due() int64 {
 	if g.is(listed) {
-		return host.Earlier(g.state.Due(), g.listing().expires())
+		return host.Earlier(g.state.Due(), g.listing().Expires())
 	}
 	return g.state.Due()
 }

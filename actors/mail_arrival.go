@@ -28,7 +28,7 @@ func (ib *inbox) before(a arrival) (found *message) {
 		}
 		return found == nil && msg.number < a.number
 	})
-	first := ib.agenda.first()
+	first := ib.agenda.First()
 	if first != nil && first.number < a.number && first.GetNextAtMs() <= a.at && (found == nil || first.number < found.number) {
 		return first
 	}

@@ -42,11 +42,8 @@ func (ml *mail) noteFailures(g *grain, ib *inbox) {
 	for _, msg := range ib.messages {
 		sum.Add(&msg.MessageRecord, s.now())
 	}
-	for _, group := range ib.agenda.troubled {
-		for msg := range group {
-			sum.Add(&msg.MessageRecord, s.now())
-			break
-		}
+	for msg := range ib.agenda.Troubled { // one message of each severity is enough
+		sum.Add(&msg.MessageRecord, s.now())
 	}
 	at := g.address()
 	s.troubles.Note(kind.Address{Kind: at.kind, Key: at.key}, sum)

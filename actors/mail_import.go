@@ -1,20 +1,12 @@
 package actors
 
 import (
-	"fmt"
-	"strings"
-
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/schedule"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
-
-// storeIDBytes is the size of a store's ID.
-const storeIDBytes = 16
 
 // importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
 // already has. The argument "by" describes the importing client.
@@ -89,42 +81,6 @@ func (ml *mail) admitImport(c *call) (err error) {
 			if err := ml.shard.rt.cfg.UseFeature(featureManyReminders); err != nil {
 				return err
 			}
-		}
-	}
-	return nil
-}
-
-// checkImport returns an error if an imported task or periodic reminder is invalid, or if the user,
-// the metadata or the store ID of any imported message is invalid.
-func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
-	rt := ml.shard.rt
-	index := rt.catalog.Index(g.kind.kind.Name())
-	for _, m := range messages {
-		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
-		switch _, invalid := callinfo.DecodeExtended(m.GetInfo()); {
-		case invalid != nil:
-			problem = invalid.Message
-		case len(m.GetStoreId()) != 0 && len(m.GetStoreId()) != storeIDBytes:
-			problem = fmt.Sprintf("its store ID has %d bytes, but must have %d", len(m.GetStoreId()), storeIDBytes)
-		case task == nil && repeat == nil:
-			continue
-		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.catalog.Index(m.GetKind()) != index || rt.catalog.Index(m.GetFromKind()) != index:
-			problem = "its sender and its recipient must both be the imported grain"
-		case task != nil && repeat != nil, m.GetRefusal() != nil, m.GetDueAtMs() <= 0, m.GetNextAtMs() <= 0:
-			problem = "it must be a task or a periodic reminder, but not both; it must have a due time and a time for its next attempt, and must not have been refused"
-		case task != nil && !strings.HasPrefix(m.GetMethod(), kind.TaskPrefix), repeat != nil && !strings.HasPrefix(m.GetMethod(), kind.TickPrefix):
-			problem = "the method of a task must start with " + kind.TaskPrefix + " and the method of a periodic reminder with " + kind.TickPrefix
-		case task != nil && !task.GetEnded() && (task.GetTimeoutMs() < 1 || task.GetTimeoutMs() > kind.MaxTaskTimeout.Milliseconds()):
-			problem = fmt.Sprintf("its timeout is %d ms, but must be between 1 and %d ms", task.GetTimeoutMs(), kind.MaxTaskTimeout.Milliseconds())
-		case task != nil && len(task.GetStoreId()) != storeIDBytes:
-			problem = fmt.Sprintf("its store ID has %d bytes, but must have %d", len(task.GetStoreId()), storeIDBytes)
-		case repeat != nil:
-			if _, err := schedule.Parse(repeat.GetSchedule()); err != nil {
-				problem = err.Error()
-			}
-		}
-		if problem != "" {
-			return failure.New(failure.InvalidField, "cannot import the message %.100q: %s", m.GetMethod(), problem)
 		}
 	}
 	return nil

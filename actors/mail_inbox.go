@@ -3,6 +3,7 @@ package actors
 import (
 	"slices"
 
+	"github.com/quern-io/quern/actors/internal/agenda"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/internal/kind"
@@ -15,7 +16,7 @@ type inbox struct {
 	caller *call // the latest call that was queued to process messages; supersedes earlier calls
 	// Each message is either in the agenda or in the field messages, which is ordered by number.
 	messages []*message
-	agenda   agenda
+	agenda   agenda.Agenda[*message]
 	changed  []*message // the messages that the next commit writes or deletes
 	// overtaken counts the messages that have left since a message of the agenda last did.
 	overtaken int
@@ -81,7 +82,7 @@ func (ib *inbox) remeasure(g *grain, msg *message) {
 	ib.count(g, msg, 1)
 }
 
-func (ib *inbox) size() int { return len(ib.messages) + len(ib.agenda.slots) }
+func (ib *inbox) size() int { return len(ib.messages) + ib.agenda.Len() }
 
 // all yields every message.
 func (ib *inbox) all(yield func(*message) bool) {
@@ -90,11 +91,7 @@ func (ib *inbox) all(yield func(*message) bool) {
 			return
 		}
 	}
-	for _, slot := range ib.agenda.slots {
-		if !yield(slot.msg) {
-			return
-		}
-	}
+	ib.agenda.All(yield)
 }
 
 // add adds a message that has been waiting since the given time.
@@ -102,7 +99,7 @@ func (ib *inbox) add(g *grain, msg *message, since int64) {
 	msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil && msg.sentBy(g)
 	ib.count(g, msg, 1)
 	if msg.belongsInAgenda() {
-		ib.agenda.add(msg, since)
+		ib.agenda.Add(msg, msg.number, since, msg.status())
 	} else {
 		ib.messages = append(ib.messages, msg)
 	}
@@ -111,7 +108,7 @@ func (ib *inbox) add(g *grain, msg *message, since int64) {
 func (ib *inbox) remove(g *grain, msg *message) {
 	ib.count(g, msg, -1)
 	if msg.inAgenda() {
-		ib.agenda.remove(msg)
+		ib.agenda.Remove(msg)
 		ib.overtaken = 0
 	} else {
 		ib.dequeue(msg)
@@ -133,10 +130,10 @@ func (ib *inbox) dequeue(msg *message) {
 // update moves a message that has changed to its new place.
 func (ib *inbox) update(msg *message) {
 	if msg.inAgenda() {
-		ib.agenda.update(msg)
+		ib.agenda.Update(msg, msg.status())
 	} else if msg.belongsInAgenda() {
 		ib.dequeue(msg)
-		ib.agenda.add(msg, 0)
+		ib.agenda.Add(msg, msg.number, 0, msg.status())
 	}
 }
 
@@ -156,7 +153,7 @@ func (ib *inbox) forgetChange(msg *message) {
 func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*message {
 	switch {
 	case by.Name != "":
-		to = ib.agenda.appendNamed(to, by.Name)
+		to = ib.agenda.AppendNamed(to, by.Name)
 		if !by.Cancel || ib.own.n == 0 {
 			break
 		}
@@ -166,9 +163,9 @@ func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*m
 			}
 		}
 	case by.Cancel:
-		for _, slot := range ib.agenda.slots {
-			if slot.msg.reminder {
-				to = append(to, slot.msg)
+		for msg := range ib.agenda.All {
+			if msg.reminder {
+				to = append(to, msg)
 			}
 		}
 	}
@@ -185,7 +182,7 @@ const (
 
 // weight returns how much the inbox counts toward the resident limit.
 func (ib *inbox) weight() int {
-	return min(len(ib.messages), weighedMessages) + min(len(ib.agenda.slots), weighedMessages)
+	return min(len(ib.messages), weighedMessages) + min(ib.agenda.Len(), weighedMessages)
 }
 
 // memory returns how much the inbox counts toward the memory budget.
@@ -198,13 +195,13 @@ func (ib *inbox) backlog() (n, bytes int) {
 
 // costly reports whether the inbox takes so long to load that only a lack of memory justifies
 // dropping it.
-func (ib *inbox) costly() bool { return ib.read && len(ib.agenda.slots) > mailLimit }
+func (ib *inbox) costly() bool { return ib.read && ib.agenda.Len() > mailLimit }
 
 // clogged reports whether the inbox has a large backlog behind a message whose handler fails. A backlog
 // alone does not clog the inbox: if the handler succeeds or is still running, new messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
 	n, bytes := ib.backlog()
-	n += len(ib.agenda.slots) - ib.scheduled.n // tasks and refused messages are part of a backlog
+	n += ib.agenda.Len() - ib.scheduled.n // tasks and refused messages are part of a backlog
 	if (n < backlog && bytes < mailBytes) || g.is(busy|held) {
 		return false
 	}
@@ -225,7 +222,7 @@ func (ib *inbox) next(now int64) (found *message) {
 		}
 		return msg.GetFailures() > 0
 	})
-	switch first := ib.agenda.first(); {
+	switch first := ib.agenda.First(); {
 	case first == nil || first.GetNextAtMs() > now:
 		return found
 	case found == nil:
@@ -248,7 +245,7 @@ func (msg *message) overtakes(earlier *message) bool {
 // due returns when the inbox next needs a turn, or 0 if the inbox needs no turn. If several messages
 // are due now, the result is the time of any of them.
 func (ib *inbox) due(now int64) (first int64) {
-	if msg := ib.agenda.first(); msg != nil {
+	if msg := ib.agenda.First(); msg != nil {
 		first = msg.GetNextAtMs()
 	}
 	ib.each(func(msg *message) bool {

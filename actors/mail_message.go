@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/agenda"
 	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -29,7 +30,7 @@ type message struct {
 	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
 	// since the last commit started.
 	change int
-	place  agendaPlace
+	place  agenda.Place
 	stored bool // the message has a record under its number, or the commit in flight writes that record
 	gone   bool
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.

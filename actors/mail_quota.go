@@ -205,7 +205,7 @@ func (ml *mail) added(g *grain, t *Turn, of *message) (waiting, scheduled volume
 
 // freed counts the grain's own messages that the turn processes, cancels or replaces.
 func (*mail) freed(g *grain, t *Turn, ib *inbox, of *message) (waiting, scheduled volume) {
-	gone := make(messageSet)
+	gone := make(map[*message]struct{})
 	if of != nil && of.sentBy(g) {
 		gone[of] = struct{}{}
 	}

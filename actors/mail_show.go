@@ -85,7 +85,7 @@ func (ib *inbox) find(id string) *message {
 	if err != nil {
 		return nil
 	}
-	for _, messages := range [][]*message{ib.agenda.byOrigin.find(nil, ib.agenda.slots, originKey, origin), ib.messages} {
+	for _, messages := range [][]*message{ib.agenda.WithOrigin(origin), ib.messages} {
 		for _, msg := range messages {
 			if msg.GetOriginNumber() == origin && (msg.id() == id || msg.id()+msg.tick() == id) {
 				return msg
@@ -147,19 +147,11 @@ const (
 // listed returns the messages to list, ordered by number. From a large agenda, it selects the failed and
 // refused messages first, then the queued tasks, and then the messages that are due soonest.
 func (ib *inbox) listed() []*message {
-	slots := slices.Clone(ib.agenda.slots)
-	for i := range slots {
-		if slot := &slots[i]; slot.msg.failedOrRefused() {
-			slot.rank = -1
-		} else if slot.rank == noTurn {
-			slot.rank = 0
-		}
-	}
-	slices.SortFunc(slots, func(a, b agendaSlot) int { return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.number, b.number)) })
+	sorted := ib.byUrgency()
 	list, size := slices.Clone(ib.messages), 0
-	for _, slot := range slots[:min(len(slots), listedAgenda)] {
-		list = append(list, slot.msg)
-		size += slot.msg.volume().bytes
+	for _, msg := range sorted[:min(len(sorted), listedAgenda)] {
+		list = append(list, msg)
+		size += msg.volume().bytes
 		if size >= listedBytes {
 			break
 		}

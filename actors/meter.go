@@ -136,7 +136,7 @@ func (m *turnMeter) endRun(err error) {
 	run.series.Ran(took, run.weight)
 	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, run.series.Slow || m.call.finished)
 	if run.series.Source == meter.SourceCall {
-		m.call.awaitReply(timedReply{run.series, run.weight})
+		m.call.awaitReply(meter.TimedRun{Series: run.series, Weight: run.weight})
 	}
 }
 

@@ -79,20 +79,20 @@ func (m *turnMeter) traceCommit(c *call, result error) {
 }
 
 // traceCommand is traceCommit for a command that has run in a slice, which has seen the given flags.
-// timedCommands.replied ends the span.
+// The span ends when the slice is answered.
 func (m *turnMeter) traceCommand(p *commandSlice, cmd *op.Command, flags grainFlags) {
 	rt, result := m.shard.rt, cmd.Err
 	if !rt.gated || flags&(dirty|committing) == 0 || tracing.Unsampled(cmd.Info) {
 		return
 	}
 	span := rt.cfg.Tracer.Commit(cmd.Info)
-	p.batch.timed.add(timedCommand{slice: p.from, endSpan: func() {
+	p.batch.timed.AddSpan(p.from, func() {
 		if cmd.Err == nil || cmd.Err == result {
 			span.End(nil)
 		} else {
 			span.End(cmd.Err)
 		}
-	}})
+	})
 }
 
 // endCommitSpan ends the span of the call's commit. The call's own result is no error of the commit.

@@ -129,6 +129,9 @@ func (s *shard) servedTerm(now time.Duration) *lease.Term {
 	return term
 }
 
+// AwaitCommits waits for the commits that the shards have asked for, such as the commit of new shapes.
+func (r *Runtime) AwaitCommits(ctx context.Context) error { return r.commitShards(ctx, r.shards...) }
+
 // commitShards waits until every write that the shards have acknowledged so far is in the store.
 func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 	committed := make(chan struct{}, len(shards))

@@ -7,6 +7,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/topics"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -59,16 +60,16 @@ func (g *grain) Key() string { return g.key }
 // kindGrains holds a shard's grains of one kind.
 type kindGrains struct {
 	grains   grainIndex
-	undo     State             // a copy of the state from before the turn
-	sized    bool              // the states are Sizers
-	undoes   bool              // the states are Undoers, and the field undo is their undo log
-	pins     bool              // the states are Pinners
-	detaches bool              // the states are Detachers
-	sends    bool              // the grains send messages, so their inboxes are loaded with them
-	keeps    bool              // the kind declares collections, whose heads are loaded with the grains
-	tasks    bool              // the kind has tasks
-	behind   bool              // the warning about states from a newer version has been logged
-	topics   map[string]*topic // by key; topics outlive the eviction of their grains
+	undo     State        // a copy of the state from before the turn
+	sized    bool         // the states are Sizers
+	undoes   bool         // the states are Undoers, and the field undo is their undo log
+	pins     bool         // the states are Pinners
+	detaches bool         // the states are Detachers
+	sends    bool         // the grains send messages, so their inboxes are loaded with them
+	keeps    bool         // the kind declares collections, whose heads are loaded with the grains
+	tasks    bool         // the kind has tasks
+	behind   bool         // the warning about states from a newer version has been logged
+	topics   topics.Table // topics outlive the eviction of their grains
 	kind     Kind
 
 	// These fields locate the kind's measurements; see package meter. With them, the struct fills one

@@ -26,6 +26,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/imports"
 	"github.com/quern-io/quern/actors/internal/inspect"
 	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/actors/internal/meter"
@@ -35,6 +36,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/actors/internal/timers"
+	"github.com/quern-io/quern/actors/internal/topics"
 	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/handles"
@@ -261,7 +263,7 @@ type Runtime struct {
 	troubles   *troubles.Node
 	crashes    crashes.Node
 	hangs      *hangs.Node
-	unrecorded inspect.Unrecorded // see shapes
+	unrecorded inspect.Unrecorded // see package shapes
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
@@ -274,7 +276,7 @@ type Runtime struct {
 	sweeper       sweeper
 	workers       workers.Pool
 	borrower      chan struct{} // has a value while a goroutine waits for shards; see detour.gather
-	watchNotifier watchNotifier
+	watchNotifier topics.Notifier
 	polls         *polls.Hub
 	mail          sharedMail
 
@@ -322,7 +324,7 @@ func New(cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Kinds = append(slices.Clone(cfg.Kinds), importKind{})
+	cfg.Kinds = append(slices.Clone(cfg.Kinds), imports.Kind{})
 	info := cfg.Store.Info()
 	r := &Runtime{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger, gated: info.Durable, openWatches: !info.Durable,
@@ -390,7 +392,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.confirmer.Start(ctx, r.cfg.Witness)
 	}
 	r.loader.Start(ctx, &r.life.background)
-	r.watchNotifier.Start(r.watchNotifier.deliver)
+	r.watchNotifier.Start()
 	r.mail.dispatcher.rt = r
 	if r.cfg.Leased {
 		r.ownershipEvents.OnRaised = r.cfg.OnEpoch

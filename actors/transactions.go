@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/imports"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -43,7 +44,7 @@ type transactions struct {
 	loadWaiters waitQueue
 	// stateChunks has the chunks received so far of each state that is imported in several
 	// chunks.
-	stateChunks map[*grain][]byte
+	stateChunks imports.Chunks[*grain]
 }
 
 func (tx *transactions) audit(a *audit) {

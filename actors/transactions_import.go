@@ -1,14 +1,11 @@
 package actors
 
 import (
-	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/imports"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -19,47 +16,6 @@ import (
 // some of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
 // merged with the data that the grain already has. Repeating an import therefore changes nothing, as long
 // as its messages have not run. So user-defined grains must be paused, unless it brings only states.
-
-// importKind is the kind of the import command. Its grains have no state.
-type importKind struct{}
-
-func (importKind) Name() string { return handles.KindTransfer }
-
-func (importKind) New() State { return Stateless{} }
-
-// maxImported is the maximum number of keys in one command.
-const maxImported = 10_000
-
-// Compose implements Composer.
-func (importKind) Compose(command, reply proto.Message) ([]Step, error) {
-	q, ok := command.(*quernv1.TransferServiceImportRequest)
-	if _, okay := reply.(*quernv1.TransferServiceImportResponse); !ok || !okay {
-		return nil, failure.New(failure.UnknownMethod, "%T with reply %T is not an import", command, reply)
-	}
-	if len(q.GetKeys()) > maxImported {
-		return nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(q.GetKeys()), maxImported)
-	}
-	steps, imports := make([]Step, len(q.GetKeys())), make([]kind.Import, len(q.GetKeys()))
-	for i, imported := range q.GetKeys() {
-		imports[i] = kind.Import{KeyRecord: imported, Overwrite: q.GetOverwrite()}
-		imports[i].Versioned = len(imported.GetExpectedVersion()) > 0
-		steps[i] = Step{Kind: q.GetKind(), Key: imported.GetKey(), Command: &imports[i], Reply: reply, Imported: imported}
-	}
-	return steps, nil
-}
-
-// Gather implements Gatherer.
-func (importKind) Gather(steps []Step, reply proto.Message) {
-	a, _ := reply.(*quernv1.TransferServiceImportResponse)
-	a.Outcomes = make([]quernv1.KeyOutcome, len(steps))
-	for i := range steps {
-		if err := steps[i].Err; err != nil {
-			a.Failures = append(a.Failures, handles.AddFailure(i, err))
-		} else if in, ok := steps[i].Command.(*kind.Import); ok {
-			a.Outcomes[i] = in.Outcome
-		}
-	}
-}
 
 // putsBack reports whether c is an import that brings only states, and so runs while the grains are in use.
 func (c *call) putsBack() bool {
@@ -98,10 +54,10 @@ func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
 		return err
 	}
-	if err := s.mail.checkImport(g, st.Imported.GetMessages()); err != nil {
+	if err := imports.CheckMessages(&s.rt.catalog, g.storedAddress(), st.Imported.GetMessages()); err != nil {
 		return err
 	}
-	if err := tx.joinState(g, in); err != nil {
+	if err := tx.stateChunks.Join(g, g.kind.kind, in); err != nil {
 		return err
 	}
 	var err error
@@ -129,35 +85,6 @@ func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	s.guards.importMarks(g, st.Imported.GetGuards())
 	s.mail.importMessages(g, st.Imported.GetMessages(), c.info)
 	return nil
-}
-
-// maxPartialStates is how many partly received states a shard keeps.
-const maxPartialStates = 16
-
-// joinState collects the chunks of a state, or of an entry's large value. When the last chunk
-// arrives, joinState stores the whole state or value in the import command.
-func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
-	if in.GetStateSize() == 0 {
-		return nil
-	}
-	before := tx.stateChunks[g]
-	if in.GetMore() && !kind.HasUploadedValue(in.KeyRecord) {
-		if len(tx.stateChunks) >= maxPartialStates || tx.stateChunks == nil {
-			tx.stateChunks = make(map[*grain][]byte)
-		}
-		tx.stateChunks[g] = slices.Concat(before, in.GetState())
-		return nil
-	}
-	delete(tx.stateChunks, g)
-	if len(before)+len(in.GetState()) != int(in.GetStateSize()) {
-		return failure.New(failure.Moving, "part of the state is missing; send all parts again")
-	}
-	isValue := kind.HasUploadedValue(in.KeyRecord)
-	in.KeyRecord = kind.WithUpload(in.KeyRecord, slices.Concat(before, in.GetState()))
-	if isValue {
-		in.Entries, err = kind.ConvertEntries(g.kind.kind, in.KeyRecord)
-	}
-	return err
 }
 
 // convertImport converts the entries of an imported key, unless a value has to be joined first. The

@@ -2,10 +2,10 @@ package actors
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/lease"
+	"github.com/quern-io/quern/actors/internal/topics"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
@@ -17,69 +17,42 @@ const (
 	defaultWatchersPerShard = 65_536
 )
 
-var (
-	errKeyWatched   = failure.New(failure.Overloaded, "too many watchers on this key").After(time.Second)
-	errShardWatched = failure.New(failure.Overloaded, "too many watchers on this key's shard").After(time.Second)
-	errEpochRaised  = failure.New(failure.NotOwner, "the shard is raising its epoch; start the watch again")
-)
+var errEpochRaised = failure.New(failure.NotOwner, "the shard is raising its epoch; start the watch again")
 
-// topic is a watched key during one activation of its shard. It holds only the latest event, which
-// all watchers share. A slow watcher gets the latest event when it is ready again, and costs
-// nothing in the meantime. Watchers read the atomic fields; only the shard's turn may touch the
-// other fields.
-type topic struct {
-	event   atomic.Pointer[handles.Event]
-	ended   atomic.Pointer[failure.Error]
-	changed atomic.Pointer[chan struct{}] // closed when there is a new event or the topic ends
-	queued  atomic.Bool                   // the topic is in the watchNotifier's queue
-
-	kind     *kindGrains
-	term     *lease.Term // the lease term of the topic's activation
-	key      string
-	watchers int
-	noted    bool // the topic's grain is in watches.noted
-}
-
-// wake wakes the waiting watchers. A watcher that loaded the old channel finds that channel closed;
-// a watcher that loads the new channel sees the new event.
-func (t *topic) wake() {
-	next := make(chan struct{})
-	close(*t.changed.Swap(&next))
-}
-
-// watches is the part that publishes the events of watched grains.
+// watches is the part that turns the changes of watched grains into events, which package topics delivers.
 type watches struct {
 	part
 	// noted lists the watched grains that changed in this batch. The list is only used if events do
 	// not wait for commits.
 	noted []*grain
-	n     int // the number of watchers
-	// committing holds the events of the commit in flight.
-	// Invariant: empty unless a commit is in flight.
-	committing []topicEvent
-	// unpublished holds the events that are published at the end of the batch, if the lease is
-	// still valid.
-	unpublished []topicEvent
+	// Invariant: no event waits for a commit unless one is in flight.
+	topicSet topics.Set
+}
+
+func (ws *watches) init(s *shard) {
+	cfg := &s.rt.cfg
+	ws.shard = s
+	ws.topicSet.Init(topics.Config{
+		Notifier: &s.rt.watchNotifier, PerKey: cfg.WatchersPerKey, PerShard: cfg.WatchersPerShard, Withholds: cfg.Leased,
+	})
 }
 
 func (ws *watches) audit(a *audit) {
-	a.require("watches.committing", len(ws.committing) == 0 || ws.shard.gate.busy())
+	a.require("watches.committing", !ws.topicSet.Committing() || ws.shard.gate.busy())
 }
 
-func (ws *watches) anyUnpublished() bool { return len(ws.unpublished) > 0 }
-
-type topicEvent struct {
-	topic *topic
-	event *handles.Event
-}
+// anyUnpublished reports whether events wait for the end of the batch, when the lease is checked.
+func (ws *watches) anyUnpublished() bool { return ws.topicSet.Withholding() }
 
 // watcher is one watch. A watcher is also the completer of the call that begins the watch.
 type watcher struct {
 	shard   *shard
+	key     string
 	started chan error // buffered, with capacity 1
-	seen    *handles.Event
 	// The shard's turn sets these fields before it sends on the channel started.
-	topic *topic
+	topic *topics.Topic
+	kind  *kindGrains
+	term  *lease.Term    // the lease term of the topic's activation
 	first *handles.Event // the state that the initial call saw
 	gone  bool
 }
@@ -105,7 +78,7 @@ func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idl
 	case <-ctx.Done():
 		return handles.WatchEnded(ctx)
 	}
-	return w.run(ctx, idle, each)
+	return w.topic.Follow(ctx, topics.Watch{First: w.first, Idle: idle, Prove: w.prove, Each: each})
 }
 
 // refused returns the error for a watch that failed to begin.
@@ -113,35 +86,10 @@ func (w *watcher) refused(err error) error {
 	if w.topic == nil {
 		return err
 	}
-	if ended := w.topic.ended.Load(); ended != nil {
+	if ended := w.topic.Ended(); ended != nil {
 		return ended // instead of the read's error, which may be OUTCOME_UNKNOWN
 	}
 	return err
-}
-
-// run passes one event after another to the callback, until the watch ends.
-func (w *watcher) run(ctx context.Context, idle time.Duration, each func(*handles.Event) error) error {
-	beat := &time.Ticker{}
-	if idle > 0 {
-		beat = time.NewTicker(idle)
-		defer beat.Stop()
-	}
-	w.seen = w.first
-	if last := w.topic.event.Load(); last != nil && last.After(w.first) {
-		w.seen = last
-	}
-	for e := w.seen; ; {
-		err := each(e)
-		if err == nil {
-			e, err = w.next(ctx, beat.C)
-		}
-		if err != nil {
-			return err
-		}
-		if idle > 0 {
-			beat.Reset(idle)
-		}
-	}
 }
 
 // beginWatch submits the call that begins a watch.
@@ -160,7 +108,7 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 		return nil, failure.New(failure.UnknownMethod, "grains of kind %q cannot be watched", kind)
 	}
 	s := r.shards[shard]
-	w := &watcher{shard: s, started: make(chan error, 1)}
+	w := &watcher{shard: s, key: key, started: make(chan error, 1)}
 	c := s.newWork(index, key, w, w)
 	c.method = "Watch"
 	s.submit(c, w)
@@ -171,56 +119,30 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 // durable.
 func (w *watcher) Completed(_ uint64, err error) { w.started <- err }
 
-// next waits for an event that is newer than the last one seen, or returns a heartbeat.
-func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Event, error) {
-	t := w.topic
-	for {
-		// The order of the loads matters. The shard first stores t.event, then stores t.ended, and
-		// closes the channel last.
-		changed, ended, event := t.changed.Load(), t.ended.Load(), t.event.Load()
-		switch {
-		case event != nil && event.After(w.seen):
-			w.seen = event
-			return event, nil
-		case ended != nil:
-			return nil, ended
-		}
-		select {
-		case <-*changed:
-		case <-beat:
-			if !w.shard.rt.leases.Valid(t.term) {
-				if w.shard.rt.cfg.Witness == nil {
-					return nil, errNotOwner
-				}
-				if !w.confirmed(ctx, *changed) {
-					continue
-				}
-			}
-			return w.seen.Heartbeat(), nil
-		case <-ctx.Done():
-			return nil, handles.WatchEnded(ctx)
-		}
+// prove implements topics.Watch.Prove. Without a valid lease, it has the store check the shard's epoch. Losing
+// the shard closes the given channel.
+func (w *watcher) prove(ctx context.Context, changed <-chan struct{}) (bool, error) {
+	s := w.shard
+	if s.rt.leases.Valid(w.term) {
+		return true, nil
 	}
-}
-
-// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
-// epoch. It returns false early if ctx is done, or if the given channel is closed. Losing the shard
-// also closes that channel.
-func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
-	beat, s := make(chan bool, 1), w.shard
+	if s.rt.cfg.Witness == nil {
+		return false, errNotOwner
+	}
+	beat := make(chan bool, 1)
 	s.box.post(func() {
-		if w.topic.ended.Load() == nil {
+		if w.topic.Ended() == nil {
 			u := s.replies.awaitCheck()
 			u.beats = append(u.beats, beat)
 		}
 	})
 	select {
 	case found := <-beat:
-		return found
+		return found, nil
 	case <-changed:
 	case <-ctx.Done():
 	}
-	return false
+	return false, nil
 }
 
 // close removes the watcher.
@@ -249,48 +171,28 @@ func (w *watcher) turn(s *shard, g *grain, c *call) {
 // addWatcher adds a watcher to its topic.
 func (ws *watches) addWatcher(g *grain, w *watcher) error {
 	s := ws.shard
-	t := g.kind.topics[g.key]
-	switch {
-	case ws.n >= s.rt.cfg.WatchersPerShard:
+	t, err := ws.topicSet.Add(&g.kind.topics, g.key)
+	if err != nil {
 		s.counts.overloaded.Add(1)
-		return errShardWatched
-	case t != nil && t.watchers >= s.rt.cfg.WatchersPerKey:
-		s.counts.overloaded.Add(1)
-		return errKeyWatched
-	case t == nil:
-		changed := make(chan struct{})
-		t = &topic{kind: g.kind, key: g.key, term: s.ownership.leaseTerm()}
-		t.changed.Store(&changed)
-		if g.kind.topics == nil {
-			g.kind.topics = make(map[string]*topic)
-		}
-		g.kind.topics[g.key] = t
-		g.set(watched)
+		return err
 	}
-	t.watchers++
-	ws.n++
+	g.set(watched)
 	w.topic = t
-	s.counts.watchers.Store(int64(ws.n))
+	w.kind = g.kind
+	w.term = s.ownership.leaseTerm()
+	s.counts.watchers.Store(int64(ws.topicSet.Watchers()))
 	return nil
 }
 
-// removeWatcher removes a watcher from its topic, and removes the topic if no watcher remains.
+// removeWatcher removes a watcher from its topic, if it has had its turn.
 func (ws *watches) removeWatcher(w *watcher) {
-	t := w.topic
 	w.gone = true
-	if t == nil || t.kind.topics[t.key] != t {
-		return // the watcher had no turn, or its topic has ended
+	if w.topic != nil && ws.topicSet.Remove(w.topic) {
+		if g := w.kind.grains.Get(w.key); g != nil {
+			g.clear(watched)
+		}
 	}
-	t.watchers--
-	ws.n--
-	ws.shard.counts.watchers.Store(int64(ws.n))
-	if t.watchers > 0 {
-		return
-	}
-	delete(t.kind.topics, t.key)
-	if g := t.kind.grains.Get(t.key); g != nil {
-		g.clear(watched)
-	}
+	ws.shard.counts.watchers.Store(int64(ws.topicSet.Watchers()))
 }
 
 // newEvent returns an event with a grain's current state.
@@ -308,14 +210,14 @@ func (ws *watches) newEvent(g *grain) *handles.Event {
 // commit is durable, even if later turns have changed the grain again.
 func (ws *watches) encode(g *grain) {
 	if t := g.kind.topics[g.key]; t != nil && !ws.shard.rt.openWatches {
-		ws.committing = append(ws.committing, topicEvent{t, ws.newEvent(g)})
+		ws.topicSet.Encode(t, ws.newEvent(g))
 	}
 }
 
 // noteChanged lists a changed grain for publishNoted, if events do not wait for commits.
 func (ws *watches) noteChanged(g *grain) {
-	if t := g.kind.topics[g.key]; t != nil && ws.shard.rt.openWatches && !t.noted {
-		t.noted = true
+	if t := g.kind.topics[g.key]; t != nil && ws.shard.rt.openWatches && !t.Noted {
+		t.Noted = true
 		ws.noted = append(ws.noted, g)
 	}
 }
@@ -324,9 +226,9 @@ func (ws *watches) noteChanged(g *grain) {
 func (ws *watches) publishNoted() {
 	for i, g := range ws.noted {
 		if t := g.kind.topics[g.key]; t != nil {
-			t.noted = false
+			t.Noted = false
 			if !g.is(dropped) {
-				ws.publish(t, ws.newEvent(g))
+				ws.topicSet.Publish(t, ws.newEvent(g))
 			}
 		}
 		ws.noted[i] = nil
@@ -334,58 +236,16 @@ func (ws *watches) publishNoted() {
 	ws.noted = ws.noted[:0]
 }
 
-// committed publishes the events of the commit that has become durable.
-func (ws *watches) committed() {
-	for _, f := range ws.committing {
-		ws.publish(f.topic, f.event)
-	}
-	ws.dropEvents()
-}
+func (ws *watches) committed() { ws.topicSet.Committed() }
+func (ws *watches) rollback()  { ws.topicSet.Rollback() }
 
-// dropEvents clears the events of a commit that has ended.
-func (ws *watches) dropEvents() {
-	clear(ws.committing)
-	ws.committing = ws.committing[:0]
-}
-
-// publish sets a topic's event. In a leased shard, setting the event is deferred to the end of the
-// batch.
-func (ws *watches) publish(t *topic, e *handles.Event) {
-	if !ws.shard.ownership.leased() {
-		ws.setEvent(t, e)
-		return
-	}
-	ws.unpublished = append(ws.unpublished, topicEvent{t, e})
-}
-
-// setEvent replaces a topic's event. The watchNotifier wakes the watchers, so the cost for the turn
-// does not depend on the number of watchers.
-func (ws *watches) setEvent(t *topic, e *handles.Event) {
-	t.event.Store(e)
-	ws.shard.rt.watchNotifier.enqueue(t)
-}
+// publishReleased publishes the events that have waited for the end of the batch.
+func (ws *watches) publishReleased() { ws.topicSet.Release() }
 
 // reset ends all watches. It is also called within an activation, when the lease expires.
 func (ws *watches) reset() {
 	s := ws.shard
-	reason := s.ownership.watchError()
-	for i := range s.rt.kinds {
-		k := s.residents.ofKind(i)
-		for _, t := range k.topics {
-			t.ended.Store(reason)
-			s.rt.watchNotifier.enqueue(t)
-		}
-		k.topics = nil
-	}
-	*ws = watches{part: ws.part}
+	ws.topicSet.End(s.ownership.watchError())
+	ws.noted = nil
 	s.counts.watchers.Store(0)
-}
-
-// publishReleased publishes the events that were deferred to the end of the batch.
-func (ws *watches) publishReleased() {
-	for i, e := range ws.unpublished {
-		ws.setEvent(e.topic, e.event)
-		ws.unpublished[i] = topicEvent{}
-	}
-	ws.unpublished = ws.unpublished[:0]
 }
