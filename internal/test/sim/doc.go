@@ -26,7 +26,8 @@
 // Every third seed gives the nodes ample memory, because a batch only uses resident grains.
 //
 // Tellers move money among vaults in transactions, which also change tables and send messages. A
-// transaction that only reads audits the total, also after a restore or an import.
+// transaction that only reads audits the total, also after a restore or an import. Tellers also shift money
+// between counters, which takes a joint if one node has both.
 //
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //

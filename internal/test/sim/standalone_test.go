@@ -69,8 +69,8 @@ func TestStandalone(t *testing.T) {
 			taken[p] += n
 		}
 	}
-	// Without these paths, which occur hundreds of times, the checks would pass for the wrong reason.
-	for _, p := range []path{repeatedNumber, inlineCommand} {
+	// Without these paths, which occur dozens of times, the checks would pass for the wrong reason.
+	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit} {
 		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
 			t.Errorf("no run has had a %s", p)
 		}
@@ -196,7 +196,7 @@ func newStandaloneLoad(w *world) *load {
 	if !keepsQueues || w.continuous != nil {
 		l.workloads = append(l.workloads, l.ledger)
 	}
-	if w.continuous != nil {
+	if w.continuous != nil || (w.shards > 1 && !keepsQueues) {
 		l.workloads = append(l.workloads, l.tellers)
 	}
 	return l

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// tellers is the workload for transactions across shards. Tellers move money among a few vaults and a
-// counter, while a transaction that only reads audits the total. Each deposit also books a line in a table
+// tellers is the workload for transactions across shards. Tellers move money among a few vaults and
+// counters, while a transaction that only reads audits the total. Each deposit also books a line in a table
 // and sends a receipt, so the audit and the final check notice a part that is lost or applied twice.
 type tellers struct {
 	world *world
@@ -33,6 +33,8 @@ func newTellers(w *world) *tellers { return &tellers{world: w, results: make(map
 
 const (
 	vaults = 5
+	// The keys of some counters follow those of the vaults. The first takes the fees.
+	vaultCounters = 4
 	// vaultFloor is the lowest balance.
 	vaultFloor = -20
 
@@ -118,6 +120,18 @@ func (l *tellers) operate(k *worker) {
 	default:
 		l.transfer(k)
 	}
+	k.try(func(ctx context.Context) error { return l.shift(ctx, k) })
+}
+
+// shift moves money between two counters. They are never busy and have no entries, so it needs no holds if one node
+// has both.
+func (l *tellers) shift(ctx context.Context, k *worker) error {
+	order, amount := k.Perm(vaultCounters), 1+k.Int64N(15)
+	from, to := vaultKey(l.rounds, vaults+order[0]), vaultKey(l.rounds, vaults+order[1])
+	txn := handles.NewTxn(k.client, from)
+	txn.CounterAdd(from, -amount)
+	txn.CounterAdd(to, amount)
+	return txn.Commit(ctx)
 }
 
 // transfer moves money between two vaults, and pays a fee into the counter.
@@ -146,7 +160,10 @@ func (l *tellers) transfer(k *worker) {
 // audit returns the sum of a round's vaults, and checks that no money has appeared or disappeared.
 func (l *tellers) audit(ctx context.Context, c handles.Invoker, round int) (sum vault, err error) {
 	txn := handles.NewTxn(c, vaultKey(round, 0))
-	fees := txn.CounterGet(vaultKey(round, vaults))
+	var counters [vaultCounters]handles.CounterAnswer
+	for n := range counters {
+		counters[n] = txn.CounterGet(vaultKey(round, vaults+n))
+	}
 	var replies [vaults]grains.Reply[vault]
 	for n := range replies {
 		replies[n] = readVault.In(txn, vaultKey(round, n), none{})
@@ -157,7 +174,10 @@ func (l *tellers) audit(ctx context.Context, c handles.Invoker, round int) (sum 
 		}
 		return sum, err
 	}
-	sum.Balance, _ = fees.Value()
+	for _, counter := range counters {
+		value, _ := counter.Value()
+		sum.Balance += value
+	}
 	for _, reply := range replies {
 		v, _ := reply.Value()
 		sum = vault{sum.Balance + v.Balance, sum.Deposits + v.Deposits, sum.Receipts + v.Receipts}
