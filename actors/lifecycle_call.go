@@ -94,7 +94,7 @@ func (c *call) complete(err error) {
 func (c *call) repeatable() bool {
 	independent := c.steps != nil && c.txn == nil // an import may have used up the chunks of earlier calls
 	asked := c.work == nil || c.needs&needsRepeat != 0
-	return asked && len(c.slices) == 0 && c.slow == nil && c.parking.call == nil && !independent
+	return asked && len(c.slices) == 0 && c.slow == nil && !independent
 }
 
 // rewind resets a call's reply so that the call can run again.

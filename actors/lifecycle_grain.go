@@ -52,8 +52,7 @@ func (s *shard) grainFreed(g *grain, kindIndex int) {
 }
 
 // rollbackGrain evicts a grain whose changes are rolled back because of err. Calls that wait for the
-// grain's load start again. Calls that wait for a wake-up fail with err, because the rollback may
-// have removed their entries from the state.
+// grain's load start again.
 func (s *shard) rollbackGrain(g *grain, err error) {
 	s.residents.drop(g)
 	if g.extra != nil {
@@ -64,7 +63,7 @@ func (s *shard) rollbackGrain(g *grain, err error) {
 	}
 	if g.extra != nil {
 		g.extra.loadWaiters.resume()
-		s.waits.failWaiters(g, err)
+		s.waits.rollback(g, err)
 	}
 }
 

@@ -39,7 +39,8 @@ const (
 	lastTryPause  = time.Second
 	// maxSetbacks is how often a transaction finds a grain of its home taken, before it queues for holds on
 	// all its grains. A hold costs two commits, but nobody can take it away. A slow handler counts as
-	// majorSetback, and so does a try that is lost to another home. See transactions.blocked.
+	// majorSetback, and so does a try that is lost to another home. A slow handler that has begun while the
+	// transaction was away is enough by itself. See transactions.blocked.
 	maxSetbacks  = 8
 	majorSetback = 5
 )
@@ -190,7 +191,7 @@ func (tx *transactions) blocked(c *call) bool {
 			tx.pauseTries(c, p)
 		}
 		return true
-	case slow && t.holdsAny(), foreign && slices.ContainsFunc(t.parties, func(p party) bool { return p.queues }):
+	case slow && (t.holdsAny() || t.detours > 0), foreign && slices.ContainsFunc(t.parties, func(p party) bool { return p.queues }):
 		t.setbacks = maxSetbacks + 1
 	case slow, foreign && t.holdsAny():
 		t.setbacks += majorSetback

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
 	"runtime/debug"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/deadlines"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/storage"
 )
 
 // parkedCalls tracks a shard's parked calls. A call is parked while it waits for a wake-up, for
@@ -339,12 +341,24 @@ func (wt *waits) failParked(err error) {
 	}
 }
 
-// deferParked passes the parked calls to the next activation, in the order in which they were
-// parked.
-func (wt *waits) deferParked() {
-	s := wt.shard
+// deferParked passes the parked calls to the next activation.
+func (wt *waits) deferParked() { wt.restartParked(wt.awaitedGrains(), wt.shard.ownership.deferCall) }
+
+// rollback ends the waits at a grain whose changes are discarded, and with them perhaps the entries of those calls.
+// The calls fail with err, unless the cause is another shard.
+func (wt *waits) rollback(g *grain, err error) {
+	if errors.Is(err, storage.ErrJoint) {
+		wt.restartParked([]*grain{g}, wt.shard.box.ready.push)
+	} else {
+		wt.failWaiters(g, err)
+	}
+}
+
+// restartParked lets the calls that are parked at some grains start from the beginning. It queues them in the order
+// in which they were parked.
+func (wt *waits) restartParked(grains []*grain, queue func(*call)) {
 	var calls []*call
-	for _, g := range wt.awaitedGrains() {
+	for _, g := range grains {
 		for _, w := range g.extra.waiters {
 			for w.calls.len() > 0 {
 				c := w.calls.first()
@@ -357,7 +371,7 @@ func (wt *waits) deferParked() {
 	for _, c := range calls {
 		c.leaveGroup()
 		c.wrote, c.client = false, nil
-		s.ownership.deferCall(c)
+		queue(c)
 	}
 }
 

@@ -34,6 +34,8 @@ var (
 	// stall blocks its shard for the given time, and exit ends its goroutine.
 	stall = grains.Write[time.Duration, none]("Account", "Stall")
 	exit  = grains.Write[none, none]("Account", "Exit")
+	// drain waits until the account has money, and takes it all.
+	drain = grains.Write[none, int]("Account", "Drain").Waits()
 )
 
 func troublemakers() *grains.Kind {
@@ -45,6 +47,14 @@ func troublemakers() *grains.Kind {
 		grains.OnWrite(exit, func(*account, *grains.Turn, none) (none, error) {
 			runtime.Goexit()
 			return none{}, nil
+		}),
+		grains.OnWrite(drain, func(a *account, t *grains.Turn, _ none) (int, error) {
+			if a.Balance == 0 {
+				return 0, t.Wait("money", time.Hour)
+			}
+			taken := a.Balance
+			a.Balance = 0
+			return taken, nil
 		}))
 }
 
@@ -205,6 +215,49 @@ func TestAShardThatFailsTakesNoOtherCallsWithIt(t *testing.T) {
 			r.want(balance, map[string]int{ann: 9, amy: 11, bob: 0, cat: 111})
 		})
 	}
+}
+
+// The commit that fails has woken one call of a lock and one of an account, and has left two others waiting.
+func TestWaitingCallsOutlastTheFailureOfAnotherShard(t *testing.T) {
+	withJoints(t, func(r *rig) {
+		ctx, lock := r.t.Context(), handles.NewLock(r, amy)
+		acquire := func(owner string) chan error {
+			return start(func() error {
+				grant, err := lock.Grant(ctx, handles.LockOptions{Owner: owner, TTL: time.Minute, Wait: time.Minute})
+				if err == nil && !grant.Held {
+					return errors.New("the lock was not granted")
+				}
+				return err
+			})
+		}
+		await := func(want int) chan error {
+			return start(func() error {
+				got, err := drain.Call(ctx, r, amy, none{})
+				if err == nil && got != want {
+					return fmt.Errorf("drained %d, want %d", got, want)
+				}
+				return err
+			})
+		}
+		r.add(ann, 10)
+		r.want(balance, map[string]int{bob: 0})
+		r.wantDone(acquire("first"))
+		second, third, early, late := acquire("second"), acquire("third"), await(5), await(5)
+
+		release := r.delayCommits(failShard(1, storage.Refused, 1))
+		txn := r.startCommit(r.transfer(ann, bob, 1))
+		released := start(func() error { return lock.ReleaseOwner(ctx, "first") })
+		deposit := r.startAdd(amy, 5)
+		release()
+		r.wantDone(txn, released, second, deposit)
+		synctest.Wait()
+		if len(third) > 0 {
+			r.t.Error("two calls have the lock")
+		}
+		r.add(amy, 5)
+		r.wantDone(start(func() error { return lock.ReleaseOwner(ctx, "second") }), third, early, late)
+		r.want(balance, map[string]int{amy: 0})
+	}, troublemakers())
 }
 
 func TestATransactionQueuesForAHeldGrain(t *testing.T) {
