@@ -51,6 +51,7 @@ type stepper struct {
 
 func newStepper(b *testing.B, replyBytes int) *stepper {
 	b.Helper()
+	machine.TuneGC() // as the binary of a node does
 	reply := strings.Repeat("x", replyBytes)
 	step := workflow.OnStep(ask, func(*workflow.Attempt, int) (string, error) { return reply, nil })
 	return &stepper{b: b, Node: openDurable(b, 0,
@@ -142,7 +143,7 @@ func (s *stepper) compare(unit, baseUnit string, load, base func() float64) {
 	s.b.ReportMetric(sum/baseSum, "ratio")
 }
 
-// BenchmarkThreeSteps compares a run with a grain that has three tasks. The ratio should be at most 2.
+// BenchmarkThreeSteps compares a run with a grain that has three tasks.
 func BenchmarkThreeSteps(b *testing.B) {
 	const callers, runs = 64, 16
 	s := newStepper(b, 8)

@@ -62,7 +62,7 @@ func (b *branch) fork(path string, code func(*Run)) *operation {
 	x.claim(path)
 	x.count()
 	child := &branch{of: x, parent: b, prefix: path + "/", position: b.moment().position, clock: b.clock, now: b.now}
-	child.canceled = b.canceled || x.cancels[child.prefix+cancelName]
+	child.canceled = b.canceled || x.names[child.prefix+cancelName]
 	op := &operation{path: path, branch: child}
 	b.started = append(b.started, op)
 	x.branches++
@@ -144,8 +144,8 @@ func (b *branch) awaitAll(ops ...*operation) {
 		for len(ops) > 0 && ops[0].hasEnded() {
 			ops = ops[1:]
 		}
-		if len(ops) == 0 {
-			return 0
+		if len(ops) == 0 || (len(ops) == 1 && ops[0].branch == nil) {
+			return len(ops)
 		}
 		pending := make(map[*operation]bool) // the same future may be listed twice
 		for _, op := range ops {

@@ -37,7 +37,7 @@ type cached struct {
 func (c *cache) put(node context.Context, x *execution) (ticket uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	weight := x.weight + (x.branches+1)*branchWeight
+	weight := x.weight + x.results + (x.branches+1)*branchWeight
 	for c.entries.Len() > 0 && c.weight+weight > maxCacheWeight {
 		go c.remove(c.entries.Front()).discard() // that runs the deferred code of another run
 	}

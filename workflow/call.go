@@ -33,20 +33,16 @@ func Call[Q, A any](w *Run, m grains.WriteMethod[Q, A], key string, in Q) (out A
 		w.enter().of.block("cannot encode a call to %s: %v", key, err)
 	}
 	name := string(call.Kind) + "." + call.Method
-	op := w.beginCall(name, record{Kind: call.Kind, Key: key, Hash: hashOf(w, name, in)}, callRequest{Call: &call})
+	op := w.beginCall(name, wish{kind: call.Kind, key: key, hash: hashOf(w, name, in)}, callRequest{Call: &call})
 	return Future[A]{op: op, decode: m.DecodeReply}.Wait(w)
 }
 
-func (w *Run) beginCall(name string, r record, request callRequest) *operation {
-	o := &order{record: r, task: w.branch.of.engine.calls}
-	o.Type = typeCall
-	o.prepare = func(unsent bool) {
-		if unsent {
-			o.retries, _ = Retries{}.withDefaults()
-			o.job.Request = encode(w, "the request of "+name, request)
-		}
-	}
-	return w.begin(name, o)
+func (w *Run) beginCall(name string, want wish, request callRequest) *operation {
+	want.as = typeCall
+	return w.begin(name, want, func(o *order) {
+		o.task = w.branch.of.engine.calls
+		o.job.Request = encode(w, name, request)
+	})
 }
 
 // Transact commits a transaction exactly once. The function fill adds its operations, and must not commit
@@ -77,8 +73,8 @@ func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	if err != nil {
 		w.enter().of.block("cannot encode the transaction %s: %v", w.path(c.name), err)
 	}
-	r := record{Kind: handles.KindTransaction, Key: q.GetKey(), Hash: hashOf(w, c.name, canonical(q))}
-	reply, err := Future[[]byte]{op: w.beginCall(c.name, r, callRequest{Transaction: request})}.Wait(w)
+	want := wish{kind: handles.KindTransaction, key: q.GetKey(), hash: hashOf(w, c.name, canonical(q))}
+	reply, err := Future[[]byte]{op: w.beginCall(c.name, want, callRequest{Transaction: request})}.Wait(w)
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,11 @@ import (
 	"strings"
 )
 
-const maxOperations = 10_000
+// These limits of a round keep a replay within the time limit of a handler.
+const (
+	maxOperations  = 10_000
+	maxResultBytes = 128 << 20
+)
 
 // mode is the way in which an execution runs its branches.
 type mode uint8
@@ -35,8 +39,7 @@ type execution struct {
 
 	unreached map[string]record // the stored records that the code has yet to reach
 	sorted    []string          // the paths of those records, or nil until they are needed
-	cancels   map[string]bool   // the paths of the stored cancellations of branches
-	names     map[string]bool   // the paths that the code has used
+	names     map[string]bool   // the paths that the code has used, and those of stored cancellations
 	answers   map[string]bool   // of Run.Since
 
 	top        *branch // the function, and then one undo function after another
@@ -46,10 +49,11 @@ type execution struct {
 	operations int     // counts the operations and children of top
 	undos      []undo
 	reported   moment
-	weight     int // an estimate of the bytes that the execution keeps alive
+	results    int // the size of all results
+	weight     int // an estimate of the other bytes that the execution keeps alive
 
-	inFlight  map[string]*operation
-	tasks     int // counts the steps and calls in flight
+	inFlight  map[string]*operation // nil unless the mode is parking
+	tasks     int                   // counts the steps and calls in flight
 	taskBytes int
 	waits     []*operation // for signals
 	unsent    []*operation // may include operations that have ended
@@ -90,16 +94,14 @@ type undo struct {
 func (e *engine) newExecution(key string, canceled bool, records map[string]record) *execution {
 	x := &execution{engine: e, key: key, canceled: canceled, request: records[requestPath], unreached: records}
 	x.names = make(map[string]bool, len(records))
-	x.cancels, x.inFlight = make(map[string]bool), make(map[string]*operation)
 	for path, r := range records {
-		x.weight += len(r.Result)
+		x.results += len(r.Result)
 		if r.Type == markCancel {
-			x.cancels[path] = true
-		}
-		if r.Type == markCancel || r.Type == markRequest {
+			x.names[path] = true // no code reaches it
 			delete(records, path)
 		}
 	}
+	delete(records, requestPath)
 	return x
 }
 
@@ -254,7 +256,9 @@ func (x *execution) hasUnreached(prefix string) bool {
 
 // track and untrack maintain the account of the operations in flight.
 func (x *execution) track(op *operation) {
-	x.inFlight[op.path] = op
+	if x.mode == parking {
+		x.inFlight[op.path] = op
+	}
 	if op.isTask() {
 		x.tasks++
 		x.taskBytes += op.Bytes
@@ -274,7 +278,7 @@ func (x *execution) deliver(path string, ended record) {
 	op := x.inFlight[path]
 	x.untrack(op)
 	op.record = ended
-	x.weight += len(ended.Result)
+	x.results += len(ended.Result)
 }
 
 // isUndo reports whether a path belongs to an undo function.

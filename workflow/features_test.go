@@ -126,20 +126,6 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 			do(t, n, order.Start, "o", 0)
 			do(t, n, note.WriteMethod, "o", "a")
 		},
-		"an edit": func(t *testing.T, n *realNode, _ []*grains.Kind) {
-			t.Helper()
-			var was quernv1.GrainReply
-			show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
-			err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "o", Request: show, Reply: &was})
-			edit := &quernv1.MaintenanceServiceEditRequest{Kind: "Order", Key: "o", Was: string(was.GetReply())}
-			edit.State = strings.Replace(edit.GetWas(), "{", `{"progress":"edited",`, 1)
-			if err == nil {
-				_, err = n.Edit(t.Context(), edit)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-		},
 		"a restart": func(_ *testing.T, n *realNode, kinds []*grains.Kind) { n.deploy(kinds...) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -162,6 +148,26 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestEditReplacesTheParkedFunction(t *testing.T) {
+	t.Parallel()
+	onNode(t, func(t *testing.T, n *realNode) {
+		n.deploy(newBank().orders(notes, workflow.CacheFrom(0)))
+		do(t, n, order.Start, "o", 0)
+		var was quernv1.GrainReply
+		show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
+		if err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "o", Request: show, Reply: &was}); err != nil {
+			t.Fatal(err)
+		}
+		edit := &quernv1.MaintenanceServiceEditRequest{Kind: "Order", Key: "o", Was: string(was.GetReply())}
+		edit.State = strings.Replace(edit.GetWas(), "{", `{"cancel":{"Refusal":"RUN_CANCELED","Message":"edited"},`, 1)
+		if _, err := n.Edit(t.Context(), edit); err != nil {
+			t.Fatal(err)
+		}
+		do(t, n, note.WriteMethod, "o", "a")
+		wantRun(t, n, workflow.Stopped, "edited")
+	})
 }
 
 func TestBlockedKeyDelaysARun(t *testing.T) {

@@ -29,7 +29,9 @@ func (f Future[A]) future() *operation { return f.op }
 // Wait suspends the branch w until the future has ended.
 func (f Future[A]) Wait(w *Run) (out A, err error) {
 	b := w.enter()
-	b.awaitAll(f.op)
+	if !f.op.hasEnded() {
+		b.awaitAll(f.op)
+	}
 	b.observe(&f.op.record)
 	switch {
 	case f.result != nil:

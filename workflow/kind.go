@@ -99,11 +99,11 @@ func (f Workflow[Q, A]) erase(code func(*Run, Q) (A, error)) func(*Run, json.Raw
 			if !fits || next.kind != f.name {
 				x.block("the function has returned the Again of %s", next.kind)
 			}
-			o.next = encode(w, "the request of the next round", in)
+			o.next = encode(w, "the next round", in)
 		case faultOf(err) != nil:
 			o.fault = faultOf(err)
 		default:
-			o.result = encode(w, "the result of the run", out)
+			o.result = encode(w, "the result", out)
 		}
 		if size := len(o.next) + len(o.result); size > maxValueBytes {
 			return outcome{fault: faultOf(errLimit("the value that the function has returned", size))}

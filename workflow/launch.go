@@ -77,9 +77,10 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 
 func (r *turn) startTask(path string, o *order) {
 	id := r.idOf(path)
-	options := []grains.SendOption{
-		grains.Named(id), grains.OnBehalfOf(r.Requester),
-		grains.Timeout(o.retries.Timeout), grains.Backoff(o.retries.First, o.retries.Longest),
+	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
+	if o.retries != (Retries{}) {
+		retries, _ := o.retries.withDefaults() // Step.Go has checked them
+		options = append(options, grains.Timeout(retries.Timeout), grains.Backoff(retries.First, retries.Longest))
 	}
 	if o.retries.Attempts > 0 {
 		options = append(options, grains.Attempts(o.retries.Attempts))
@@ -94,7 +95,7 @@ func (r *turn) startWait(x *execution, op *operation, o *order) {
 		r.Seq++
 		op.finish(r.Seq, r.now(), value, nil)
 		r.spent += len(value)
-		x.weight += len(value)
+		x.results += len(value)
 		x.stale = true
 	} else if o.delay != 0 {
 		r.setTimer(op, o, &Fault{Refusal: string(TimedOut)})

@@ -27,48 +27,52 @@ func (op *operation) hasEnded() bool {
 	return op.End != 0
 }
 
-// order is what the function asks of an operation.
-type order struct {
-	record // with the fields Type, Hash, Kind and Key
-
-	// prepare fills in the job, or blocks the run. It is called only if the operation is pending, and may be nil.
-	prepare func(unsent bool)
-	job     rawJob
-	task    grains.Task[taskRequest, ending]
-	retries Retries       // with defaults
-	delay   time.Duration // of a timer or a timeout
+// wish is what the function asks of an operation, as far as the operation's record must agree.
+type wish struct {
+	as   string // the type
+	kind grains.Name
+	key  string
+	hash uint64
 
 	interruptible, anyRequest bool
 }
 
-// begin returns the operation with the given name. It is new, unless the run has a record of it.
-func (w *Run) begin(name string, o *order) *operation {
+// order has all else that is needed to start an operation.
+type order struct {
+	job     rawJob
+	task    grains.Task[taskRequest, ending]
+	retries Retries
+	delay   time.Duration // of a timer or a timeout
+}
+
+// begin returns the operation with the given name. It is new, unless the run has a record of it. If the operation
+// has yet to be started, begin calls prepare, which fills in the order or blocks the run.
+func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	path := w.path(name)
 	b, x := w.branch, w.branch.of
 	x.claim(path)
 	x.count()
 	r, recorded := x.reach(path)
 	switch {
-	case recorded && r.Type != o.Type:
-		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, o.Type)
+	case recorded && r.Type != want.as:
+		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.as)
 	case !recorded || r.Unsent:
-		o.Start, o.Began = r.Start, r.Began
-		r = o.record
-		r.Unsent = true
-	case !o.anyRequest && (r.Hash != o.Hash || (r.Key != o.Key && r.Key != "")):
+		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Start: r.Start, Began: r.Began, Unsent: true}
+	case !want.anyRequest && (r.Hash != want.hash || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
-	op := &operation{record: r, path: path, interruptible: o.interruptible}
+	op := &operation{record: r, path: path, interruptible: want.interruptible}
 	if op.End != 0 {
 		return op
 	}
-	if o.prepare != nil {
-		o.prepare(op.Unsent)
+	if !recorded && x.results > maxResultBytes && !b.canceled && !isUndo(path) {
+		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
 	if op.Unsent {
-		op.order = o
+		op.order = new(order)
+		prepare(op.order)
 		x.unsent = append(x.unsent, op)
-		x.weight += len(o.job.Request)
+		x.weight += len(op.order.job.Request)
 	}
 	b.adopt(op)
 	if f := op.checkOrder(); f != nil {
@@ -158,11 +162,11 @@ func hashOf[Q any](w *Run, name string, in Q) uint64 {
 	return hash
 }
 
-// encode returns the JSON of a value, or blocks the run.
-func encode[V any](w *Run, what string, value V) json.RawMessage {
+// encode returns the JSON of a value for an operation or a run, or blocks the run.
+func encode[V any](w *Run, name string, value V) json.RawMessage {
 	encoded, err := grains.Marshal(value)
 	if err != nil {
-		w.enter().of.block("cannot encode %s: %v", what, err)
+		w.enter().of.block("cannot encode a value for %s: %v", name, err)
 	}
 	return encoded
 }
@@ -170,14 +174,11 @@ func encode[V any](w *Run, what string, value V) json.RawMessage {
 // delegate gives work to another grain, which is a queue or a child run.
 func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q]) Future[A] {
 	name := string(kind)
-	o := &order{record: record{Type: as, Kind: kind, Key: key, Hash: hashOf(w, name, j.Request)}}
-	o.prepare = func(unsent bool) {
-		if unsent {
-			o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Reply: doneMethod}
-			encode(w, "the job for "+name, o.job)
-			o.job.Request = encode(w, "the request of "+name, j.Request)
-		}
-	}
+	op := w.begin(name, wish{as: as, kind: kind, key: key, hash: hashOf(w, name, j.Request)}, func(o *order) {
+		o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Reply: doneMethod}
+		encode(w, name, o.job)
+		o.job.Request = encode(w, name, j.Request)
+	})
 	// The node's check of types does not know these results, so they are decoded like the replies of calls.
-	return Future[A]{op: w.begin(name, o), decode: declare[none, A](kind, doneMethod).DecodeReply}
+	return Future[A]{op: op, decode: declare[none, A](kind, doneMethod).DecodeReply}
 }

@@ -67,7 +67,7 @@ func (w *Run) Sleep(name string, d time.Duration) error {
 
 // Timer returns a future that ends after d. A timer that has been set keeps its time if d changes.
 func (w *Run) Timer(name string, d time.Duration) Future[struct{}] {
-	return Future[none]{op: w.begin(name, &order{record: record{Type: typeSleep}, delay: d})}
+	return Future[none]{op: w.begin(name, wish{as: typeSleep}, func(o *order) { o.delay = d })}
 }
 
 // Undo registers a function that runs if the workflow's function returns an error. The undo functions run

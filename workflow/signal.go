@@ -29,13 +29,11 @@ func NewSignal[V any](kind grains.Name, name string) Signal[V] {
 // Waiting for one signal twice at the same time blocks the run.
 func (s Signal[V]) Go(w *Run, timeout time.Duration) Future[V] {
 	x := w.branch.of
-	o := &order{record: record{Type: typeSignal, Kind: grains.Name(s.name)}, delay: timeout}
-	o.prepare = func(bool) {
-		if x.engine.signals[s.name] != s.kind {
-			x.block("the signal %s/%s is not bound with OnSignal", s.kind, s.name)
-		}
+	op := w.begin(s.name, wish{as: typeSignal, kind: grains.Name(s.name)}, func(o *order) { o.delay = timeout })
+	if op.End == 0 && x.engine.signals[s.name] != s.kind {
+		x.block("the signal %s/%s is not bound with OnSignal", s.kind, s.name)
 	}
-	return Future[V]{op: w.begin(s.name, o)}
+	return Future[V]{op: op}
 }
 
 // Wait is Go followed by Wait.

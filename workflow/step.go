@@ -38,24 +38,19 @@ func (s Step[Q, A]) AnyRequest() Step[Q, A] {
 // Go starts the step.
 func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	x := w.branch.of
-	o := &order{interruptible: s.interruptible, anyRequest: s.anyRequest}
-	o.record = record{Type: typeStep, Hash: hashOf(w, s.name, in)}
-	o.prepare = func(unsent bool) {
-		bound := x.engine.steps[s.name]
-		if bound.declared != reflect.TypeFor[Step[Q, A]]() {
-			x.block("the step %s is not bound with OnStep, or is bound with other types", s.name)
-		}
-		if !unsent {
-			return
-		}
-		retries, err := s.retries.withDefaults()
-		if err != nil {
+	bound := x.engine.steps[s.name]
+	want := wish{as: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
+	op := w.begin(s.name, want, func(o *order) {
+		if _, err := s.retries.withDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
-		o.task, o.retries = bound.task, retries
-		o.job.Request = encode(w, "the request of "+s.name, in)
+		o.task, o.retries = bound.task, s.retries
+		o.job.Request = encode(w, s.name, in)
+	})
+	if op.End == 0 && bound.declared != reflect.TypeFor[Step[Q, A]]() {
+		x.block("the step %s is not bound with OnStep, or is bound with other types", s.name)
 	}
-	return Future[A]{op: w.begin(s.name, o)}
+	return Future[A]{op: op}
 }
 
 // Do is Go followed by Wait.

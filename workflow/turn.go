@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"maps"
+	"math"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -157,8 +158,8 @@ func (r *turn) replay() *execution {
 		before = maps.Clone(records)
 	}
 	x := r.newExecution(r.t.Key(), r.Cancel != nil, records)
-	if !inWorld && len(records)*operationWeight+x.weight >= r.cachedFrom {
-		x.mode = parking
+	if !inWorld && len(records)*operationWeight+x.results >= r.cachedFrom {
+		x.mode, x.inFlight = parking, make(map[string]*operation)
 	}
 	x.evaluate(r.now(), r.Seq)
 	if strict && x.forked {
@@ -181,7 +182,7 @@ func (r *turn) block(x *execution) {
 	}
 	r.enter(Blocked)
 	r.Problem, r.UndoFailed = problem, x.undoFailed
-	r.Need = len(x.inFlight) // a replay for each result would most likely be wasted
+	r.Need = math.MaxInt32 // results do not help, so only the reminder evaluates the run
 	r.wakeAfter(blockedDelay)
 }
 

@@ -34,6 +34,7 @@ var (
 	textMarshaler   = reflect.TypeFor[encoding.TextMarshaler]()
 	textUnmarshaler = reflect.TypeFor[encoding.TextUnmarshaler]()
 	numberType      = reflect.TypeFor[json.Number]()
+	rawType         = reflect.TypeFor[json.RawMessage]()
 )
 
 func encodesItself(t reflect.Type) bool {
@@ -148,6 +149,10 @@ func (n *node) unmarshal(b []byte, p unsafe.Pointer) (err error) {
 	if n.mode == inMessage {
 		return n.decodeOpaqueMessage(b, p, proto.UnmarshalOptions{AllowPartial: true})
 	}
+	if n.typ == rawType && n.mode&quoted == 0 && json.Valid(b) {
+		*(*json.RawMessage)(p) = bytes.Clone(bytes.TrimSpace(b))
+		return nil
+	}
 	defer n.recoverFrom("read back", &err)
 	r, err := newReader(b, false)
 	if err != nil {
@@ -188,6 +193,9 @@ func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
 		back := reflect.New(n.typ).UnsafePointer()
 		n.marshaler.embedded.Allocate(back)
 		return n.decodeOpaqueMessage(encoded, back, proto.UnmarshalOptions{RecursionLimit: max(1, maxDepth-e.depth)})
+	}
+	if n.typ == rawType { // it is its own encoding, which marshal has validated
+		return nil
 	}
 	back, err := n.readBack(encoded, p)
 	if err != nil {

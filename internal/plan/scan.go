@@ -71,17 +71,28 @@ func splitObject(b []byte) (all []pair) {
 		return nil
 	}
 	for i := skipSpace(b, 1); i < len(b) && b[i] == '"'; {
+		if all == nil {
+			all = make([]pair, 0, 4)
+		}
 		end := stringEnd(b, i)
 		m := pair{quoted: b[i:end]}
-		if bytes.IndexByte(m.quoted, '\\') < 0 || json.Unmarshal(m.quoted, &m.name) != nil {
-			m.name = string(bytes.Trim(m.quoted, `"`))
-		}
+		m.name = unquoteName(m.quoted)
 		start := skipSpace(b, min(skipSpace(b, end)+1, len(b)))
 		end, _ = valueEnd(b, start)
 		m.value = b[start:end]
 		all, i = append(all, m), skipSpace(b, skipSpace(b, end)+1)
 	}
 	return all
+}
+
+func unquoteName(quoted []byte) string {
+	if bytes.IndexByte(quoted, '\\') >= 0 {
+		var name string
+		if json.Unmarshal(quoted, &name) == nil {
+			return name
+		}
+	}
+	return string(bytes.Trim(quoted, `"`))
 }
 
 // splitArray returns the elements of an array, or nil if b is not an array.

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"encoding/json"
 	"reflect"
 	"slices"
 	"strconv"
@@ -36,7 +35,7 @@ func (s *shaper) add(path string, n *node) {
 		return
 	}
 	switch {
-	case !s.detailed || n.kind != kindMarshaler || n.typ == numberType || n.typ == reflect.TypeFor[json.RawMessage]():
+	case !s.detailed || n.kind != kindMarshaler || n.typ == numberType || n.typ == rawType:
 		s.addParts(path, n)
 	case n.marshaler.regular != nil: // it must be able to read what is written without its methods
 		s.addParts(path, n.marshaler.regular)
