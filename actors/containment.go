@@ -36,6 +36,9 @@ type Overload = overload.Report
 // ParkedText begins the error of a message that has crashed nodes.
 const ParkedText = crashes.ParkedText
 
+// RaiseFailure returns an error while shards that this node has acquired cannot get new epochs.
+func (r *Runtime) RaiseFailure() error { return r.epochRaiser.Failure() }
+
 // Containment reports on this node and on the shards that it serves.
 func (r *Runtime) Containment() Containment {
 	c := Containment{Hangs: r.hangs.Reports(), CrashingCalls: r.crashes.Convicted(), CrashLoop: r.crashes.Loop(), Overload: r.overload.Report()}

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
@@ -33,6 +34,8 @@ type Environment struct {
 	Now func() time.Time
 	// TimeOfDay is the machine's clock, which may be wrong. Grains follow it unless Now is set.
 	TimeOfDay func() time.Time
+	// Usage returns the CPU time of the process, and the number of processors that it may use.
+	Usage func() (cpu time.Duration, processors float64)
 	// Seed, if not zero, determines the random pauses between requests to the authority.
 	Seed uint64
 	// Mail holds the limits for messages between grains.
@@ -72,6 +75,9 @@ func (e Environment) withDefaults() Environment {
 	}
 	if e.TimeOfDay == nil {
 		e.TimeOfDay = func() time.Time { return clock.TimeOfDay(time.Now()) }
+	}
+	if e.Usage == nil {
+		e.Usage = func() (time.Duration, float64) { return machine.CPUTime(), machine.Processors() }
 	}
 	if e.Features == "" {
 		e.Features = releaseFeatures()

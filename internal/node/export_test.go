@@ -10,6 +10,9 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
+// Ready returns what /readyz reports for a member.
+func (n *Node) Ready() error { return n.member.ready() }
+
 // OfRuntime returns the controller's adapters for a runtime whose store is shared.
 func OfRuntime(r *actors.Runtime) (controller.Store, controller.Shards) {
 	return epochs{runtime: r}, leased{r}

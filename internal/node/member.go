@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -49,10 +50,12 @@ type member struct {
 	replica   *replica.Replica // nil unless the store is replicated
 	// skew measures how far this node's clock is ahead of the store's. It is nil if the store has no clock.
 	skew func(context.Context) (time.Duration, error)
+	// speedometer runs once the node has joined.
+	speedometer health.Speedometer
 	// controller is nil until the listeners are open, because the controller announces the
 	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
-	watching   sync.WaitGroup // tracks the goroutines that watch Consul's certificates and the store's replacement
+	watching   sync.WaitGroup // tracks the goroutines that watch Consul's certificates, the store's replacement and the speed
 	unwatch    func()         // stops those goroutines; nil until they have started
 }
 
@@ -211,6 +214,7 @@ func (m *member) start(ctx context.Context) error {
 	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	m.watching.Go(func() { m.authority.Watch(watching) })
 	m.watching.Go(func() { m.closeIfReplaced(watching, ctl) })
+	m.watching.Go(func() { m.measureSpeed(watching) })
 	m.unwatch = cancel
 	return nil
 }

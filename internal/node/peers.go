@@ -82,6 +82,9 @@ func (b memberBackend) Highest(_ context.Context, in *quernv1.PeerServiceHighest
 
 // Describe implements server.Peer.
 func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
+	if in.GetOnlySpeed() {
+		return &quernv1.PeerServiceDescribeResponse{Speed: b.member.speedometer.Speed()}, nil
+	}
 	self := &quernv1.ClusterNode{Node: b.member.node.cfg.Node}
 	b.member.node.describeSelf(self)
 	self.Shards = uint32(len(b.member.node.servedShards()))

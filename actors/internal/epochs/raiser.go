@@ -2,6 +2,7 @@ package epochs
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -41,6 +42,8 @@ type Raiser struct {
 	queue []Request // at most one for each activation
 	since time.Time // when the oldest request was queued; zero if there is none
 	err   error     // the error of the last try
+	// failing is when the first of the tries that have failed in a row ended.
+	failing time.Time
 }
 
 // NewRaiser returns a Raiser. Requests wait until Run is called.
@@ -116,6 +119,9 @@ func (r *Raiser) raise(ctx context.Context, requests []Request) (again []Request
 func (r *Raiser) tried(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.err == nil {
+		r.failing = time.Now()
+	}
 	r.err = err
 	if err != nil {
 		return
@@ -124,6 +130,16 @@ func (r *Raiser) tried(err error) {
 	if len(r.queue) > 0 {
 		r.since = time.Now()
 	}
+}
+
+// Failure returns an error if all tries have failed for 5 seconds.
+func (r *Raiser) Failure() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err == nil || time.Since(r.failing) < patience {
+		return nil
+	}
+	return fmt.Errorf("the node cannot raise epochs in the store: %w", r.err)
 }
 
 // Overdue returns STORE_UNAVAILABLE, for the calls that wait for an epoch, each time that the store has not

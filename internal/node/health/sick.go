@@ -39,6 +39,8 @@ func (f *Facts) findSickness(found *findings) {
 	switch {
 	case errors.Is(v.Sick, replicated.ErrSlowDisk):
 		remedy = "Repair or replace the disk that holds the node's data directory, or stop the other programs that use it."
+	case errors.Is(v.Sick, ErrSlowNode):
+		remedy = "Check the node's network and its CPU quota, and stop the other programs that use its processors."
 	case errors.Is(v.Sick, cluster.ErrDenied):
 		remedy = "Give the node's Consul token the permission that the error names."
 	}

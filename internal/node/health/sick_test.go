@@ -25,6 +25,7 @@ func TestSickness(t *testing.T) {
 	}{
 		"well":      {want: `^$`, takes: true},
 		"slow disk": {view: controller.View{Sick: replicated.ErrSlowDisk, Aside: true}, want: `^QuernNodeSick: the node has left.*slower.*replace the disk.*\n$`},
+		"slow node": {view: controller.View{Sick: ErrSlowNode, Aside: true}, want: `^QuernNodeSick: the node has left.*slower.*CPU quota.*\n$`},
 		"denied":    {view: controller.View{Sick: cluster.ErrDenied}, want: `^QuernNodeSick: the node is sick.*Consul token.*\n$`},
 		"cut off":   {view: controller.View{Sick: lost, Aside: true}, away: true, want: `^QuernNodeSick: .*no route.*\nQuernStoreAway: .*\n$`},
 		"outage":    {view: controller.View{Sick: lost}, away: true, want: `^QuernStoreAway: .*\n$`},

@@ -3,11 +3,14 @@
 package cluster
 
 import (
+	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -182,6 +185,32 @@ func (w *testCluster) goesAside(node int, says string, repair func()) {
 	w.away = 0
 	w.settle()
 	w.judge()
+}
+
+// TestStarvedNode checks that a node that runs only a tenth of the time leaves its shards to the other nodes.
+func TestStarvedNode(t *testing.T) {
+	w := newFaultyCluster(t)
+	node := w.inRole(true)
+	w.load.begin()
+	hold(t, 15*time.Second) // the nodes measure their speeds
+	ctx, cancel := context.WithCancel(t.Context())
+	var starving sync.WaitGroup
+	repair := func() {
+		cancel()
+		starving.Wait()
+	}
+	defer repair()
+	starving.Go(func() {
+		for p := w.cluster.Node(node); ctx.Err() == nil; {
+			stopped := p.Signal(syscall.SIGSTOP)
+			hold(t, 270*time.Millisecond)
+			if err := errors.Join(stopped, p.Signal(syscall.SIGCONT)); err != nil {
+				t.Error(err)
+			}
+			hold(t, 30*time.Millisecond)
+		}
+	})
+	w.goesAside(node, `has left its shards.*much slower than its peers.*CPU quota`, repair)
 }
 
 // TestWrongClockStrandsNoShard checks that a node whose clock is 10 s off leaves its shards to the other

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -206,6 +207,10 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	case ctx.Err() != nil:
 	case w.refuses.Load() && errors.Is(err, node.ErrConfig):
 		w.take(refusedStart)
+	case !p.upgraded.Load() && strings.Contains(err.Error(), "until they are gone"):
+		p.log.Warn("messages wait for the newer program, so it starts instead", "err", err)
+		p.upgraded.Store(true)
+		go p.restart()
 	case p.files.hasFailed():
 		p.log.Warn("the start failed on a faulty disk", "err", err)
 		go p.restart()
@@ -225,6 +230,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
 		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
+		Usage:     func() (time.Duration, float64) { return 0, 1 },
 		Replica: func(o *replicated.Options) {
 			o.Limits = w.replica
 			o.LostAfter = w.lostAfter

@@ -39,8 +39,8 @@ type plan struct {
 	faultyRelease bool
 	// wrongClocks is true if the first phase has faults of the time of day.
 	wrongClocks bool
-	// slowsDisk is true if one disk becomes slow after the other faults; see world.checkSlowDisk.
-	slowsDisk bool
+	// slowsNode is true if one node becomes slow after the other faults; see world.checkSlowNode.
+	slowsNode bool
 	// onLeader is true if nearly all processes want the shards on the Raft leader.
 	onLeader bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
@@ -157,7 +157,7 @@ func drawPlan(seed uint64) plan {
 	}
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
-	p.slowsDisk = seed%4 == 2 && !laned
+	p.slowsNode = seed%4 == 2 && !laned
 	p.onLeader = seed%11 >= 9 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {

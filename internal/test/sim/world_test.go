@@ -156,7 +156,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		l.stop() &&
 		w.endTargetOutage() &&
 		w.checkSlowServer(l) &&
-		w.checkSlowDisk(l) &&
+		w.checkSlowNode(l) &&
 		w.checkTakeover() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&

@@ -1,0 +1,50 @@
+package node_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+// TestCannotReloadShards checks that a node steps aside if it cannot raise the epochs of shards that it has
+// acquired already, and that it returns once it can.
+func TestCannotReloadShards(t *testing.T) {
+	t.Parallel()
+	inMembers(t, databaseURL, func(w *members) {
+		db := newDatabase()
+		w.shared = db
+		well := w.openInOrder(1)[0]
+		link := faultstore.Wrap(db.Store)
+		link.KeepOpen()
+		w.shared = &database{Witness: faultstore.Witness{Store: link}}
+		sick := w.openInOrder(2)[0]
+		w.wantCount(well, 1)
+
+		link.OnRaise(func(faultstore.Raise) ([]storage.Raised, error) { return nil, faultstore.ErrInjected })
+		link.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Unclear, false })
+		for i := range 16 {
+			ctx, cancel := context.WithTimeout(w.Context(), 100*time.Millisecond)
+			_, _ = handles.NewCounter(well, fmt.Sprint("other", i)).Add(ctx, 1) // makes the shards reload
+			cancel()
+		}
+		w.pass(30 * time.Second)
+		w.wantCount(well, 2)
+		if err := sick.Ready(); err == nil || !strings.Contains(err.Error(), "cannot raise epochs") {
+			w.Errorf("the node's readiness is %v, want the reason why it has stepped aside", err)
+		}
+
+		link.OnRaise(nil)
+		link.OnCommit(nil)
+		w.pass(10 * time.Second)
+		if err := sick.Ready(); err != nil {
+			w.Errorf("the node has not returned: %v", err)
+		}
+		w.wantCount(sick, 3)
+	})
+}
