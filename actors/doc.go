@@ -48,7 +48,7 @@
 //	processors.go     calls and messages of costly kinds that wait for a processor; see internal/overload
 //	mail*.go          messages between grains: inboxes (not mailbox.go); internal/outbox has the outbox
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
-//	waits*.go         parked calls and slow handlers
+//	waits*.go         parked calls, which wait for a lock or for a change, and slow handlers
 //	transactions*.go  calls on several grains, and imports; internal/decisions has the outcomes
 //	holds*.go         grains that the transactions of other shards have reserved; internal/lines has their waiters
 //	sessions*.go      the results of numbered operations

@@ -219,13 +219,8 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 		e.useEntries(nil)
 		s.collections.apply(g, tx)
 	}
-	if g.is(mayHaveLocals | awaited) {
-		if g.is(mayHaveLocals) {
-			s.locals.touch(g)
-		}
-		if g.is(dirty) {
-			s.waits.changed(g)
-		}
+	if g.is(mayHaveLocals) {
+		s.locals.touch(g)
 	}
 	if len(e.turn.Sent) > 0 {
 		behind = s.mail.send(g, e.turn)

@@ -51,8 +51,7 @@ const featureJoints = "joint-commits"
 // rejects nodes that lack it.
 func Features() []string {
 	return []string{
-		featureRequesters,
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions, featureJoints,
+		featurePurges, featureTransactions, featureJoints, featureRequesters,
 	}
 }

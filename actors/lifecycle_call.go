@@ -50,6 +50,9 @@ func (c *call) complete(err error) {
 		if c.parked() {
 			c.leaveGroup()
 		}
+		if c.parking.woken {
+			c.passOn()
+		}
 		if c.slow != nil {
 			c.slow.shard.waits.leaveSlow(c.slow)
 		}

@@ -21,6 +21,7 @@ func (s *shard) grainChanged(g *grain) {
 	}
 	if g.is(watched | awaited) { // parked calls may depend on the grain's timer, so its commit must not be postponed
 		s.needsFlush = true
+		s.waits.changed(g)
 	}
 }
 

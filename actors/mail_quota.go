@@ -106,6 +106,9 @@ func (ml *mail) useFeatures(one *kind.Message) (err error) {
 	if err == nil && kind.HasVersion(one.Request) && !fanout.IsMethod(one.Method) {
 		err = use(featureVersions)
 	}
+	if err == nil && one.Info != nil {
+		err = use(featureRequesters)
+	}
 	return err
 }
 

@@ -150,7 +150,7 @@ func (m *turnMeter) suspend() {
 }
 
 // continues reports whether a turn's error means that the handler has no outcome yet. It then
-// continues as a slow handler, or runs again once its data is loaded or the cluster is ready.
+// continues as a slow handler, or runs again once its data is loaded, the cluster is ready or its wait ends.
 func continues(err error) bool {
 	if err == errInboxUnread || err == kind.ErrDeferred { //nolint:errorlint // they are returned bare
 		return true
@@ -159,7 +159,8 @@ func continues(err error) bool {
 		return e.Reason == failure.Moving
 	}
 	_, slow := err.(kind.Slow)
-	return slow
+	_, waits := err.(*Parked)
+	return slow || waits
 }
 
 // outcomeOf classifies the error of a run. An invalid request counts as refused, because the fault

@@ -46,7 +46,9 @@ func (s *shard) turn(g *grain, c *call) {
 		if c.finished {
 			s.waits.leaveSlow(c.slow)
 		}
-		s.waits.ended(g, c, last && err != nil)
+		if last && err != nil {
+			s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
+		}
 		changed, err = s.keepResult(g, c, changed, err)
 		if c.client != nil {
 			flags = c.client.flags

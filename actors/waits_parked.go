@@ -49,7 +49,7 @@ type parking struct {
 	seq                uint64
 	since              int64  // when the call was first parked, by the shard's clock
 	line               string // the name of the group
-	woken              bool
+	woken              bool   // the call has been woken since it was last parked
 	deadline, patience deadlines.Entry[*call]
 }
 
@@ -278,16 +278,6 @@ func (wt *waits) abandonWait(c *call) {
 	if last := c.leaveGroup(); last && p.activation == wt.shard.activation && p.grain.flags&(dropped|loading) == 0 {
 		wt.cancel(p.grain, c)
 	}
-	c.passOn()
-}
-
-// ended follows the last run of a call's handler. If the call has failed, and no other call waits under the same
-// name, its entry must be removed from the state.
-func (wt *waits) ended(g *grain, c *call, removes bool) {
-	if removes {
-		wt.cancel(g, c)
-	}
-	c.passOn()
 }
 
 // cancel runs the turn that removes whatever a call has added to the state.

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -13,10 +15,13 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/schema"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -194,6 +199,19 @@ func TestAGrainActsForAnEarlierRequester(t *testing.T) {
 	wantFailure(t, err, failure.HandlerFailed, "invalid metadata name")
 }
 
+func TestARequesterNeedsItsFeature(t *testing.T) {
+	t.Parallel()
+	use := func(name string) error {
+		if name == "requesters" {
+			return lacksFeature(name)
+		}
+		return nil
+	}
+	r := newRigWith(t, actors.Config{Store: newStore(), UseFeature: use}, couriers())
+	_, err := sendCourier.Call(t.Context(), r, "c", "greetings")
+	wantFailure(t, err, failure.StateTooNew, "requesters")
+}
+
 func TestAnyRefusalReturnsToItsSender(t *testing.T) {
 	t.Parallel()
 	w := grainstest.Strict(t, append(dealers(), couriers())...)
@@ -301,4 +319,10 @@ func TestRequestsAcceptDurationsAsText(t *testing.T) {
 	wantFailure(t, err, failure.InvalidField, `First of type time.Duration: expected duration but got "30"`)
 	_, err = r.raw("Clock", "Echo", "c", "", quernv1.Encoding_ENCODING_JSON, `{"Count":"30s"}`)
 	wantFailure(t, err, failure.InvalidField, "cannot unmarshal string")
+
+	of := plan.Of(reflect.TypeFor[time.Duration]())
+	request, reply := of.Schema(new(schema.Set), schema.Request), of.Schema(new(schema.Set), schema.Reply)
+	if len(request.AnyOf) != 2 || !regexp.MustCompile(request.AnyOf[1].Pattern).MatchString("1d1.5h") || reply.AnyOf != nil {
+		t.Errorf("the schemas are %+v for a request and %+v for a reply", request, reply)
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/storage"
 )
 
 const soldOut = failure.Refusal("SOLD_OUT")
@@ -33,6 +34,7 @@ var (
 	openBakery = grains.Write[int, int]("Bakery", "Open")
 	// awaitOpening changes nothing. Its request is the error with which it ends, if any.
 	awaitOpening = grains.Write[string, int]("Bakery", "Await").Waits()
+	razeBakery   = grains.Write[int, int]("Bakery", "Raze")
 	countTakes   = grains.Read[int, int]("Bakery", "Takes")
 )
 
@@ -72,6 +74,10 @@ func bakeries(runs *atomic.Int32) *grains.Kind {
 				return 0, errors.New(problem)
 			}
 			return 1, nil
+		}),
+		grains.OnWrite(razeBakery, func(_ *bakery, t *grains.Turn, _ int) (int, error) {
+			t.Purge()
+			return 0, nil
 		}),
 		grains.OnRead(countTakes, func(b *bakery, _ *grains.View, _ int) (int, error) { return b.Takes, nil }),
 	).Keeps(loaves)
@@ -241,6 +247,54 @@ func TestMessagesAndTransactionsWakeButDoNotWait(t *testing.T) {
 		w.Advance(time.Minute)
 		wantCustomers(t, all[2:], "SOLD_OUT")
 	})
+}
+
+func TestAWaitingCallDelaysNeitherAPurgeNorAStop(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, durableStore(), bakeries(new(atomic.Int32)))
+		all := []*customer{queueUp(t, r, takeLoaf.IdempotencyKey("a"), time.Hour), queueUp(t, r, takeLoaf.IdempotencyKey("b"), time.Hour)}
+		if _, err := razeBakery.Call(t.Context(), r, "b", 0); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := bakeLoaf.IdempotencyKey("c").Call(t.Context(), r, "b", 7); err != nil {
+			t.Fatal(err)
+		}
+		wantCustomers(t, all, "7", "waits")
+		r.stop()
+		wantCustomers(t, all[1:], "STOPPING")
+	})
+}
+
+// The call that has seen the lost change learns of the failure. The others wait on, or may be repeated.
+func TestWaitingCallsSurviveALostCommit(t *testing.T) {
+	t.Parallel()
+	for _, status := range []storage.Status{storage.Refused, storage.Unclear} {
+		synctest.Test(t, func(t *testing.T) {
+			var fails atomic.Bool
+			r := newRig(t, ruledStore(func() storage.Status {
+				if fails.Swap(false) {
+					return status
+				}
+				return storage.Done
+			}), bakeries(new(atomic.Int32)))
+			all := []*customer{queueUp(t, r, takeLoaf, time.Minute), queueUp(t, r, takeLoaf, time.Minute), queueUp(t, r, takeLoaf, time.Minute)}
+			fails.Store(true)
+			if _, err := bakeLoaf.Call(t.Context(), r, "b", 7); err == nil {
+				t.Fatal("the commit has succeeded")
+			}
+			time.Sleep(2 * time.Minute)
+			for i, c := range all {
+				<-c.done
+				if c.got == "7" {
+					t.Errorf("call %d has got a loaf that was never stored", i)
+				}
+			}
+			late := queueUp(t, r, takeLoaf, time.Minute)
+			bake(t, r, 8)
+			wantCustomers(t, []*customer{late}, "8")
+		})
+	}
 }
 
 func TestOnlyDeclaredMethodsWait(t *testing.T) {

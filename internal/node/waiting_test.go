@@ -124,5 +124,35 @@ func TestCallsWaitOnEveryPath(t *testing.T) {
 				w.Errorf("%s: got %q", key, got)
 			}
 		}
+		if m := methodsOf(w.T, all[0].Node)["Booth/Take call"]; m.GetFailed() != 0 || m.GetRuns() != uint64(2*len(outcomes)) {
+			w.Errorf("waits count as runs or failures: %v", m)
+		}
+	})
+}
+
+func TestWaitingCallsFollowTheirShard(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreMemory, func(w *members) {
+		w.kinds = []*grains.Kind{booths()}
+		features := cluster.NewFeatures(actors.Features()...)
+		all := w.openAll(features, features)
+		const keys = 8
+		ended := make(chan string, keys)
+		for i := range keys {
+			go func() { ended <- takeInBatch(all[0], takeTicket)(w.Context(), fmt.Sprint(i)) }()
+		}
+		w.pass(time.Second)
+		if err := all[1].Close(w.Context()); err != nil {
+			w.Fatal(err)
+		}
+		w.pass(time.Second)
+		for i := range keys {
+			if _, err := printTicket.Call(w.Context(), all[0], fmt.Sprint(i), 7); err != nil {
+				w.Fatal(err)
+			}
+			if got := <-ended; got != "7" {
+				w.Errorf("got %s", got)
+			}
+		}
 	})
 }
