@@ -74,9 +74,10 @@ func BenchmarkQueueBacklog(b *testing.B) {
 		}
 		return err
 	}
-	spread(b, jobs/4, perform)
+	spread(b, jobs/2, perform)
 	empty := spread(b, jobs, perform)
 	filling := spread(b, *queueBacklog, add)
+	spread(b, jobs, perform) // the store is still compacting the backlog
 	runtime.GC()
 	var full time.Duration
 	for b.Loop() {

@@ -2,7 +2,6 @@ package workflow
 
 import (
 	"fmt"
-	"math"
 	"time"
 )
 
@@ -75,21 +74,14 @@ func (q *queueTurn) group(name string) groupState {
 	return g
 }
 
-// head returns the first job in a group's line.
-func (q *queueTurn) head(name string) (place jobPlace, id string, ok bool) {
-	place, id, ok = firstEntry(q.line.From(q.t, jobPlace{Group: name, Urgency: math.MinInt64}))
-	return place, id, ok && place.Group == name
-}
-
-// review stores a group, after a change of it, its line or its limit. A group that may start a job keeps
+// review stores a group, after a change of it or of its limit. A group that may start a job keeps
 // its place in the rotation, or joins at the end. An idle group is removed.
 func (q *queueTurn) review(name string, g groupState) {
 	limit := q.groupLimit(name)
-	head, _, hasJob := q.head(name)
 	g.Pace = g.Pace.clamp(q.now)
 
-	canStart := hasJob && !limit.isFull(g.Running)
-	idle := !hasJob && g.Running == 0
+	canStart := g.Head != "" && !limit.isFull(g.Running)
+	idle := g.Head == "" && g.Running == 0
 	var at int64
 	if canStart {
 		at = g.Pace.nextAt(limit)
@@ -102,11 +94,11 @@ func (q *queueTurn) review(name string, g groupState) {
 	q.setTimer(&g.Timer, at, queueTimer{Of: timerGroup, Name: name})
 
 	ready := canStart && at == 0
-	if !ready || g.Place.Urgency != head.Urgency {
+	if !ready || g.Place.Urgency != g.Rank.Urgency {
 		q.leaveRotation(&g)
 	}
 	if ready && g.Place.Seq == 0 {
-		g.Place = groupPlace{head.Urgency, q.nextSeq()}
+		g.Place = rank{g.Rank.Urgency, q.nextSeq()}
 		q.rotation.Put(q.t, g.Place, name)
 	}
 	if idle && at == 0 {
@@ -119,7 +111,7 @@ func (q *queueTurn) review(name string, g groupState) {
 func (q *queueTurn) leaveRotation(g *groupState) {
 	if g.Place.Seq != 0 {
 		q.rotation.Delete(q.t, g.Place)
-		g.Place = groupPlace{}
+		g.Place = rank{}
 	}
 }
 
@@ -165,8 +157,7 @@ func (q *queueTurn) next() *jobState {
 				continue
 			}
 		}
-		_, id, _ := q.head(name)
-		j, _ := jobIn(q.t, q.waiting, id)
+		j, _ := jobIn(q.t, q.waiting, q.group(name).Head)
 		return j
 	}
 	return nil

@@ -100,13 +100,14 @@ func (q *queueTurn) enqueue(j *jobState, at int64) {
 	q.waiting.Put(q.t, j.ID, *j)
 	q.line.Put(q.t, j.place(), j.ID)
 	q.countAge(j.Since, 1)
-	if g := q.group(j.Group); g.Place.Seq == 0 || j.place().Urgency < g.Place.Urgency {
+	if g := q.group(j.Group); g.Head == "" || j.place().Rank.before(g.Rank) {
+		g.Head, g.Rank = j.ID, j.place().Rank
 		q.review(j.Group, g)
 	}
 }
 
-// dequeue undoes enqueue, except that the caller must review the group.
-func (q *queueTurn) dequeue(j *jobState) {
+// dequeue undoes enqueue. It returns the job's group, which the caller must review.
+func (q *queueTurn) dequeue(j *jobState) groupState {
 	q.waiting.Delete(q.t, j.ID)
 	q.stopTimer(&j.Timer)
 	if j.Since != 0 {
@@ -114,13 +115,18 @@ func (q *queueTurn) dequeue(j *jobState) {
 		q.countAge(j.Since, -1)
 		j.Since = 0
 	}
+	g := q.group(j.Group)
+	if g.Head == j.ID {
+		g.Head, g.Rank = "", rank{}
+		if place, id, ok := firstEntry(q.line.From(q.t, j.place())); ok && place.Group == j.Group {
+			g.Head, g.Rank = id, place.Rank
+		}
+	}
+	return g
 }
 
 // remove takes a waiting job out of the queue without starting it.
-func (q *queueTurn) remove(j *jobState) {
-	q.dequeue(j)
-	q.review(j.Group, q.group(j.Group))
-}
+func (q *queueTurn) remove(j *jobState) { q.review(j.Group, q.dequeue(j)) }
 
 func (q *queueTurn) countAge(second int64, by int) {
 	n, _ := q.ages.Get(q.t, second)
@@ -137,11 +143,10 @@ func (j *jobState) newToken() string { return rand.Text() + " " + j.ID }
 
 // start begins an attempt of the job that next has returned. The caller puts the job among the running ones.
 func (q *queueTurn) start(j *jobState, token string) {
-	q.dequeue(j)
+	g := q.dequeue(j)
 	j.Attempt++
 	j.Token = token
 	q.s.Pace = q.s.Pace.started(q.totalLimit(), q.now)
-	g := q.group(j.Group)
 	g.Running++
 	g.Pace = g.Pace.started(q.groupLimit(j.Group), q.now)
 	q.leaveRotation(&g)

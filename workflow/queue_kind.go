@@ -79,7 +79,9 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		queueCommand(k, q.SetLimit, (*queueTurn).setLimit),
 		grains.OnRead(q.Stats, func(s *queueState, _ *grains.View, _ none) (Stats, error) { return s.Stats, nil }),
 		grains.OnRead(q.Describe, k.describe),
-		grains.OnRead(q.Dead, func(_ *queueState, t *grains.View, after string) ([]DeadJob[Q], error) { return deadJobs[Q](k, t, after) }),
+		grains.OnRead(q.Dead, func(_ *queueState, t *grains.View, after string) ([]DeadJob[Q], error) {
+			return deadJobs[Q](k, t, after)
+		}),
 
 		grains.OnIndex(grains.NewIndex[queueState, queueListing](q.name, "workflow_queue"), (*queueState).listing),
 		grains.Stores[queueState, Q]("request"),

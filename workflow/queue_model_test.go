@@ -222,8 +222,8 @@ func (m *queueModel) checkLimit(group string) {
 		m.t.Fatalf("%d jobs of %q are running, limit %d", m.running(group), group, l.Running)
 	}
 	for i, at := range m.starts[group] {
-		later := time.Duration(len(m.starts[group]) - i)
-		if l.Starts != 0 && m.Now().Sub(at)+200*time.Millisecond < later*l.Per/time.Duration(l.Starts) {
+		later := len(m.starts[group]) - i
+		if l.Starts != 0 && m.Now().Sub(at)+200*time.Millisecond < time.Duration(later)*l.Per/time.Duration(l.Starts) {
 			m.t.Fatalf("%d jobs of %q have started in %v, limit %+v", later+1, group, m.Now().Sub(at), l)
 		}
 	}

@@ -70,6 +70,7 @@ func TestQueueChangesItsPerformer(t *testing.T) {
 
 		r.deploy(forWorkers(limits))
 		r.add("a1")
+		r.Advance(2 * time.Hour)
 		r.deploy(chores.Kind(limits, doChore))
 		r.Advance(time.Minute) // nobody calls the queue
 		r.counts(0, 0, 0)

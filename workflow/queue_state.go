@@ -31,7 +31,7 @@ type queueTables struct {
 	line                   grains.Table[jobPlace, string]   // the IDs of the waiting jobs that are due
 	ages                   grains.Table[int64, int]         // counts the jobs in line by jobState.Since
 	groups                 grains.Table[string, groupState] // those with a job that is due or running, or a recent start
-	rotation               grains.Table[groupPlace, string] // the groups that may start a job
+	rotation               grains.Table[rank, string]       // the groups that may start a job
 	overrides              grains.Table[string, Limit]
 	timers                 grains.Table[queueTimerKey, queueTimer]
 	failed                 grains.Table[string, queueTimerKey] // the ended jobs that their runs can retry
@@ -46,7 +46,7 @@ func newQueueTables(kind grains.Name) queueTables {
 		line:      grains.NewTable[jobPlace, string](kind, "line"),
 		ages:      grains.NewTable[int64, int](kind, "ages"),
 		groups:    grains.NewTable[string, groupState](kind, "groups"),
-		rotation:  grains.NewTable[groupPlace, string](kind, "rotation"),
+		rotation:  grains.NewTable[rank, string](kind, "rotation"),
 		overrides: grains.NewTable[string, Limit](kind, "overrides"),
 		timers:    grains.NewTable[queueTimerKey, queueTimer](kind, "timers"),
 		failed:    grains.NewTable[string, queueTimerKey](kind, "failed"),
@@ -86,23 +86,30 @@ type jobBody struct {
 
 // groupState is the state of a group.
 type groupState struct {
+	Head    string        `json:",omitempty"` // the ID of the first job in its line, because a search in a long table is slow
+	Rank    rank          `json:",omitzero"`  // of that job
 	Running int           `json:",omitempty"`
 	Pace    pace          `json:",omitempty"`
-	Place   groupPlace    `json:",omitzero"` // set while the group is in the rotation
+	Place   rank          `json:",omitzero"` // set while the group is in the rotation
 	Timer   queueTimerKey `json:",omitzero"` // set while only time has to pass for its next start, or for its removal
 }
 
-// These are the keys of tables. An Urgency is the complement of a priority, so that the highest comes first.
-type (
-	jobPlace struct {
-		Group        string
-		Urgency, Seq int64
-	}
-	groupPlace    struct{ Urgency, Seq int64 }
-	queueTimerKey struct{ At, Seq int64 }
-)
+// rank orders the jobs in a line, and the groups in the rotation. Urgency is the complement of a priority, so
+// that the highest comes first.
+type rank struct{ Urgency, Seq int64 }
 
-func (j *jobState) place() jobPlace { return jobPlace{j.Group, ^int64(j.Priority), j.Seq} }
+func (r rank) before(other rank) bool {
+	return r.Urgency < other.Urgency || (r.Urgency == other.Urgency && r.Seq < other.Seq)
+}
+
+type jobPlace struct {
+	Group string
+	Rank  rank
+}
+
+func (j *jobState) place() jobPlace { return jobPlace{j.Group, rank{^int64(j.Priority), j.Seq}} }
+
+type queueTimerKey struct{ At, Seq int64 }
 
 // queueTimer says what a timer ends.
 type queueTimer struct {

@@ -1,9 +1,12 @@
 package workflow_test
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -94,6 +97,32 @@ func TestQueueBacksOff(t *testing.T) {
 		if before != int64(n+1) || latest.Load() != before+1 {
 			t.Fatalf("attempt %d has not followed after %v", n+2, delay)
 		}
+	}
+}
+
+// A queue can pass on any JSON.
+func TestQueueTakesRawRequests(t *testing.T) {
+	t.Parallel()
+	raw := workflow.NewQueue[json.RawMessage, json.RawMessage]("Chores")
+	r := newQueueRig(t, raw.Kind(workflow.Limits{}, func(_ *workflow.Attempt, request json.RawMessage) (json.RawMessage, error) {
+		if len(request) > len("null") {
+			return nil, unwanted
+		}
+		return request, nil
+	}))
+	for _, body := range []string{`{}`, `{"Request": null}`, `{"Request": {"a": [1, "<"]}}`} {
+		request := httptest.NewRequest(http.MethodPost, "/Chores/Add?key=main", strings.NewReader(body))
+		request.Header.Set("Content-Type", "application/json")
+		response := httptest.NewRecorder()
+		r.Web(raw.Add.Allow(func(_, _ string, _ workflow.Job[json.RawMessage]) bool { return true })).ServeHTTP(response, request)
+		if response.Code != http.StatusOK {
+			t.Errorf("%s: %s", body, response.Body)
+		}
+	}
+	r.Settle()
+	r.counts(0, 0, 1)
+	if dead := queueRead(r, raw.Dead, ""); !strings.HasPrefix(string(dead[0].Request), `{"a":[1,`) {
+		t.Errorf("the dead job has the request %s", dead[0].Request)
 	}
 }
 

@@ -81,10 +81,11 @@ func (q *queueTurn) nextSeq() int64 {
 
 // setTimer replaces the timer that has the given key, and updates the key. The time 0 stands for no timer.
 func (q *queueTurn) setTimer(key *queueTimerKey, at int64, timer queueTimer) {
-	if key.At != at {
-		q.stopTimer(key)
+	if key.At == at {
+		return
 	}
-	if key.At != at {
+	q.stopTimer(key)
+	if at != 0 {
 		*key = queueTimerKey{at, q.nextSeq()}
 		q.timers.Put(q.t, *key, timer)
 		q.wakeAt(at)
