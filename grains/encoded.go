@@ -29,11 +29,12 @@ type EncodedCall struct {
 // INVALID_FIELD if the request cannot be encoded.
 func (m WriteMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
 	c := EncodedCall{Key: key, IdempotencyKey: m.once, Guard: m.guard}
-	err := c.set(m.to, place(m.to.request, in, nil))
+	err := m.to.encodeCall(&c, place(m.to.request, in, nil))
 	return c, err
 }
 
-func (c *EncodedCall) set(m *method, in unsafe.Pointer) error {
+// encodeCall sets the method and the request of a call.
+func (m *method) encodeCall(c *EncodedCall, in unsafe.Pointer) error {
 	if len(m.problems) > 0 {
 		return failure.New(failure.InvalidField, "%s cannot be called: %s", m, m.problems[0])
 	}

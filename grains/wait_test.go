@@ -153,6 +153,7 @@ func inBakeries(t *testing.T, test func(t *testing.T, to handles.Invoker, runs *
 func TestWaitingCallsAreServedInOrder(t *testing.T) {
 	t.Parallel()
 	inBakeries(t, func(t *testing.T, to handles.Invoker, _ *atomic.Int32) {
+		t.Helper()
 		var all []*customer
 		for range 4 {
 			all = append(all, queueUp(t, to, takeLoaf, time.Minute))
@@ -176,6 +177,7 @@ func TestWaitingCallsAreServedInOrder(t *testing.T) {
 func TestAChangeDoesNotWakeAllCalls(t *testing.T) {
 	t.Parallel()
 	inBakeries(t, func(t *testing.T, to handles.Invoker, runs *atomic.Int32) {
+		t.Helper()
 		for range 50 {
 			queueUp(t, to, takeLoaf, time.Hour)
 		}
@@ -195,6 +197,7 @@ func TestAChangeDoesNotWakeAllCalls(t *testing.T) {
 func TestACallThatEndsWakesTheNextOfItsLine(t *testing.T) {
 	t.Parallel()
 	inBakeries(t, func(t *testing.T, to handles.Invoker, _ *atomic.Int32) {
+		t.Helper()
 		all := []*customer{queueUp(t, to, takeLoaf, time.Hour)}
 		for _, problem := range []string{"", "fell", ""} {
 			all = append(all, queueUp(t, to, awaitOpening, problem))
@@ -207,6 +210,7 @@ func TestACallThatEndsWakesTheNextOfItsLine(t *testing.T) {
 func TestRetriesOfAWaitingCallShareOneResult(t *testing.T) {
 	t.Parallel()
 	inBakeries(t, func(t *testing.T, to handles.Invoker, _ *atomic.Int32) {
+		t.Helper()
 		keyed := takeLoaf.IdempotencyKey("k")
 		var all []*customer
 		for _, m := range []grains.WriteMethod[time.Duration, int]{keyed, keyed, keyed, takeLoaf} {

@@ -80,12 +80,12 @@ func durationSchema(d schema.Direction) *schema.Schema {
 }
 
 func scalarSchema(n *node) *schema.Schema {
-	switch {
-	case n.kind == kindBool:
+	switch n.kind {
+	case kindBool:
 		return schema.Boolean()
-	case n.kind == kindString:
+	case kindString:
 		return schema.String()
-	case n.kind == kindFloat:
+	case kindFloat:
 		return schema.Float(n.typ.Bits())
 	default:
 		return schema.Integer(n.typ.Bits(), n.kind == kindInt)
