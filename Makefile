@@ -174,7 +174,7 @@ redis: ## Find or fetch Redis, for the benchmarks
 	@scripts/redis.sh
 
 .PHONY: alternatives
-alternatives: ## Fetch workerd and Restate, for the benchmarks
+alternatives: ## Fetch workerd, Restate and DBOS, for the benchmarks
 	@scripts/alternatives.sh
 
 .PHONY: etcd

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# scripts/alternatives.sh provides workerd and Restate for the benchmarks, in .tools/alternatives. It
-# unpacks the npm packages that hold their binaries, and builds the bank that runs on Restate.
+# scripts/alternatives.sh provides workerd, Restate and DBOS for the benchmarks, in .tools/alternatives. It
+# unpacks the npm packages that hold their binaries, and builds the programs that run on Restate and DBOS.
 set -uo pipefail
 . "$(dirname "$0")/debian.sh"
 
@@ -21,4 +21,5 @@ fetch() {
 fetch workerd @cloudflare/workerd-linux-64@1.20261211.1
 fetch restate-server @restatedev/restate-server-linux-x64@1.8.1
 go build -C bench/peers/testdata/restate -o "$to/usr/bin/restatebank" || unavailable alternatives "cannot build the bank for Restate"
+go build -C bench/peers/testdata/dbos -o "$to/usr/bin/dbossteps" || unavailable alternatives "cannot build the workflow for DBOS"
 echo "alternatives: in .tools/alternatives"

@@ -146,7 +146,7 @@ bind-address = "%[3]s"
 advertised-address = "http://%[3]s/"
 `
 
-func startRestate(t *testing.T) (name string, b bank) {
+func startRestate(t *testing.T) (name string, b httpBank) {
 	t.Helper()
 	if !isolated(t) {
 		testservice.Lacking(t, "network namespace", "Restate asks the internet for updates, so it runs only if loopback is the only network")

@@ -34,6 +34,9 @@ func TestMain(m *testing.M) {
 	if len(os.Args) == 4 && os.Args[1] == bankArgument {
 		runBank(os.Args[2], os.Args[3])
 	}
+	if len(os.Args) == 4 && os.Args[1] == stepsArgument {
+		runSteps(os.Args[2], os.Args[3])
+	}
 	os.Exit(m.Run())
 }
 

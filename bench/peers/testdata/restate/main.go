@@ -1,5 +1,5 @@
-// Command restatebank is the bank of TestCompareBank on Restate. Its argument is the address to listen on. It
-// is a module of its own, so that Quern does not depend on Restate's SDK.
+// Command restatebank is the bank of TestCompareBank, and the workflow of TestCompareWorkflows, on Restate. Its
+// argument is the address to listen on. It is a module of its own, so that Quern does not depend on Restate's SDK.
 package main
 
 import (
@@ -52,8 +52,23 @@ func (Bank) Transfer(ctx restate.Context, t Transfer) (int64, error) {
 	return restate.Object[int64](ctx, "Account", t.To, "Add").Request(t.Cents)
 }
 
+// Steps is a service with one workflow.
+type Steps struct{}
+
+// Run adds 1 to a number in each of three steps.
+func (Steps) Run(ctx restate.Context, n int64) (int64, error) {
+	for range 3 {
+		next, err := restate.Run(ctx, func(restate.RunContext) (int64, error) { return n + 1, nil })
+		if err != nil {
+			return 0, err
+		}
+		n = next
+	}
+	return n, nil
+}
+
 func main() {
 	slog.SetLogLoggerLevel(slog.LevelWarn) // the SDK logs every call at the level Info
-	services := server.NewRestate().Bind(restate.Reflect(Account{})).Bind(restate.Reflect(Bank{}))
+	services := server.NewRestate().Bind(restate.Reflect(Account{})).Bind(restate.Reflect(Bank{})).Bind(restate.Reflect(Steps{}))
 	log.Fatal(services.Start(context.Background(), os.Args[1]))
 }
