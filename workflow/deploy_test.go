@@ -252,7 +252,7 @@ func TestCheckReadsPages(t *testing.T) {
 	t.Parallel()
 	upTo := func(first int) code {
 		return func(w *workflow.Run, _ int) (string, error) {
-			for i := first; i < 12; i++ {
+			for i := first; i < 10; i++ {
 				_, _ = note.Wait(w.Scope(fmt.Sprint("first", i)), 0)
 				_, _ = double.Do(w.Scope(fmt.Sprint("then", i)), i)
 			}
@@ -261,25 +261,27 @@ func TestCheckReadsPages(t *testing.T) {
 	}
 	w := begun(t, upTo(0))
 	large := strings.Repeat("x", 200<<10)
-	for range 6 {
+	for range 4 {
 		do(t, w, note.WriteMethod, "o", large)
 	}
 	w.Settle()
-	reads := 0
-	busy := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
-		if op.Method == handles.GrainRead {
-			reads++
-			do(t, w, note.WriteMethod, "o", "")
-			w.Settle()
-		}
-		return w.Invoke(ctx, op)
-	})
 	if found, err := workflow.Check(t.Context(), w, newBank().orders(upTo(1))); err != nil || !strings.Contains(found["o"], "first0") {
 		t.Errorf("with other code, Check returned %v, %v", found, err)
 	}
-	for _, while := range []string{"goes on", "begins again"} {
+	for _, notes := range []int{2, 4} { // the run goes on after the first page, and then it begins again
+		reads := 0
+		busy := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
+			if op.Method == handles.GrainRead {
+				reads++
+			}
+			for ; reads == 2 && notes > 0; notes-- {
+				do(t, w, note.WriteMethod, "o", "")
+				w.Settle()
+			}
+			return w.Invoke(ctx, op)
+		})
 		if found, err := workflow.Check(t.Context(), busy, newBank().orders(upTo(0))); err != nil || len(found) > 0 || reads < 3 {
-			t.Errorf("while the run %s, Check returned %v, %v after %d reads", while, found, err, reads)
+			t.Errorf("Check returned %v, %v after %d reads", found, err, reads)
 		}
 	}
 	if _, err := workflow.Check(t.Context(), w, accounts); !errors.Is(err, failure.InvalidField) {

@@ -49,8 +49,9 @@ func (n *realNode) importFile(content []byte, statesOnly bool) {
 	}
 }
 
-// notes returns a function that joins three notes.
+// notes joins three notes. It also waits for an approval, so that two signals can end waits in one transaction.
 func notes(w *workflow.Run, _ int) (text string, _ error) {
+	approval.Go(w, 0)
 	for i := range 3 {
 		more, err := note.Wait(w.Scope(i), 0)
 		if err != nil {
@@ -111,6 +112,7 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 			t.Helper()
 			do(t, n, setClosed, "{o}a", true)
 			txn := handles.NewTxn(n, "o")
+			approval.In(txn, "o", true)
 			note.In(txn, "o", "lost")
 			add.In(txn, "{o}a", 1)
 			if err := txn.Commit(t.Context()); !errors.Is(err, closed) {

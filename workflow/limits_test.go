@@ -122,11 +122,11 @@ func TestStepsWaitForRoom(t *testing.T) {
 // TestDecisionsSpanTurns starts and cancels more than one turn may write and send.
 func TestDecisionsSpanTurns(t *testing.T) {
 	t.Parallel()
-	count := tier.Size(1500, 9900)
+	count := tier.Size(4000, 9900)
 	onNode(t, func(t *testing.T, n *realNode) {
 		n.deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			for i := range count {
-				w.Scope(i).Timer(strings.Repeat("x", 800), time.Hour)
+				w.Scope(i).Timer(strings.Repeat("x", 890), time.Hour)
 			}
 			return "", w.Sleep("wait", time.Minute)
 		}))
