@@ -179,7 +179,11 @@ func heapInUse() int64 {
 
 // TestSleepingRuns is not parallel, because it measures the whole process.
 func TestSleepingRuns(t *testing.T) {
-	const budget, callers = 64 << 20, 200
+	const (
+		callers = 200
+		budget  = 64 << 20
+		buffers = 192 << 20 // of the store and of recent commits, which the budget does not cover
+	)
 	count := tier.Size(2000, 1_000_000)
 	kind := order.Kind(func(w *workflow.Run, _ int) (string, error) { return "", w.Sleep("month", 720*time.Hour) })
 	n := openDurable(t, budget, kind)
@@ -197,7 +201,7 @@ func TestSleepingRuns(t *testing.T) {
 	all.Wait()
 	goroutines, heap = runtime.NumGoroutine()-goroutines, heapInUse()-heap
 	t.Logf("%d sleeping runs take %d goroutines and %d MiB, with a budget of %d MiB", count, goroutines, heap>>20, budget>>20)
-	if goroutines > 2*callers || workflow.Cached(kind) > 0 || heap > budget {
+	if goroutines > 2*callers || workflow.Cached(kind) > 0 || heap > budget+buffers {
 		t.Error("that is too much")
 	}
 	if phase := do(t, n, order.Cancel, "0", ""); phase != workflow.Stopped {

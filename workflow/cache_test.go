@@ -114,7 +114,7 @@ func (v *variant) interpret(w *workflow.Run, prefix string, seed uint64, depth i
 // replayed for each event, and one is parked once it has a few records.
 func TestParkingEqualsReplay(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		variants := []*variant{{}, {}, {}}
 		n.deploy(variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10))
 		for seed := range seeds.Each(t, 25) {
@@ -194,7 +194,7 @@ func counted(calls *atomic.Int64, inBranch bool) *grains.Kind {
 func TestLongRunIsNotReplayed(t *testing.T) {
 	t.Parallel()
 	for _, inBranch := range []bool{false, true} {
-		onNode(t, func(t *testing.T, n *realNode) {
+		inBubble(t, func(t *testing.T, n *realNode) {
 			var calls atomic.Int64
 			kind := counted(&calls, inBranch)
 			n.deploy(kind)
@@ -223,7 +223,7 @@ func TestLongRunIsNotReplayed(t *testing.T) {
 
 func TestRareSignalsAreNotReplayed(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		const signals = 100
 		var calls atomic.Int64
 		n.deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {

@@ -64,7 +64,7 @@ func notes(w *workflow.Run, _ int) (text string, _ error) {
 
 func TestRunContinuesAfterAnImport(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		service := newOutage()
 		kinds := []*grains.Kind{accounts, ships(), newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			step, child, timer := flaky.Go(w, 1), ship.Go(w, "s", "box"), w.Timer("rest", time.Minute)
@@ -132,7 +132,7 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			onNode(t, func(t *testing.T, n *realNode) {
+			inBubble(t, func(t *testing.T, n *realNode) {
 				kinds := []*grains.Kind{newBank().orders(notes, workflow.CacheFrom(0)), accounts}
 				n.deploy(kinds...)
 				do(t, n, order.Start, "o", 0)
@@ -154,7 +154,7 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 
 func TestEditReplacesTheParkedFunction(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(newBank().orders(notes, workflow.CacheFrom(0)))
 		do(t, n, order.Start, "o", 0)
 		var was quernv1.GrainReply
@@ -174,7 +174,7 @@ func TestEditReplacesTheParkedFunction(t *testing.T) {
 
 func TestBlockedKeyDelaysARun(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return "", adding("a", 1)(w) }))
 		if _, err := n.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Account", Key: "a"}); err != nil {
 			t.Fatal(err)
@@ -193,7 +193,7 @@ func TestBlockedKeyDelaysARun(t *testing.T) {
 func TestEraseLeavesNothing(t *testing.T) {
 	t.Parallel()
 	echo := grains.Write[string, string]("Echo", "Say")
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(ships(),
 			grains.New("Echo", grains.OnWrite(echo, func(_ *int, _ *grains.Turn, text string) (string, error) { return text, nil })),
 			newBank().orders(func(w *workflow.Run, _ int) (string, error) {
@@ -237,7 +237,7 @@ func TestEraseLeavesNothing(t *testing.T) {
 
 func TestEraseNeedsAnAbortWithManyChildren(t *testing.T) {
 	t.Parallel()
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(ships(), order.Kind(func(w *workflow.Run, count int) (string, error) {
 			for i := range count {
 				ship.Go(w.Scope(i), string(rune('A'+i)), "box")

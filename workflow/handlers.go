@@ -27,7 +27,7 @@ func start[Q any](r *turn, in Q) (Phase, error) {
 }
 
 // begin starts the run for a parent or a queue. If a queue retries its job, so does the run if it can.
-func (r *turn) begin(j rawJob) (none, error) {
+func (r *turn) begin(j rawJob) (none, error) { //nolint:unparam // every handler has a reply
 	parent := senderOf(r.t, doneMethod, j.ID, j.Tag)
 	if !r.isParent(j.ID) {
 		return none{}, r.create(j.Request, 0, parent)
@@ -61,7 +61,7 @@ func (r *turn) create(request json.RawMessage, hash uint64, parent *address) err
 }
 
 // withdraw cancels the run for its parent.
-func (r *turn) withdraw(id string) (none, error) {
+func (r *turn) withdraw(id string) (none, error) { //nolint:unparam // every handler has a reply
 	if !r.isParent(id) {
 		return none{}, nil
 	}
@@ -70,7 +70,7 @@ func (r *turn) withdraw(id string) (none, error) {
 }
 
 // done receives the result of a job or a child, or the end of a timer.
-func (r *turn) done(d rawDone) (none, error) {
+func (r *turn) done(d rawDone) (none, error) { //nolint:unparam // every handler has a reply
 	op, ok := r.awaited(d.Tag, d.ID)
 	from := r.t.Caller().Key
 	if ok && ((op.isDelegated() && from == op.Key) || (op.isTimer() && from == r.t.Key())) {
@@ -79,7 +79,7 @@ func (r *turn) done(d rawDone) (none, error) {
 	return none{}, nil
 }
 
-func (r *turn) wake(none) (none, error) {
+func (r *turn) wake(none) (none, error) { //nolint:unparam // every handler has a reply
 	switch expiry := timeOf(r.Since).Add(r.keep); {
 	case r.Phase == "":
 	case !r.Phase.Final():

@@ -85,7 +85,7 @@ func TestStepsWaitForRoom(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			onNode(t, func(t *testing.T, n *realNode) {
+			inBubble(t, func(t *testing.T, n *realNode) {
 				var begun atomic.Int32
 				release := make(chan none)
 				n.deploy(order.Kind(func(w *workflow.Run, _ int) (string, error) {
@@ -123,7 +123,7 @@ func TestStepsWaitForRoom(t *testing.T) {
 func TestDecisionsSpanTurns(t *testing.T) {
 	t.Parallel()
 	count := tier.Size(4000, 9900)
-	onNode(t, func(t *testing.T, n *realNode) {
+	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			for i := range count {
 				w.Scope(i).Timer(strings.Repeat("x", 890), time.Hour)

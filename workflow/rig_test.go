@@ -197,7 +197,7 @@ type realNode struct {
 	store *faultstore.Store
 }
 
-func onNode(t *testing.T, test func(*testing.T, *realNode)) {
+func inBubble(t *testing.T, test func(*testing.T, *realNode)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) { test(t, newNode(t)) })
 }

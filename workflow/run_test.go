@@ -211,7 +211,7 @@ func TestAllReturnsTheFirstErrorByPosition(t *testing.T) {
 
 func TestSignals(t *testing.T) {
 	t.Parallel()
-	w := begun(t, func(w *workflow.Run, n int) (string, error) {
+	w := begun(t, func(w *workflow.Run, _ int) (string, error) {
 		_, err := approval.Wait(w, time.Minute)
 		text := fmt.Sprint(errors.Is(err, workflow.TimedOut))
 		for i := range 3 {
