@@ -193,6 +193,32 @@ groups:
             If its attempts hang or fail, repair the service that they call. If they are only numerous, raise
             --task-limit. "quern top" tells whether they wait for slots or are retries.
 
+      - alert: QuernRunsBlocked
+        # One node reports for the whole cluster, and that role can move.
+        expr: max by (job, namespace, kind) (quern_workflow_blocked_runs) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} runs of {{ $labels.kind }} are blocked"
+          description: >-
+            "quern workflow list KIND --phase blocked" gives the reasons. Deploy a corrected program or the previous one. If
+            an undo function has failed, repair the cause and run "quern workflow retry".
+
+      - alert: QuernJobsWait
+        expr: max by (job, namespace, kind) (quern_queue_oldest_job_seconds) > 900
+        labels: {severity: ticket}
+        annotations:
+          summary: "a job of {{ $labels.kind }} has been due for {{ $value | humanizeDuration }}"
+          description: '"quern top" names the queue. Resume it, start more workers, or raise its limits.'
+
+      - alert: QuernCountUnknown
+        expr: max by (job, namespace, kind) (quern_kind_count_unknown) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the blocked runs or waiting jobs of {{ $labels.kind }} cannot be counted"
+          description: '"quern top" gives the reason. Until it is repaired, QuernRunsBlocked and QuernJobsWait may not fire.'
+
       - alert: QuernGrainBacklog
         expr: quern_shard_backlogged_grains > 0
         for: 5m

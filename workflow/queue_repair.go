@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -23,6 +24,7 @@ func (q *queueTurn) retry(id string) error {
 	if !ok {
 		return q.errNoJob("dead", id)
 	}
+	logRepair(q.t, "queue-retry", slog.String("job", id))
 	q.dead.Delete(q.t, id)
 	if j.Returned {
 		done, _ := q.bodies.Get(q.t, id)
@@ -48,6 +50,7 @@ func (q *queueTurn) drop(id string) error {
 		return q.errNoJob("dead or waiting", id)
 	}
 	q.forget(j, nil, faultOf(Canceled.Refuse("the job was dropped")))
+	logRepair(q.t, "queue-drop", slog.String("job", id))
 	return nil
 }
 
@@ -62,11 +65,13 @@ func (q *queueTurn) interrupt(id string) error {
 		q.cancelRun(j)
 	}
 	q.finish(j, nil, &Fault{Reason: failure.Canceled.String(), Message: "the attempt was interrupted"}, 0)
+	logRepair(q.t, "queue-interrupt", slog.String("job", id))
 	return nil
 }
 
 func (q *queueTurn) pause(paused bool) error {
 	q.s.Paused = paused
+	logRepair(q.t, "queue-pause", slog.Bool("paused", paused))
 	return nil
 }
 
@@ -77,6 +82,7 @@ func (q *queueTurn) setLimit(o Override) error {
 		}
 		o.Limit = new(*o.Limit) // the request belongs to the caller
 	}
+	logRepair(q.t, "queue-limit")
 	switch {
 	case o.Group == nil:
 		q.s.Limit = o.Limit

@@ -1,6 +1,8 @@
 package workflow
 
 import (
+	"cmp"
+	"log/slog"
 	"maps"
 	"strings"
 
@@ -12,6 +14,14 @@ import (
 // these count toward the limit on pending messages.
 const maxErasedJobs = 500
 
+// logRepair adds a client's call to the audit trail. A handler cannot know whether its turn will be committed.
+func logRepair(t *grains.Turn, command string, about ...slog.Attr) {
+	if by := t.Caller(); by.Kind == "" {
+		head := []slog.Attr{slog.String("command", command), slog.String("user", cmp.Or(by.User, "anonymous")), slog.String("result", "started")}
+		t.Log().LogAttrs(t.TraceContext(), slog.LevelInfo, "audit", append(head, about...)...)
+	}
+}
+
 func (r *turn) errNoRun() error { return NotFound.Refuse("%s/%s has no run", r.name, r.t.Key()) }
 
 func (r *turn) cancel(reason string) (Phase, error) {
@@ -21,6 +31,7 @@ func (r *turn) cancel(reason string) (Phase, error) {
 	if !r.Phase.Final() && r.Cancel == nil {
 		r.Cancel = &Fault{Refusal: string(Canceled), Message: clip(reason)}
 		r.resume()
+		logRepair(r.t, "workflow-cancel")
 	}
 	return r.Phase, nil
 }
@@ -32,6 +43,7 @@ func (r *turn) abort(reason string) (Phase, error) {
 	if !r.Phase.Final() {
 		r.stopAll(grains.After(0))
 		r.end(Stopped, nil, &Fault{Refusal: string(Canceled), Message: clip(reason)})
+		logRepair(r.t, "workflow-abort")
 	}
 	return r.Phase, nil
 }
@@ -58,6 +70,7 @@ func (r *turn) erase(none) (none, error) {
 	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
 	r.Parent.send(r.t, nil, &Fault{Refusal: string(Canceled), Message: "the run was erased"})
 	r.t.Purge()
+	logRepair(r.t, "workflow-erase")
 	return none{}, nil
 }
 
@@ -73,6 +86,7 @@ func (r *turn) retry(none) (Phase, error) {
 		r.reopen()
 	}
 	r.resume()
+	logRepair(r.t, "workflow-retry")
 	return r.Phase, nil
 }
 

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -36,6 +37,14 @@ func (o *output) cell(text string) string {
 		}
 		return r
 	}, text)
+}
+
+// row formats the fields of one line of a list, and writes an empty field as a dash.
+func (o *output) row(fields ...string) string {
+	for i, field := range fields {
+		fields[i] = o.cell(cmp.Or(field, "-"))
+	}
+	return strings.Join(fields, "\t")
 }
 
 // printableLines is like printable, but allows the value to span several lines.

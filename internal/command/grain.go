@@ -277,7 +277,7 @@ type grainReply struct {
 }
 
 // invokeGrain sends a command to a grain and returns the reply as JSON.
-func invokeGrain(ctx context.Context, c connection, way *handles.Method, command *quernv1.GrainCommand) (json.RawMessage, error) {
+func invokeGrain(ctx context.Context, c handles.Invoker, way *handles.Method, command *quernv1.GrainCommand) (json.RawMessage, error) {
 	command.Encoding = quernv1.Encoding_ENCODING_JSON
 	var reply quernv1.GrainReply
 	err := c.Invoke(ctx, operation(way, command, &reply))

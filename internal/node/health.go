@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+	"weak"
 
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/secret"
@@ -109,8 +111,28 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		facts.View = n.member.seen()
 	}
 	out.Findings = facts.Findings()
+	if after != math.MaxInt64 { // a peer that only asks about this node's health must not wait for other shards
+		out.Findings = append(out.Findings, n.census.Findings(ctx)...)
+	}
 	out.Points = slices.DeleteFunc(out.GetPoints(), func(p *quernv1.ActivityPoint) bool { return p.GetAtMs() <= after })
 	return out
+}
+
+// newCensus returns the node's census, and adds its metrics. The owner of shard 0 counts for the whole cluster.
+func (n *Node) newCensus() *health.Census {
+	c := &health.Census{APIs: n.apis(), Index: n, Now: n.env.Now, Counts: func() bool {
+		return n.running.Load() != nil && !n.draining.Load() && slices.Contains(n.servedShards(), 0)
+	}}
+	if c.Now == nil {
+		c.Now = n.env.TimeOfDay
+	}
+	census := weak.Make(c) // a set cannot remove a writer, and may outlive the node
+	n.cfg.Metrics.RegisterMetricsWriter(func(w io.Writer) {
+		if c := census.Value(); c != nil {
+			c.WriteMetrics(w)
+		}
+	})
+	return c
 }
 
 // storeFacts returns as much as the node's store can tell about itself.

@@ -64,6 +64,7 @@ type Node struct {
 	history      *history.Service // nil until the runtime exists
 	recordings   recordings
 	monitor      health.Monitor
+	census       *health.Census
 	problems     *problem.List // collects from cfg.Logger
 
 	sourceMu sync.Mutex
@@ -94,6 +95,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	n.monitor = health.Monitor{Survey: n.survey, Locks: n}
+	n.census = n.newCensus()
 	n.tracer = n.newTracer()
 	if n.certs, err = cfg.openCertificates(); err != nil {
 		return nil, err

@@ -24,8 +24,10 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/repo/manual"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/workflow"
 )
 
 // TestMetricsPage reads /metrics as Prometheus does. Every line must be a valid sample in the text
@@ -92,7 +94,7 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	testcert.New(t, "test").Issue(t, "localhost").Write(t, dir, "node")
 	users := testcert.Replace(t, filepath.Join(dir, "access.yaml"), []byte("users: {ann: {certificate: ann, until: 2999-12-31, rights: [operate]}}"))
 	lone, err := quern.Open(t.Context(), quern.Config{
-		DataDir: t.TempDir(), BackupDir: t.TempDir(), BackupContinuous: true, Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: []*grains.Kind{purses()},
+		DataDir: t.TempDir(), BackupDir: t.TempDir(), BackupContinuous: true, Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: append(countedKinds(), purses()),
 		TLSCert: filepath.Join(dir, "node.crt"), TLSKey: filepath.Join(dir, "node.key"), AllowPlaintext: true,
 	})
 	if err != nil {
@@ -121,7 +123,10 @@ func TestMetricsAreInTheManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	var page strings.Builder
-	lone.Metrics().WritePrometheus(&page)
+	poll.Within(t, time.Minute, "the indexes of workflows and queues are ready", func() bool {
+		lone.Metrics().WritePrometheus(&page)
+		return strings.Contains(page.String(), "quern_workflow_") && strings.Contains(page.String(), "quern_queue_")
+	})
 	for _, m := range unlisted.FindAllStringSubmatch(page.String(), -1) {
 		found[m[1]] = true
 	}
@@ -136,8 +141,19 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	}
 }
 
-// unlisted matches the metrics of handlers, which a set writes but does not list.
-var unlisted = regexp.MustCompile(`(?m)^(quern_(?:method|kind)_\w+?)(?:_bucket|_sum|_count)?\{`)
+// countedKinds returns a workflow, a queue, and a kind that only looks like a workflow, so that its runs cannot be counted.
+func countedKinds() []*grains.Kind {
+	return []*grains.Kind{
+		workflow.New[int, int]("Order").Kind(func(*workflow.Run, int) (int, error) { return 0, nil }),
+		workflow.NewQueue[int, int]("Labels").Kind(workflow.Limits{}, nil),
+		grains.New("Odd",
+			grains.OnRead(grains.Read[int, int]("Odd", "Get"), func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }),
+			grains.OnIndex(grains.NewIndex[int, int]("Odd", "workflow_phase"), func(*int) []int { return nil })),
+	}
+}
+
+// unlisted matches the metrics of handlers, workflows and queues, which a set writes but does not list.
+var unlisted = regexp.MustCompile(`(?m)^(quern_(?:method|kind|workflow|queue)_\w+?)(?:_bucket|_sum|_count)?\{`)
 
 // metricsPage maps each series, with its labels, to its value.
 type metricsPage map[string]float64

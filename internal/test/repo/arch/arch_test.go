@@ -49,7 +49,7 @@ var layers = map[string][]string{
 	"internal/node/health":   {"actors", "cluster", "storage", "handles", "messages"},
 	"internal/node/history":  {"actors", "storage", "handles", "messages"},
 	"internal/node/replica":  {"storage", "cluster", "messages"},
-	"internal/command":       {"messages", "handles", "client", "grains", "bench", "docs", "."},
+	"internal/command":       {"messages", "handles", "client", "grains", "workflow", "bench", "docs", "."},
 	"internal/serving":       {"grains", "."},
 	"internal/kind":          {"messages", "handles"},
 	"internal/tracing":       {"messages", "handles"},

@@ -236,7 +236,7 @@ func TestAlertsFire(t *testing.T) {
 	gone := open(t, quern.Config{Store: quern.StoreMemory, Shards: 8})
 	forgetful := open(t, quern.Config{Store: quern.StoreMemory, Consul: m.consul.Addr(), Cluster: "forgetful", Shards: 8})
 	crowded := openCrowded(t)
-	nodes := []string{openCrashed(t).HTTPAddr(), openHanging(t).HTTPAddr(), openSick(t, m.consul.Addr()), crowded.HTTPAddr()}
+	nodes := []string{openCrashed(t).HTTPAddr(), openHanging(t).HTTPAddr(), openSick(t, m.consul.Addr()), crowded.HTTPAddr(), openStalled(t).HTTPAddr()}
 	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openAhead(t), openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}

@@ -35,7 +35,7 @@ func TestGenerated(t *testing.T) {
 
 // This pattern matches a metric name, and captures the name without the suffix of a histogram's
 // series.
-var metric = regexp.MustCompile(`\b(quern_(?:authority|backup|client|kind|lease|method|placement|routing|server|shard|store)_\w+?)(?:_bucket|_sum|_count)?\b`)
+var metric = regexp.MustCompile(`\b(quern_(?:authority|backup|client|kind|lease|method|placement|queue|routing|server|shard|store|workflow)_\w+?)(?:_bucket|_sum|_count)?\b`)
 
 // TestMetricNames checks that every metric in the documentation exists.
 func TestMetricNames(t *testing.T) {

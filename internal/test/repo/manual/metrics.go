@@ -19,6 +19,10 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_method_reply_seconds", "kind, method", "sampled histogram of the time that a call spends in its shard, including the wait for the commit"},
 	{"quern_kind_state_bytes", "kind", "histogram of the size of each state that is written to the store, without its tables and feeds"},
 
+	{"quern_workflow_blocked_runs", "kind", "[blocked runs](workflows.md#operations) of the whole cluster, up to 10,000; only the owner of shard 0 has this metric and the next two"},
+	{"quern_queue_oldest_job_seconds", "kind", "how long the oldest job that is due has been waiting in any [queue](queues.md#operations) of the kind, or 0"},
+	{"quern_kind_count_unknown", "kind", "1 while one of those two values cannot be read, and absent otherwise; that value is then absent or too low"},
+
 	{"quern_access_refusals_total", "user, reason, enforced", "requests that lacked a permission; those with `enforced=\"false\"` were executed anyway"},
 	{"quern_access_remaining_seconds", "user", "time until a user's entry in the access file expires"},
 	{"quern_access_file_refused", "", "1 while the access file is invalid and its previous version stays in effect"},

@@ -3,6 +3,7 @@ import { answered, call, change, exact, grain } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
 import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
 import { historyLink } from "./history.js";
+import * as runs from "./timeline.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
@@ -54,8 +55,8 @@ export function search(of, results, kinds) {
 }
 
 // read returns a key with its state, its owner and its messages. If page names a collection, the
-// result also has that page of entries.
-export async function read(kind, key, page) {
+// result also has that page of entries. If the kind is a workflow, it has the run.
+export async function read(kind, key, page, declared) {
   const failed = (error) => ({ error: error.message });
   const [state, owner, messages, entries] = await Promise.all([
     call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => keys[0], failed),
@@ -63,17 +64,19 @@ export async function read(kind, key, page) {
     builtIn.includes(kind) ? [] : grain(kind, "$messages", key, {}).catch(() => []),
     page.collection && call("KeyService/Get", { kind, keys: [key], entries: { ...page, limit: shown } }).then(({ entries }) => entries, failed),
   ]);
-  return { kind, key, state, owner, messages, page, entries };
+  const run = !state.error && runs.isWorkflow(declared, kind) && (await runs.read(kind, key, state.grain).catch(failed));
+  return { kind, key, state, owner, messages, page, entries, run };
 }
 
 // draft is the version that the map entry had when the user started to edit it.
 let draft;
 export const forgetDraft = () => (draft = undefined);
 
-export function key({ kind, key, state, owner, messages, page, entries }, kinds, act) {
+export function key({ kind, key, state, owner, messages, page, entries, run }, kinds, act, before) {
   return [
     h("section", {}, h("h1", {}, name(key)),
       h("p", {}, "Kind ", name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
+    run && runs.timeline({ kind, key }, run, messages, before),
     h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act),
       kind !== "lock" && h("p", {}, historyLink({ kind, key }, "History"))),
     state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, kinds.find(({ name }) => name === kind)?.methods, act),

@@ -38,7 +38,7 @@ function show() {
   const parts = [h("p", { role: "status", class: said?.bad ? "said bad" : "said" }, said?.text && name(said.text))];
   if (path === "/key") {
     const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
-    parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act));
+    parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act, Number(of.get("before"))));
   } else if (path === "/keys") {
     parts.push(keys.search(of, found?.query === String(of) ? found.results : undefined, keys.kindsOf(answer, declared)), indexes.search(declared));
   } else if (path === "/index") {
@@ -94,7 +94,7 @@ async function refresh() {
   try {
     if (["/key", "/keys", "/index", "/kinds", "/messages"].includes(path)) known.declared ??= await declaredKinds();
     if (path === "/key") {
-      known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of));
+      known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of), known.declared);
     } else if (path === "/keys") {
       known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
       if (known.found?.query !== String(of)) known.found = await keys.find(of, keys.kindsOf(known.answer, known.declared ?? []));

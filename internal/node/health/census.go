@@ -1,0 +1,159 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/shell"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+const (
+	censusKept = 5 * time.Second
+	maxBlocked = 10_000 // the most blocked runs of a kind that are counted
+	longWait   = 15 * time.Minute
+)
+
+// Census counts the blocked runs of workflows, and finds the oldest jobs of queues. It reads only the ends of the
+// indexes that package workflow declares, and only when it is asked. Its methods may be called concurrently.
+type Census struct {
+	APIs   []kind.API
+	Index  handles.Invoker
+	Now    func() time.Time // the time of grains
+	Counts func() bool      // is true on one node of the cluster; the others report nothing
+
+	mu       sync.Mutex // guards the fields below, which describe the latest count
+	began    time.Time
+	counting *sync.WaitGroup
+	tallies  []*tally
+}
+
+// tally is the result for one kind. If err is set, the value may be too low. The last fields describe a problem.
+type tally struct {
+	kind, metric             string
+	value                    int64
+	err                      error
+	alert, key, what, remedy string
+}
+
+// current returns tallies that are at most censusKept old. They must not be modified.
+func (c *Census) current(ctx context.Context) []*tally {
+	if !c.Counts() {
+		return nil
+	}
+	c.mu.Lock()
+	if time.Since(c.began) > censusKept {
+		c.begin(context.WithoutCancel(ctx)) // other callers share the result
+	}
+	counting, tallies := c.counting, c.tallies
+	c.mu.Unlock()
+	counting.Wait()
+	return tallies
+}
+
+// begin starts to count all kinds. It requires the lock.
+func (c *Census) begin(ctx context.Context) {
+	c.began = time.Now()
+	c.counting, c.tallies = new(sync.WaitGroup), nil
+	counters := map[string]func(context.Context, *tally){"workflow_phase": c.countBlocked, "workflow_queue": c.findOldest}
+	for _, api := range c.APIs {
+		for _, index := range api.Indexes {
+			if count := counters[index.Name]; count != nil {
+				t := &tally{kind: api.Name}
+				c.tallies = append(c.tallies, t)
+				c.counting.Go(func() { count(ctx, t) })
+			}
+		}
+	}
+}
+
+// scan counts up to limit grains in a range of an index, and notes the key and the state of the first.
+func (c *Census) scan(ctx context.Context, t *tally, in *quernv1.KeyServiceFindRequest, limit int64, first any) (n int64) {
+	ctx, cancel := context.WithTimeout(ctx, activityTimeout/2)
+	defer cancel()
+	for g, err := range handles.FindGrains(ctx, c.Index, in) {
+		if n == 0 {
+			t.key, err = g.GetKey(), cmp.Or(err, json.Unmarshal([]byte(g.GetState()), first))
+		}
+		t.err = err
+		if err == nil {
+			n++
+		}
+		if err != nil || n == limit {
+			break
+		}
+	}
+	return n
+}
+
+func (c *Census) countBlocked(ctx context.Context, t *tally) {
+	var run struct {
+		Problem    string
+		UndoFailed bool
+	}
+	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_phase", From: "blocked,0", To: "blocked,9000000000000000"}
+	t.metric, t.value = "quern_workflow_blocked_runs", c.scan(ctx, t, in, maxBlocked, &run)
+	if t.value > 0 {
+		t.alert = "QuernRunsBlocked"
+	}
+	t.what = fmt.Sprintf("%s/%s is blocked: %.300s; blocked runs of this kind: at least %d", t.kind, t.key, run.Problem, t.value)
+	t.remedy = "Deploy a corrected program or the previous one, and the runs continue within a minute. To give up this run, run: quern workflow abort "
+	if run.UndoFailed {
+		t.remedy = "Repair the cause, and then run: quern workflow retry "
+	}
+}
+
+func (c *Census) findOldest(ctx context.Context, t *tally) {
+	var q struct {
+		Oldest, Waiting, Running int64
+		Paused                   bool
+	}
+	t.metric = "quern_queue_oldest_job_seconds"
+	if c.scan(ctx, t, &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "1,0,false"}, 1, &q) > 0 {
+		t.value = max(0, c.Now().Unix()-q.Oldest)
+	}
+	age := time.Duration(t.value) * time.Second
+	if age > longWait {
+		t.alert = "QuernJobsWait"
+	}
+	t.what = fmt.Sprintf("a job of %s/%s has been due for %v; waiting jobs: %d, running: %d", t.kind, t.key, age, q.Waiting, q.Running)
+	t.remedy = "Start more workers if workers take the jobs, or raise the limits with SetLimit. To see the limits, run: quern queue show "
+	if q.Paused {
+		t.what, t.remedy = t.what+"; the queue is paused", "If the pause is no longer needed, run: quern queue resume "
+	}
+}
+
+// Findings returns the problems of workflows and queues.
+func (c *Census) Findings(ctx context.Context) []*quernv1.Finding {
+	var found findings
+	for _, t := range c.current(ctx) {
+		if t.alert != "" {
+			one := found.add(false, t.alert, t.remedy+shell.Arguments(t.kind, t.key), "%s", t.what)
+			one.Kind, one.Key = t.kind, t.key
+		}
+		if t.err != nil {
+			found.add(false, "QuernCountUnknown", `Check the store and the load, and that "quern grain kinds" shows the kind's index as ready.`,
+				"the blocked runs or waiting jobs of %s cannot be counted: %v", t.kind, t.err)
+		}
+	}
+	return found
+}
+
+// WriteMetrics writes the metrics of workflows and queues. It leaves out a value of which nothing is known.
+func (c *Census) WriteMetrics(w io.Writer) {
+	for _, t := range c.current(context.Background()) {
+		if t.err != nil {
+			fmt.Fprintf(w, "quern_kind_count_unknown{kind=%q} 1\n", t.kind)
+		}
+		if t.err == nil || t.value > 0 {
+			fmt.Fprintf(w, "%s{kind=%q} %d\n", t.metric, t.kind, t.value)
+		}
+	}
+}
