@@ -61,6 +61,10 @@
 //
 // One worker makes messages get stuck, and then lists, drops and retries them.
 //
+// One worker starts, approves and cancels runs of a workflow, whose code differs between the two programs. Two workers add
+// jobs to three queues, and lease those of one. Each step, job and undo function must have its effect once, a recorded
+// result must never change, and no queue may exceed its limits.
+//
 // Some calls belong to sampled traces. Every span must end, and the metrics and the spans of a method
 // must agree with its handler's own count.
 //

@@ -73,6 +73,8 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.continuous != nil && restores(p) }, wentBack)
 	add(func(p plan) bool { return p.has(&makeReadOnly) }, frozenAccounts)
 	add(func(p plan) bool { return p.seed%3 == 1 }, shedCall)
+	add(func(p plan) bool { return p.seed%2 == 1 }, blockedRun)
+	add(func(plan) bool { return true }, compensatedRun, revivedJob, fullQueue)
 	add(func(plan) bool { return true }, calmStop, movedMoney)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{

@@ -148,7 +148,7 @@ func (p *process) kinds() []*grains.Kind {
 		return append(program(upgraded), sundialKind(), vaultKind())
 	}
 	release := w.release.Load()
-	return append(program(upgraded),
+	return append(append(program(upgraded), w.trips.kinds(p)...),
 		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
 		sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))

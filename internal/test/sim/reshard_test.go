@@ -82,7 +82,7 @@ func (l *load) pauseUnderLoad() bool {
 		switch use.(type) {
 		case *ledger:
 			l.employ(use, 8)
-		case *alarms, *chores, *clerks, *magazines, *tellers:
+		case *alarms, *chores, *clerks, *magazines, *tellers, *trips:
 			l.employ(use, 1)
 		}
 	}

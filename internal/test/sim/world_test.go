@@ -46,6 +46,7 @@ type world struct {
 	stops    stops
 	depots   depots
 	mills    mills
+	trips    trips
 	past     past
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
@@ -79,6 +80,8 @@ func simulate(p plan, output io.Writer) report {
 	w.chores.world = w
 	w.depots.world = w
 	w.mills.world = w
+	w.trips.world = w
+	w.trips.porters.world = w
 	w.servers = newServers(w)
 	w.target = newTarget(p)
 	for i := range w.maxNodes {
