@@ -63,7 +63,7 @@ func (r *turn) stopAll(options ...grains.SendOption) (delegated int) {
 	return delegated
 }
 
-func (r *turn) erase(none) (none, error) {
+func (r *turn) erase(none) (none, error) { //nolint:unparam // every handler has a reply
 	if !r.Phase.Final() && r.stopAll() > maxErasedJobs {
 		return none{}, Full.Refuse("the run has more than %d pending jobs and children; abort it first", maxErasedJobs)
 	}
