@@ -58,7 +58,15 @@ func (wt *waits) wakeFirst(w *waiters) {
 
 // passOn wakes the next call of the line that a woken call has left.
 func (c *call) passOn() {
-	if p := &c.parking; p.woken && p.grain.kind.detaches && p.grain.extra != nil {
-		p.activation.waits.wakeFirst(p.grain.extra.waiters[p.line])
+	p := &c.parking
+	if !p.woken || !p.grain.kind.detaches || p.grain.extra == nil {
+		return
 	}
+	if p.grain.is(busy) { // a woken call that runs off the shard is in no group, but still stands for its line
+		other := p.grain.extra.slow.call
+		if other != c && other.parking.woken && other.parking.line == p.line {
+			return
+		}
+	}
+	p.activation.waits.wakeFirst(p.grain.extra.waiters[p.line])
 }

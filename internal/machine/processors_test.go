@@ -20,7 +20,8 @@ func TestQuota(t *testing.T) {
 		"in a container":    {"0::/\n", map[string]string{"cpu.max": "50000 100000\n"}, 0.5},
 		"version 1": {
 			"4:memory:/m\n3:cpu,cpuacct:/a\n0::/\n",
-			map[string]string{"cpu/a/cpu.cfs_quota_us": "10000\n", "cpu/a/cpu.cfs_period_us": "100000\n"}, 0.1,
+			map[string]string{"cpu/a/cpu.cfs_quota_us": "10000\n", "cpu/a/cpu.cfs_period_us": "100000\n"},
+			0.1,
 		},
 		"version 1, no quota": {
 			"1:cpu:/\n", map[string]string{"cpu/cpu.cfs_quota_us": "-1\n", "cpu/cpu.cfs_period_us": "100000\n"}, none,

@@ -77,12 +77,15 @@ func (s *Speedometer) Slow() error {
 
 // Run probes until ctx ends.
 func (s *Speedometer) Run(ctx context.Context) {
-	for n := time.Duration(0); ; n++ {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for n := int64(0); ; n++ {
 		// Equal pauses could keep in step with the periods in which a throttled process runs.
-		pause := 1500*time.Millisecond + n*379%1000*time.Millisecond
+		pause := time.Duration(1500+n*379%1000) * time.Millisecond
 		due := time.Now().Add(pause)
+		timer.Reset(pause)
 		select {
-		case <-time.After(pause):
+		case <-timer.C:
 		case <-ctx.Done():
 			return
 		}
