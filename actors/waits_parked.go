@@ -334,7 +334,7 @@ func (wt *waits) failParked(err error) {
 // deferParked passes the parked calls to the next activation.
 func (wt *waits) deferParked() { wt.restartParked(wt.awaitedGrains(), wt.shard.ownership.deferCall) }
 
-// rollback ends the waits at a grain whose changes are discarded, and with them perhaps the entries of those calls.
+// rollback ends the waits at a grain whose changes are discarded. Those changes may include the calls' entries.
 // The calls fail with err, unless the cause is another shard.
 func (wt *waits) rollback(g *grain, err error) {
 	if errors.Is(err, storage.ErrJoint) {

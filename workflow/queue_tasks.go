@@ -3,6 +3,7 @@ package workflow
 import (
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
@@ -72,12 +73,16 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 // attempt is the code of the task. The previous deployment may have started it.
 func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 	key, id, _ := strings.Cut(in.Work, " ")
-	var unread error
-	if in.Request == nil {
-		in.Request, unread = k.fetch.Call(t, t, t.Key(), id)
+	if k.function == nil {
+		return jobEnding{Skipped: true}, nil
 	}
-	if unread != nil || k.function == nil {
-		return jobEnding{Skipped: true}, nil //nolint:nilerr // the queue tries again
+	if in.Request == nil {
+		request, err := k.fetch.Call(t, t, t.Key(), id)
+		if err != nil {
+			t.Log().Warn("cannot read the request of a job; retrying", slog.String("job", id), slog.Any("err", err))
+			return jobEnding{Skipped: true}, nil
+		}
+		in.Request = request
 	}
 	result, err := k.function(t, key, in.Number, in.Request)
 	return jobEnding{ending: result}, err

@@ -134,7 +134,7 @@ func (r *turn) reopen() bool {
 	return earliest <= r.Seq
 }
 
-// isRepeatable reports whether an operation has failed, and may run again. A call is made anew, so it must
+// isRepeatable reports whether an operation has failed, and may run again. A call is made again, so it must
 // certainly have had no effect.
 func (r *record) isRepeatable() bool {
 	switch {
