@@ -44,7 +44,7 @@ type transactions struct {
 	loadWaiters waitQueue
 	// stateChunks has the chunks received so far of each state that is imported in several
 	// chunks.
-	stateChunks imports.Chunks[*grain]
+	stateChunks imports.Chunks
 }
 
 func (tx *transactions) audit(a *audit) {

@@ -57,7 +57,7 @@ func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	if err := imports.CheckMessages(&s.rt.catalog, g.storedAddress(), st.Imported.GetMessages()); err != nil {
 		return err
 	}
-	if err := tx.stateChunks.Join(g, g.kind.kind, in); err != nil {
+	if err := tx.stateChunks.Join(g.storedAddress(), g.kind.kind, in); err != nil {
 		return err
 	}
 	var err error

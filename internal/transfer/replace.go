@@ -2,7 +2,6 @@ package transfer
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -16,25 +15,14 @@ type Replacement struct {
 	Kind   string
 	// Version is the result of a comparison. The grain is replaced only if it still has that version.
 	Version []byte
-	// Timeout limits each request, with its retries. A request waits while the grain is held or runs a slow handler.
+	// Timeout limits each request, and the retries of each record. A request waits while the grain is held or runs a slow handler.
 	Timeout time.Duration
 }
 
 // Write imports a grain, whose parts export passes to yield as an export has them. It fails with
 // CONDITION_FAILED if the grain has another version. The grain is replaced in one turn, or not at all.
 func (r Replacement) Write(ctx context.Context, export func(yield func(*quernv1.KeyRecord) error) error) error {
-	send := func(_ string, _ int, record *quernv1.KeyRecord) error {
-		chunks := []*quernv1.KeyRecord{record}
-		if sizeOf(record) >= batchBytes {
-			chunks = chunksOf(record)
-		}
-		for _, chunk := range chunks {
-			if err := r.send(ctx, chunk); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+	send := func(_ string, _ int, record *quernv1.KeyRecord) error { return r.writeRecord(ctx, record) }
 	parts := splitter{piece: send, key: send}
 	return export(func(part *quernv1.KeyRecord) error {
 		if err := keepState(r.Kind, part); err != nil {
@@ -44,29 +32,22 @@ func (r Replacement) Write(ctx context.Context, export func(yield func(*quernv1.
 	})
 }
 
-// send imports one chunk. It tries again for the same reasons as [Importer.Write].
+// writeRecord imports one record, in chunks if it is large.
+func (r Replacement) writeRecord(ctx context.Context, record *quernv1.KeyRecord) error {
+	chunks := []*quernv1.KeyRecord{record}
+	if sizeOf(record) >= batchBytes {
+		chunks = chunksOf(record)
+	}
+	return sendChunks(ctx, chunks, r.Timeout, func(chunk *quernv1.KeyRecord) error { return r.send(ctx, chunk) })
+}
+
+// send imports one chunk.
 func (r Replacement) send(ctx context.Context, chunk *quernv1.KeyRecord) error {
 	if !chunk.GetMore() {
 		chunk.ExpectedVersion = r.Version
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	again := time.NewTicker(movingPause)
-	defer again.Stop()
-	for {
-		err := r.sendOnce(ctx, chunk)
-		if !errors.Is(err, failure.Moving) && !errors.Is(err, failure.Overloaded) {
-			return err
-		}
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			return err
-		}
-	}
-}
-
-func (r Replacement) sendOnce(ctx context.Context, chunk *quernv1.KeyRecord) error {
 	q := &quernv1.TransferServiceImportRequest{
 		Key: chunk.GetKey(), Kind: r.Kind, Keys: []*quernv1.KeyRecord{chunk}, Overwrite: true, StatesOnly: true,
 	}

@@ -124,12 +124,8 @@ func (i *Importer) writeBatches(ctx context.Context, all []*importBatch) error {
 			return err
 		}
 		all = again
-		pause := time.NewTimer(movingPause)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return ctx.Err()
+		if err := pauseBeforeRetry(ctx); err != nil {
+			return err
 		}
 	}
 }
@@ -193,17 +189,15 @@ func (i *Importer) writeChunks(ctx context.Context, kind string, line int, recor
 		return err
 	}
 	chunks := chunksOf(record)
-	for n, chunk := range chunks {
+	return sendChunks(ctx, chunks, movingTries*movingPause, func(chunk *quernv1.KeyRecord) error {
 		b := &importBatch{kind: kind, head: i.head, keys: []*quernv1.KeyRecord{chunk}, lines: []int{line}}
 		before := i.written
-		if err := i.writeBatches(ctx, []*importBatch{b}); err != nil {
-			return err
-		}
-		if !count || n < len(chunks)-1 {
+		_, err := i.writeOnce(ctx, []*importBatch{b}, false)
+		if !count || chunk != chunks[len(chunks)-1] {
 			i.written = before
 		}
-	}
-	return nil
+		return err
+	})
 }
 
 // pause pauses message delivery if the file contains a user-defined kind. A caller without the

@@ -69,20 +69,20 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// Chunks has the chunks that a shard has received so far of each state, or of an entry's large value. G identifies
-// a grain. The zero value is empty.
-type Chunks[G comparable] struct{ received map[G][]byte }
+// Chunks has the chunks that a shard has received so far of each state, or of an entry's large value. A grain may
+// be evicted between its chunks, so it is named by its stored address. The zero value is empty.
+type Chunks struct{ received map[kind.Address][]byte }
 
 // Join takes one record of a grain of the given kind. If that has the last chunk, Join stores the whole state or value
 // in the import. It fails with MOVING if it lacks earlier chunks.
-func (cs *Chunks[G]) Join(g G, of kind.Kind, in *kind.Import) (err error) {
+func (cs *Chunks) Join(g kind.Address, of kind.Kind, in *kind.Import) (err error) {
 	if in.GetStateSize() == 0 {
 		return nil
 	}
 	before, isValue := cs.received[g], kind.HasUploadedValue(in.KeyRecord)
 	if in.GetMore() && !isValue {
 		if len(cs.received) >= maxPartialStates || cs.received == nil {
-			cs.received = make(map[G][]byte)
+			cs.received = make(map[kind.Address][]byte)
 		}
 		cs.received[g] = slices.Concat(before, in.GetState())
 		return nil

@@ -26,18 +26,19 @@ func want(t *testing.T, got, want error) {
 
 func TestChunksAreJoined(t *testing.T) {
 	t.Parallel()
-	var chunks imports.Chunks[string]
+	var chunks imports.Chunks
+	a, b := kind.Address{Key: "a"}, kind.Address{Key: "b"}
 	chunk := func(state string, more bool) *kind.Import {
 		return &kind.Import{KeyRecord: &quernv1.KeyRecord{State: []byte(state), StateSize: 4, More: more}}
 	}
-	want(t, chunks.Join("a", nil, chunk("12", true)), nil)
-	want(t, chunks.Join("b", nil, chunk("34", false)), failure.Moving)
+	want(t, chunks.Join(a, nil, chunk("12", true)), nil)
+	want(t, chunks.Join(b, nil, chunk("34", false)), failure.Moving)
 	last := chunk("34", false)
-	want(t, chunks.Join("a", nil, last), nil)
+	want(t, chunks.Join(a, nil, last), nil)
 	if string(last.GetState()) != "1234" {
 		t.Errorf("the state is %q", last.GetState())
 	}
-	want(t, chunks.Join("a", nil, chunk("34", false)), failure.Moving)
+	want(t, chunks.Join(a, nil, chunk("34", false)), failure.Moving)
 }
 
 func TestATaskMustBelongToItsGrain(t *testing.T) {
