@@ -129,6 +129,7 @@ func TestLogYields(t *testing.T) {
 		"to the reserve": func(r *rig) *rig {
 			r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: uint64(keeping.MinFreeBytes) + logTail})
 			time.Sleep(2 * time.Second)
+			r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: 1 << 30}) // or the next checkpoint causes another gap
 			return r
 		},
 		"to a start without the option": func(r *rig) *rig { return r.fork(embedded.Options{}) },
