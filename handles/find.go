@@ -22,24 +22,30 @@ const KindKey = "key"
 // The methods that carry queries, for use by implementations of [Invoker]. Their operations have no Key,
 // and any node can answer them. Programs use them through grains.Index, grains.All and grains.Changes.
 var (
-	KeyFind    = &Method{Kind: KindKey, Name: "Find", Procedure: quernv1.KeyService_Find_FullMethodName}
-	KeyChanges = &Method{Kind: KindKey, Name: "Changes", Procedure: quernv1.KeyService_Changes_FullMethodName}
+	KeyFind      = &Method{Kind: KindKey, Name: "Find", Procedure: quernv1.KeyService_Find_FullMethodName}
+	KeyFindWhere = &Method{Kind: KindKey, Name: "FindWhere", Procedure: quernv1.KeyService_FindWhere_FullMethodName}
+	KeyTotal     = &Method{Kind: KindKey, Name: "Total", Procedure: quernv1.KeyService_Total_FullMethodName}
+	KeyChanges   = &Method{Kind: KindKey, Name: "Changes", Procedure: quernv1.KeyService_Changes_FullMethodName}
 )
 
 // firstFound is the size of a query's first page. Later pages grow, because many callers need only the
 // first matches.
 const firstFound = 100
 
-// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. It ignores the limit
-// of the request. An error ends the iteration. Most programs should use grains.Index instead.
+// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit of the request
+// applies only to the first page. An error ends the iteration. Most programs should use grains.Index instead.
 func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
 	return func(yield func(*quernv1.FoundGrain, error) bool) {
-		limit := uint32(firstFound)
+		method := KeyFind
+		if len(in.GetWhere()) > 0 {
+			method = KeyFindWhere
+		}
+		limit := min(cmp.Or(in.GetLimit(), firstFound), keyPage)
 		var notReady error // is kept from paging.Pages, which would retry it
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
 			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
 			q.After, q.Limit = cmp.Or(after, in.GetAfter()), limit
-			switch err := to.Invoke(ctx, &Operation{Method: KeyFind, Request: q, Reply: out}); {
+			switch err := to.Invoke(ctx, &Operation{Method: method, Request: q, Reply: out}); {
 			case errors.Is(err, failure.IndexNotReady):
 				notReady = err
 				return nil, "", nil
@@ -64,6 +70,31 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 			yield(nil, notReady)
 		}
 	}
+}
+
+// TotalGrains returns the result of KeyService.Total. It retries temporary failures, as [FindGrains] does. Most
+// programs should use grains.Index instead.
+func TotalGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceTotalRequest) ([]*quernv1.IndexTotal, error) {
+	var totals []*quernv1.IndexTotal
+	var notReady error // is kept from paging.Pages, which would retry it
+	pages := paging.Pages(ctx, func(ctx context.Context, _ string) ([]*quernv1.IndexTotal, string, error) {
+		out := new(quernv1.KeyServiceTotalResponse)
+		switch err := to.Invoke(ctx, &Operation{Method: KeyTotal, Request: in, Reply: out}); {
+		case errors.Is(err, failure.IndexNotReady):
+			notReady = err
+			return nil, "", nil
+		case err != nil:
+			return nil, "", err
+		}
+		return out.GetTotals(), "", nil
+	})
+	for page, err := range pages {
+		if err != nil {
+			return nil, err
+		}
+		totals = page
+	}
+	return totals, notReady
 }
 
 const (

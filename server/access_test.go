@@ -239,6 +239,8 @@ var rightsOf = map[string][]string{
 	"GrainService/Read":                {"read bank.Account k", "write lock g"},
 	"KeyService/List":                  {"read bank.Account p*"},
 	"KeyService/Find":                  {"read bank.Account *"},
+	"KeyService/FindWhere":             {"read bank.Account *"},
+	"KeyService/Total":                 {"read bank.Account *"},
 	"KeyService/Changes":               {"read bank.Account *"},
 	"KeyService/Get":                   {"read bank.Account k", "read bank.Account l"},
 	"KindService/List":                 nil, // the backend is not involved; see TestKindsFollowRights

@@ -138,6 +138,8 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	routes := c.newRoutes()
 	if len(queried) > 0 {
 		findGrains.http(c, routes)
+		findWhere.http(c, routes)
+		totalGrains.http(c, routes)
 		listChanges.http(c, routes)
 	}
 	return routes.Mounted()

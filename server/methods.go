@@ -66,6 +66,8 @@ var services = []service{
 		administered("key", quernv1.KeyService_List_FullMethodName, admin.ListKeys),
 		administered("key", quernv1.KeyService_Get_FullMethodName, admin.GetKeys),
 		findGrains,
+		findWhere,
+		totalGrains,
 		listChanges,
 	}},
 	{&quernv1.KindService_ServiceDesc, []binding{
@@ -116,6 +118,8 @@ var services = []service{
 // A program's own HTTP handler may also serve the queries.
 var (
 	findGrains  = unary(handles.KeyFind, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	findWhere   = unary(handles.KeyFindWhere, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	totalGrains = unary(handles.KeyTotal, invoke[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
 	listChanges = unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
 )
 

@@ -43,10 +43,12 @@ var audits = map[string]*Audit{
 	quernv1.KeyService_List_FullMethodName: {
 		command: "clear", target: []string{"kind", "prefix"}, outcome: []string{"keys"}, exempt: onlyLists,
 	},
-	quernv1.KeyService_Get_FullMethodName:     nil,
-	quernv1.KeyService_Find_FullMethodName:    nil,
-	quernv1.KeyService_Changes_FullMethodName: nil,
-	quernv1.KindService_List_FullMethodName:   nil,
+	quernv1.KeyService_Get_FullMethodName:       nil,
+	quernv1.KeyService_Find_FullMethodName:      nil,
+	quernv1.KeyService_FindWhere_FullMethodName: nil,
+	quernv1.KeyService_Total_FullMethodName:     nil,
+	quernv1.KeyService_Changes_FullMethodName:   nil,
+	quernv1.KindService_List_FullMethodName:     nil,
 
 	quernv1.MessageService_List_FullMethodName:  nil,
 	quernv1.MessageService_Retry_FullMethodName: {command: "retry", target: []string{"messages"}, outcome: messageResults},

@@ -90,8 +90,10 @@ var needs = map[string]*Need{
 	quernv1.KeyService_List_FullMethodName: {verb: read, items: listItem},
 	quernv1.KeyService_Get_FullMethodName:  {verb: read, items: getItem},
 
-	quernv1.KeyService_Find_FullMethodName:    {verb: read, items: queryItem},
-	quernv1.KeyService_Changes_FullMethodName: {verb: read, items: queryItem},
+	quernv1.KeyService_Find_FullMethodName:      {verb: read, items: queryItem},
+	quernv1.KeyService_FindWhere_FullMethodName: {verb: read, items: queryItem},
+	quernv1.KeyService_Total_FullMethodName:     {verb: read, items: queryItem},
+	quernv1.KeyService_Changes_FullMethodName:   {verb: read, items: queryItem},
 
 	quernv1.KindService_List_FullMethodName: Known, // the response is filtered; see Control.Visible
 

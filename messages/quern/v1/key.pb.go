@@ -49,6 +49,10 @@ type KeyServiceFindRequest struct {
 	// lacks the node's version, the call fails: with STATE_TOO_NEW if the node has an earlier version,
 	// and with INVALID_FIELD otherwise.
 	StateVersions []uint32 `protobuf:"varint,11,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
+	// The conditions that a value must meet, at most 64. Only FindWhere accepts them.
+	Where []*IndexCondition `protobuf:"bytes,12,rep,name=where,proto3" json:"where,omitempty"`
+	// If set, the grains need no states. Nodes of earlier releases return the states anyway.
+	KeysOnly      bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -160,6 +164,294 @@ func (x *KeyServiceFindRequest) GetStateVersions() []uint32 {
 	return nil
 }
 
+func (x *KeyServiceFindRequest) GetWhere() []*IndexCondition {
+	if x != nil {
+		return x.Where
+	}
+	return nil
+}
+
+func (x *KeyServiceFindRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+// IndexCondition compares one field of an index's values with a constant.
+type IndexCondition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the field, or its position, which starts at 1. It may be empty if the values have
+	// only one field.
+	Field string `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
+	// One of =, !=, <, <=, >, >=, and ^= for a string that starts with the constant. Empty means =.
+	Operator string `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"`
+	// The constant, as JSON. The quotes may be omitted, and a date stands for its start in UTC.
+	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexCondition) Reset() {
+	*x = IndexCondition{}
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexCondition) ProtoMessage() {}
+
+func (x *IndexCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexCondition.ProtoReflect.Descriptor instead.
+func (*IndexCondition) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *IndexCondition) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *IndexCondition) GetOperator() string {
+	if x != nil {
+		return x.Operator
+	}
+	return ""
+}
+
+func (x *IndexCondition) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+type KeyServiceTotalRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in KeyServiceFindRequest, but `index` must not be empty.
+	Kind          string            `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Index         string            `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`
+	Where         []*IndexCondition `protobuf:"bytes,3,rep,name=where,proto3" json:"where,omitempty"`
+	Tag           string            `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`
+	ValueType     string            `protobuf:"bytes,5,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
+	StateVersions []uint32          `protobuf:"varint,6,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
+	// The name or the position of the integer field to add up. If it is empty, the call only counts.
+	Sum string `protobuf:"bytes,7,opt,name=sum,proto3" json:"sum,omitempty"`
+	// The names or the positions of the fields by which to group the entries.
+	By            []string `protobuf:"bytes,8,rep,name=by,proto3" json:"by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceTotalRequest) Reset() {
+	*x = KeyServiceTotalRequest{}
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceTotalRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceTotalRequest) ProtoMessage() {}
+
+func (x *KeyServiceTotalRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceTotalRequest.ProtoReflect.Descriptor instead.
+func (*KeyServiceTotalRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KeyServiceTotalRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *KeyServiceTotalRequest) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *KeyServiceTotalRequest) GetWhere() []*IndexCondition {
+	if x != nil {
+		return x.Where
+	}
+	return nil
+}
+
+func (x *KeyServiceTotalRequest) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *KeyServiceTotalRequest) GetValueType() string {
+	if x != nil {
+		return x.ValueType
+	}
+	return ""
+}
+
+func (x *KeyServiceTotalRequest) GetStateVersions() []uint32 {
+	if x != nil {
+		return x.StateVersions
+	}
+	return nil
+}
+
+func (x *KeyServiceTotalRequest) GetSum() string {
+	if x != nil {
+		return x.Sum
+	}
+	return ""
+}
+
+func (x *KeyServiceTotalRequest) GetBy() []string {
+	if x != nil {
+		return x.By
+	}
+	return nil
+}
+
+type KeyServiceTotalResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The groups that have entries, ordered by their values. Without `by`, there is exactly one total.
+	Totals        []*IndexTotal `protobuf:"bytes,1,rep,name=totals,proto3" json:"totals,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyServiceTotalResponse) Reset() {
+	*x = KeyServiceTotalResponse{}
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyServiceTotalResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyServiceTotalResponse) ProtoMessage() {}
+
+func (x *KeyServiceTotalResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyServiceTotalResponse.ProtoReflect.Descriptor instead.
+func (*KeyServiceTotalResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KeyServiceTotalResponse) GetTotals() []*IndexTotal {
+	if x != nil {
+		return x.Totals
+	}
+	return nil
+}
+
+type IndexTotal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The fields that `by` names, as a JSON array.
+	Value         string `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Count         int64  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Sum           int64  `protobuf:"varint,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexTotal) Reset() {
+	*x = IndexTotal{}
+	mi := &file_quern_v1_key_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexTotal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexTotal) ProtoMessage() {}
+
+func (x *IndexTotal) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexTotal.ProtoReflect.Descriptor instead.
+func (*IndexTotal) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *IndexTotal) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *IndexTotal) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *IndexTotal) GetSum() int64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
 type KeyServiceFindResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Grains []*FoundGrain          `protobuf:"bytes,1,rep,name=grains,proto3" json:"grains,omitempty"`
@@ -171,7 +463,7 @@ type KeyServiceFindResponse struct {
 
 func (x *KeyServiceFindResponse) Reset() {
 	*x = KeyServiceFindResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -183,7 +475,7 @@ func (x *KeyServiceFindResponse) String() string {
 func (*KeyServiceFindResponse) ProtoMessage() {}
 
 func (x *KeyServiceFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -196,7 +488,7 @@ func (x *KeyServiceFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceFindResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceFindResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KeyServiceFindResponse) GetGrains() []*FoundGrain {
@@ -231,7 +523,7 @@ type FoundGrain struct {
 
 func (x *FoundGrain) Reset() {
 	*x = FoundGrain{}
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -243,7 +535,7 @@ func (x *FoundGrain) String() string {
 func (*FoundGrain) ProtoMessage() {}
 
 func (x *FoundGrain) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -256,7 +548,7 @@ func (x *FoundGrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundGrain.ProtoReflect.Descriptor instead.
 func (*FoundGrain) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FoundGrain) GetKey() string {
@@ -318,7 +610,7 @@ type KeyServiceChangesRequest struct {
 
 func (x *KeyServiceChangesRequest) Reset() {
 	*x = KeyServiceChangesRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +622,7 @@ func (x *KeyServiceChangesRequest) String() string {
 func (*KeyServiceChangesRequest) ProtoMessage() {}
 
 func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +635,7 @@ func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KeyServiceChangesRequest) GetKind() string {
@@ -396,7 +688,7 @@ type KeyServiceChangesResponse struct {
 
 func (x *KeyServiceChangesResponse) Reset() {
 	*x = KeyServiceChangesResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -408,7 +700,7 @@ func (x *KeyServiceChangesResponse) String() string {
 func (*KeyServiceChangesResponse) ProtoMessage() {}
 
 func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -421,7 +713,7 @@ func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KeyServiceChangesResponse) GetChanges() []*ChangedGrain {
@@ -462,7 +754,7 @@ type ChangedGrain struct {
 
 func (x *ChangedGrain) Reset() {
 	*x = ChangedGrain{}
-	mi := &file_quern_v1_key_proto_msgTypes[5]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -474,7 +766,7 @@ func (x *ChangedGrain) String() string {
 func (*ChangedGrain) ProtoMessage() {}
 
 func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[5]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -487,7 +779,7 @@ func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedGrain.ProtoReflect.Descriptor instead.
 func (*ChangedGrain) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ChangedGrain) GetKey() string {
@@ -550,7 +842,7 @@ type KeyServiceGetRequest struct {
 
 func (x *KeyServiceGetRequest) Reset() {
 	*x = KeyServiceGetRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -562,7 +854,7 @@ func (x *KeyServiceGetRequest) String() string {
 func (*KeyServiceGetRequest) ProtoMessage() {}
 
 func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -575,7 +867,7 @@ func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeyServiceGetRequest) GetKind() string {
@@ -622,7 +914,7 @@ type EntryQuery struct {
 
 func (x *EntryQuery) Reset() {
 	*x = EntryQuery{}
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -634,7 +926,7 @@ func (x *EntryQuery) String() string {
 func (*EntryQuery) ProtoMessage() {}
 
 func (x *EntryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -647,7 +939,7 @@ func (x *EntryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryQuery.ProtoReflect.Descriptor instead.
 func (*EntryQuery) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *EntryQuery) GetCollection() string {
@@ -689,7 +981,7 @@ type EntryPage struct {
 
 func (x *EntryPage) Reset() {
 	*x = EntryPage{}
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +993,7 @@ func (x *EntryPage) String() string {
 func (*EntryPage) ProtoMessage() {}
 
 func (x *EntryPage) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +1006,7 @@ func (x *EntryPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryPage.ProtoReflect.Descriptor instead.
 func (*EntryPage) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EntryPage) GetEntries() []*ListedEntry {
@@ -745,7 +1037,7 @@ type ListedEntry struct {
 
 func (x *ListedEntry) Reset() {
 	*x = ListedEntry{}
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -757,7 +1049,7 @@ func (x *ListedEntry) String() string {
 func (*ListedEntry) ProtoMessage() {}
 
 func (x *ListedEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -770,7 +1062,7 @@ func (x *ListedEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedEntry.ProtoReflect.Descriptor instead.
 func (*ListedEntry) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListedEntry) GetKey() string {
@@ -808,7 +1100,7 @@ type KeyServiceGetResponse struct {
 
 func (x *KeyServiceGetResponse) Reset() {
 	*x = KeyServiceGetResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -820,7 +1112,7 @@ func (x *KeyServiceGetResponse) String() string {
 func (*KeyServiceGetResponse) ProtoMessage() {}
 
 func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -833,7 +1125,7 @@ func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KeyServiceGetResponse) GetKeys() []*ListedKey {
@@ -876,7 +1168,7 @@ type CallOutcome struct {
 
 func (x *CallOutcome) Reset() {
 	*x = CallOutcome{}
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +1180,7 @@ func (x *CallOutcome) String() string {
 func (*CallOutcome) ProtoMessage() {}
 
 func (x *CallOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +1193,7 @@ func (x *CallOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallOutcome.ProtoReflect.Descriptor instead.
 func (*CallOutcome) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CallOutcome) GetStatus() string {
@@ -954,7 +1246,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1258,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1271,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -1035,7 +1327,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1339,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1352,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -1098,7 +1390,7 @@ type ListedKey struct {
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1402,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1415,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -1227,7 +1519,7 @@ type ListedCollection struct {
 
 func (x *ListedCollection) Reset() {
 	*x = ListedCollection{}
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1531,7 @@ func (x *ListedCollection) String() string {
 func (*ListedCollection) ProtoMessage() {}
 
 func (x *ListedCollection) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1544,7 @@ func (x *ListedCollection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
 func (*ListedCollection) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListedCollection) GetName() string {
@@ -1287,7 +1579,7 @@ var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\x9d\x02\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\xea\x02\n" +
 	"\x15KeyServiceFindRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\tR\x05index\x12\x12\n" +
@@ -1301,7 +1593,30 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
 	"value_type\x18\n" +
 	" \x01(\tR\tvalueType\x12%\n" +
-	"\x0estate_versions\x18\v \x03(\rR\rstateVersions\"Z\n" +
+	"\x0estate_versions\x18\v \x03(\rR\rstateVersions\x12.\n" +
+	"\x05where\x18\f \x03(\v2\x18.quern.v1.IndexConditionR\x05where\x12\x1b\n" +
+	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\"X\n" +
+	"\x0eIndexCondition\x12\x14\n" +
+	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1a\n" +
+	"\boperator\x18\x02 \x01(\tR\boperator\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\"\xec\x01\n" +
+	"\x16KeyServiceTotalRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\tR\x05index\x12.\n" +
+	"\x05where\x18\x03 \x03(\v2\x18.quern.v1.IndexConditionR\x05where\x12\x10\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\x12\x1d\n" +
+	"\n" +
+	"value_type\x18\x05 \x01(\tR\tvalueType\x12%\n" +
+	"\x0estate_versions\x18\x06 \x03(\rR\rstateVersions\x12\x10\n" +
+	"\x03sum\x18\a \x01(\tR\x03sum\x12\x0e\n" +
+	"\x02by\x18\b \x03(\tR\x02by\"G\n" +
+	"\x17KeyServiceTotalResponse\x12,\n" +
+	"\x06totals\x18\x01 \x03(\v2\x14.quern.v1.IndexTotalR\x06totals\"J\n" +
+	"\n" +
+	"IndexTotal\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x10\n" +
+	"\x03sum\x18\x03 \x01(\x03R\x03sum\"Z\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x01\n" +
@@ -1381,12 +1696,14 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x10\n" +
 	"\x03len\x18\x03 \x01(\x04R\x03len\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\x04R\x04last2\xbe\x02\n" +
+	"\x04last\x18\x04 \x01(\x04R\x04last2\xdc\x03\n" +
 	"\n" +
 	"KeyService\x12I\n" +
 	"\x04List\x12\x1f.quern.v1.KeyServiceListRequest\x1a .quern.v1.KeyServiceListResponse\x12F\n" +
 	"\x03Get\x12\x1e.quern.v1.KeyServiceGetRequest\x1a\x1f.quern.v1.KeyServiceGetResponse\x12I\n" +
-	"\x04Find\x12\x1f.quern.v1.KeyServiceFindRequest\x1a .quern.v1.KeyServiceFindResponse\x12R\n" +
+	"\x04Find\x12\x1f.quern.v1.KeyServiceFindRequest\x1a .quern.v1.KeyServiceFindResponse\x12N\n" +
+	"\tFindWhere\x12\x1f.quern.v1.KeyServiceFindRequest\x1a .quern.v1.KeyServiceFindResponse\x12L\n" +
+	"\x05Total\x12 .quern.v1.KeyServiceTotalRequest\x1a!.quern.v1.KeyServiceTotalResponse\x12R\n" +
 	"\aChanges\x12\".quern.v1.KeyServiceChangesRequest\x1a#.quern.v1.KeyServiceChangesResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
@@ -1401,54 +1718,65 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceFindRequest)(nil),     // 0: quern.v1.KeyServiceFindRequest
-	(*KeyServiceFindResponse)(nil),    // 1: quern.v1.KeyServiceFindResponse
-	(*FoundGrain)(nil),                // 2: quern.v1.FoundGrain
-	(*KeyServiceChangesRequest)(nil),  // 3: quern.v1.KeyServiceChangesRequest
-	(*KeyServiceChangesResponse)(nil), // 4: quern.v1.KeyServiceChangesResponse
-	(*ChangedGrain)(nil),              // 5: quern.v1.ChangedGrain
-	(*KeyServiceGetRequest)(nil),      // 6: quern.v1.KeyServiceGetRequest
-	(*EntryQuery)(nil),                // 7: quern.v1.EntryQuery
-	(*EntryPage)(nil),                 // 8: quern.v1.EntryPage
-	(*ListedEntry)(nil),               // 9: quern.v1.ListedEntry
-	(*KeyServiceGetResponse)(nil),     // 10: quern.v1.KeyServiceGetResponse
-	(*CallOutcome)(nil),               // 11: quern.v1.CallOutcome
-	(*KeyServiceListRequest)(nil),     // 12: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 13: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 14: quern.v1.ListedKey
-	(*ListedCollection)(nil),          // 15: quern.v1.ListedCollection
-	(*CounterServiceGetResponse)(nil), // 16: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 17: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 18: quern.v1.LockServiceGetResponse
+	(*IndexCondition)(nil),            // 1: quern.v1.IndexCondition
+	(*KeyServiceTotalRequest)(nil),    // 2: quern.v1.KeyServiceTotalRequest
+	(*KeyServiceTotalResponse)(nil),   // 3: quern.v1.KeyServiceTotalResponse
+	(*IndexTotal)(nil),                // 4: quern.v1.IndexTotal
+	(*KeyServiceFindResponse)(nil),    // 5: quern.v1.KeyServiceFindResponse
+	(*FoundGrain)(nil),                // 6: quern.v1.FoundGrain
+	(*KeyServiceChangesRequest)(nil),  // 7: quern.v1.KeyServiceChangesRequest
+	(*KeyServiceChangesResponse)(nil), // 8: quern.v1.KeyServiceChangesResponse
+	(*ChangedGrain)(nil),              // 9: quern.v1.ChangedGrain
+	(*KeyServiceGetRequest)(nil),      // 10: quern.v1.KeyServiceGetRequest
+	(*EntryQuery)(nil),                // 11: quern.v1.EntryQuery
+	(*EntryPage)(nil),                 // 12: quern.v1.EntryPage
+	(*ListedEntry)(nil),               // 13: quern.v1.ListedEntry
+	(*KeyServiceGetResponse)(nil),     // 14: quern.v1.KeyServiceGetResponse
+	(*CallOutcome)(nil),               // 15: quern.v1.CallOutcome
+	(*KeyServiceListRequest)(nil),     // 16: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 17: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 18: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 19: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 20: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 21: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 22: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
-	2,  // 0: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
-	5,  // 1: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
-	7,  // 2: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
-	9,  // 3: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
-	14, // 4: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
-	8,  // 5: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
-	11, // 6: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
-	14, // 7: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	16, // 8: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	17, // 9: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	18, // 10: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	15, // 11: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
-	12, // 12: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	6,  // 13: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	0,  // 14: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
-	3,  // 15: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
-	13, // 16: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	10, // 17: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	1,  // 18: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
-	4,  // 19: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
-	16, // [16:20] is the sub-list for method output_type
-	12, // [12:16] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	1,  // 0: quern.v1.KeyServiceFindRequest.where:type_name -> quern.v1.IndexCondition
+	1,  // 1: quern.v1.KeyServiceTotalRequest.where:type_name -> quern.v1.IndexCondition
+	4,  // 2: quern.v1.KeyServiceTotalResponse.totals:type_name -> quern.v1.IndexTotal
+	6,  // 3: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
+	9,  // 4: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
+	11, // 5: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
+	13, // 6: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
+	18, // 7: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	12, // 8: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
+	15, // 9: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
+	18, // 10: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	20, // 11: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	21, // 12: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	22, // 13: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	19, // 14: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	16, // 15: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	10, // 16: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	0,  // 17: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
+	0,  // 18: quern.v1.KeyService.FindWhere:input_type -> quern.v1.KeyServiceFindRequest
+	2,  // 19: quern.v1.KeyService.Total:input_type -> quern.v1.KeyServiceTotalRequest
+	7,  // 20: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
+	17, // 21: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	14, // 22: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	5,  // 23: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
+	5,  // 24: quern.v1.KeyService.FindWhere:output_type -> quern.v1.KeyServiceFindResponse
+	3,  // 25: quern.v1.KeyService.Total:output_type -> quern.v1.KeyServiceTotalResponse
+	8,  // 26: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -1459,7 +1787,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
-	file_quern_v1_key_proto_msgTypes[14].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[18].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -1471,7 +1799,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

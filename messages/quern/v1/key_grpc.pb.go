@@ -19,10 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	KeyService_List_FullMethodName    = "/quern.v1.KeyService/List"
-	KeyService_Get_FullMethodName     = "/quern.v1.KeyService/Get"
-	KeyService_Find_FullMethodName    = "/quern.v1.KeyService/Find"
-	KeyService_Changes_FullMethodName = "/quern.v1.KeyService/Changes"
+	KeyService_List_FullMethodName      = "/quern.v1.KeyService/List"
+	KeyService_Get_FullMethodName       = "/quern.v1.KeyService/Get"
+	KeyService_Find_FullMethodName      = "/quern.v1.KeyService/Find"
+	KeyService_FindWhere_FullMethodName = "/quern.v1.KeyService/FindWhere"
+	KeyService_Total_FullMethodName     = "/quern.v1.KeyService/Total"
+	KeyService_Changes_FullMethodName   = "/quern.v1.KeyService/Changes"
 )
 
 // KeyServiceClient is the client API for KeyService service.
@@ -43,6 +45,13 @@ type KeyServiceClient interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error)
+	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
+	// earlier releases would ignore the conditions.
+	FindWhere(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error)
+	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
+	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
+	// with OVERFLOW if a sum does not fit, and with LIMIT if there are more than 100,000 groups.
+	Total(ctx context.Context, in *KeyServiceTotalRequest, opts ...grpc.CallOption) (*KeyServiceTotalResponse, error)
 	// Changes returns a page of the grains that have changed after a cursor, each with its latest
 	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
 	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
@@ -87,6 +96,26 @@ func (c *keyServiceClient) Find(ctx context.Context, in *KeyServiceFindRequest, 
 	return out, nil
 }
 
+func (c *keyServiceClient) FindWhere(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyServiceFindResponse)
+	err := c.cc.Invoke(ctx, KeyService_FindWhere_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keyServiceClient) Total(ctx context.Context, in *KeyServiceTotalRequest, opts ...grpc.CallOption) (*KeyServiceTotalResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyServiceTotalResponse)
+	err := c.cc.Invoke(ctx, KeyService_Total_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *keyServiceClient) Changes(ctx context.Context, in *KeyServiceChangesRequest, opts ...grpc.CallOption) (*KeyServiceChangesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(KeyServiceChangesResponse)
@@ -115,6 +144,13 @@ type KeyServiceServer interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error)
+	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
+	// earlier releases would ignore the conditions.
+	FindWhere(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error)
+	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
+	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
+	// with OVERFLOW if a sum does not fit, and with LIMIT if there are more than 100,000 groups.
+	Total(context.Context, *KeyServiceTotalRequest) (*KeyServiceTotalResponse, error)
 	// Changes returns a page of the grains that have changed after a cursor, each with its latest
 	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
 	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
@@ -137,6 +173,12 @@ func (UnimplementedKeyServiceServer) Get(context.Context, *KeyServiceGetRequest)
 }
 func (UnimplementedKeyServiceServer) Find(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedKeyServiceServer) FindWhere(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindWhere not implemented")
+}
+func (UnimplementedKeyServiceServer) Total(context.Context, *KeyServiceTotalRequest) (*KeyServiceTotalResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Total not implemented")
 }
 func (UnimplementedKeyServiceServer) Changes(context.Context, *KeyServiceChangesRequest) (*KeyServiceChangesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
@@ -216,6 +258,42 @@ func _KeyService_Find_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KeyService_FindWhere_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyServiceFindRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeyServiceServer).FindWhere(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KeyService_FindWhere_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeyServiceServer).FindWhere(ctx, req.(*KeyServiceFindRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KeyService_Total_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyServiceTotalRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeyServiceServer).Total(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KeyService_Total_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeyServiceServer).Total(ctx, req.(*KeyServiceTotalRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KeyService_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(KeyServiceChangesRequest)
 	if err := dec(in); err != nil {
@@ -252,6 +330,14 @@ var KeyService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Find",
 			Handler:    _KeyService_Find_Handler,
+		},
+		{
+			MethodName: "FindWhere",
+			Handler:    _KeyService_FindWhere_Handler,
+		},
+		{
+			MethodName: "Total",
+			Handler:    _KeyService_Total_Handler,
 		},
 		{
 			MethodName: "Changes",

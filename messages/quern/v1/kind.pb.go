@@ -171,7 +171,9 @@ type ListedIndex struct {
 	// The fields of the values, such as string,time.
 	ValueType string `protobuf:"bytes,2,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
 	// Empty if the index is complete. Otherwise a text for people that describes the progress.
-	Incomplete    string `protobuf:"bytes,3,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	Incomplete string `protobuf:"bytes,3,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// The names of the fields, in the order of `value_type`. Empty if the values are not structs.
+	Fields        []string `protobuf:"bytes,4,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,6 +227,13 @@ func (x *ListedIndex) GetIncomplete() string {
 		return x.Incomplete
 	}
 	return ""
+}
+
+func (x *ListedIndex) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
 }
 
 type ListedMethod struct {
@@ -336,14 +345,15 @@ const file_quern_v1_kind_proto_rawDesc = "" +
 	"ListedKind\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\amethods\x18\x02 \x03(\v2\x16.quern.v1.ListedMethodR\amethods\x12/\n" +
-	"\aindexes\x18\x03 \x03(\v2\x15.quern.v1.ListedIndexR\aindexes\"`\n" +
+	"\aindexes\x18\x03 \x03(\v2\x15.quern.v1.ListedIndexR\aindexes\"x\n" +
 	"\vListedIndex\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"value_type\x18\x02 \x01(\tR\tvalueType\x12\x1e\n" +
 	"\n" +
 	"incomplete\x18\x03 \x01(\tR\n" +
-	"incomplete\"\xd1\x01\n" +
+	"incomplete\x12\x16\n" +
+	"\x06fields\x18\x04 \x03(\tR\x06fields\"\xd1\x01\n" +
 	"\fListedMethod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05write\x18\x02 \x01(\bR\x05write\x12\x12\n" +

@@ -303,7 +303,11 @@ type PeerServiceReadRequest struct {
 	Backward bool `protobuf:"varint,6,opt,name=backward,proto3" json:"backward,omitempty"`
 	// Further reads, of any shards. The receiver runs them in order, and may leave out a shard's last
 	// ones or all of them. Their own field `others` is ignored.
-	Others        []*PeerServiceReadRequest `protobuf:"bytes,7,rep,name=others,proto3" json:"others,omitempty"`
+	Others []*PeerServiceReadRequest `protobuf:"bytes,7,rep,name=others,proto3" json:"others,omitempty"`
+	// If set, the receiver reads no records, but adds up the entries of `shard`, and of those shards of
+	// `others` that it serves. The request has the kind's stored name, `value_type`, and the positions
+	// of fields.
+	Total         *KeyServiceTotalRequest `protobuf:"bytes,8,opt,name=total,proto3" json:"total,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -387,13 +391,22 @@ func (x *PeerServiceReadRequest) GetOthers() []*PeerServiceReadRequest {
 	return nil
 }
 
+func (x *PeerServiceReadRequest) GetTotal() *KeyServiceTotalRequest {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
 type PeerServiceReadResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A prefix of the requested records. It has at least one record if `more` is set.
 	Records []*CopiedRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	More    bool            `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The responses to the further reads that the receiver has run, by their index.
-	Others        map[uint32]*PeerServiceReadResponse `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Others map[uint32]*PeerServiceReadResponse `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The response to `total`. Nodes of earlier releases omit it.
+	Total         *PartialTotal `protobuf:"bytes,4,opt,name=total,proto3" json:"total,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -449,6 +462,145 @@ func (x *PeerServiceReadResponse) GetOthers() map[uint32]*PeerServiceReadRespons
 	return nil
 }
 
+func (x *PeerServiceReadResponse) GetTotal() *PartialTotal {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+// PartialTotal is the part of a total that some shards contribute.
+type PartialTotal struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Shards []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Groups []*PartialGroup        `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The keys of the grains that have been left out, because transactions hold them.
+	Held          []string `protobuf:"bytes,3,rep,name=held,proto3" json:"held,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartialTotal) Reset() {
+	*x = PartialTotal{}
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartialTotal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartialTotal) ProtoMessage() {}
+
+func (x *PartialTotal) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartialTotal.ProtoReflect.Descriptor instead.
+func (*PartialTotal) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PartialTotal) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *PartialTotal) GetGroups() []*PartialGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *PartialTotal) GetHeld() []string {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+type PartialGroup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The fields of the group, encoded as in the index.
+	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Count int64  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The halves of the sum, which is a signed integer of 128 bits.
+	SumHigh       int64  `protobuf:"zigzag64,3,opt,name=sum_high,json=sumHigh,proto3" json:"sum_high,omitempty"`
+	SumLow        uint64 `protobuf:"varint,4,opt,name=sum_low,json=sumLow,proto3" json:"sum_low,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartialGroup) Reset() {
+	*x = PartialGroup{}
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartialGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartialGroup) ProtoMessage() {}
+
+func (x *PartialGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartialGroup.ProtoReflect.Descriptor instead.
+func (*PartialGroup) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PartialGroup) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *PartialGroup) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PartialGroup) GetSumHigh() int64 {
+	if x != nil {
+		return x.SumHigh
+	}
+	return 0
+}
+
+func (x *PartialGroup) GetSumLow() uint64 {
+	if x != nil {
+		return x.SumLow
+	}
+	return 0
+}
+
 type PeerServicePauseShardsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If set, the shards are resumed instead of paused.
@@ -459,7 +611,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +623,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +636,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -504,7 +656,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +668,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +681,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -555,7 +707,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -567,7 +719,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -580,7 +732,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -626,7 +778,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +790,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +803,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -695,7 +847,7 @@ type PeerSpeed struct {
 
 func (x *PeerSpeed) Reset() {
 	*x = PeerSpeed{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +859,7 @@ func (x *PeerSpeed) String() string {
 func (*PeerSpeed) ProtoMessage() {}
 
 func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +872,7 @@ func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSpeed.ProtoReflect.Descriptor instead.
 func (*PeerSpeed) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PeerSpeed) GetRoundTripUs() int64 {
@@ -749,7 +901,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +913,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +926,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -804,7 +956,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +968,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +981,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -875,7 +1027,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1039,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1052,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -953,7 +1105,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1117,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1130,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 type PeerServiceHighestRequest struct {
@@ -995,7 +1147,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1159,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1172,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -1054,7 +1206,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1218,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1231,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -1113,7 +1265,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1277,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1290,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1209,7 +1361,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1373,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1386,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1266,7 +1418,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1430,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1443,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1310,7 +1462,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1474,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1487,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1389,7 +1541,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1553,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1566,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
@@ -1452,7 +1604,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1616,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1629,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -1512,7 +1664,7 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x93\x02\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\x1a\x12quern/v1/key.proto\"\x93\x02\n" +
 	"\x1aPeerServiceMaintainRequest\x127\n" +
 	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
 	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
@@ -1528,7 +1680,7 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x06method\x18\x03 \x01(\tR\x06method\x12\x18\n" +
 	"\ablocked\x18\x04 \x01(\bR\ablocked\"5\n" +
 	"\x1bPeerServiceMaintainResponse\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"\xd2\x01\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"\x8a\x02\n" +
 	"\x16PeerServiceReadRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x12\n" +
@@ -1536,14 +1688,25 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x1a\n" +
 	"\bbackward\x18\x06 \x01(\bR\bbackward\x128\n" +
-	"\x06others\x18\a \x03(\v2 .quern.v1.PeerServiceReadRequestR\x06others\"\x84\x02\n" +
+	"\x06others\x18\a \x03(\v2 .quern.v1.PeerServiceReadRequestR\x06others\x126\n" +
+	"\x05total\x18\b \x01(\v2 .quern.v1.KeyServiceTotalRequestR\x05total\"\xb2\x02\n" +
 	"\x17PeerServiceReadResponse\x120\n" +
 	"\arecords\x18\x01 \x03(\v2\x16.quern.v1.CopiedRecordR\arecords\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12E\n" +
-	"\x06others\x18\x03 \x03(\v2-.quern.v1.PeerServiceReadResponse.OthersEntryR\x06others\x1a\\\n" +
+	"\x06others\x18\x03 \x03(\v2-.quern.v1.PeerServiceReadResponse.OthersEntryR\x06others\x12,\n" +
+	"\x05total\x18\x04 \x01(\v2\x16.quern.v1.PartialTotalR\x05total\x1a\\\n" +
 	"\vOthersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x127\n" +
-	"\x05value\x18\x02 \x01(\v2!.quern.v1.PeerServiceReadResponseR\x05value:\x028\x01\"7\n" +
+	"\x05value\x18\x02 \x01(\v2!.quern.v1.PeerServiceReadResponseR\x05value:\x028\x01\"j\n" +
+	"\fPartialTotal\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x12.\n" +
+	"\x06groups\x18\x02 \x03(\v2\x16.quern.v1.PartialGroupR\x06groups\x12\x12\n" +
+	"\x04held\x18\x03 \x03(\tR\x04held\"n\n" +
+	"\fPartialGroup\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\fR\x05value\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x19\n" +
+	"\bsum_high\x18\x03 \x01(\x12R\asumHigh\x12\x17\n" +
+	"\asum_low\x18\x04 \x01(\x04R\x06sumLow\"7\n" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
@@ -1642,71 +1805,77 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
 	(*BlockChange)(nil),                    // 1: quern.v1.BlockChange
 	(*PeerServiceMaintainResponse)(nil),    // 2: quern.v1.PeerServiceMaintainResponse
 	(*PeerServiceReadRequest)(nil),         // 3: quern.v1.PeerServiceReadRequest
 	(*PeerServiceReadResponse)(nil),        // 4: quern.v1.PeerServiceReadResponse
-	(*PeerServicePauseShardsRequest)(nil),  // 5: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 6: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 7: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 8: quern.v1.PeerServiceDescribeResponse
-	(*PeerSpeed)(nil),                      // 9: quern.v1.PeerSpeed
-	(*StuckInboxes)(nil),                   // 10: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 11: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 12: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 13: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 14: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 15: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 16: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 17: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 18: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 19: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 20: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 21: quern.v1.PeerBacklog
-	nil,                                    // 22: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 23: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*ClusterNode)(nil),                    // 24: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 25: quern.v1.NodeActivity
+	(*PartialTotal)(nil),                   // 5: quern.v1.PartialTotal
+	(*PartialGroup)(nil),                   // 6: quern.v1.PartialGroup
+	(*PeerServicePauseShardsRequest)(nil),  // 7: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil), // 8: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),     // 9: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),    // 10: quern.v1.PeerServiceDescribeResponse
+	(*PeerSpeed)(nil),                      // 11: quern.v1.PeerSpeed
+	(*StuckInboxes)(nil),                   // 12: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 13: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 14: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 15: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 16: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 17: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 18: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 19: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 20: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 21: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 22: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                    // 23: quern.v1.PeerBacklog
+	nil,                                    // 24: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 25: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*KeyServiceTotalRequest)(nil),         // 26: quern.v1.KeyServiceTotalRequest
+	(*ClusterNode)(nil),                    // 27: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 28: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
 	1,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
 	3,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	17, // 2: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	22, // 3: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	24, // 4: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	25, // 5: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	10, // 6: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	9,  // 7: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
-	12, // 8: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	17, // 9: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	19, // 10: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	23, // 11: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	21, // 12: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	4,  // 13: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	11, // 14: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	14, // 15: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	16, // 16: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	19, // 17: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	7,  // 18: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	5,  // 19: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	3,  // 20: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 21: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	13, // 22: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	15, // 23: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	18, // 24: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	20, // 25: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	8,  // 26: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	6,  // 27: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	4,  // 28: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	2,  // 29: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	22, // [22:30] is the sub-list for method output_type
-	14, // [14:22] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	26, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
+	19, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	24, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	5,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
+	6,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
+	27, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	28, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	12, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	11, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
+	14, // 11: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	19, // 12: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	21, // 13: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	25, // 14: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	23, // 15: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	4,  // 16: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	13, // 17: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	16, // 18: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	18, // 19: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	21, // 20: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	9,  // 21: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	7,  // 22: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	3,  // 23: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	0,  // 24: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	15, // 25: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	17, // 26: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	20, // 27: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	22, // 28: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	10, // 29: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	8,  // 30: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	4,  // 31: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	2,  // 32: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	25, // [25:33] is the sub-list for method output_type
+	17, // [17:25] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1716,6 +1885,7 @@ func file_quern_v1_peer_proto_init() {
 	}
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
+	file_quern_v1_key_proto_init()
 	file_quern_v1_peer_proto_msgTypes[0].OneofWrappers = []any{
 		(*PeerServiceMaintainRequest_EraseSessionsAfterMs)(nil),
 		(*PeerServiceMaintainRequest_Compact)(nil),
@@ -1724,14 +1894,14 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[16].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2,7 +2,6 @@ package admit
 
 import (
 	"context"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,10 +46,13 @@ func TargetOf(o *handles.Operation) Target {
 	case handles.KindGrain:
 		to.setMethod(o.Request)
 	case handles.KindKey: // no user-defined method has such a name
-		find, _ := o.Request.(*quernv1.KeyServiceFindRequest)
 		to.Query = true
-		to.Method = "$" + strings.ToLower(to.Method)
-		to.Index = find.GetIndex()
+		to.Method = "$changes"
+		// All queries of an index have one name, so that an interceptor that denies one denies them all.
+		if q, ok := o.Request.(interface{ GetIndex() string }); ok {
+			to.Method = "$find"
+			to.Index = q.GetIndex()
+		}
 	}
 	if q, ok := o.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		for _, one := range q.GetOperations() {

@@ -39,6 +39,10 @@ const (
 	KeyServiceGetProcedure = "/quern.v1.KeyService/Get"
 	// KeyServiceFindProcedure is the fully-qualified name of the KeyService's Find RPC.
 	KeyServiceFindProcedure = "/quern.v1.KeyService/Find"
+	// KeyServiceFindWhereProcedure is the fully-qualified name of the KeyService's FindWhere RPC.
+	KeyServiceFindWhereProcedure = "/quern.v1.KeyService/FindWhere"
+	// KeyServiceTotalProcedure is the fully-qualified name of the KeyService's Total RPC.
+	KeyServiceTotalProcedure = "/quern.v1.KeyService/Total"
 	// KeyServiceChangesProcedure is the fully-qualified name of the KeyService's Changes RPC.
 	KeyServiceChangesProcedure = "/quern.v1.KeyService/Changes"
 )
@@ -57,6 +61,13 @@ type KeyServiceClient interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
+	// earlier releases would ignore the conditions.
+	FindWhere(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
+	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
+	// with OVERFLOW if a sum does not fit, and with LIMIT if there are more than 100,000 groups.
+	Total(context.Context, *v1.KeyServiceTotalRequest) (*v1.KeyServiceTotalResponse, error)
 	// Changes returns a page of the grains that have changed after a cursor, each with its latest
 	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
 	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
@@ -92,6 +103,18 @@ func NewKeyServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			connect.WithSchema(keyServiceMethods.ByName("Find")),
 			connect.WithClientOptions(opts...),
 		),
+		findWhere: connect.NewClient[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse](
+			httpClient,
+			baseURL+KeyServiceFindWhereProcedure,
+			connect.WithSchema(keyServiceMethods.ByName("FindWhere")),
+			connect.WithClientOptions(opts...),
+		),
+		total: connect.NewClient[v1.KeyServiceTotalRequest, v1.KeyServiceTotalResponse](
+			httpClient,
+			baseURL+KeyServiceTotalProcedure,
+			connect.WithSchema(keyServiceMethods.ByName("Total")),
+			connect.WithClientOptions(opts...),
+		),
 		changes: connect.NewClient[v1.KeyServiceChangesRequest, v1.KeyServiceChangesResponse](
 			httpClient,
 			baseURL+KeyServiceChangesProcedure,
@@ -103,10 +126,12 @@ func NewKeyServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 
 // keyServiceClient implements KeyServiceClient.
 type keyServiceClient struct {
-	list    *connect.Client[v1.KeyServiceListRequest, v1.KeyServiceListResponse]
-	get     *connect.Client[v1.KeyServiceGetRequest, v1.KeyServiceGetResponse]
-	find    *connect.Client[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse]
-	changes *connect.Client[v1.KeyServiceChangesRequest, v1.KeyServiceChangesResponse]
+	list      *connect.Client[v1.KeyServiceListRequest, v1.KeyServiceListResponse]
+	get       *connect.Client[v1.KeyServiceGetRequest, v1.KeyServiceGetResponse]
+	find      *connect.Client[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse]
+	findWhere *connect.Client[v1.KeyServiceFindRequest, v1.KeyServiceFindResponse]
+	total     *connect.Client[v1.KeyServiceTotalRequest, v1.KeyServiceTotalResponse]
+	changes   *connect.Client[v1.KeyServiceChangesRequest, v1.KeyServiceChangesResponse]
 }
 
 // List calls quern.v1.KeyService.List.
@@ -136,6 +161,24 @@ func (c *keyServiceClient) Find(ctx context.Context, req *v1.KeyServiceFindReque
 	return nil, err
 }
 
+// FindWhere calls quern.v1.KeyService.FindWhere.
+func (c *keyServiceClient) FindWhere(ctx context.Context, req *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error) {
+	response, err := c.findWhere.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Total calls quern.v1.KeyService.Total.
+func (c *keyServiceClient) Total(ctx context.Context, req *v1.KeyServiceTotalRequest) (*v1.KeyServiceTotalResponse, error) {
+	response, err := c.total.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // Changes calls quern.v1.KeyService.Changes.
 func (c *keyServiceClient) Changes(ctx context.Context, req *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error) {
 	response, err := c.changes.CallUnary(ctx, connect.NewRequest(req))
@@ -159,6 +202,13 @@ type KeyServiceHandler interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
+	// earlier releases would ignore the conditions.
+	FindWhere(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
+	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
+	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
+	// with OVERFLOW if a sum does not fit, and with LIMIT if there are more than 100,000 groups.
+	Total(context.Context, *v1.KeyServiceTotalRequest) (*v1.KeyServiceTotalResponse, error)
 	// Changes returns a page of the grains that have changed after a cursor, each with its latest
 	// state. It does not wait for changes. It can fail with UNKNOWN_METHOD if the kind does not track
 	// its changes, and with INVALID_CURSOR, CURSOR_TRIMMED or CURSOR_AHEAD.
@@ -190,6 +240,18 @@ func NewKeyServiceHandler(svc KeyServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(keyServiceMethods.ByName("Find")),
 		connect.WithHandlerOptions(opts...),
 	)
+	keyServiceFindWhereHandler := connect.NewUnaryHandlerSimple(
+		KeyServiceFindWhereProcedure,
+		svc.FindWhere,
+		connect.WithSchema(keyServiceMethods.ByName("FindWhere")),
+		connect.WithHandlerOptions(opts...),
+	)
+	keyServiceTotalHandler := connect.NewUnaryHandlerSimple(
+		KeyServiceTotalProcedure,
+		svc.Total,
+		connect.WithSchema(keyServiceMethods.ByName("Total")),
+		connect.WithHandlerOptions(opts...),
+	)
 	keyServiceChangesHandler := connect.NewUnaryHandlerSimple(
 		KeyServiceChangesProcedure,
 		svc.Changes,
@@ -204,6 +266,10 @@ func NewKeyServiceHandler(svc KeyServiceHandler, opts ...connect.HandlerOption) 
 			keyServiceGetHandler.ServeHTTP(w, r)
 		case KeyServiceFindProcedure:
 			keyServiceFindHandler.ServeHTTP(w, r)
+		case KeyServiceFindWhereProcedure:
+			keyServiceFindWhereHandler.ServeHTTP(w, r)
+		case KeyServiceTotalProcedure:
+			keyServiceTotalHandler.ServeHTTP(w, r)
 		case KeyServiceChangesProcedure:
 			keyServiceChangesHandler.ServeHTTP(w, r)
 		default:
@@ -225,6 +291,14 @@ func (UnimplementedKeyServiceHandler) Get(context.Context, *v1.KeyServiceGetRequ
 
 func (UnimplementedKeyServiceHandler) Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.Find is not implemented"))
+}
+
+func (UnimplementedKeyServiceHandler) FindWhere(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.FindWhere is not implemented"))
+}
+
+func (UnimplementedKeyServiceHandler) Total(context.Context, *v1.KeyServiceTotalRequest) (*v1.KeyServiceTotalResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.KeyService.Total is not implemented"))
 }
 
 func (UnimplementedKeyServiceHandler) Changes(context.Context, *v1.KeyServiceChangesRequest) (*v1.KeyServiceChangesResponse, error) {
