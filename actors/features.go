@@ -36,7 +36,7 @@ func (r *Runtime) mayStore(version uint32) error {
 	return r.cfg.UseFeature(featureVersions)
 }
 
-// featureIndexes covers the entries of indexes, and the envelopes in the states that list them.
+// featureIndexes covers the entries of indexes, the envelopes in the states that list them, and times in keys.
 const featureIndexes = "indexes"
 
 // featureTransactions covers holds and decisions, and the requests that concern them.

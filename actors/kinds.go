@@ -118,9 +118,9 @@ func logWarnings(log *slog.Logger, kinds []Kind) {
 	}
 }
 
-// HasIndexes reports whether any kind declares an index or tracks its changes.
+// HasIndexes reports whether any kind declares an index or the period of a feed, or tracks its changes.
 func (r *Runtime) HasIndexes() bool {
-	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(k.indexer.Indexes()) > 0 })
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(kind.Marked(k.indexer)) > 0 })
 }
 
 // replyVersion returns the version with which the reply to a command is kept.

@@ -163,7 +163,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		}
 		msg := s.rt.pools.messages.get()
 		msg.value = sent.Value
-		if info != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
+		if info != nil && !fanout.IsMethod(sent.Method) && sent.Method != kind.MethodExpire { // these serve the entries of many turns
 			msg.info = info
 		}
 		msg.Kind = sent.Kind

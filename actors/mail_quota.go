@@ -84,7 +84,7 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	switch {
 	case !full && !s.outbox.Full() && !s.rt.mail.dispatcher.local.full():
 		return nil
-	case !slices.ContainsFunc(sent, func(one kind.Message) bool { return !one.Cancel }):
+	case !slices.ContainsFunc(sent, func(one kind.Message) bool { return one.Limited() }):
 		return nil
 	case s.outbox.Paused():
 		return ml.overloaded("grains are paused and too many messages are waiting; run quern grain resume to deliver them")
@@ -193,7 +193,7 @@ func (ml *mail) added(g *grain, t *Turn, of *message) (waiting, scheduled volume
 			names: len(one.Name) + len(one.Kind) + len(g.kind.kind.Name()) + len(one.Method),
 		}
 		switch {
-		case one.Cancel:
+		case !one.Limited():
 		case one.Due != 0 && (one.Timeout == 0 || one.Due > s.now()):
 			scheduled.add(size, 1)
 		case own && one.Key != g.key:

@@ -157,7 +157,7 @@ func (tx *transactions) admit(c *call) {
 		if own != nil && st.Call != nil { // the grain may get a receipt
 			looksUp = s.dedup.mayBePurging(g)
 		}
-		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) || looksUp {
+		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, imports.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in)) || looksUp {
 			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}
 	}

@@ -14,14 +14,17 @@ import (
 // The limits of tables and feeds. A turn that exceeds a limit fails with LIMIT. The number of
 // entries is not limited.
 const (
-	// MaxEntryKeyBytes is the maximum size of an encoded key in a table. An integer takes 8 bytes.
-	// A string takes its length, plus 2 bytes if it is not the key's last field.
+	// MaxEntryKeyBytes is the maximum size of an encoded key in a table. An integer takes 8 bytes, and a
+	// time 12. A string takes its length, plus 2 bytes if it is not the key's last field.
 	MaxEntryKeyBytes = kind.MaxEntryKey
 	// MaxEntryBytes is the maximum size of the encoded value of an entry.
 	MaxEntryBytes = kind.MaxEntryValue
 	// MaxWrittenBytes is the maximum size of the entries that one turn puts, deletes and appends.
 	// Each entry counts as its key and value, plus the grain's kind and key, plus about 70 bytes.
 	MaxWrittenBytes = kind.MaxWritten
+
+	// maxRangeBytes limits the records that one deletion of a range reads, and keeps until its turn ends.
+	maxRangeBytes = 64 << 20
 )
 
 // Collection is a [Table] or a [Feed].
@@ -56,7 +59,8 @@ type collection struct {
 	problems []string // validation errors for its types
 	keys     keyForm  // nil for a feed
 	values   *valueForm
-	public   bool // see Feed.Public
+	public   bool  // see Feed.Public
+	period   int64 // in milliseconds, or 0; see Feed.KeepFor
 }
 
 // newCollection returns a collection whose values have the type V. The key type is nil for a feed.

@@ -56,7 +56,9 @@ func TestInvalidCollections(t *testing.T) {
 	keep := func(n int) (int, error) { return n, nil }
 	for want, kept := range map[string][]grains.Collection{
 		"key has the unsupported type float64":     {grains.NewTable[float64, int]("Library", "a")},
-		"key.At has the unsupported type time.T":   {grains.NewTable[struct{ At time.Time }, int]("Library", "a")},
+		"key.At has the unsupported type *time.T":  {grains.NewTable[struct{ At *time.Time }, int]("Library", "a")},
+		"the period 0s of KeepFor must be at":      {grains.NewFeed[int]("Library", "a").KeepFor(0)},
+		"the period 90ns of KeepFor must be at":    {grains.NewFeed[int]("Library", "a").KeepFor(90)},
 		"key has the unsupported type struct {}":   {grains.NewTable[struct{}, int]("Library", "a")},
 		"is a chan":                                {grains.NewFeed[chan int]("Library", "a")},
 		"two collections named books":              {books, grains.NewFeed[int]("Library", "books")},

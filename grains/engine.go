@@ -2,6 +2,7 @@ package grains
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -179,6 +180,9 @@ func (m *machine) Describe(request proto.Message) []byte {
 	q := encodedCommand(request)
 	if fanout.IsMethod(q.GetMethod()) {
 		return m.describeFanout(q)
+	}
+	if q.GetMethod() == kind.MethodExpire && json.Valid(q.GetRequest()) {
+		return q.GetRequest()
 	}
 	h := m.find(q.GetMethod())
 	if name, ok := strings.CutPrefix(q.GetMethod(), kind.TaskPrefix); ok {

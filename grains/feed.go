@@ -55,22 +55,31 @@ func (f Feed[V]) collection() *collection { return f.of }
 
 // Append adds a copy of value to the end of the feed, and returns the new entry's sequence number.
 func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
-	return t.reader().append(f.of, placeValue(f.of, value))
+	seq, expires := t.reader().append(f.of, placeValue(f.of, value))
+	if expires != 0 {
+		expiry{Feed: f.of.Name}.remind(t, expires)
+	}
+	return seq
 }
 
-func (v *View) append(c *collection, value unsafe.Pointer) (seq uint64) {
+// append implements Feed.Append. If the new entry is the only one of a feed that has a period, append also
+// returns the time at which it expires.
+func (v *View) append(c *collection, value unsafe.Pointer) (seq uint64, expires int64) {
 	a := &v.access
-	record, wrong := c.encode(a.buffer(), value, v.turn.Seen(), nil)
+	now := v.turn.Seen()
+	record, wrong := c.encode(a.buffer(), value, now, nil)
 	a.lock()
 	defer a.unlock()
 	feed := v.feed(c, false)
 	if feed == nil || !a.check(wrong) {
-		return 0
+		return 0, 0
 	}
 	a.reuse(record)
 	seq, err := feed.Append(record)
-	a.check(err)
-	return seq
+	if a.check(err) && c.period != 0 && feed.Len() == 1 {
+		expires = now + c.period
+	}
+	return seq, expires
 }
 
 // Trim removes the oldest entries, so that at most the given number of entries remain. It takes
@@ -90,7 +99,7 @@ func (v *View) trim(c *collection, keep int) {
 	}
 }
 
-// Len returns the number of entries that have not been trimmed.
+// Len returns the number of entries that have not been removed.
 func (f Feed[V]) Len(t Reader) int {
 	n, _ := t.reader().extent(f.of)
 	return int(min(n, math.MaxInt))

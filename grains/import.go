@@ -58,6 +58,8 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 			return false, failure.Wrap(err, failure.InvalidField, "cannot check the state: %s", excerpt(err))
 		}
 		q.Unknown = worst(h.unknownFieldOf(record), q.Unknown, gap)
+	} else if q.EntriesDiffer {
+		h.remindNow(t, func(*collection) bool { return true }) // the runtime installs the entries after this turn
 	}
 	return true, s.replace(t, next)
 }

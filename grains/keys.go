@@ -28,7 +28,7 @@ type keyField struct {
 // describeKey returns the description of a table's key type, or of an index's value type, and any problems
 // with that type.
 func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, problems []string) {
-	root, allowed := "key", "a string, an integer"
+	root, allowed := "key", "a string, an integer, a time.Time"
 	if ofIndex {
 		root, allowed = "value", "a string, an integer, a bool, a time.Time"
 	}
@@ -43,7 +43,7 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 			form = append(form, keyField{offset: offset, typ: kind.KeyUint, bits: t.Bits()})
 		case ofIndex && k == reflect.Bool:
 			form = append(form, keyField{offset: offset, typ: kind.KeyBool})
-		case ofIndex && k == reflect.Struct && t.ConvertibleTo(reflect.TypeFor[time.Time]()):
+		case k == reflect.Struct && t.ConvertibleTo(reflect.TypeFor[time.Time]()):
 			form = append(form, keyField{offset: offset, typ: kind.KeyTime})
 		case k == reflect.Struct && t.NumField() > 0 && !hasPrivateFields(t):
 			for f := range t.Fields() {

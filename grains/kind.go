@@ -159,6 +159,7 @@ type machine struct {
 	tracked       bool // see Kind.TrackChanges
 	publicQueries bool
 	declared      []kind.Index // the result of Indexes
+	periods       string       // the result of Periods
 	program       []*Kind      // all kinds of the node
 	dropped       []string     // see Kind.Drops
 	states        versions
@@ -232,6 +233,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 	}
 	m.shared.machine, m.pages = m, m.pageHandler()
 	m.declared = m.describeIndexes(k.history.indexVersion)
+	m.periods = m.describePeriods()
 	return m, nil
 }
 

@@ -91,13 +91,18 @@ func (m *machine) checkBackground(sent []kind.Message, key string) error {
 		case one.Background() && (!ownKind || one.Key != key):
 			return fmt.Errorf("cannot send message %s/%s to %s: a grain can send a periodic reminder only to itself; to reach another grain, send it a message from the handler of each tick",
 				one.Kind, one.Method, one.Key)
-		case one.Timeout == 0 && ownKind && m.find(one.Method) == nil && !fanout.IsMethod(one.Method):
+		case one.Timeout == 0 && ownKind && m.find(one.Method) == nil && !isEngineMethod(one.Method):
 			return fmt.Errorf("cannot send message %s/%s to %s: %s has not bound that method with OnWrite", one.Kind, one.Method, one.Key, m.name)
 		case one.Background():
 			one.Kind = string(m.stored)
 		}
 	}
 	return nil
+}
+
+// isEngineMethod reports whether a method belongs to the messages that collections send.
+func isEngineMethod(method string) bool {
+	return fanout.IsMethod(method) || method == kind.MethodExpire
 }
 
 // isNamed reports whether a name is the kind's current or stored one.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -109,6 +110,8 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			to.Name = o.text
 			if o.text == "" || len(o.text) > MaxMessageName || !utf8.ValidString(o.text) {
 				err = fmt.Errorf("message name %q must be 1 to %d bytes of UTF-8", o.text, MaxMessageName)
+			} else if strings.HasPrefix(o.text, kind.ExpiryPrefix) {
+				err = fmt.Errorf("message name %q must not begin with the reserved prefix %s", o.text, kind.ExpiryPrefix)
 			}
 		case optionTime:
 			if timed {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 	"unsafe"
 
 	"github.com/quern-io/quern/internal/kind"
@@ -170,12 +171,17 @@ func (form keyForm) check(key []byte) error {
 	var room struct {
 		text   string
 		number uint64
+		time   time.Time
 	}
 	form = slices.Clone(form)
 	for i := range form {
-		form[i].offset = unsafe.Offsetof(room.number)
-		if form[i].typ == kind.KeyString {
+		switch form[i].typ {
+		case kind.KeyString:
 			form[i].offset = unsafe.Offsetof(room.text)
+		case kind.KeyTime:
+			form[i].offset = unsafe.Offsetof(room.time)
+		default:
+			form[i].offset = unsafe.Offsetof(room.number)
 		}
 	}
 	return form.decode(key, unsafe.Pointer(&room))

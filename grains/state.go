@@ -273,6 +273,8 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
 	case method == kind.MethodPurge:
 		return s.purge(t)
+	case method == kind.MethodExpire && t.Message:
+		return s.expire(t, q)
 	case method == kind.MethodEdit:
 		return s.edit(t, q)
 	case method == handles.GrainMessages && askedWork(q) != "":

@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"bytes"
 	"iter"
 	"math"
 	"reflect"
@@ -34,10 +35,11 @@ type Table[K comparable, V any] struct {
 // NewTable declares a table that belongs to the given kind. The name consists of letters, digits
 // and underscores, and identifies the table in the store.
 //
-// K is a string, an integer, or a struct of strings and integers. Keys are ordered field by field.
-// Strings are compared byte by byte, and must be valid UTF-8. Once a table has entries, you cannot
-// add, remove or reorder the key's fields, or change whether they are signed. V is either a plain
-// Go type, which is stored as JSON, or a pointer to a protobuf message.
+// K is a string, an integer, a time.Time, or a struct of such fields. Keys are ordered field by field.
+// Strings are compared byte by byte, and must be valid UTF-8. Times are compared as instants, to the
+// nanosecond, and are read back in UTC. They must be in the years 0 to 9999. Once a table has entries,
+// you cannot add, remove or reorder the key's fields, or change whether they are signed. V is either a
+// plain Go type, which is stored as JSON, or a pointer to a protobuf message.
 func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Table[K, V] {
 	return Table[K, V]{of: newCollection(kind, name, caller(), reflect.TypeFor[K](), upgrades)}
 }
@@ -133,7 +135,7 @@ func (v *View) put(c *collection, key, value unsafe.Pointer) {
 	case len(a.key) > MaxEntryKeyBytes:
 		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", c, len(a.key), MaxEntryKeyBytes))
 	case c.keys.problem(key) != "":
-		a.check(failure.New(failure.HandlerFailed, "a key of %s has a string that is not valid UTF-8; the change was undone", c))
+		a.check(failure.New(failure.HandlerFailed, "a key of %s %s; the change was undone", c, c.keys.problem(key)))
 	default:
 		a.check(table.Put(a.key, record))
 	}
@@ -150,6 +152,59 @@ func (v *View) remove(c *collection, key unsafe.Pointer) {
 		a.key = c.keys.append(a.key[:0], key)
 		a.check(table.Delete(a.key))
 	}
+}
+
+// DeleteRange removes the entries whose keys are at least first and less than end, and returns their number.
+// It decodes no entry, but otherwise costs as much as a [Table.Delete] of each.
+//
+// If the range is too large for one turn, the turn fails with LIMIT. That is the case beyond
+// [MaxWrittenBytes], which is about 40,000 entries with short keys, or beyond 64 MiB of values. If a range may
+// grow that large, use [Table.DeleteBefore].
+func (tb Table[K, V]) DeleteRange(t AnyTurn, first, end K) (deleted int) {
+	from := tb.of.encodeKey(unsafe.Pointer(&first))
+	return t.reader().removeRange(tb.of, from, tb.of.encodeKey(unsafe.Pointer(&end)), math.MaxInt)
+}
+
+// DeleteBefore removes the lowest entries whose keys are less than end, but no more than limit, and returns
+// their number. If that equals limit, more may remain. A limit below 1 fails the turn, and so do the limits of
+// [Table.DeleteRange].
+func (tb Table[K, V]) DeleteBefore(t AnyTurn, end K, limit int) (deleted int) {
+	return t.reader().removeRange(tb.of, nil, tb.of.encodeKey(unsafe.Pointer(&end)), limit)
+}
+
+// removeRange deletes up to limit entries with from <= key < end.
+func (v *View) removeRange(c *collection, from, end []byte, limit int) (deleted int) {
+	a := &v.access
+	a.lock()
+	defer a.unlock()
+	table := v.table(c, true)
+	if table == nil {
+		return 0
+	}
+	if limit < 1 {
+		a.check(failure.New(failure.HandlerFailed, "cannot delete up to %d entries of %s: the limit must be at least 1", limit, c))
+		return 0
+	}
+	size := 0
+	for to := kind.AtOrAbove; deleted < limit; to = kind.Above {
+		key, record, ok, err := table.Seek(from, to)
+		if !a.check(err) || !ok || bytes.Compare(key, end) >= 0 {
+			break
+		}
+		size += len(record)
+		if size > maxRangeBytes {
+			err = failure.New(failure.Limit, "the range of %s is too large to be deleted in one turn: at least %d bytes of values, limit %d; divide the work among several turns",
+				c, size, maxRangeBytes)
+		} else {
+			err = table.Delete(key)
+		}
+		if !a.check(err) {
+			break
+		}
+		deleted++
+		from = key
+	}
+	return deleted
 }
 
 // Clear removes all entries. It takes constant time, and the entries' space is freed in the

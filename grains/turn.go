@@ -3,6 +3,7 @@ package grains
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -163,7 +164,7 @@ func (e *effects) Purge() {
 func (e *effects) Cancel(name string) {
 	e.lock()
 	defer e.unlock()
-	if name != "" {
+	if name != "" && !strings.HasPrefix(name, kind.ExpiryPrefix) {
 		e.sent = append(e.sent, kind.Message{Name: name, Cancel: true})
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// This file handles kind.Visit, with which the runtime migrates a grain.
+// This file handles kind.Visit, with which the runtime migrates a grain, and sets the reminders of its feeds.
 
 // A turn examines at most visitEntries entries, or visitBytes of their records.
 const (
@@ -47,8 +47,17 @@ func (m *machine) Outdated(record []byte) (state, entries bool) {
 	return state, marked && len(m.migrated()) > 0
 }
 
-// visit rewrites what a visit asks for. Opening the state converts it, and reporting a change stores it.
+// visit runs one turn of a visit.
 func (s *state) visit(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, err error) {
+	changed, err = s.rewrite(t, v, a)
+	if err == nil && len(v.Position) == 0 && t.Entries != nil {
+		s.sharedState.remindVisited(t)
+	}
+	return changed, err
+}
+
+// rewrite rewrites what a visit asks for. Opening the state converts it, and reporting a change stores it.
+func (s *state) rewrite(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, err error) {
 	if !v.State && !v.Entries {
 		return false, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -85,6 +86,9 @@ func (p *Past) LaterMessages(ctx context.Context, store storage.Reader, began, t
 // isLater reports whether the grains have sent or been sent a message after the past. The message may be nil.
 func (p *Past) isLater(m *storev1.MessageRecord, began, to int64) bool {
 	if !p.has(m.GetFromKind(), m.GetFromKey()) && !p.has(m.GetKind(), m.GetKey()) {
+		return false
+	}
+	if m.GetMethod() == kind.MethodExpire { // it suits any past of its feed
 		return false
 	}
 	// A turn that ran just before the time may have been committed after it.

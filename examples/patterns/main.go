@@ -1,5 +1,5 @@
 // Command patterns is a node with small kinds that the guide shows: transfers by message, periodic work, a chat
-// room with collections, timelines that subscribe to authors, and a workflow.
+// room with collections, data that expires, timelines that subscribe to authors, and a workflow.
 package main
 
 import (
@@ -19,5 +19,5 @@ func main() {
 		Charge: func(a *workflow.Attempt, _ Sale) (string, error) { return a.ID(), nil },
 		Refund: func(*workflow.Attempt, string) (none struct{}, _ error) { return none, nil },
 	}
-	serve.Main(accounts, subscriptions(billing), rooms, authors, timelines, purchases(cards))
+	serve.Main(accounts, subscriptions(billing), rooms, logins, meters, authors, timelines, purchases(cards))
 }

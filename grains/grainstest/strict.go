@@ -65,7 +65,10 @@ func (k *watched) checkReminders(sent []kind.Message) {
 	for _, m := range sent {
 		stored, _ := k.strict.kinds.Load(m.Kind)
 		to, known := stored.(engine)
-		if known && m.Due != 0 && !m.Background() && !slices.ContainsFunc(to.Handlers(), func(h kind.Handler) bool { return h.Name == m.Method }) {
+		if !known || m.Due == 0 || m.Background() || m.Method == kind.MethodExpire {
+			continue
+		}
+		if !slices.ContainsFunc(to.Handlers(), func(h kind.Handler) bool { return h.Name == m.Method }) {
 			k.tb.Errorf("grainstest: the reminder to %s/%s would get stuck: %s has not bound %s with OnWrite", m.Kind, m.Key, m.Kind, m.Method)
 		}
 	}

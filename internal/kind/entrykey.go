@@ -19,11 +19,11 @@ import (
 // the keys field by field. An integer takes 8 bytes, big-endian, and a signed integer has its
 // highest bit inverted. A string that is the last field is stored as it is. In any other string,
 // each 0x00 is followed by 0xff, and the string ends with 0x00 0x01. The key of a feed's entry is
-// its sequence number, encoded as an unsigned integer.
+// its sequence number, encoded as an unsigned integer. A time takes the Unix seconds as a signed integer,
+// and then 4 bytes of nanoseconds.
 //
 // The values of indexes have the same encoding, but even their last string is terminated, because a
-// grain's key follows. A value may also have booleans, which take one byte, and times, which take the
-// Unix seconds as a signed integer and then 4 bytes of nanoseconds.
+// grain's key follows. A value may also have booleans, which take one byte.
 
 // KeyType lists the fields of a table's key, separated by commas, such as "int,string". The width
 // of an integer is not part of the type.
@@ -75,7 +75,7 @@ func AppendKeyBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
-// AppendKeyTime appends a time field of a value.
+// AppendKeyTime appends a time field of a key.
 func AppendKeyTime(b []byte, t time.Time) []byte {
 	return binary.BigEndian.AppendUint32(AppendKeyInt(b, t.Unix()), uint32(t.Nanosecond()))
 }
@@ -137,6 +137,9 @@ func (t KeyType) fields() []string {
 	}
 	return strings.Split(string(t), ",")
 }
+
+// HasTime reports whether a field of the key is a time.
+func (t KeyType) HasTime() bool { return strings.Contains(string(t), KeyTime) }
 
 // ToJSON returns an encoded key as JSON: a number or a string if the key has one field, and an
 // array of numbers and strings otherwise. It returns [ErrEntryKey] if the key is malformed.
@@ -252,7 +255,8 @@ func appendKeyJSON(b []byte, field string, value []byte, last bool) ([]byte, boo
 	case KeyTime:
 		var t time.Time
 		err := t.UnmarshalJSON(value)
-		return AppendKeyTime(b, t), err == nil && string(value) != "null"
+		year := t.UTC().Year() // an offset can lead to a year that RFC 3339 cannot express
+		return AppendKeyTime(b, t), err == nil && string(value) != "null" && 0 <= year && year <= 9999
 	case KeyString:
 		var s *string
 		if !utf8.Valid(value) || json.Unmarshal(value, &s) != nil || s == nil {

@@ -35,6 +35,8 @@ type Config struct {
 	// MayStore returns a *failure.Error if entries must not be stored now. It is called from any
 	// goroutine, before the first entry is added to an empty collection.
 	MayStore func() error
+	// MayStoreTimes is like MayStore, and is also called if the keys of the collection have a time.
+	MayStoreTimes func() error
 	// MaySubscribe is like MayStore, but is called before a feed gets its first subscriber.
 	MaySubscribe func() error
 }

@@ -297,7 +297,7 @@ const (
 	featurePoll = 10 * time.Millisecond
 )
 
-// await returns the result of Config.MayStore or Config.MaySubscribe. The first handler in a cluster
+// await returns the result of a function such as Config.MayStore. The first handler in a cluster
 // to use a feature has to wait briefly until the feature is recorded. It cannot wait on the shard,
 // so there it gets kind.ErrMiss.
 func (tx *Tx) await(feature func() error) error {

@@ -172,8 +172,8 @@ func (v *view) write(key []byte, c change) error {
 // set does not need the grain's mutex.
 func (v *view) set(key []byte, c, was change) error {
 	tx := v.tx
-	if v.run == nil && !v.changed {
-		if err := tx.await(tx.shard.MayStore); err != nil {
+	if (v.run == nil && !v.changed) || (v.cleared && v.head.KeyType != v.base.KeyType) {
+		if err := v.mayStore(); err != nil {
 			return err
 		}
 	}
@@ -183,6 +183,15 @@ func (v *view) set(key []byte, c, was change) error {
 	v.override(tx.keep(key), override{change{tx.keep(c.value), c.exists}, was})
 	v.changed = true
 	return nil
+}
+
+// mayStore returns an error unless the cluster can store the first entry of the collection.
+func (v *view) mayStore() error {
+	tx := v.tx
+	if err := tx.await(tx.shard.MayStore); err != nil || !v.head.KeyType.HasTime() {
+		return err
+	}
+	return tx.await(tx.shard.MayStoreTimes)
 }
 
 // clear removes all entries.

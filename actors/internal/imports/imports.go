@@ -98,6 +98,12 @@ func (cs *Chunks) Join(g kind.Address, of kind.Kind, in *kind.Import) (err error
 	return err
 }
 
+// NeedsInbox reports whether the import of a key may add messages to its grain: those that the key brings, or the
+// reminders of feeds that have a period. Either argument may be nil.
+func NeedsInbox(of kind.Indexer, imported *quernv1.KeyRecord) bool {
+	return imported != nil && (len(imported.GetMessages()) > 0 || (of != nil && of.Periods() != ""))
+}
+
 // storeIDBytes is the size of a store's ID.
 const storeIDBytes = 16
 

@@ -65,6 +65,12 @@ func (us *Uploads) Admit(to kind.Address, r *quernv1.KeyRecord) error {
 	if err := us.entries.MayStore(); err != nil {
 		return err
 	}
+	hasTimes := func(c *quernv1.KeyCollection) bool { return kind.KeyType(c.GetKeyType()).HasTime() }
+	if slices.ContainsFunc(r.GetCollections(), hasTimes) {
+		if err := us.entries.MayStoreTimes(); err != nil {
+			return err
+		}
+	}
 	if slices.ContainsFunc(r.GetCollections(), func(c *quernv1.KeyCollection) bool { return c.GetNeeded() != 0 }) {
 		if err := us.entries.MaySubscribe(); err != nil {
 			return err

@@ -335,6 +335,9 @@ func (rd *valueReader) readDecisions(ctx context.Context, value []byte) error {
 	})
 }
 
+// hasNoValue reports whether the requests of a method have one of the engine's types.
+func hasNoValue(method string) bool { return fanout.IsMethod(method) || method == kind.MethodExpire }
+
 func (rd *valueReader) readEffects(h scan.CommittedHold) {
 	for _, change := range h.Effects.GetCollections().GetChanges() {
 		for _, entry := range change.GetEntries() {
@@ -344,7 +347,7 @@ func (rd *valueReader) readEffects(h scan.CommittedHold) {
 		}
 	}
 	for _, m := range h.Effects.GetMessages() {
-		if m.GetCancel() || fanout.IsMethod(m.GetMethod()) || !rd.is(m.GetKind()) {
+		if m.GetCancel() || hasNoValue(m.GetMethod()) || !rd.is(m.GetKind()) {
 			continue
 		}
 		if m.GetTimeoutMs() != 0 {
@@ -375,7 +378,7 @@ func (rd *valueReader) readMessage(msg *storev1.MessageRecord) {
 		if rd.is(msg.GetKind()) {
 			rd.yield(storedValue{Stored: kind.Stored{Place: shape.Request, Name: entry.GetMethod()}, version: entry.GetVersion(), fed: true})
 		}
-	case fanout.IsMethod(msg.GetMethod()) || !rd.is(msg.GetKind()):
+	case hasNoValue(msg.GetMethod()) || !rd.is(msg.GetKind()):
 		return
 	case task == nil:
 		rd.yieldTagged(shape.Request, record.Handler(msg), msg.GetKey(), msg.GetRequest())

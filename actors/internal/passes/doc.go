@@ -5,7 +5,8 @@
 // A marker says which indexes of a kind are complete in a shard, and how far the kind's pass has come. An
 // activation reads the markers with its first load, and so before its first write. If the program declares
 // something else, the marker is replaced no later than in the commit of that write. The spans, which say which
-// changes the shard has had, are stored with the marker.
+// changes the shard has had, are stored with the marker. The periods of the kind's feeds count as one more index
+// ([kind.Periods]), whose visits set the reminders that make entries expire.
 //
 // # Passes
 //

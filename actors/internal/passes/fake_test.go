@@ -33,6 +33,7 @@ type till struct {
 func (*till) Name() string            { return "Till" }
 func (*till) New() kind.State         { return kind.Stateless{} }
 func (k *till) Indexes() []kind.Index { return k.indexes }
+func (*till) Periods() string         { return "" }
 func (k *till) Versions() string      { return strconv.Itoa(int(k.version)) }
 
 func (k *till) Outdated(record []byte) (state, entries bool) {

@@ -224,7 +224,9 @@ func (p *exporter) addRelated(r *quernv1.KeyRecord, records []storage.Record) er
 			if err := record.DecodeMessage(one.Value, message); err != nil {
 				return undecodable(p.name, r.GetKey(), err)
 			}
-			r.Messages = append(r.Messages, message)
+			if message.GetMethod() != kind.MethodExpire { // an import sets this reminder again
+				r.Messages = append(r.Messages, message)
+			}
 		case record.TableTaken:
 			if from, highest, ok := record.ParseTaken(one.Key, one.Value); ok {
 				taken[from] = highest
