@@ -21,20 +21,16 @@ func (d *dedup) mayBePurging(g *grain) bool { return d.continuePurge(d.table(g))
 
 // keepReceipt adds a receipt to the next commit. The receipt outlasts the record of the result, which the home
 // stores later, and deletes only at its next scan after the expiry.
-func (d *dedup) keepReceipt(g *grain, home string, of *quernv1.HoldReceipt) {
+func (d *dedup) keepReceipt(g *grain, receipt *record.Receipt, keptFor string) {
 	t := d.table(g)
 	_ = d.makeRoom(t) // the limit of earlier releases has a margin, and the home enforces it for the result
-	receipt := record.Receipt{Home: home, IdempotencyKey: of.GetIdempotencyKey(), Hash: of.GetRequestHash()}
-	id := receipt.ID()
-	e := t.entries.Get(id)
+	e := t.entries.Get(receipt.ID)
 	if e == nil {
-		e = t.newEntry(id, true)
+		e = t.newEntry(receipt.ID, true)
 	}
 	e.known = true
-	e.users++
-	defer e.release()
 	at := d.shard.now() + transactionLimit.Milliseconds() + d.retention()/results.ScansPerRetention
-	_ = d.keep(e, &record.Result{At: at, KeptFor: of.GetKeptFor(), Refusal: receipt.Refusal()}) // its strings have been validated
+	d.store(e, receipt.Encode(at, keptFor), at)
 }
 
 // eraseResults erases the results that the receipts name, at their homes.

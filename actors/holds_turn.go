@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/codec"
@@ -227,7 +228,9 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 		out.Step = k.places[k.failed]
 	}
 	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
-		s.dedup.keepReceipt(g, in.GetAttempt().GetHome(), in.GetReceipt())
+		of := in.GetReceipt()
+		receipt := record.NewReceipt(in.GetAttempt().GetHome(), of.GetIdempotencyKey(), of.GetRequestHash())
+		s.dedup.keepReceipt(g, &receipt, of.GetKeptFor())
 		c.wrote = true
 	}
 	s.gate.answer(g, 0, c, nil)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/holdops"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -26,20 +27,20 @@ func (c *call) receipt() *quernv1.HoldReceipt {
 // the reply and a hash of the request.
 func hasData(st Step) bool {
 	command, _ := st.Command.(*quernv1.GrainCommand)
-	return slices.ContainsFunc([][]byte{command.GetRequest(), st.Call.GetReply(), []byte(st.Call.GetJson())}, func(b []byte) bool {
-		return len(b) > 0 && string(b) != "{}" && string(b) != "null"
-	})
+	isData := func(s string) bool { return s != "" && s != "{}" && s != "null" }
+	return isData(view(command.GetRequest())) || isData(view(st.Call.GetReply())) || isData(st.Call.GetJson())
 }
 
 // keepReceipts gives receipts to the grains of the deciding turn. It must precede the adoption of a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
+	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)
 	for _, p := range c.txn.parties {
 		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
 			continue
 		}
 		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
-			p.shard.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), c.key, c.receipt())
+			p.shard.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), &receipt, c.keptFor)
 			s.gate.requireAll()
 		}
 	}

@@ -33,6 +33,7 @@ const (
 	resultAt      = 1
 	resultHash    = 2
 	resultReply   = 3
+	resultRefusal = 4
 	resultExact   = 5
 	resultKeptFor = 6
 	resultUser    = 7

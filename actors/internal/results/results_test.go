@@ -88,8 +88,12 @@ func TestPagesShareTheLimitOfARead(t *testing.T) {
 func TestPurgeFailsWhileAHomeKeepsItsResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		receipt := record.Receipt{Home: "home", IdempotencyKey: "once", Hash: 7}
-		r := newReader(t, map[string]record.Result{receipt.ID(): {At: 5, Refusal: receipt.Refusal()}})
+		receipt := record.NewReceipt("home", "once", 7)
+		stored, err := record.DecodeResult(receipt.Encode(5, ""))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := newReader(t, map[string]record.Result{receipt.ID: stored})
 		r.EraseAtHomes = func(context.Context, []*record.Receipt) error { return faultstore.ErrInjected }
 		pages := []Page{{Kind: "K", Key: "g"}, {Kind: "K", Key: "g", Erases: true}}
 		r.Read(t.Context(), pages)
