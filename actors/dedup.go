@@ -289,7 +289,7 @@ func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	e.users++
 	t.changed = append(t.changed, e)
 	t.timers.Want(at + d.retention())
-	s.gate.markDirty(t.grain)
+	s.gate.markMailOnly(t.grain)
 	s.gate.charge(recordOverhead + len(t.grain.key) + len(e.id) + len(encoded))
 }
 

@@ -41,7 +41,7 @@ const (
 	watched
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
-	// mailOnly means that the grain is dirty only because its inbox or its collections have
+	// mailOnly means that the grain is dirty only because its inbox, its collections or its results have
 	// changed. The grain's state is not written again, and may not even be loaded.
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.

@@ -215,3 +215,22 @@ func TestAPurgeWaitsForTheHomeOfAResult(t *testing.T) {
 		}
 	}, customers())
 }
+
+func TestAResultOrAReceiptDoesNotWriteAStateAgain(t *testing.T) {
+	withJoints(t, func(r *rig) {
+		write(r, add, bob, 1)
+		commit := func(idempotencyKey string) {
+			txn := handles.NewTxn(r, ann).IdempotencyKey(idempotencyKey)
+			add.In(txn, cat, 1)
+			balance.In(txn, bob, none{})
+			r.commit(txn)
+		}
+		commit("sets the timers of the results")
+		pass(time.Minute)
+		before := r.metric("quern_shard_commit_records_total")
+		commit("counted")
+		if got := r.metric("quern_shard_commit_records_total") - before; got != 4 {
+			r.t.Errorf("got %v records, want the result, two receipts and the state of cat", got)
+		}
+	})
+}
