@@ -43,7 +43,7 @@ func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 // hashSteps returns the hash of a transaction that has calls. It does not depend on how their requests are
 // encoded.
 func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
-	var released, exact []byte
+	released, exact := make([]byte, 0, 256), make([]byte, 0, 256)
 	for i := range steps {
 		st := &steps[i]
 		one, err := t.hashStep(st)

@@ -26,7 +26,8 @@ const (
 
 // capture is one run of the steps of a transaction on one grain.
 type capture struct {
-	steps []*Step
+	steps     []*Step
+	firstStep [1]*Step // saves steps an allocation
 	// id and places identify the steps: the transaction's ID, and the index of each among all steps.
 	id     string
 	places []uint32

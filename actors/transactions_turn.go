@@ -90,9 +90,9 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		}
 		k.id = t.id
 		k.places = p.steps
-		k.steps = make([]*Step, len(p.steps))
-		for j, step := range p.steps {
-			k.steps[j] = &c.steps[step]
+		k.steps = k.firstStep[:0]
+		for _, step := range p.steps {
+			k.steps = append(k.steps, &c.steps[step])
 		}
 		p.shard.transactions.capture(g, c, k)
 		switch {
@@ -126,7 +126,7 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s.counts.turns.Add(uint64(len(c.steps)))
 	if !first.unkept {
 		_, err = s.keepResult(own, c, false, err)
-		if own != nil && !isNoAnswer(err) {
+		if own != nil && t.calls && !isNoAnswer(err) {
 			tx.keepReceipts(c, err != nil)
 		}
 	}

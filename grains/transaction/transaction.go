@@ -46,8 +46,9 @@ func (Kind) Compose(command, reply proto.Message) ([]kind.Step, error) {
 		}
 	}
 	a.Results = make([]*quernv1.TransactionResult, len(q.GetOperations()))
+	results := make([]quernv1.TransactionResult, len(q.GetOperations()))
 	for i, operation := range q.GetOperations() {
-		r := &quernv1.TransactionResult{}
+		r := &results[i]
 		a.Results[i] = r
 		if call := operation.GetCall(); call != nil {
 			if err := c.call(call, r); err != nil {
