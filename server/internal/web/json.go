@@ -44,6 +44,11 @@ func (c jsonCodec) Marshal(message any) ([]byte, error) {
 	if m, ok := m.(sharedMessage); ok {
 		return m.Encoded("json", marshalJSON)
 	}
+	if a, ok := m.(*quernv1.TransactionServiceCommitResponse); ok {
+		if b := writeCommitted(a); b != nil {
+			return b, nil
+		}
+	}
 	return marshalJSON(m)
 }
 
@@ -93,6 +98,9 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	m, ok := message.(proto.Message)
 	if !ok {
 		return fmt.Errorf("server: %T is not a protobuf message", message)
+	}
+	if q, ok := m.(*quernv1.TransactionServiceCommitRequest); ok && readCommit(data, q) {
+		return nil
 	}
 	if protojson.Unmarshal(data, m) == nil {
 		return checkNumbers(data, m)

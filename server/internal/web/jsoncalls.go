@@ -1,0 +1,178 @@
+package web
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Package protojson needs about as long for a transaction's request and reply as the runtime needs to commit it.
+// This file therefore reads and writes the usual transaction, which consists of calls with requests in JSON. It
+// gives the same results as protojson, and leaves everything else to that package, including all errors.
+
+// readCommit reads a request into q, and reports whether it could. If not, the contents of q are undefined.
+func readCommit(data []byte, q *quernv1.TransactionServiceCommitRequest) bool {
+	q.Reset()
+	in := plainJSON{data}
+	read := utf8.Valid(data) && in.object(func(name []byte) bool {
+		switch string(name) {
+		case "key":
+			return in.text(&q.Key)
+		case "idempotencyKey":
+			return in.text(&q.IdempotencyKey)
+		case "operations":
+			return in.list('[', ']', func() bool { return readCall(&in, q) })
+		default:
+			return false
+		}
+	})
+	in.skipSpace()
+	return read && len(in.rest) == 0
+}
+
+// readCall adds an operation to q.
+func readCall(in *plainJSON, q *quernv1.TransactionServiceCommitRequest) bool {
+	m := new(struct { // one allocation for all
+		operation quernv1.TransactionOperation
+		link      quernv1.TransactionOperation_Call
+		call      quernv1.TransactionCall
+	})
+	q.Operations = append(q.Operations, &m.operation)
+	return in.object(func(name []byte) bool {
+		m.operation.Operation = &m.link
+		m.link.Call = &m.call
+		return string(name) == "call" && in.object(func(name []byte) bool {
+			switch string(name) {
+			case "kind":
+				return in.text(&m.call.Kind)
+			case "key":
+				return in.text(&m.call.Key)
+			case "method":
+				return in.text(&m.call.Method)
+			case "json":
+				return in.text(&m.call.Json)
+			default:
+				return false
+			}
+		})
+	})
+}
+
+// plainJSON reads JSON that consists of objects, arrays and strings, in which only quotes and backslashes are
+// escaped. Each method returns false if it finds anything else.
+type plainJSON struct{ rest []byte }
+
+func (in *plainJSON) skipSpace() {
+	for len(in.rest) > 0 && (in.rest[0] == ' ' || in.rest[0] == '\n' || in.rest[0] == '\t' || in.rest[0] == '\r') {
+		in.rest = in.rest[1:]
+	}
+}
+
+// take reads a character if it comes next.
+func (in *plainJSON) take(c byte) bool {
+	in.skipSpace()
+	if len(in.rest) == 0 || in.rest[0] != c {
+		return false
+	}
+	in.rest = in.rest[1:]
+	return true
+}
+
+// list reads a list of one or more items between two brackets.
+func (in *plainJSON) list(opening, closing byte, item func() bool) bool {
+	if !in.take(opening) {
+		return false
+	}
+	for item() {
+		if !in.take(',') {
+			return in.take(closing)
+		}
+	}
+	return false
+}
+
+// object reads an object without repeated names. The function value must read the value of a member.
+func (in *plainJSON) object(value func(name []byte) bool) bool {
+	names := make([][]byte, 0, 4)
+	return in.list('{', '}', func() bool {
+		name, ok := in.quoted()
+		if !ok || slices.ContainsFunc(names, func(earlier []byte) bool { return bytes.Equal(earlier, name) }) {
+			return false
+		}
+		names = append(names, name)
+		return in.take(':') && value(name)
+	})
+}
+
+// quoted reads a string, and returns its content. The result may refer to the input.
+func (in *plainJSON) quoted() (content []byte, ok bool) {
+	if !in.take('"') {
+		return nil, false
+	}
+	b, from := in.rest, 0
+	for i := 0; i < len(b) && b[i] >= ' '; i++ {
+		switch b[i] {
+		case '"':
+			in.rest = b[i+1:]
+			if content == nil {
+				return b[from:i], true
+			}
+			return append(content, b[from:i]...), true
+		case '\\':
+			content = append(content, b[from:i]...)
+			i++
+			from = i
+			if i == len(b) || (b[i] != '"' && b[i] != '\\') {
+				return nil, false
+			}
+		}
+	}
+	return nil, false
+}
+
+// text reads a string into a field.
+func (in *plainJSON) text(field *string) bool {
+	content, ok := in.quoted()
+	*field = string(content)
+	return ok
+}
+
+// writeCommitted returns a reply as marshalJSON would, or nil.
+func writeCommitted(a *quernv1.TransactionServiceCommitResponse) []byte {
+	const usualResult = 96
+	b := append(make([]byte, 0, usualResult*len(a.GetResults())), `{"results":[`...)
+	for i, result := range a.GetResults() {
+		call := result.GetCall()
+		if call == nil || len(call.GetReply()) > 0 || !isPlain(call.GetJson()) || !isPlain(call.GetKind()) {
+			return nil
+		}
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = appendQuoted(append(b, `{"call":{"json":`...), call.GetJson())
+		b = strconv.AppendUint(append(b, `,"reply":"","version":`...), uint64(call.GetVersion()), 10)
+		b = appendQuoted(append(b, `,"kind":`...), call.GetKind())
+		b = append(b, "}}"...)
+	}
+	return append(b, "]}"...)
+}
+
+// isPlain reports whether appendQuoted can write a string.
+func isPlain(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' })
+}
+
+func appendQuoted(b []byte, s string) []byte {
+	b = append(b, '"')
+	for _, c := range []byte(s) {
+		if c == '"' || c == '\\' {
+			b = append(b, '\\')
+		}
+		b = append(b, c)
+	}
+	return append(b, '"')
+}

@@ -1,0 +1,78 @@
+package web
+
+import (
+	"bytes"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// usualCommits must not need protojson.
+var usualCommits = []string{
+	`{"key":"a","idempotencyKey":"1","operations":[{"call":{"kind":"K","method":"M","key":"a","json":"-1"}},{"call":{"key":"b"}}]}`,
+	"\t{ \"operations\" : [ { \"call\" : { \"json\" : \"{\\\"é\\\":\\\"\\\\n\\\"}\" } } ] ,\r\n\"key\":\"\" }\n",
+	`{"key":"\"","idempotencyKey":"\\\\"}`,
+}
+
+var otherCommits = []string{
+	``, `{}`, `null`, `{"key":null}`, `{"key":"a"} x`, `{"key":"a",}`, `{"key":"a"`, `{"key":"a`, `{"key":"a\`, `{"key" "a"}`,
+	`{"key":"a" "idempotencyKey":"1"}`, `{"key":"","key":"b"}`, `{"Key":"a"}`, `{"key":"\n"}`, `{"key":"\u0041"}`,
+	"{\"key\":\"\n\"}", "{\"key\":\"\xff\"}", "\v{\"key\":\"a\"}", `{"idempotencyKey":"1","idempotency_key":"2"}`,
+	`{"operations":[]}`, `{"operations":[{}]}`, `{"operations":[{"call":{}}]}`, `{"operations":[{"call":{"key":"a"}},]}`,
+	`{"operations":[{"call":{"key":"a"},"call":{"kind":"K"}}]}`, `{"operations":[{"call":{"key":"a","readOnly":true}}]}`,
+	`{"operations":[{"call":{"key":"a"}},{"counterGet":{"key":"b"}}]}`, `{"operations":[{"call":{"key":"a"}}}}`,
+	`{"operations":[{"call":{"key":"a"}}],"operations":[{"call":{"key":"b"}}]}`,
+	`{"operations":[{"call":{"key":"a"}}],"guard":{"lock":"l","token":"1"}}`,
+}
+
+func TestUsualCommitsNeedNoProtojson(t *testing.T) {
+	t.Parallel()
+	for _, body := range usualCommits {
+		if !readCommit([]byte(body), new(quernv1.TransactionServiceCommitRequest)) {
+			t.Errorf("cannot read %s", body)
+		}
+	}
+	if writeCommitted(committed(`{"é":"\n"}`, "K", nil, 2)) == nil {
+		t.Error("cannot write the reply")
+	}
+}
+
+func FuzzReadCommit(f *testing.F) {
+	for _, body := range append(otherCommits, usualCommits...) {
+		f.Add([]byte(body))
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		var got, want quernv1.TransactionServiceCommitRequest
+		err := protojson.Unmarshal(body, &want)
+		if readCommit(body, &got) && (err != nil || !proto.Equal(&got, &want)) {
+			t.Fatalf("read %v, but protojson reads %v, %v", &got, &want, err)
+		}
+		if err == nil && (jsonCodec{}).Unmarshal(body, &got) == nil && !proto.Equal(&got, &want) {
+			t.Fatalf("the codec reads %v, but protojson reads %v", &got, &want)
+		}
+	})
+}
+
+func committed(json, kind string, reply []byte, version uint32) *quernv1.TransactionServiceCommitResponse {
+	call := &quernv1.TransactionCallResult{Json: json, Kind: kind, Reply: reply, Version: version}
+	result := &quernv1.TransactionResult{Result: &quernv1.TransactionResult_Call{Call: call}}
+	return &quernv1.TransactionServiceCommitResponse{Results: []*quernv1.TransactionResult{result, result}}
+}
+
+func FuzzWriteCommitted(f *testing.F) {
+	for _, text := range []string{"", "1", `{"a":"\\ é"}`, "<&>\u2028\x7f\uFFFD", "\n", "\xff"} {
+		f.Add(text, "K", []byte{}, uint32(0))
+		f.Add("1", text, []byte{}, uint32(2))
+		f.Add("", "K", []byte(text), uint32(0))
+	}
+	f.Fuzz(func(t *testing.T, json, kind string, reply []byte, version uint32) {
+		a := committed(json, kind, reply, version)
+		want, err := marshalJSON(a)
+		if got := writeCommitted(a); got != nil && !bytes.Equal(got, want) {
+			t.Fatalf("wrote %s, but protojson writes %s, %v", got, want, err)
+		}
+	})
+}
