@@ -212,21 +212,20 @@ func (c *call) unpin() {
 // wait blocks until the call completes or ctx ends. It returns the epoch of the call's turn, or 0
 // if the epoch is not known. The caller must not use the call afterwards.
 func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
-	ended := ctx.Done()
-	switch {
-	case c.state.Load() != slotWaiting || !c.state.CompareAndSwap(slotWaiting, slotBlocked):
-	case ended == nil:
-		<-c.wake
-	default:
+	if c.state.Load() == slotWaiting && c.state.CompareAndSwap(slotWaiting, slotBlocked) {
 		ticket := c.ticket
-		select {
-		case <-c.wake:
-		case <-ended:
-			if c.state.CompareAndSwap(slotBlocked, slotAbandoned) {
-				ticket.Cancel(true)
-				return 0, op.GaveUp(ctx)
-			}
+		if ended := ctx.Done(); ended == nil {
 			<-c.wake
+		} else {
+			select {
+			case <-c.wake:
+			case <-ended:
+				if c.state.CompareAndSwap(slotBlocked, slotAbandoned) {
+					ticket.Cancel(true)
+					return 0, op.GaveUp(ctx)
+				}
+				<-c.wake
+			}
 		}
 	}
 	epoch, err = c.epoch, c.err

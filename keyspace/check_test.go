@@ -23,3 +23,15 @@ func TestCheckSeesEveryByte(t *testing.T) {
 		}
 	}
 }
+
+func TestTagSeesEveryBrace(t *testing.T) {
+	t.Parallel()
+	for n := range 40 {
+		for at := range n + 1 {
+			key := strings.Repeat("k", at) + "{t}" + strings.Repeat("k", n-at)
+			if got := keyspace.Tag(key); got != "t" {
+				t.Fatalf("Tag(%q) = %q", key, got)
+			}
+		}
+	}
+}

@@ -56,27 +56,33 @@ func Tag(key string) string {
 }
 
 // plain reports whether key is ASCII and has no opening brace, which is
-// true of most keys. It examines 8 bytes at a time; the last word may overlap the previous one.
+// true of most keys. It examines up to 8 bytes at a time, and some bytes twice.
 func plain(key string) bool {
+	n := len(key)
+	switch {
+	case n >= 8:
+		found := unusual(load(key[n-8:]))
+		for ; len(key) > 8; key = key[8:] {
+			found |= unusual(load(key))
+		}
+		return found == 0
+	case n >= 4:
+		return unusual(loadHalf(key)|loadHalf(key[n-4:])<<32) == 0
+	default:
+		return n == 0 || unusual(uint64(key[0])|uint64(key[n/2])<<8|uint64(key[n-1])<<16) == 0
+	}
+}
+
+// unusual returns 0 unless a byte of the word is an opening brace or is not ASCII.
+func unusual(word uint64) uint64 {
 	const ones, tops = 0x0101010101010101, 0x8080808080808080
-	if len(key) < 8 {
-		for i := range len(key) {
-			if key[i] >= utf8.RuneSelf || key[i] == '{' {
-				return false
-			}
-		}
-		return true
-	}
-	found := uint64(0)
-	for i := 0; ; i = min(i+8, len(key)-8) {
-		word := load(key[i : i+8])
-		brace := word ^ ones*'{' // each brace becomes a zero byte
-		found |= word | (brace-ones)&^brace
-		if i == len(key)-8 {
-			break
-		}
-	}
-	return found&tops == 0
+	brace := word ^ ones*'{' // each brace becomes a zero byte
+	return (word | (brace-ones)&^brace) & tops
+}
+
+func loadHalf(s string) uint64 {
+	_ = s[3]
+	return uint64(s[0]) | uint64(s[1])<<8 | uint64(s[2])<<16 | uint64(s[3])<<24
 }
 
 func load(s string) uint64 {
