@@ -85,6 +85,9 @@ func (l *load) compare(what string, n handles.Invoker, b books) bool {
 			}
 			deposits += sum.Deposits
 		}
+		if _, err := l.cashiers.auditAll(ctx, n); err != nil {
+			return err
+		}
 		states, err = l.ledger.read(ctx, n)
 		if err != nil {
 			return err

@@ -27,7 +27,8 @@
 //
 // Tellers move money among vaults in transactions, which also change tables and send messages. A
 // transaction that only reads audits the total, also after a restore or an import. Tellers also shift money
-// between counters, which takes a joint if one node has both.
+// between counters, which takes a joint if one node has both. Cashiers move money among purses, which never need
+// holds within a node. Each purse must end with exactly what the acknowledged transfers have given it.
 //
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //
@@ -56,7 +57,7 @@
 // programs have different indexes, so each change of the program builds one and removes another. A follower
 // of the changes must end up equal to the grains, and must be told of a restore or an import.
 //
-// One worker blocks and unblocks grains. In a third of the plans, its calls, messages, reminders and transactions
+// One worker blocks and unblocks grains. In a quarter of the plans, its calls, messages, reminders and transactions
 // also reach a handler that hangs. An abandoned run must leave no trace, and no message may be lost.
 //
 // One worker makes messages get stuck, and then lists, drops and retries them.
@@ -89,6 +90,11 @@
 //
 // In a quarter of the other plans, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
+//
+// If the seed leaves a remainder of 7 or more when divided by 11, the replicated store has its shards on the leader.
+// With a remainder of 6, 8 or 9, memory is ample and no handler hangs, so that transactions within a node take joints.
+// In all these plans, some faults wait for a joint. They raise the epoch of one of its shards just before the commit, or
+// strike its node just afterwards.
 //
 // If the seed leaves a remainder of 1 when divided by 3, the faults include an overload. A crowd calls a few grains
 // whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
@@ -142,7 +148,7 @@
 // process. The tag system adds fixed seeds for the variations. Neither tier requires that a run takes a
 // rare path. The tag long runs new seeds. It also chooses seeds until they have taken every path that
 // the variations exist for, and have run every sort of command in a batch. Finally, it plants bugs in a
-// standalone node, to show that the checks can fail.
+// standalone node and in the joints of a cluster, to show that the checks can fail.
 //
 // # Reproducing a failure
 //

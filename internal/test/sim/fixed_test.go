@@ -12,9 +12,9 @@ import (
 
 // TestFixedSeeds runs the variations that the seed of TestSimulation lacks. Seeds 85 and 7700 use several
 // servers. Seed 85 also has a large cluster, and seed 7700 changes the number of shards. Seed 3 makes
-// the cluster read-only, and seed 4 has continuous backup.
+// the cluster read-only, seed 4 has continuous backup, and seed 9 has all shards on the leader.
 func TestFixedSeeds(t *testing.T) {
-	all := []uint64{85, 7700, 2, 3, 4}
+	all := []uint64{85, 7700, 2, 3, 4, 9}
 	if os.Getenv(seeds.Variable) != "" {
 		all = slices.Collect(seeds.Each(t, 1))
 	}

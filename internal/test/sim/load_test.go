@@ -39,6 +39,7 @@ type load struct {
 	quitter   *quitter
 	ledger    *ledger
 	tellers   *tellers
+	cashiers  cashiers
 	magazines *magazines
 	patrons   *patrons
 	workloads []workload
@@ -54,6 +55,7 @@ type load struct {
 func newLoad(w *world) *load {
 	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), ledger: newLedger(w)}
 	l.tellers = newTellers(w)
+	l.cashiers.world = w
 	l.magazines = &magazines{world: w}
 	l.patrons = &patrons{world: w}
 	l.connect()
@@ -61,7 +63,7 @@ func newLoad(w *world) *load {
 		l.ledger, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
-		&rotas{w}, &lockers{w}, l.patrons, l.tellers, &catalog{world: w}, &w.mills,
+		&rotas{w}, &lockers{w}, l.patrons, l.tellers, &l.cashiers, &catalog{world: w}, &w.mills,
 		&sleepers{world: w, blocked: make(map[string]bool)}, &w.trips, &w.trips.porters,
 	}
 	if w.wrongClocks {

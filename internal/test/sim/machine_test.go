@@ -151,7 +151,7 @@ func (p *process) kinds() []*grains.Kind {
 	return append(append(program(upgraded), w.trips.kinds(p)...),
 		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
-		sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
+		purseKind(), sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
@@ -231,6 +231,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Usage:     func() (time.Duration, float64) { return 0, 1 },
+		Runtime:   p.watchJoints,
 		Replica: func(o *replicated.Options) {
 			o.Limits = w.replica
 			o.LostAfter = w.lostAfter

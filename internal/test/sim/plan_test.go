@@ -43,6 +43,10 @@ type plan struct {
 	slowsNode bool
 	// onLeader is true if nearly all processes want the shards on the Raft leader.
 	onLeader bool
+	// favorsJoints is true if neither a lack of memory nor a handler that hangs makes transactions use holds.
+	favorsJoints bool
+	// tearsJoints plants a bug: the replicated store gets the batches of a joint as independent ones.
+	tearsJoints bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
 	// restore to a time.
 	continuous *continuity
@@ -151,6 +155,12 @@ func drawPlan(seed uint64) plan {
 		p.budget = 1 << 30
 		p.dedup.FilterBytes = 0
 	}
+	p.favorsJoints = slices.Contains([]uint64{6, 8, 9}, seed%11) && !laned
+	if p.favorsJoints {
+		p.resident = 100_000
+		p.budget = 1 << 30
+		p.dedup.Retention = 0 // the cashiers need it
+	}
 	if seed%3 == 1 && p.dedup.Retention != briefRetention {
 		crowd := newDice(seed, 11)
 		p.schedule = append(p.schedule, event{at: crowd.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: crowd.IntN(1 << 10)})
@@ -158,7 +168,7 @@ func drawPlan(seed uint64) plan {
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
 	p.slowsNode = seed%4 == 2 && !laned
-	p.onLeader = seed%11 >= 9 && !laned
+	p.onLeader = seed%11 >= 7 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
 		p.schedule = append(p.schedule, drawServerFaults(own)...)
@@ -188,6 +198,9 @@ func drawPlan(seed uint64) plan {
 			p.secondSchedule = drawSchedule(own, faults, stormTime/4)
 		}
 		p = p.withContinuousBackup(stormTime)
+	}
+	if p.onLeader || p.favorsJoints {
+		p = p.withJointFaults(stormTime)
 	}
 	if readOnlySeed(seed) && p.lastingOutage == nil { // the command needs all shards
 		p = p.withReadOnly(stormTime)

@@ -61,6 +61,21 @@ func TestPlantedBugsAreNoticed(t *testing.T) {
 	}
 }
 
+// TestTornJointsAreNoticed checks that a cluster's seeds notice a replicated store that writes a part of a joint.
+func TestTornJointsAreNoticed(t *testing.T) {
+	const enough = 10
+	var p plan
+	for run := 1; run <= enough; run++ {
+		p = findPlan(p.seed+1, func(p plan) bool { return p.favorsJoints && p.onLeader })
+		p.tearsJoints = true
+		if r := runHere(t, p, io.Discard, func() {}); len(r.Violations) > 0 {
+			t.Logf("noticed in run %d: %s", run, r.Violations[0])
+			return
+		}
+	}
+	t.Errorf("not noticed in %d runs", enough)
+}
+
 func notice(t *testing.T, b bug, memory bool) {
 	t.Helper()
 	const enough = 150

@@ -82,7 +82,7 @@ func (s *sleepers) begin() int {
 	for i := range sleeperKeys {
 		s.keys = append(s.keys, fmt.Sprintf("sleeper%d-%d", s.phase, i))
 	}
-	if s.world.seed%3 == 2 {
+	if s.world.seed%3 == 2 && !s.world.favorsJoints {
 		s.hangsUntil = time.Now().Add(20 * time.Second)
 	}
 	return 1

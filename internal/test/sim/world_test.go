@@ -41,6 +41,7 @@ type world struct {
 	replies  firstReplies
 	operator operator
 	prompter prompter
+	joints   chan startingJoint // unbuffered; see strike.awaitJoint
 	modems   modems
 	chores   chores
 	stops    stops
@@ -76,6 +77,7 @@ func simulate(p plan, output io.Writer) report {
 	w.operator = operator{world: w, busy: newClaim()}
 	w.replies.encoded = make(map[handles.Session]string)
 	w.clocks = newClaim()
+	w.joints = make(chan startingJoint)
 	w.modems.world = w
 	w.chores.world = w
 	w.depots.world = w

@@ -1,0 +1,136 @@
+package sim_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+)
+
+// cashiers is the workload for joints. Unlike the vaults of the tellers, its purses have no entries, messages or slow
+// handlers, so a transaction needs no holds if one node has all its purses.
+type cashiers struct {
+	world *world
+	// Each round has its own keys, because a restore undoes transfers.
+	rounds int
+
+	mu   sync.Mutex // guards want
+	want balances   // after the acknowledged transfers of this round
+}
+
+const (
+	purses = 8
+	// purseFloor is the lowest balance.
+	purseFloor = -40
+	// transfersInARow keeps a joint in flight for much of the time.
+	transfersInARow = 4
+)
+
+type balances [purses]int64
+
+type purse struct{ Balance int64 }
+
+var (
+	addToPurse = grains.Write[int64, int64]("Purse", "Add")
+	readPurse  = grains.Read[none, int64]("Purse", "Read")
+)
+
+func purseKind() *grains.Kind {
+	return grains.New("Purse",
+		grains.OnWrite(addToPurse, func(p *purse, _ *grains.Turn, amount int64) (int64, error) {
+			p.Balance += amount
+			if p.Balance < purseFloor {
+				return 0, errOverdrawn
+			}
+			return p.Balance, nil
+		}),
+		grains.OnRead(readPurse, func(p *purse, _ *grains.View, _ none) (int64, error) { return p.Balance, nil }))
+}
+
+func purseKey(round, n int) string { return fmt.Sprint("purse-", round, "-", n) }
+
+func (l *cashiers) begin() int {
+	l.rounds++
+	l.want = balances{}
+	return 3
+}
+
+func (l *cashiers) operate(k *worker) {
+	if k.oneIn(8) {
+		k.try(func(ctx context.Context) error {
+			_, err := l.audit(ctx, k.client, l.rounds)
+			return err
+		})
+	}
+	for range transfersInARow {
+		l.transfer(k)
+	}
+}
+
+// transfer pays from one purse into one or two others.
+func (l *cashiers) transfer(k *worker) {
+	order, amount := k.Perm(purses), 1+k.Int64N(15)
+	from, to := order[0], order[1:oneOf(k.dice, 2, 2, 3)]
+	paid := amount * int64(len(to))
+	id := k.newID()
+	r := k.insist(fmt.Sprint("cash-", id), func(ctx context.Context, key string) error {
+		txn := handles.NewTxn(k.client, purseKey(l.rounds, to[0])).IdempotencyKey(key)
+		for _, n := range to {
+			addToPurse.In(txn, purseKey(l.rounds, n), amount)
+		}
+		addToPurse.In(txn, purseKey(l.rounds, from), -paid)
+		return txn.Commit(ctx)
+	})
+	l.world.checkWritable(id, r)
+	if r.err != nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.want[from] -= paid
+	for _, n := range to {
+		l.want[n] += amount
+	}
+}
+
+// audit returns the balances of a round, and checks that no money has appeared or disappeared.
+func (l *cashiers) audit(ctx context.Context, c handles.Invoker, round int) (got balances, err error) {
+	txn := handles.NewTxn(c, purseKey(round, 0))
+	var replies [purses]grains.Reply[int64]
+	for n := range replies {
+		replies[n] = readPurse.In(txn, purseKey(round, n), none{})
+	}
+	if err := txn.Commit(ctx); err != nil {
+		return got, err
+	}
+	var sum int64
+	for n, reply := range replies {
+		got[n], _ = reply.Value()
+		sum += got[n]
+	}
+	if sum != 0 {
+		l.world.violate("the purses of round %d add up to %d: %v", round, sum, got)
+	}
+	return got, nil
+}
+
+// auditAll audits all rounds, and returns the balances of the last.
+func (l *cashiers) auditAll(ctx context.Context, c handles.Invoker) (last balances, err error) {
+	for round := 1; round <= l.rounds && err == nil; round++ {
+		last, err = l.audit(ctx, c, round)
+	}
+	return last, err
+}
+
+func (l *cashiers) check(c *client.Client) bool {
+	return l.world.eventually("the purses can be audited", func(ctx context.Context) error {
+		got, err := l.auditAll(ctx, c)
+		if err == nil && got != l.want {
+			l.world.violate("the purses have %v, but the acknowledged transfers give %v", got, l.want)
+		}
+		return err
+	})
+}
