@@ -186,6 +186,7 @@ func TestAGrainActsForAnEarlierRequester(t *testing.T) {
 	_, _ = hireCourier.Call(customer, w, "called", 0)
 	_, _ = hireCourier.Call(customer, w, "held", 0)
 	_, _ = sendCourier.Call(manager, w, "called", "greetings")
+	w.Settle() // so that only the transaction commits from now on
 	txn := handles.NewTxn(w, "home")
 	sendCourier.In(txn, "held", "greetings")
 	w.CrashAt(2) // the hold is then read from the store
