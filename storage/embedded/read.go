@@ -77,3 +77,15 @@ func (s *Store) Survey(ctx context.Context, probes []storage.Probe, found func(p
 	}
 	return s.reader(ctx).Survey(ctx, probes, found)
 }
+
+// ScanKeys implements storage.KeyScanner. It returns the same errors as Read.
+func (s *Store) ScanKeys(
+	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
+) error {
+	for _, shard := range shards {
+		if err := s.checkRead(ctx, shard); err != nil {
+			return err
+		}
+	}
+	return s.reader(ctx).ScanKeys(ctx, shards, ranges, found)
+}

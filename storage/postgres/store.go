@@ -50,6 +50,8 @@ type Store struct {
 	cancel  context.CancelFunc
 	working workers
 	lookups lookups
+	// scanningKeys admits one ScanKeys at a time.
+	scanningKeys turnstile
 	// sessions tracks the connections of the pool and of the lockKeeper.
 	sessions sessions
 	pooler   pooler
@@ -93,6 +95,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.unwatch = func() {}
 	s.skipped.byCheck = make(map[string]string)
 	s.history.admitting = make(turnstile, 1)
+	s.scanningKeys = make(turnstile, 1)
 	s.barrier.turn = make(turnstile, 1)
 	s.history.verdict.Store(new(verdict))
 	s.logIgnored(ctx, cfg.ConnConfig.RuntimeParams)

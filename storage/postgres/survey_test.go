@@ -55,6 +55,14 @@ func TestSurvey(t *testing.T) {
 	if n := survey(); n != 2 {
 		t.Errorf("%d round trips to two servers", n)
 	}
+
+	// A scan of keys follows a move too, and finds each key once.
+	must(t, postgres.Move(t.Context(), owner, 3, "pg2"))
+	found, ranges := "", []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}
+	must(t, reader.ScanKeys(t.Context(), []uint32{0, 1, 2, 3, 4, 5}, ranges, func(_ int, key []byte) { found += string(key) }))
+	if found != "kkkkkk" {
+		t.Errorf("found the keys %s in six shards", found)
+	}
 }
 
 // wantNoSort checks that a scan in a survey stops at its limit, instead of sorting its whole range. The table

@@ -321,6 +321,24 @@ func (d *memDisk) Survey(ctx context.Context, probes []storage.Probe, found func
 	return storage.Survey(ctx, memReader{d}, probes, found)
 }
 
+func (d *memDisk) ScanKeys(
+	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
+) error {
+	for _, shard := range shards {
+		d.mu.Lock()
+		keys := slices.Sorted(maps.Keys(d.states.Records[shard]))
+		d.mu.Unlock()
+		for i, r := range ranges {
+			for _, key := range keys {
+				if key >= string(r.From) && key < string(r.To) {
+					found(i, []byte(key))
+				}
+			}
+		}
+	}
+	return ctx.Err()
+}
+
 // memReader is a storage.Reader, but not a Surveyor.
 type memReader struct{ disk *memDisk }
 

@@ -61,6 +61,7 @@ func Run(t *testing.T, target Target) {
 		{"ScanManyAgain", testScanManyAgain},
 		{"ScanDuringCommit", testScanDuringCommit},
 		{"Survey", testSurvey},
+		{"ScanKeys", testScanKeys},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

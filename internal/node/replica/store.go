@@ -23,6 +23,7 @@ var _ interface {
 	storage.Witness
 	storage.Lagging
 	storage.Surveyor
+	storage.KeyScanner
 	storage.Compacter
 	storage.Logged
 	backup.Store
@@ -66,6 +67,13 @@ func (r *renewable) ScanBackward(ctx context.Context, shard uint32, from, to []b
 // Survey implements storage.Surveyor.
 func (r *renewable) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
 	return r.Load().Survey(ctx, probes, found)
+}
+
+// ScanKeys implements storage.KeyScanner.
+func (r *renewable) ScanKeys(
+	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
+) error {
+	return r.Load().ScanKeys(ctx, shards, ranges, found)
 }
 
 // Commit implements storage.Store.

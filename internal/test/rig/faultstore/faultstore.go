@@ -16,7 +16,7 @@
 // it started with. Hooks run concurrently, on the callers' goroutines and without a lock, so they may
 // sleep or block in a testing/synctest bubble. To combine two hooks, wrap one Store in another.
 //
-// A Store hides the optional interfaces of the store that it wraps, because they change how the
+// A Store hides the optional interfaces of the store that it wraps, other than ScanKeys, because they change how the
 // runtime behaves. [Witness] adds Confirm. For any other method, embed the Store in a type that has it.
 package faultstore
 
@@ -36,6 +36,7 @@ type Store struct {
 	raise   hook[func(Raise) ([]storage.Raised, error)]
 	read    hook[func(Read) error]
 	scan    hook[func(Scan) error]
+	keys    hook[func(KeyScan) error]
 	commit  hook[func(Commit) []storage.Verdict]
 	confirm hook[func(Confirm) []storage.Verdict]
 
@@ -166,6 +167,28 @@ func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield f
 // ScanBackward implements [storage.Store].
 func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
 	return run(s.scan.get(), Scan{Context: ctx, Shard: shard, From: from, To: to, Yield: yield, Backward: true, inner: s.inner})
+}
+
+// KeyScan is a call of [Store.ScanKeys].
+type KeyScan struct {
+	Context context.Context
+	Shards  []uint32
+	Ranges  []storage.KeyRange
+	Found   func(inRange int, key []byte)
+	inner   storage.Store
+}
+
+// Do passes the call to the wrapped store.
+func (s KeyScan) Do() error { return storage.ScanKeys(s.Context, s.inner, s.Shards, s.Ranges, s.Found) }
+
+// OnScanKeys sets the hook of ScanKeys.
+func (s *Store) OnScanKeys(hook func(KeyScan) error) { s.keys.set(hook) }
+
+// ScanKeys implements [storage.KeyScanner].
+func (s *Store) ScanKeys(
+	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
+) error {
+	return run(s.keys.get(), KeyScan{Context: ctx, Shards: shards, Ranges: ranges, Found: found, inner: s.inner})
 }
 
 // Commit is a call of [Store.Commit]. The batches belong to the caller, so a hook copies them before it

@@ -1,0 +1,137 @@
+package states
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/quern-io/quern/storage"
+)
+
+var errInterrupted = errors.New("the state database was reopened during a scan")
+
+// ScanKeys implements storage.KeyScanner. It fails if the DB is replaced after a key has been found.
+func (r Reader) ScanKeys(
+	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
+) error {
+	s := keyScan{ranges: ranges, found: found, active: make([][]Item, len(ranges))}
+	return r(func(d *DB) error {
+		if s.begun {
+			return errInterrupted
+		}
+		return s.run(ctx, d, shards)
+	})
+}
+
+// keyScan is a call of Reader.ScanKeys. Of its three sources, only the active tail changes. It is therefore enough
+// to copy a shard's part of that tail at one moment.
+type keyScan struct {
+	ranges []storage.KeyRange
+	found  func(inRange int, key []byte)
+	begun  bool // found has been called
+	// active holds the sorted records of each range in the active tail.
+	active [][]Item
+	slots  []slot // a buffer
+}
+
+func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
+	t, it, err := d.sources()
+	if err != nil {
+		return fmt.Errorf("scan keys: %w", err)
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	for _, shard := range shards {
+		s.copyActive(t.active, shard)
+		for i := range s.ranges {
+			if err := s.scanRange(ctx, t, it, shard, i); err != nil {
+				return err
+			}
+		}
+	}
+	return ctx.Err()
+}
+
+// sources returns the tails, and an iterator that has nothing of the active tail.
+func (d *DB) sources() (*tails, *pebble.Iterator, error) {
+	for {
+		t := d.tails.Load()
+		it, err := d.pebble.NewIter(nil)
+		if err != nil || d.tails.Load() == t {
+			return t, it, err
+		}
+		if err := it.Close(); err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
+func (s *keyScan) scanRange(ctx context.Context, t *tails, it *pebble.Iterator, shard uint32, i int) error {
+	r := Range{Shard: shard, From: s.ranges[i].From, To: s.ranges[i].To}
+	if bytes.Compare(r.From, r.To) >= 0 {
+		return nil
+	}
+	it.SetBounds(appendStateKey(nil, shard, r.From), appendStateKey(nil, shard, r.To))
+	frozen := &noRun
+	if t.frozen != nil {
+		frozen = newRun(t.frozen.Tail, r, firstItems)
+		defer frozen.end()
+	}
+	return r.merge(ctx, &run{items: s.active[i]}, frozen, it, func(key, _ []byte) bool {
+		s.begun = true
+		s.found(i, key)
+		return true
+	})
+}
+
+// copyActive sets s.active. It blocks the writer only to look up a few keys, or to copy the shard's hash table.
+func (s *keyScan) copyActive(t *Tail, shard uint32) {
+	if s.lookUpFew(t, &t.shards[shard]) {
+		return
+	}
+	of := &t.shards[shard]
+	of.mu.RLock()
+	s.slots = append(s.slots[:0], of.slots...)
+	chunks := *t.chunks.Load()
+	of.mu.RUnlock()
+	s.slots = slices.DeleteFunc(s.slots, func(e slot) bool { return e.ref == 0 })
+	for i, keys := range s.ranges {
+		r := Range{From: keys.From, To: keys.To}
+		s.active[i] = s.active[i][:0]
+		for _, e := range s.slots {
+			if item := itemAt(chunks, e.ref); r.contains(item.Key) {
+				s.active[i] = append(s.active[i], item)
+			}
+		}
+		sortItems(s.active[i])
+	}
+}
+
+// lookUpFew is copyActive for ranges that have at most maxItems records in the tail. It reports whether they have.
+func (s *keyScan) lookUpFew(t *Tail, of *shardTail) bool {
+	of.order.mu.Lock()
+	defer of.order.mu.Unlock()
+	of.mu.Lock()
+	defer of.mu.Unlock()
+	for i := range s.active {
+		s.active[i] = s.active[i][:0]
+	}
+	if of.count == 0 {
+		return true
+	}
+	t.sort(of)
+	room := maxItems
+	for i, keys := range s.ranges {
+		of.order.walk(Range{From: keys.From, To: keys.To}, func(key []byte) bool {
+			_, deleted, _ := of.get(of.order.chunks, xxhash.Sum64(key), key)
+			s.active[i] = append(s.active[i], Item{Key: key, Deleted: deleted})
+			room--
+			return room >= 0
+		})
+	}
+	return room >= 0
+}

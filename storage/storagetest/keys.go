@@ -1,0 +1,71 @@
+package storagetest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// testScanKeys moves records while a storage.KeyScanner lists them. The larger size exceeds the pages in which the
+// stores scan.
+func testScanKeys(f *fixture) {
+	store, ok := f.store.(storage.KeyScanner)
+	if !ok {
+		return
+	}
+	ranges := []storage.KeyRange{
+		{From: []byte("m"), To: []byte("n")},
+		{From: []byte("z"), To: []byte("a")},
+		{From: []byte("b"), To: []byte("d")},
+	}
+	for shard, size := range []int{3, 1500} {
+		shard := uint32(shard)
+		f.raise(shard, 1)
+		records := []storage.Record{set("a", ""), set("d", ""), set("m", ""), set("n", ""), set("b-gone", "")}
+		want := []string{"0 m"}
+		for i := range size {
+			key := fmt.Sprintf("b%04d", i)
+			records = append(records, set(key, ""))
+			want = append(want, "2 "+key)
+		}
+		f.commit(shard, 1, records...)
+		f.commit(shard, 1, del("b-gone"))
+
+		var got []string
+		paused, resume, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+		go func() {
+			done <- store.ScanKeys(f.ctx, []uint32{Shards - 1, shard}, ranges, func(inRange int, key []byte) {
+				got = append(got, fmt.Sprint(inRange, " ", string(key)))
+				if len(got) == 1 {
+					close(paused)
+					<-resume
+				}
+			})
+		}()
+		select {
+		case <-paused:
+		case err := <-done:
+			f.Fatalf("ScanKeys has found nothing: %v", err)
+		}
+		f.commit(shard, 1, del(fmt.Sprintf("b%04d", size-1)), set("c", ""), set("m2", ""))
+		close(resume)
+		if err := <-done; err != nil {
+			f.Fatalf("ScanKeys: %v", err)
+		}
+		slices.Sort(got[1:])
+		if !slices.Equal(got, want) {
+			f.Errorf("ScanKeys has found %d keys from %q to %q, want %d up to %q",
+				len(got), got[0], got[len(got)-1], len(want), want[len(want)-1])
+		}
+	}
+	ended, cancel := context.WithCancel(f.ctx)
+	cancel()
+	if store.ScanKeys(ended, []uint32{0}, ranges, func(int, []byte) {}) == nil {
+		f.Error("ScanKeys succeeded with a context that had ended")
+	}
+	if store.ScanKeys(f.ctx, []uint32{0, Shards}, ranges, func(int, []byte) {}) == nil {
+		f.Error("ScanKeys succeeded for a shard that does not exist")
+	}
+}
