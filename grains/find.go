@@ -1,9 +1,9 @@
 package grains
 
 import (
+	"cmp"
 	"context"
 	"iter"
-	"reflect"
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
@@ -26,6 +26,8 @@ type Range[K comparable] struct {
 	// After continues an earlier query after one of its matches. The query must have had the same direction
 	// and tag, and the match must not lie beyond the end of the range.
 	After Cursor
+	// KeysOnly leaves the State of each match nil, so that no state is decoded or sent.
+	KeysOnly bool
 }
 
 // Match is a grain that a query has found.
@@ -33,7 +35,7 @@ type Match[S any, K comparable] struct {
 	Key string
 	// Value is the value under which the grain was found. Times are in UTC.
 	Value K
-	// State is a copy of a durable state that has the value.
+	// State is a copy of a durable state that has the value, or nil; see [Range].
 	State *S
 	// Cursor continues the query after this match; see [Range].
 	Cursor Cursor
@@ -51,11 +53,49 @@ func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) ite
 // value changes meanwhile may be missed or repeated. Scan fails with INDEX_NOT_READY while the existing
 // grains are being indexed. It also fails if the node has another version of the state; see [Versioned].
 func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
+	return ix.scan(ctx, to, r, 0)
+}
+
+// maxPage is the size of the largest page.
+const maxPage = 10_000
+
+// Page returns the first n matches of [Index.Scan], where n is from 1 to 10,000. To get the following page, pass next
+// as the After of the range. next is empty if there are no further matches.
+func (ix Index[S, K]) Page(
+	ctx context.Context, to handles.Invoker, r Range[K], n int,
+) (matches []Match[S, K], next Cursor, err error) {
+	if n < 1 || n > maxPage {
+		return nil, "", failure.New(failure.InvalidField, "the size of a page must be from 1 to %d, not %d", maxPage, n)
+	}
+	matches = []Match[S, K]{} // is not null in JSON
+	for m, err := range ix.scan(ctx, to, r, n+1) {
+		if err != nil {
+			return nil, "", err
+		}
+		if len(matches) == n {
+			return matches, matches[n-1].Cursor, nil
+		}
+		matches = append(matches, m)
+	}
+	return matches, "", nil
+}
+
+func (ix Index[S, K]) query() *query {
+	return &query{index: ix.of, state: stateTypeOf[S](), selection: ix.selection}
+}
+
+// scan is Scan for a caller that probably wants the given number of matches, which is 0 if it is unknown.
+func (ix Index[S, K]) scan(ctx context.Context, to handles.Invoker, r Range[K], wanted int) iter.Seq2[Match[S, K], error] {
 	return func(yield func(Match[S, K], error) bool) {
-		q := query{index: ix.of, state: stateTypeOf[S](), from: unsafe.Pointer(r.From), to: unsafe.Pointer(r.To)}
+		q := ix.query()
+		q.from, q.to = unsafe.Pointer(r.From), unsafe.Pointer(r.To)
 		q.backward = r.Backward
-		q.tag = r.Tag
 		q.after = r.After
+		q.keysOnly = r.KeysOnly
+		q.wanted = wanted
+		if r.Tag != "" {
+			q.selection = q.withTag(r.Tag)
+		}
 		var m Match[S, K]
 		err := q.run(ctx, to, unsafe.Pointer(&m.Value), func(found *quernv1.FoundGrain, state unsafe.Pointer) bool {
 			m.Key = found.GetKey()
@@ -70,31 +110,51 @@ func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) 
 }
 
 // All yields the grains of a kind whose keys are in the range, in the order of their keys. S is the type of
-// the state. All needs no index, and otherwise works like [Index.Scan].
+// the state. All is the [Index.Scan] of [ByKey].
 func All[S any](ctx context.Context, to handles.Invoker, kind Name, r Range[string]) iter.Seq2[Match[S, string], error] {
-	return Index[S, string]{of: newIndex(kind, "", "", reflect.TypeFor[string]())}.Scan(ctx, to, r)
+	return ByKey[S](kind).Scan(ctx, to, r)
 }
 
-// query is a call of Index.Scan with its types erased.
+// query is a query or a total of an Index, with its types erased.
 type query struct {
-	index    *index
-	state    stateType
+	selection
+
+	index *index
+	state stateType
+	// A total has none of the following.
 	from, to unsafe.Pointer // nil means no bound
 	backward bool
-	tag      string
 	after    Cursor
+	keysOnly bool
+	wanted   int
+}
+
+// prepare checks the index and the selection, and returns the reader of the states.
+func (q *query) prepare() (*stateReader, error) {
+	if err := cmp.Or(q.index.check(), q.err); err != nil {
+		return nil, err
+	}
+	return newStateReader(q.index.of, q.state)
+}
+
+// check returns an error if the index, which may be nil, cannot be queried.
+func (ix *index) check() error {
+	if ix == nil {
+		return failure.New(failure.InvalidField, "the index is uninitialized; create indexes with NewIndex")
+	}
+	if len(ix.problems) > 0 {
+		return failure.New(failure.InvalidField, "%s: %s", ix, ix.problems[0])
+	}
+	return nil
 }
 
 // run calls found for each match, after decoding the match's value to the given address.
 func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointer, found func(*quernv1.FoundGrain, unsafe.Pointer) bool) error {
-	ix := q.index
-	if ix == nil {
-		return failure.New(failure.InvalidField, "the index is uninitialized; create indexes with NewIndex")
-	}
-	states, err := newStateReader(ix.of, q.state)
+	states, err := q.prepare()
 	if err != nil {
 		return err
 	}
+	ix := q.index
 	from, err := ix.bound(q.from)
 	if err != nil {
 		return err
@@ -106,13 +166,17 @@ func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointe
 	in := &quernv1.KeyServiceFindRequest{
 		Kind: string(ix.of), Index: ix.Name, ValueType: string(ix.Type), From: from, To: until,
 		Backward: q.backward, Tag: q.tag, After: string(q.after), Binary: true,
+		Where: q.where, KeysOnly: q.keysOnly, Limit: uint32(q.wanted),
 		StateVersions: states.readable(ix.Name != ""),
 	}
 	for g, err := range handles.FindGrains(ctx, to, in) {
 		if err != nil {
 			return err
 		}
-		state, err := states.decode(g)
+		var state unsafe.Pointer
+		if !q.keysOnly {
+			state, err = states.decode(g)
+		}
 		if err == nil {
 			err = ix.decodeValue(g, value)
 		}
@@ -125,9 +189,6 @@ func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointe
 
 // bound returns a value as JSON, or "" if its address is nil.
 func (ix *index) bound(value unsafe.Pointer) (string, error) {
-	if len(ix.problems) > 0 {
-		return "", failure.New(failure.InvalidField, "%s: %s", ix, ix.problems[0])
-	}
 	if value == nil {
 		return "", nil
 	}

@@ -28,6 +28,8 @@ const (
 type Index[S any, K comparable] struct {
 	_  [0]func(*S) K // prevents comparison, so that fields can be added later; see also erase.go
 	of *index
+	// selection is a part of the index, and concerns only queries.
+	selection selection
 }
 
 // index is an Index with its types erased.
@@ -55,6 +57,7 @@ func newIndex(of Name, name, site string, values reflect.Type) *index {
 	ix := &index{of: of, site: site, size: values.Size()}
 	ix.Name = name
 	ix.values, ix.Type, ix.problems = describeKey(values, true)
+	ix.Fields = strings.Join(ix.values.fieldNames(), ",")
 	return ix
 }
 
@@ -101,7 +104,7 @@ func (k *Kind) TrackChanges() *Kind {
 	return k
 }
 
-// PublicQueries lets the handlers of quern.Node.Handler serve KeyService.Find and KeyService.Changes for the
+// PublicQueries lets the handlers of quern.Node.Handler serve the queries, the totals and the changes of the
 // kind. These return the whole state of any grain, so restrict them with an [Interceptor]. It returns k.
 func (k *Kind) PublicQueries() *Kind {
 	k.publicQueries = true
@@ -134,7 +137,7 @@ func (m *machine) addIndex(b *boundIndex, site string, report func(site, format 
 // describeIndexes returns the result of Indexes.
 func (m *machine) describeIndexes(version uint32) (all []kind.Index) {
 	for _, b := range m.indexes {
-		all = append(all, kind.Index{Name: b.Name, Type: b.Type, Version: version})
+		all = append(all, kind.Index{Name: b.Name, Type: b.Type, Fields: b.Fields, Version: version})
 	}
 	if m.tracked {
 		all = append(all, kind.Index{Name: kind.Changes})

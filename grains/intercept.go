@@ -30,8 +30,8 @@ type Call struct {
 	// Method is the method that is called or watched, such as "Post" or "$state". For a follow,
 	// Method is empty and Feed names the feed.
 	Method, Feed string
-	// A query can read every grain of its kind, and has no Key. Its Method is "$find" or "$changes".
-	// Index is the index that "$find" uses, and is empty if the query selects keys, as [All] does.
+	// A query can read every grain of its kind, and has no Key. Its Method is "$changes", or else "$find",
+	// even for a total. Index is the index that "$find" uses, and is empty if the query selects keys, as [All] does.
 	Index string
 	// ReadOnly is true if the node knows that the call cannot change anything.
 	ReadOnly bool

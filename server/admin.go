@@ -121,7 +121,8 @@ func (c *core) listIndexes(ctx context.Context, api kind.API) (all []*quernv1.Li
 	}
 	incomplete, err := c.cfg.Incomplete(ctx, api.Name)
 	for _, index := range api.Indexes {
-		listed := &quernv1.ListedIndex{Name: index.Name, ValueType: string(index.Type), Incomplete: incomplete[index.Name]}
+		listed := &quernv1.ListedIndex{Name: index.Name, ValueType: string(index.Type), Fields: index.FieldNames()}
+		listed.Incomplete = incomplete[index.Name]
 		if err != nil {
 			listed.Incomplete = "the progress cannot be read: " + strings.ToValidUTF8(err.Error(), "")
 		}

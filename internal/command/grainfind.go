@@ -28,17 +28,33 @@ type grainFindCommand struct {
 	Tag     string  `type:"name" placeholder:"TAG" help:"Find only the grains whose keys have this tag."`
 	After   string  `type:"name" placeholder:"CURSOR" help:"Continue after the grain that was printed with this cursor."`
 	Limit   int     `placeholder:"N" help:"Print at most N grains, or all grains if N is 0 (default: all)."`
+
+	Prefix   *string  `placeholder:"FIELDS" help:"Find only the values that have these leading fields, such as acme,unpaid."`
+	Where    []string `sep:"none" placeholder:"CONDITION" help:"Find only the values that meet a condition, such as Cents>=100. The operators are =, !=, <, <=, >, >=, and ^= for the beginning of a string. Omit the field if the values are not structs. May be repeated."`
+	KeysOnly bool     `help:"Print no states."`
+	Count    bool     `help:"Print the number of values instead of the grains."`
+	Sum      string   `type:"name" placeholder:"FIELD" help:"Like --count, and also add up this field, given by its name or by its position from 1."`
+	By       []string `placeholder:"FIELD" help:"With --count or --sum, print one line for each group of values that agree in these fields."`
 }
 
-// Run prints one line of JSON for each match.
+// Run prints one line of JSON for each match, or for each total.
 func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 	switch {
 	case k.Limit < 0:
 		return cli.Usagef("--limit %d: must not be negative", k.Limit)
 	case k.Value != nil && (k.From != nil || k.To != nil):
 		return cli.Usagef("a value cannot be combined with --from or --to")
+	case len(k.By) > 0 && !k.totals():
+		return cli.Usagef("--by needs --count or --sum")
+	case k.totals() && (k.Reverse || k.KeysOnly || k.After != "" || k.Limit != 0):
+		return cli.Usagef("--count and --sum cannot be combined with --reverse, --keys-only, --after or --limit")
+	}
+	where, err := k.conditions()
+	if err != nil {
+		return err
 	}
 	in := &quernv1.KeyServiceFindRequest{
+		Where: where, KeysOnly: k.KeysOnly,
 		From: boundOf(cmp.Or(k.Value, k.From)), To: boundOf(cmp.Or(k.Value, k.To)), Backward: k.Reverse, Tag: k.Tag, After: k.After,
 	}
 	in.Kind, in.Index, _ = strings.Cut(k.Index, "/")
@@ -53,15 +69,21 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 	lines := bufio.NewWriterSize(a.stdout, 64<<10)
 	defer lines.Flush() //nolint:errcheck // a.out records the error
 	a.stdout = lines
+	if k.totals() {
+		return k.printTotals(ctx, a, timedCalls{c, k.Timeout}, in)
+	}
 	shown := 0
 	for g, err := range handles.FindGrains(ctx, timedCalls{c, k.Timeout}, in) {
 		if err != nil {
 			return err
 		}
+		if k.KeysOnly { // a node of an earlier release sends the state anyway
+			g.State = ""
+		}
 		a.printJSON(struct {
 			Key    string          `json:"key"`
 			Value  json.RawMessage `json:"value"`
-			State  json.RawMessage `json:"state"`
+			State  json.RawMessage `json:"state,omitempty"`
 			Cursor string          `json:"cursor"`
 		}{g.GetKey(), json.RawMessage(g.GetValue()), json.RawMessage(g.GetState()), g.GetCursor()})
 		shown++
@@ -128,14 +150,15 @@ func (k *grainChangesCommand) Run(ctx context.Context, a *app) error {
 
 // servedIndex is the --json output for an index, or for the changes of a kind.
 type servedIndex struct {
-	Name       string `json:"name"`
-	ValueType  string `json:"value_type,omitempty"`
-	Incomplete string `json:"incomplete,omitempty"`
+	Name       string   `json:"name"`
+	ValueType  string   `json:"value_type,omitempty"`
+	Fields     []string `json:"fields,omitempty"`
+	Incomplete string   `json:"incomplete,omitempty"`
 }
 
 func indexesOf(k *quernv1.ListedKind) (indexes []servedIndex) {
 	for _, index := range k.GetIndexes() {
-		indexes = append(indexes, servedIndex{index.GetName(), index.GetValueType(), index.GetIncomplete()})
+		indexes = append(indexes, servedIndex{index.GetName(), index.GetValueType(), index.GetFields(), index.GetIncomplete()})
 	}
 	return indexes
 }

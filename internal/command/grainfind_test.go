@@ -21,6 +21,10 @@ func TestGrainFindAndChanges(t *testing.T) {
 			Town string
 			Day  time.Time
 		}
+		name struct {
+			Town    string
+			Letters int
+		}
 		guest struct{ Town string }
 	)
 	move := grains.Write[string, int]("Guest", "Move")
@@ -36,6 +40,7 @@ func TestGrainFindAndChanges(t *testing.T) {
 		grains.OnIndex(grains.NewIndex[guest, visit]("Guest", "byVisit"), func(g *guest) []visit {
 			return []visit{{g.Town, time.Date(2030, 1, len(g.Town), 0, 0, 0, 0, time.UTC)}}
 		}),
+		grains.OnIndex(grains.NewIndex[guest, name]("Guest", "byName"), func(g *guest) []name { return []name{{g.Town, len(g.Town)}} }),
 	}
 	cfg := quern.Config{DataDir: t.TempDir(), Shards: 1, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{grains.New("Guest", parts...).TrackChanges()}}
 	node, err := quern.Open(t.Context(), cfg)
@@ -63,7 +68,7 @@ func TestGrainFindAndChanges(t *testing.T) {
 			return regexp.MustCompile(pattern).MatchString(output)
 		})
 	}
-	awaitKinds(`\nGuest/byTown +string +ready\nGuest/byVisit +string,time +ready\nchanges of Guest +- +ready\n`)
+	awaitKinds(`\nGuest/byTown +string +ready\nGuest/byVisit +string,time +ready\nGuest/byName +string,int +ready\nchanges of Guest +- +ready\n`)
 	cursor := ""
 	for _, tt := range []struct {
 		args   string // CURSOR stands for the last cursor that was printed
@@ -78,6 +83,17 @@ func TestGrainFindAndChanges(t *testing.T) {
 		{`find Guest/byVisit 42,2030-01-02`, 0, `{"key":"bob","value":\["42","2030-01-02T00:00:00Z"\],.*\n`},
 		{`find Guest --from b --to c`, 0, `{"key":"bob","value":"bob",.*\n`},
 		{`find Guest/byVisit Oslo`, 1, `.*not an array of 2 fields \(string,time\).*\n`},
+		{`find Guest/byVisit --prefix 42 --keys-only`, 0, `{"key":"bob","value":\S+,"cursor":"\S+"}\n`},
+		{`find Guest --where ^=b`, 0, `{"key":"bob",.*\n`},
+		{`find Guest/byTown Oslo --count`, 0, `{"count":2}\n`},
+		{`find Guest/byTown Rome --count`, 0, `{"count":0}\n`},
+		{`find Guest/byName --sum Letters --by Town`, 0, `{"value":\["42"\],"count":1,"sum":2}\n{"value":\["Oslo"\],"count":2,"sum":8}\n`},
+		{`find Guest/byName --sum 2 --where Town^=Os --where Letters>=4`, 0, `{"count":2,"sum":8}\n`},
+		{`find Guest/byName --count --where Town=a,b`, 0, `{"count":0}\n`},
+		{`find Guest/byName --sum Town`, 1, `.*Town has the type string.*\n`},
+		{`find Guest/byName --where Town==Oslo`, 2, `(?s).*such as Status=paid.*`},
+		{`find Guest/byName --by Town`, 2, `(?s).*needs --count or --sum.*`},
+		{`find Guest/byName --count --limit 1`, 2, `(?s).*cannot be combined.*`},
 		{`find Guest/byAge 7`, 1, `.*it has byTown, byVisit.*\n`},
 		{`find Guest/byTown Oslo --from A`, 2, `(?s).*cannot be combined.*`},
 		{"find Guest/byTown \xff", 2, `(?s).*UTF-8.*`},

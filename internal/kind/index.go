@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"iter"
+	"strings"
 
 	"google.golang.org/protobuf/types/known/emptypb"
 )
@@ -11,8 +12,8 @@ import (
 // Changes is the name of the index that orders the grains of a shard by their latest change.
 const Changes = "$changes"
 
-// Held is the name of the index that lists the tracked grains whose holds would change them. The value of an
-// entry is a number of 8 bytes that identifies the hold.
+// Held is the name of the index that lists the grains whose holds would change their entries, or would change them
+// at all if they are tracked. The value of an entry is a number of 8 bytes that identifies the hold.
 const Held = "$held"
 
 // Index describes an index of a kind.
@@ -22,6 +23,16 @@ type Index struct {
 	// are empty for [Changes].
 	Type    KeyType
 	Version uint32
+	// Fields has the names of the fields, separated by commas. It is empty unless the values are structs.
+	Fields string
+}
+
+// FieldNames returns the names in ix.Fields.
+func (ix Index) FieldNames() []string {
+	if ix.Fields == "" {
+		return nil
+	}
+	return strings.Split(ix.Fields, ",")
 }
 
 // Indexer is a Kind whose grains can be indexed, queried and migrated. Its states are [Indexed]. Its

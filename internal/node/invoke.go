@@ -79,9 +79,18 @@ func (n *Node) route(ctx context.Context, op *handles.Operation) error {
 func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 	switch in := op.Request.(type) {
 	case *quernv1.KeyServiceFindRequest:
+		if len(in.GetWhere()) > 0 && op.Method != handles.KeyFindWhere {
+			return failure.New(failure.InvalidField, "Find takes no conditions; call FindWhere")
+		}
 		if out, ok := op.Reply.(*quernv1.KeyServiceFindResponse); ok {
 			page, err := n.runtime.FindGrains(ctx, in)
 			out.Grains, out.Next = page.GetGrains(), page.GetNext()
+			return err
+		}
+	case *quernv1.KeyServiceTotalRequest:
+		if out, ok := op.Reply.(*quernv1.KeyServiceTotalResponse); ok {
+			result, err := n.runtime.TotalGrains(ctx, in)
+			out.Totals = result.GetTotals()
 			return err
 		}
 	case *quernv1.KeyServiceChangesRequest:

@@ -35,13 +35,41 @@ func (ins *Inspector) FindGrains(
 	if err != nil {
 		return nil, err
 	}
-	if in.GetIndex() != "" {
-		if err := ins.node.AwaitRebuilds(ctx, k); err != nil {
-			return nil, scanError(ctx, err)
-		}
-	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultFound)
+	var out *quernv1.KeyServiceFindResponse
+	err = ins.query(ctx, k, in.GetIndex(), func(reads context.Context) (building bool, err error) {
+		out, building, err = ins.scanner.Find(reads, k, in)
+		return building, err
+	})
+	return out, err
+}
+
+// TotalGrains implements KeyService.Total.
+func (ins *Inspector) TotalGrains(
+	ctx context.Context, in *quernv1.KeyServiceTotalRequest,
+) (*quernv1.KeyServiceTotalResponse, error) {
+	k, err := ins.queriedKind(ctx, &quernv1.KeyServiceFindRequest{Kind: in.GetKind(), StateVersions: in.GetStateVersions()})
+	if err != nil {
+		return nil, err
+	}
+	var out *quernv1.KeyServiceTotalResponse
+	err = ins.query(ctx, k, in.GetIndex(), func(reads context.Context) (building bool, err error) {
+		out, building, err = ins.scanner.Total(reads, k, in)
+		return building, err
+	})
+	return out, err
+}
+
+// query runs the scan of an index, and repeats it for a while if it reports that the index is being built.
+func (ins *Inspector) query(
+	ctx context.Context, k kind.Indexer, index string, read func(reads context.Context) (building bool, err error),
+) error {
+	if index != "" {
+		if err := ins.node.AwaitRebuilds(ctx, k); err != nil {
+			return scanError(ctx, err)
+		}
+	}
 	end := time.Now().Add(buildPatience)
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*buildPatience { // the caller should learn the cause
 		end = time.Now().Add(time.Until(deadline) / 2)
@@ -49,14 +77,14 @@ func (ins *Inspector) FindGrains(
 	for pause := buildPoll; ; pause *= 2 {
 		reads, err := ins.prepareToShow(ctx, k.Name(), "")
 		if err != nil {
-			return nil, err
+			return err
 		}
-		out, building, err := ins.scanner.Find(reads, k, in)
+		building, err := read(reads)
 		if !building || time.Now().After(end) {
-			return out, scanError(ctx, err)
+			return scanError(ctx, err)
 		}
 		if err := sleep(ctx, min(pause, max(time.Until(end), buildPoll))); err != nil {
-			return nil, err
+			return err
 		}
 	}
 }

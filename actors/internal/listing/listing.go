@@ -69,7 +69,7 @@ func (l *Listing) StoredChange() uint64 { return l.stored.Change }
 func (l *Listing) WithHold(hold *storev1.Hold, encoded []byte) record.Envelope {
 	e, found := l.current(), hold.GetEffects().GetListing()
 	e.Hold, e.Promised = encoded, found.GetEntries()
-	if found.GetTracked() {
+	if found.GetTracked() || (found != nil && !bytes.Equal(e.Promised, e.Entries)) {
 		entry := kind.AppendIndexName(nil, kind.Held)
 		entry = binary.BigEndian.AppendUint64(entry, hold.GetNumber())
 		e.Promised = slices.Clip(e.Promised).With(entry)

@@ -88,7 +88,12 @@ func TestAHoldPromisesItsEntries(t *testing.T) {
 	g := &grain{Listing: *listing.New(record.Envelope{Entries: entries("a")}), t: t}
 	hold := &storev1.Hold{Effects: &storev1.Effects{Listing: &storev1.Listing{Entries: entries("a", "b")}}}
 	g.Want(g.WithHold(hold, []byte("hold")), "k")
-	g.commit(entry("b", add))
+	held := string(kind.AppendIndexName(nil, kind.Held)) + string(make([]byte, 8))
+	g.commit(entry("b", add), entry(held, add))
 	g.Want(g.WithHold(nil, nil), "k")
-	g.commit(entry("b", remove))
+	g.commit(entry("b", remove), entry(held, remove))
+
+	hold.Effects.Listing.Entries = entries("a") // a total need not know of this hold
+	g.Want(g.WithHold(hold, []byte("hold")), "k")
+	g.commit()
 }

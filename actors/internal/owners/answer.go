@@ -14,6 +14,9 @@ import (
 func Answer(ctx context.Context, store storage.Reader, in *quernv1.PeerServiceReadRequest,
 	serves func(shard uint32) bool,
 ) (*quernv1.PeerServiceReadResponse, error) {
+	if in.GetTotal() != nil {
+		return answerTotal(ctx, store, in, serves)
+	}
 	a := answer{store: store, room: responseBytes}
 	out, err := a.run(ctx, in)
 	if err != nil || truncated(in, out) {

@@ -184,10 +184,10 @@ func (f *fake) stored() *storev1.Marker {
 	return m
 }
 
-// built reports whether the store says that the kind's one index is complete.
+// built reports whether the store says that the kind's one index is complete, and so is kind.Held.
 func (f *fake) built() bool {
 	indexes := f.stored().GetIndexes()
-	return len(indexes) == 1 && indexes[0].GetBuilt() != 0
+	return len(indexes) == 2 && indexes[0].GetBuilt() != 0 && indexes[1].GetBuilt() != 0
 }
 
 // wantVisits checks the visits since the last check.

@@ -63,7 +63,7 @@ func (p *Passes) advance() {
 			declared = nil
 			p.retryAfter(featurePoll)
 		}
-		m.declare(declared)
+		m.declare(withHeld(declared))
 		m.rebuildChanged()
 		p.updateEpoch(m)
 		p.commitDue = p.commitDue || m.unstored
@@ -92,16 +92,19 @@ func (m *marker) declare(declared []kind.Index) {
 			same = false
 		}
 	}
-	if !same {
-		m.Indexes = indexes
-		m.restart(true, m.GetPass().GetMigratesTo())
+	if same {
+		return
 	}
+	reindexes := m.GetPass().GetReindexes() || !addsOnlyHeld(m.GetIndexes(), indexes)
+	m.Indexes = indexes
+	m.restart(reindexes, m.GetPass().GetMigratesTo())
 }
 
 // restart makes the pass begin at the first grain. A page in progress is ignored.
 func (m *marker) restart(reindexes bool, migratesTo string) {
 	m.Pass = nil
-	if reindexes || migratesTo != "" {
+	unbuilt := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool { return index.GetBuilt() == 0 })
+	if reindexes || migratesTo != "" || unbuilt {
 		m.Pass = &storev1.Pass{Reindexes: reindexes, MigratesTo: migratesTo}
 	}
 	m.unstored = true

@@ -136,7 +136,7 @@ func (pg *page) read(ctx context.Context) error {
 				entries = true
 			}
 		}
-		if pg.pass.GetReindexes() || state || entries {
+		if pg.pass.GetReindexes() || state || entries || record.HasHold(value) { // see held.go for the holds
 			v := &visit{page: pg, key: string(key[len(prefix):])}
 			v.command.State = state
 			v.command.Entries = entries

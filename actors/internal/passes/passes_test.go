@@ -112,7 +112,7 @@ func TestPassResumesAfterARollback(t *testing.T) {
 		f.visit = func(string, *kind.Visit, *quernv1.GrainReply) error { return failure.New(failure.Overloaded, "full") }
 		f.retry()
 		f.wantVisits(keys(0, 3)...)
-		if len(f.stored().GetIndexes()) != 1 || f.built() || f.node.Stuck() != "" {
+		if len(f.stored().GetIndexes()) != 2 || f.built() || f.node.Stuck() != "" {
 			t.Fatalf("got the marker %v, want an incomplete index without a failure", f.stored())
 		}
 		f.visit = nil

@@ -34,7 +34,7 @@ type sample struct {
 // startSample starts the comparison when the first shard finds a complete index.
 func (p *Passes) startSample(m *marker) {
 	complete := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool {
-		return index.GetName() != kind.Changes && index.GetName() != kind.Periods && index.GetBuilt() != 0
+		return isDeclared(index.GetName()) && index.GetBuilt() != 0
 	})
 	if !complete || m.sample.started.Swap(true) {
 		return

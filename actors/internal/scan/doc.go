@@ -18,6 +18,9 @@
 // again with the states, so it fails instead of missing a grain while the index is built or removed. It
 // drops an entry that the state's envelope does not list any more.
 //
+// A total checks the markers in the same way, including that of the index kind.Held, which earlier releases do not
+// maintain. It reads the states of only those grains that transactions hold; see package tally.
+//
 // # Consistency of an export
 //
 // An export also finds keys that have kept results, fencing tokens, messages or the sequence number

@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/quern-io/quern/actors/internal/criteria"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -24,6 +24,7 @@ type query struct {
 
 	kind    kind.Indexer
 	index   kind.Index
+	where   *criteria.Criteria
 	cursors cursors
 	shards  []uint32
 	// prefix is common to the keys of the entries. from and to bound the keys that are still to be read.
@@ -46,74 +47,50 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 
 func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFindResponse, building bool, err error) {
 	k := q.kind
-	var marked []uint32
+	var complete completeness
 	if q.index.Name != "" {
-		marked = q.shards
-	}
-	// An index has been complete throughout if its markers are the same before and after the scan. The
-	// reads of an earlier query will do for before.
-	before, after := s.memoOf(k.Name()).lastMarkers(), make(markers, s.Shards)
-	if !before.complete(q.index, marked) {
-		if before, err = s.readMarkers(ctx, k.Name(), marked); err != nil {
-			return nil, false, err
-		}
-		if stuck, err := before.check(k.Name(), q.index, marked); err != nil {
-			return nil, !stuck, err
+		if complete, building, err = s.requireComplete(ctx, k.Name(), q.shards, q.index); err != nil {
+			return nil, building, err
 		}
 	}
-	if s.Exclusive && !s.memoOf(k.Name()).rebuilds.Load() {
-		marked = nil
-	}
-	hits, complete, err := s.findHits(ctx, q)
+	hits, next, err := s.findHits(ctx, q)
 	if err != nil {
 		return nil, false, err
 	}
-	page, next := hits, []byte(nil)
-	if q.GetTag() != "" {
-		page = slices.DeleteFunc(slices.Clone(hits), func(h *hit) bool { return keyspace.Tag(h.key) != q.GetTag() })
-	}
-	read, err := s.readHits(ctx, k.Name(), page[:min(len(page), int(q.GetLimit()))], marked, after)
-	switch {
-	case err != nil:
+	after := make(markers, s.Shards)
+	read, err := s.readHits(ctx, k.Name(), hits[:min(len(hits), int(q.GetLimit()))], complete.shards, after)
+	if err != nil {
 		return nil, false, err
-	case len(read) < len(page):
-		next = read[len(read)-1].position
-	case !complete:
-		next = hits[len(hits)-1].position
 	}
-	// A program without the index may have taken over a shard and removed entries during the scan.
-	for _, shard := range marked {
-		if before.built(shard, q.index) != after.built(shard, q.index) {
-			return nil, true, failure.New(failure.IndexNotReady, "shard %d is building the index %s of %s again", shard, q.index.Name, k.Name()).After(readyRetryAfter)
-		}
+	if len(read) < len(hits) {
+		next = read[len(read)-1].position
+	}
+	if err := complete.confirm(after); err != nil {
+		return nil, true, err
 	}
 	read = slices.DeleteFunc(read, q.outdated)
-	if err := s.present(ctx, k, read, q.GetBinary()); err != nil {
+	if q.GetKeysOnly() {
+		for _, h := range read {
+			h.state = nil
+		}
+	} else if err := s.present(ctx, k, read, q.GetBinary()); err != nil {
 		return nil, false, err
 	}
-	return q.response(read, next), false, nil
+	out, err := q.response(read, next)
+	return out, false, err
 }
 
-func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (*query, error) {
-	q := &query{KeyServiceFindRequest: in, kind: k, index: kind.Index{Type: kind.KeyString}}
+func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_ *query, err error) {
+	q := &query{KeyServiceFindRequest: in, kind: k}
+	if q.index, q.shards, err = s.sourceOf(k, in); err != nil {
+		return nil, err
+	}
+	if q.where, err = criteria.New(q.index, in.GetWhere(), in.GetTag()); err != nil {
+		return nil, err
+	}
 	q.prefix = record.AppendStateKey(nil, k.Name(), "")
-	if name := in.GetIndex(); name != "" {
-		at := slices.IndexFunc(k.Indexes(), func(index kind.Index) bool { return index.Name == name })
-		if at < 0 || name == kind.Changes {
-			return nil, unknownIndex(k, in.GetKind(), name)
-		}
-		q.index, q.prefix = k.Indexes()[at], record.AppendIndexPrefix(nil, k.Name(), name)
-	}
-	if want := in.GetValueType(); want != "" && want != string(q.index.Type) {
-		return nil, failure.New(failure.InvalidField, "the index %s of %s has values of the type (%s), not (%.200s)", q.index.Name, in.GetKind(), q.index.Type, want)
-	}
-	if tag := in.GetTag(); tag != "" {
-		if keyspace.Check(tag) != nil || keyspace.Tag(tag) != tag {
-			return nil, failure.New(failure.InvalidField, "%.200q is not a tag; the tag of the key {user42}:cart is user42", tag)
-		}
-		q.shards = []uint32{keyspace.Shard(tag, uint32(s.Shards))}
-	} else {
-		q.shards = s.allShards()
+	if q.index.Name != "" {
+		q.prefix = record.AppendIndexPrefix(nil, k.Name(), q.index.Name)
 	}
 	q.cursors.store = fingerprint(string(s.Store[:]))
 	q.cursors.query = fingerprint(k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward()))
@@ -121,6 +98,38 @@ func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (*
 		return nil, err
 	}
 	return q, q.skipToCursor()
+}
+
+// indexRequest is a request of KeyService.Find or KeyService.Total.
+type indexRequest interface {
+	GetKind() string
+	GetIndex() string
+	GetValueType() string
+	GetTag() string
+}
+
+// sourceOf returns the index and the shards that a request reads.
+func (s *Scanner) sourceOf(k kind.Indexer, in indexRequest) (index kind.Index, shards []uint32, _ error) {
+	index.Type = kind.KeyString
+	if name := in.GetIndex(); name != "" {
+		at := slices.IndexFunc(k.Indexes(), func(index kind.Index) bool { return index.Name == name })
+		if at < 0 || name == kind.Changes {
+			return index, nil, failure.New(failure.UnknownMethod, "%s has no index %.200s; it has %s", in.GetKind(), name, indexNames(k))
+		}
+		index = k.Indexes()[at]
+	}
+	if want := in.GetValueType(); want != "" && want != string(index.Type) {
+		return index, nil, failure.New(failure.InvalidField, "the index %s of %s has values of the type (%s), not (%.200s)",
+			index.Name, in.GetKind(), index.Type, want)
+	}
+	tag := in.GetTag()
+	if tag == "" {
+		return index, s.allShards(), nil
+	}
+	if keyspace.Check(tag) != nil || keyspace.Tag(tag) != tag {
+		return index, nil, failure.New(failure.InvalidField, "%.200q is not a tag; the tag of the key {user42}:cart is user42", tag)
+	}
+	return index, []uint32{keyspace.Shard(tag, uint32(s.Shards))}, nil
 }
 
 func (s *Scanner) allShards() []uint32 {
@@ -131,42 +140,50 @@ func (s *Scanner) allShards() []uint32 {
 	return shards
 }
 
-func unknownIndex(k kind.Indexer, of, name string) error {
+// indexNames lists the indexes of a kind for a message.
+func indexNames(k kind.Indexer) string {
 	var names []string
 	for _, index := range k.Indexes() {
 		if index.Name != kind.Changes {
 			names = append(names, index.Name)
 		}
 	}
-	return failure.New(failure.UnknownMethod, "%s has no index %.200s; it has %s", of, name, cmp.Or(strings.Join(names, ", "), "no indexes"))
+	return cmp.Or(strings.Join(names, ", "), "no indexes")
 }
 
-// setBounds converts the lowest and the highest value to a range of keys.
+// setBounds converts the conditions, the lowest value and the highest value to a range of keys.
 func (q *query) setBounds() error {
 	parse := q.index.Type.ValueFromJSON
 	if q.index.Name == "" {
 		parse = q.index.Type.FromJSON
 	}
-	q.from, q.to = q.prefix, record.PrefixEnd(q.prefix)
+	q.from, q.to = q.where.Range(q.prefix)
 	if q.GetFrom() != "" {
-		value, err := parse(boundJSON(q.index.Type, q.GetFrom()))
+		value, err := parse(criteria.BoundJSON(q.index.Type, q.GetFrom()))
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid value or lower bound: %v", err)
 		}
-		q.from = slices.Concat(q.prefix, value)
+		q.startAt(slices.Concat(q.prefix, value))
 	}
 	if q.GetTo() != "" {
-		value, err := parse(boundJSON(q.index.Type, q.GetTo()))
+		value, err := parse(criteria.BoundJSON(q.index.Type, q.GetTo()))
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid upper bound: %v", err)
 		}
-		q.to = record.PrefixEnd(slices.Concat(q.prefix, value))
 		if q.index.Name == "" {
-			q.to = slices.Concat(q.prefix, value, []byte{0})
+			q.endAt(slices.Concat(q.prefix, value, []byte{0}))
+		} else {
+			q.endAt(record.PrefixEnd(slices.Concat(q.prefix, value)))
 		}
 	}
 	return nil
 }
+
+// startAt and endAt narrow the range. Nothing may widen it, because a program relies on its conditions to confine a
+// cursor that comes from a user.
+func (q *query) startAt(key []byte) { q.from = slices.MaxFunc([][]byte{q.from, key}, bytes.Compare) }
+
+func (q *query) endAt(key []byte) { q.to = slices.MinFunc([][]byte{q.to, key}, bytes.Compare) }
 
 // skipToCursor narrows the range to the keys that follow the cursor.
 func (q *query) skipToCursor() error {
@@ -182,9 +199,9 @@ func (q *query) skipToCursor() error {
 	case q.endsBefore(slices.Concat(q.prefix, position)):
 		return failure.New(failure.InvalidCursor, "the cursor lies beyond the range, so it belongs to a query for other values; pass an empty cursor to start at the beginning")
 	case q.GetBackward():
-		q.to = slices.MinFunc([][]byte{q.to, slices.Concat(q.prefix, position)}, bytes.Compare)
+		q.endAt(slices.Concat(q.prefix, position))
 	default:
-		q.from = slices.MaxFunc([][]byte{q.from, slices.Concat(q.prefix, position, []byte{0})}, bytes.Compare)
+		q.startAt(slices.Concat(q.prefix, position, []byte{0}))
 	}
 	return nil
 }
@@ -197,9 +214,9 @@ func (q *query) endsBefore(key []byte) bool {
 	return bytes.Compare(key, q.to) >= 0
 }
 
-// findHits reads each shard's next entries. It returns the entries in order, up to the point beyond which a
-// shard may have more, and reports whether no shard has any more.
-func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, complete bool, err error) {
+// findHits reads each shard's next entries. It returns those that meet the conditions in order, up to the position
+// end, beyond which a shard may have more. end is nil if no shard has any more.
+func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, end []byte, err error) {
 	limit := recordsPerShard(int(q.GetLimit()), len(q.shards))
 	probes := make([]storage.Probe, len(q.shards))
 	for i, shard := range q.shards {
@@ -215,45 +232,44 @@ func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, complete
 		found[i] = append(found[i], hit{shard: probes[i].Shard, position: slices.Clip(positions[i][start:])})
 	})
 	if err != nil {
-		return nil, false, err
+		return nil, nil, err
 	}
 	order := bytes.Compare
 	if q.GetBackward() {
 		order = func(a, b []byte) int { return bytes.Compare(b, a) }
 	}
-	var end []byte
 	for _, some := range found {
 		if len(some) == limit && (end == nil || order(some[limit-1].position, end) < 0) {
 			end = some[limit-1].position
 		}
 	}
-	var scratch []byte
 	for _, some := range found {
 		for i := 0; i < len(some) && (end == nil || order(some[i].position, end) <= 0); i++ {
 			h := &some[i]
-			if scratch, h.key, err = q.split(scratch[:0], h.position); err != nil {
-				return nil, false, err
+			matches, err := q.where.Match(h.position)
+			if err != nil {
+				return nil, nil, err
 			}
-			hits = append(hits, h)
+			if matches {
+				h.key = string(q.where.Key())
+				hits = append(hits, h)
+			}
 		}
 	}
 	slices.SortFunc(hits, func(a, b *hit) int { return order(a.position, b.position) })
-	return hits, end == nil, nil
+	return hits, end, nil
 }
 
-var errEntry = errors.New("an entry of the index is malformed")
-
-// split appends the JSON of the value in a position to text, and also returns the grain's key.
-func (q *query) split(text, position []byte) (value []byte, key string, err error) {
+// valueJSON appends the JSON of the value in a position to text.
+func (q *query) valueJSON(text, position []byte) ([]byte, error) {
 	if q.index.Name == "" {
-		value, err = q.index.Type.ToJSON(position)
-		return value, string(position), err
+		return q.index.Type.ToJSON(position)
 	}
-	value, rest, ok := q.index.Type.CutValue(text, position)
+	value, _, ok := q.index.Type.CutValue(text, position)
 	if !ok {
-		return nil, "", errEntry
+		return nil, criteria.ErrEntry
 	}
-	return value, string(rest), nil
+	return value, nil
 }
 
 // outdated reports whether a grain has lost the value since its entry was read.
@@ -266,13 +282,15 @@ func (q *query) outdated(h *hit) bool {
 }
 
 // response returns a page. next is the position after which the query continues, or nil.
-func (q *query) response(hits []*hit, next []byte) *quernv1.KeyServiceFindResponse {
+func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindResponse, err error) {
 	out := &quernv1.KeyServiceFindResponse{Grains: make([]*quernv1.FoundGrain, len(hits))}
 	grains := make([]quernv1.FoundGrain, len(hits)) // one allocation for all
 	var value []byte
 	for i, h := range hits {
 		g := &grains[i]
-		value, _, _ = q.split(value[:0], h.position) // findHits has checked the position
+		if value, err = q.valueJSON(value[:0], h.position); err != nil {
+			return nil, err
+		}
 		g.Key = h.key
 		g.Value = string(value)
 		g.Cursor = q.cursors.encode(h.position)
@@ -287,5 +305,5 @@ func (q *query) response(hits []*hit, next []byte) *quernv1.KeyServiceFindRespon
 	if next != nil {
 		out.Next = q.cursors.encode(next)
 	}
-	return out
+	return out, nil
 }

@@ -78,6 +78,53 @@ func (ms markers) built(shard uint32, index kind.Index) uint64 {
 	return 0
 }
 
+// completeness is the proof that some indexes were complete before a scan. They have been complete throughout if
+// their markers are the same afterwards. The zero value needs no markers.
+type completeness struct {
+	name    string
+	indexes []kind.Index
+	before  markers
+	// shards lists the shards whose markers must be read after the scan.
+	shards []uint32
+}
+
+// requireComplete fails with INDEX_NOT_READY unless some indexes are complete in the given shards. It then also
+// reports whether they are being built. The markers that an earlier query has read will do.
+func (s *Scanner) requireComplete(
+	ctx context.Context, name string, shards []uint32, indexes ...kind.Index,
+) (c completeness, building bool, err error) {
+	memo := s.memoOf(name)
+	c = completeness{name: name, indexes: indexes, before: memo.lastMarkers(), shards: shards}
+	if slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
+		if c.before, err = s.readMarkers(ctx, name, shards); err != nil {
+			return c, false, err
+		}
+		for _, index := range indexes {
+			if stuck, err := c.before.check(name, index, shards); err != nil {
+				return c, !stuck, err
+			}
+		}
+	}
+	if s.Exclusive && !memo.rebuilds.Load() {
+		c.shards = nil
+	}
+	return c, false, nil
+}
+
+// confirm fails with INDEX_NOT_READY if a program without an index has taken over a shard during the scan, and may
+// have removed entries.
+func (c *completeness) confirm(after markers) error {
+	for _, index := range c.indexes {
+		for _, shard := range c.shards {
+			if c.before.built(shard, index) != after.built(shard, index) {
+				return failure.New(failure.IndexNotReady, "shard %d is building the index %s of %s again",
+					shard, index.Name, c.name).After(readyRetryAfter)
+			}
+		}
+	}
+	return nil
+}
+
 // readyRetryAfter is the RetryAfter of INDEX_NOT_READY.
 const readyRetryAfter = time.Second
 
@@ -103,6 +150,10 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 	switch {
 	case unbuilt == 0:
 		return false, nil
+	case index.Name == kind.Held:
+		return false, failure.New(failure.IndexNotReady,
+			"%d of %d shards are not ready for totals of %s; they get ready soon after every node runs a release that has totals",
+			unbuilt, len(shards), name).After(readyRetryAfter)
 	case undeclared > 0:
 		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes",
 			undeclared, len(shards), index.Name, name).After(readyRetryAfter)

@@ -175,9 +175,63 @@ func TestQueriesOnEachStore(t *testing.T) {
 				if got, err := countNeighbors.Call(ctx, to, want[0], struct{}{}); got != len(want) || err != nil {
 					t.Fatalf("round %d: a slow handler found %d of %d, %v", round, got, len(want), err)
 				}
-				var err error
+				totals, err := byCity.CountBy(ctx, to)
+				if fmt.Sprint(totals) != fmt.Sprintf("[{Oslo %d 0} {Rome %d 0}]", len(want), len(cities)-len(want)) || err != nil {
+					t.Fatalf("round %d: counted %v among %d, %v", round, totals, len(cities), err)
+				}
+				page, next, err := byCity.Where("", "^=", "Os").Page(ctx, to, grains.Range[string]{KeysOnly: true}, 1000)
+				if len(page) != len(want) || next != "" || err != nil {
+					t.Fatalf("round %d: the page has %d of %d, %v", round, len(page), len(want), err)
+				}
 				if cursor, err = catchUp(ctx, to, cursor, copied); !maps.Equal(copied, cities) || err != nil {
 					t.Fatalf("round %d: the copy has %d of %d, %v", round, len(copied), len(cities), err)
+				}
+			}
+		})
+	}
+}
+
+// TestTotalsDuringWrites counts grains that keep moving through the index, in transactions and by themselves. In a
+// cluster, one node leaves meanwhile.
+func TestTotalsDuringWrites(t *testing.T) {
+	t.Parallel()
+	server := testservice.Postgres(t)
+	for name, on := range map[string]struct {
+		store string
+		nodes int
+	}{
+		"memory cluster": {quern.StoreMemory, 2}, "embedded": {quern.StoreEmbedded, 1}, "postgres cluster": {server.URL(), 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			nodes := openStore(t, on.nodes, quern.Config{Store: on.store, Shards: 4, Kinds: []*grains.Kind{residents()}})
+			ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+			defer cancel()
+			const pairs, moves = 8, 20
+			var writers sync.WaitGroup
+			var done atomic.Int64
+			for i := range pairs {
+				one, other := fmt.Sprint("a", i), fmt.Sprint("b", i)
+				succeeded(moveResident.Call(ctx, nodes[0], one, "Oslo"))(t)
+				succeeded(moveResident.Call(ctx, nodes[0], other, "Oslo"))(t)
+				writers.Go(func() {
+					defer done.Add(1)
+					for n := range moves {
+						txn := handles.NewTxn(nodes[0], one)
+						moveResident.In(txn, one, fmt.Sprint(n%3))
+						moveResident.In(txn, other, fmt.Sprint(n%5))
+						_ = txn.Commit(ctx) // the count is the same for any outcome
+					}
+				})
+			}
+			if len(nodes) > 1 {
+				writers.Go(func() { _ = nodes[1].Close(ctx) })
+			}
+			defer writers.Wait()
+			for more := true; more; {
+				more = done.Load() < pairs
+				if n, err := byCity.Count(ctx, nodes[0]); !errors.Is(err, failure.IndexNotReady) && (n != 2*pairs || err != nil) {
+					t.Fatalf("counted %d of %d, %v", n, 2*pairs, err)
 				}
 			}
 		})

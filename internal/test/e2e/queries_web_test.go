@@ -22,6 +22,8 @@ import (
 
 const (
 	findPath    = "/quern.v1.KeyService/Find"
+	wherePath   = "/quern.v1.KeyService/FindWhere"
+	totalPath   = "/quern.v1.KeyService/Total"
 	changesPath = "/quern.v1.KeyService/Changes"
 )
 
@@ -67,9 +69,14 @@ func TestQueriesOverHTTP(t *testing.T) {
 	wantResponse(t, site+findPath, `{"kind":"Resident","index":"byCity","from":"Oslo","to":"\"Oslo\""}`,
 		`^200{"grains":\[{"key":"ann","value":"\\"Oslo\\"","state":"{\\"City\\":\\"Oslo\\"}",.*"next":""}$`)
 	wantResponse(t, site+findPath, `{"kind":"Resident","index":"byTown"}`, `hasnoindexbyTown;ithasbyCity`)
+	prefix := `{"kind":"Resident","index":"byCity","keysOnly":true,"where":[{"operator":"^=","value":"Os"}]}`
+	wantResponse(t, site+wherePath, prefix, `^200{"grains":\[{"key":"ann","value":"\\"Oslo\\"","state":"",`)
+	wantResponse(t, site+findPath, prefix, `^400.*callFindWhere`)
+	wantResponse(t, site+totalPath, `{"kind":"Resident","index":"byCity","by":["1"]}`,
+		`^200{"totals":\[{"value":"\[\\"Oslo\\"\]","count":"1","sum":"0"}\]}$`)
 	wantResponse(t, site+changesPath, `{"kind":"Resident"}`, `^200{"changes":\[{"key":"ann","version":"\d+","state":"{.*"cursor":"[\w-]+"`)
 	wantResponse(t, site+changesPath, `{"kind":"Resident","after":"x"}`, `^400.*malformed`)
-	wantResponse(t, site+"/openapi.json", "", `"`+changesPath+`".*"x-kinds":{"Resident":{"state":{"\$ref":"[^"]*resident"}}}.*"`+findPath+`".*"x-kinds":{"Resident":{"indexes":{"byCity":"string"},`)
+	wantResponse(t, site+"/openapi.json", "", `"`+changesPath+`".*"x-kinds":{"Resident":{"state":{"\$ref":"[^"]*resident"}}}.*"`+findPath+`".*"x-kinds":{"Resident":{"fields":{},"indexes":{"byCity":"string"},.*"`+wherePath+`".*"`+totalPath+`"`)
 }
 
 // TestRightsOfQueries uses a kind that has been renamed. As for any read, a right covers only the name that it has.
@@ -87,6 +94,8 @@ func TestRightsOfQueries(t *testing.T) {
 			}
 			wantResponse(t, site+findPath, `{"kind":"`+name+`","index":"byCity"}`, want)
 			wantResponse(t, site+findPath, `{"kind":"`+name+`","from":"ann","to":"ann"}`, want)
+			wantResponse(t, site+wherePath, `{"kind":"`+name+`","where":[{"value":"ann"}]}`, want)
+			wantResponse(t, site+totalPath, `{"kind":"`+name+`","index":"byCity"}`, want[:len("^200")])
 			wantResponse(t, site+changesPath, `{"kind":"`+name+`"}`, want)
 		}
 		for _, shown := range []string{wantResponse(t, site+"/openapi.json", "", "^200"), wantResponse(t, site+"/quern.v1.KindService/List", "{}", "^200")} {
@@ -121,7 +130,10 @@ func TestInterceptorsSeeQueries(t *testing.T) {
 	defer mounted.Close()
 	for site, name := range map[string]string{"http://" + n.HTTPAddr(): "Tenant", mounted.URL: "Resident"} {
 		wantResponse(t, site+findPath, `{"kind":"`+name+`","index":"byCity"}`, `^200.*"ann"`)
-		wantResponse(t, site+findPath, `{"kind":"`+name+`","index":"other"}`, `^403.*"Resident,,\$find,other,true"`)
+		wantResponse(t, site+totalPath, `{"kind":"`+name+`","index":"byCity"}`, `^200.*"count":"1"`)
+		for _, path := range []string{findPath, wherePath, totalPath} {
+			wantResponse(t, site+path, `{"kind":"`+name+`","index":"other"}`, `^403.*"Resident,,\$find,other,true"`)
+		}
 		wantResponse(t, site+changesPath, `{"kind":"`+name+`"}`, `^403.*"Resident,,\$changes,,true"`)
 	}
 	if _, err := catchUp(t.Context(), dialNode(t, n, client.Options{}), "", nil); !errors.Is(err, failure.Denied) {
@@ -136,7 +148,7 @@ func TestHandlerServesOnlyPublicQueries(t *testing.T) {
 	n := openResidents(t, quern.Config{Kinds: []*grains.Kind{private, public, unmounted}})
 	for _, kinds := range [][]*grains.Kind{{private}, {private, public}} {
 		mounted := httptest.NewServer(n.Handler(kinds...))
-		for _, path := range []string{findPath, changesPath} {
+		for _, path := range []string{findPath, wherePath, totalPath, changesPath} {
 			for _, name := range []string{"Resident", "test.Gauge"} {
 				wantResponse(t, mounted.URL+path, `{"kind":"`+name+`"}`, `^(404|400|501).*thishandler`)
 			}

@@ -41,6 +41,9 @@ func (r *runner) begin(c *command) error {
 		return r.hold(c)
 	case ask:
 		r.inBackground(func() { r.query(c.query, false) })
+		if c.query.Source == spec.Find {
+			r.inBackground(func() { r.query(spec.Query{Source: spec.Totals, Release: c.query.Release}, false) })
+		}
 	case wait:
 		r.wait(c.hours)
 	case pause, resume:

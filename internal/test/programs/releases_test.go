@@ -115,7 +115,9 @@ func (r *release[S, V]) list(ctx context.Context, to handles.Invoker, q spec.Que
 	case spec.Changes:
 		return f.states, r.catchUp(ctx, to, f)
 	case spec.Scan:
-		return r.collect(r.index.Scan(ctx, to, grains.Range[int]{}))
+		return r.scanAndAddUp(ctx, to)
+	case spec.Totals:
+		return r.countEach(ctx, to)
 	case spec.Find:
 		return r.collect(r.index.Find(ctx, to, q.Value))
 	default:
@@ -146,6 +148,49 @@ func (r *release[S, V]) collect(matches iter.Seq2[grains.Match[S, int], error]) 
 		found[keys[0]] = spec.Reply(fmt.Sprint("the order ", order))
 	}
 	return found, nil
+}
+
+// countEach asks for the totals of each grain by itself, because the grains may be changing.
+func (r *release[S, V]) countEach(ctx context.Context, to handles.Invoker) (listing, error) {
+	found := listing{}
+	for _, key := range keys {
+		totals, err := r.index.WithTag(key).CountBy(ctx, to)
+		if err != nil {
+			return nil, err
+		}
+		var values []int
+		for _, total := range totals {
+			values = append(values, slices.Repeat([]int{total.Value}, int(total.Count))...)
+			found[key] = spec.Counted(values...)
+		}
+	}
+	return found, nil
+}
+
+// scanAndAddUp scans the index, and compares its totals with the states. No grain may change meanwhile.
+func (r *release[S, V]) scanAndAddUp(ctx context.Context, to handles.Invoker) (listing, error) {
+	want := make([]grains.Total[int], 3) // by value
+	found, err := r.collect(func(yield func(grains.Match[S, int], error) bool) {
+		for m, err := range r.index.Scan(ctx, to, grains.Range[int]{}) {
+			if err == nil && slices.Contains(spec.IndexValues(r.meaning(m.State)), m.Value) {
+				want[m.Value].Value = m.Value
+				want[m.Value].Count++
+				want[m.Value].Sum += int64(m.Value)
+			}
+			if !yield(m, err) {
+				return
+			}
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	want = slices.DeleteFunc(want, func(total grains.Total[int]) bool { return total.Count == 0 })
+	totals, err := r.index.SumBy(ctx, to, "")
+	if err == nil && !slices.Equal(totals, want) {
+		found[keys[0]] = spec.Reply(fmt.Sprint("the totals ", totals, " instead of ", want))
+	}
+	return found, err
 }
 
 // catchUp applies changes to a follower's copy until it has caught up.

@@ -13,6 +13,7 @@ const (
 	All     Source = "all"     // all grains
 	Scan    Source = "scan"    // all entries of the index
 	Find    Source = "find"    // the grains that have Query.Value in the index
+	Totals  Source = "totals"  // the count and the sum of each value in the index
 	Changes Source = "changes" // the copy of a follower that has caught up
 )
 
@@ -40,13 +41,16 @@ func IndexValues(s State) []int {
 // Listed returns the reply for a grain that a query returns, under the given values of the index.
 func Listed(s State, values ...int) Reply { return Reply(fmt.Sprint(s, " ", values)) }
 
+// Counted returns the reply for a grain that contributes the given values to a total.
+func Counted(values ...int) Reply { return Reply(fmt.Sprint("counted as ", values)) }
+
 // listing returns what a query says about one grain.
 //
 // An upgrade changes how a state is stored, and not what it means. A caller never gets a state that it would
 // misread: it converts that of an earlier release, and fails otherwise. The values of an index cannot be converted.
 func (w *world) listing(q Query, key string) Reply {
 	g := w.grain(key)
-	indexed := q.Source == Scan || q.Source == Find
+	indexed := q.Source == Scan || q.Source == Find || q.Source == Totals
 	switch {
 	case q.Release != 0 && q.Release < w.release:
 		return InvalidField
@@ -54,6 +58,8 @@ func (w *world) listing(q Query, key string) Reply {
 		return StateTooNew
 	case !g.exists:
 		return Absent
+	case q.Source == Totals:
+		return Counted(IndexValues(g.state)...)
 	case q.Source == Scan:
 		return Listed(g.state, IndexValues(g.state)...)
 	case q.Source == Find && slices.Contains(IndexValues(g.state), q.Value):

@@ -35,6 +35,8 @@ var bounds = []struct {
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
 	{"[indexes](../guide/queries.md) of one kind", "grains", "MaxIndexes", count, "the node does not start"},
 	{"index values of one grain", "grains", "MaxIndexValues", count, "`LIMIT`"},
+	{"groups in one [total](queries.md#totals)", "actors/internal/tally", "maxGroups", count, "`LIMIT`"},
+	{"conditions of one query", "actors/internal/criteria", "maxConditions", count, "`INVALID_FIELD`"},
 	{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
 	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},

@@ -1,0 +1,155 @@
+package grains
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"unsafe"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Total is the total of one group of an index's entries.
+type Total[K comparable] struct {
+	// Value has the fields by which the entries were grouped. Its other fields are zero.
+	Value K
+	Count int64
+	// Sum is 0 in the results of [Index.CountBy].
+	Sum int64
+}
+
+// Count returns the number of entries in the index; see [Index.Where] to count a part of it. A grain has one entry for
+// each of its distinct values.
+//
+// A total reads no states. Each grain contributes exactly once, with the values that it had at some moment during the
+// call, so every acknowledged write is included. The moments differ between grains, so a total may include only a part
+// of a transaction that commits during the call. Count returns the same errors as [Index.Scan].
+func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, error) {
+	total, err := ix.query().total(ctx, to, nil)
+	return total.GetCount(), err
+}
+
+// Sum adds up an integer field of the entries, which is named as in [Index.Where]. It fails with OVERFLOW if the exact
+// sum does not fit into an int64, and otherwise works like [Index.Count].
+func (ix Index[S, K]) Sum(ctx context.Context, to handles.Invoker, field string) (int64, error) {
+	total, err := ix.query().total(ctx, to, &field)
+	return total.GetSum(), err
+}
+
+// CountBy is like [Index.Count], for each group of entries that agree in the given fields, or in all fields if none
+// are given. The groups are ordered by those fields. CountBy fails with LIMIT if there are more than 100,000.
+func (ix Index[S, K]) CountBy(ctx context.Context, to handles.Invoker, by ...string) ([]Total[K], error) {
+	return ix.groups(ctx, to, nil, by)
+}
+
+// SumBy is like [Index.CountBy], and also adds up a field in each group, as [Index.Sum] does.
+func (ix Index[S, K]) SumBy(ctx context.Context, to handles.Invoker, field string, by ...string) ([]Total[K], error) {
+	return ix.groups(ctx, to, &field, by)
+}
+
+func (ix Index[S, K]) groups(ctx context.Context, to handles.Invoker, sum *string, by []string) ([]Total[K], error) {
+	var totals []Total[K]
+	err := ix.query().eachGroup(ctx, to, sum, by, func(count, sum int64) unsafe.Pointer {
+		totals = append(totals, Total[K]{Count: count, Sum: sum})
+		return unsafe.Pointer(&totals[len(totals)-1].Value)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return totals, nil
+}
+
+// totalRequest returns the request for a total without groups. sum is the name of a field, or nil for a count.
+func (q *query) totalRequest(sum *string) (*quernv1.KeyServiceTotalRequest, error) {
+	states, err := q.prepare()
+	if err != nil {
+		return nil, err
+	}
+	ix := q.index
+	in := &quernv1.KeyServiceTotalRequest{
+		Kind: string(ix.of), Index: ix.Name, ValueType: string(ix.Type), Where: q.where, Tag: q.tag,
+		StateVersions: states.readable(true),
+	}
+	if sum != nil {
+		i, err := ix.field(*sum)
+		if err != nil {
+			return nil, err
+		}
+		in.Sum = position(i)
+	}
+	return in, nil
+}
+
+func (q *query) total(ctx context.Context, to handles.Invoker, sum *string) (*quernv1.IndexTotal, error) {
+	in, err := q.totalRequest(sum)
+	if err != nil {
+		return nil, err
+	}
+	totals, err := handles.TotalGrains(ctx, to, in)
+	if err != nil {
+		return nil, err
+	}
+	if len(totals) != 1 {
+		return nil, failure.New(failure.Internal, "the node has returned %d totals of %s instead of one", len(totals), q.index)
+	}
+	return totals[0], nil
+}
+
+// eachGroup calls add for each group, and decodes the group's value to the address that add returns.
+func (q *query) eachGroup(
+	ctx context.Context, to handles.Invoker, sum *string, by []string, add func(count, sum int64) unsafe.Pointer,
+) error {
+	in, err := q.totalRequest(sum)
+	if err != nil {
+		return err
+	}
+	ix := q.index
+	if len(by) == 0 {
+		by = ix.FieldNames()
+	}
+	if len(by) == 0 { // the values are not structs
+		by = []string{""}
+	}
+	var form keyForm
+	for _, name := range by {
+		i, err := ix.field(name)
+		if err != nil {
+			return err
+		}
+		in.By = append(in.By, position(i))
+		form = append(form, ix.values[i])
+	}
+	totals, err := handles.TotalGrains(ctx, to, in)
+	if err != nil {
+		return err
+	}
+	for _, total := range totals {
+		if err := form.decodeArray(total.GetValue(), add(total.GetCount(), total.GetSum())); err != nil {
+			return failure.Wrap(err, failure.InvalidField, "cannot decode the group %.200s of %s: %v", total.GetValue(), ix, err)
+		}
+	}
+	return nil
+}
+
+// decodeArray decodes a JSON array of the form's fields into a value.
+func (form keyForm) decodeArray(text string, value unsafe.Pointer) error {
+	var fields []json.RawMessage
+	if err := json.Unmarshal([]byte(text), &fields); err != nil {
+		return err
+	}
+	if len(fields) != len(form) {
+		return fmt.Errorf("it has %d fields instead of %d", len(fields), len(form))
+	}
+	var encoded []byte
+	for i, f := range form {
+		field, err := kind.KeyType(f.typ).ValueFromJSON(fields[i])
+		if err != nil {
+			return err
+		}
+		encoded = append(encoded, field...)
+	}
+	return form.decode(encoded, value)
+}

@@ -1,0 +1,72 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"regexp"
+	"strings"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cli"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// This file has the conditions and the totals of quern grain find.
+
+// conditionPattern matches a field, an operator and a constant.
+var conditionPattern = regexp.MustCompile(`(?s)^\s*([^=!<>^\s]*)\s*([!<>^]=|[=<>])\s*(.*)$`)
+
+func (k *grainFindCommand) totals() bool { return k.Count || k.Sum != "" }
+
+// conditions returns the conditions of --prefix and --where.
+func (k *grainFindCommand) conditions() (where []*quernv1.IndexCondition, _ error) {
+	if k.Prefix != nil {
+		where = append(where, &quernv1.IndexCondition{Value: *k.Prefix})
+	}
+	for _, text := range k.Where {
+		parts := conditionPattern.FindStringSubmatch(text)
+		if parts == nil || strings.HasPrefix(parts[3], "=") {
+			return nil, cli.Usagef("--where %q: write a field, an operator and a value, such as Status=paid", text)
+		}
+		where = append(where, &quernv1.IndexCondition{Field: parts[1], Operator: parts[2], Value: parts[3]})
+	}
+	for _, condition := range where {
+		if err := cmp.Or(cli.CheckName(condition.GetField()), cli.CheckName(condition.GetValue())); err != nil {
+			return nil, cli.Usagef("%w", err)
+		}
+	}
+	return where, nil
+}
+
+// printTotals prints the totals of the values that a request would find.
+func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.Invoker, find *quernv1.KeyServiceFindRequest) error {
+	in := &quernv1.KeyServiceTotalRequest{
+		Kind: find.GetKind(), Index: find.GetIndex(), Tag: find.GetTag(), Where: find.GetWhere(), Sum: k.Sum, By: k.By,
+	}
+	if find.GetFrom() != "" {
+		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: ">=", Value: find.GetFrom()})
+	}
+	if find.GetTo() != "" {
+		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
+	}
+	totals, err := handles.TotalGrains(ctx, to, in)
+	if err != nil {
+		return err
+	}
+	for _, total := range totals {
+		line := struct {
+			Value json.RawMessage `json:"value,omitempty"`
+			Count int64           `json:"count"`
+			Sum   *int64          `json:"sum,omitempty"`
+		}{Count: total.GetCount()}
+		if len(k.By) > 0 {
+			line.Value = json.RawMessage(total.GetValue())
+		}
+		if k.Sum != "" {
+			line.Sum = new(total.GetSum())
+		}
+		a.printJSON(line)
+	}
+	return a.out.err
+}
