@@ -221,3 +221,31 @@ func TestFollowersOfExpiredEntries(t *testing.T) {
 		}
 	}
 }
+
+// TestTypeCheckReadsTimesInKeys also sets the time back, which the marker of a period must not prevent.
+func TestTypeCheckReadsTimesInKeys(t *testing.T) {
+	t.Parallel()
+	type (
+		note    struct{ Text string }
+		renamed struct{ Words string }
+	)
+	notes := grains.NewTable[time.Time, note]("Diary", "notes")
+	kindWith := func(table grains.Collection) *grains.Kind {
+		return grains.New("Diary", grains.OnWrite(writeDiary, func(_ *diary, t *grains.Turn, text string) (struct{}, error) {
+			notes.Put(t, t.Now(), note{text})
+			return struct{}{}, nil
+		})).Keeps(table, grains.NewFeed[string]("Diary", "pages").KeepFor(oneDay))
+	}
+	w := grainstest.Strict(t, kindWith(notes))
+	w.SetTime(time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC))
+	writeIn(t, w, "a", "dear diary")
+	for _, table := range []grains.Collection{
+		grains.NewTable[int64, note]("Diary", "notes"),
+		grains.NewTable[time.Time, renamed]("Diary", "notes"),
+	} {
+		if err := w.Deploy(kindWith(table)); !strings.Contains(fmt.Sprint(err), "notes") {
+			t.Errorf("deploying %T: %v", table, err)
+		}
+	}
+	deploy(t, w, kindWith(grains.NewTable[time.Time, struct{ Text, Mood string }]("Diary", "notes")))
+}

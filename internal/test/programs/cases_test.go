@@ -122,3 +122,19 @@ func invokes(c *spec.Call) spec.Action { return spec.Action{Op: spec.Invoke, Cal
 func starts(actions ...spec.Action) spec.Action {
 	return spec.Action{Op: spec.Start, Attempts: 1, Script: scriptOf(actions...)}
 }
+
+// TestAPeriodReachesAHeldEntry declares the period while the feed's only entry is in a hold.
+func TestAPeriodReachesAHeldEntry(t *testing.T) {
+	p := &program{setup: setup{nodes: 1, shards: 4, periods: [2]int{0, 1}}, commands: []*command{
+		{
+			verb:   hold,
+			calls:  []*spec.Call{transactionOf("c", stepOn("b", spec.Write, spec.Action{Op: spec.Append, Value: 5}))},
+			gate:   refuseEnds,
+			during: []*command{{verb: upgrade}},
+		},
+		{verb: wait, hours: 1},
+	}}
+	if _, err := run(t, p, silent); err != nil {
+		t.Errorf("%v\n\n%v", p, err)
+	}
+}

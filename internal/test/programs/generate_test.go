@@ -59,6 +59,8 @@ var opWeights = weights[spec.Op]{
 	{spec.Reset, 2},
 	{spec.Put, 5},
 	{spec.Remove, 2},
+	{spec.RemoveRange, 2},
+	{spec.RemoveFirst, 2},
 	{spec.Clear, 1},
 	{spec.Append, 6},
 	{spec.Trim, 2},
@@ -114,6 +116,7 @@ func generate(seed uint64) *program {
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
+	p.periods = oneOf(g, [2]int{}, [2]int{1, 1}, [2]int{2, 2}, [2]int{0, 1}, [2]int{3, 1})
 	g.setup = p.setup
 	g.keys = slices.Clone(keys)
 	g.Shuffle(len(keys), func(i, j int) { g.keys[i], g.keys[j] = g.keys[j], g.keys[i] })
@@ -374,6 +377,12 @@ func (g *generator) action(key string, op spec.Op) spec.Action {
 	case spec.Put:
 		a.N = g.IntN(3)
 		a.Value = g.IntN(9)
+	case spec.RemoveRange:
+		a.N = g.IntN(3)
+		a.Value = 1 + g.IntN(3)
+	case spec.RemoveFirst:
+		a.N = 1 + g.IntN(2)
+		a.Value = 1 + g.IntN(3)
 	case spec.Append:
 		a.Value = g.IntN(spec.Poison + 1)
 	case spec.Subscribe, spec.Unsubscribe:

@@ -54,6 +54,8 @@ type interpreter struct {
 	ahead atomic.Int64
 	// waits is set if the kind has the method spec.Waiting, which keeps all its calls off the fast path.
 	waits bool
+	// periods is as in setup.
+	periods [2]int
 }
 
 // now is the clock of the grains.
@@ -73,6 +75,9 @@ type performer[S stateType, V valueType] struct {
 
 // declare returns the kind of a release.
 func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grains.Kind {
+	if in != nil {
+		r = r.keptFor(in.periods[len(r.upgrades)])
+	}
 	p := performer[S, V]{in, r}
 	parts := []grains.Part[S]{
 		grains.OnRead(read, p.onRead),
@@ -99,6 +104,20 @@ func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grain
 		parts = append(parts, grains.OnWrite(writes[spec.Waiting], p.onWaitingWrite))
 	}
 	return grains.New(kindName, append(parts, r.upgrades...)...).Keeps(r.table, r.feed).TrackChanges()
+}
+
+// keptFor returns the release with a feed whose entries expire after some hours, unless their number is 0.
+func (r *release[S, V]) keptFor(hours int) *release[S, V] {
+	if hours == 0 {
+		return r
+	}
+	var values []grains.ValueUpgrade[V]
+	if len(r.upgrades) > 0 {
+		values = append(values, grains.UpgradeValue(1, func(old valueV1) (V, error) { return r.value(old.Value), nil }))
+	}
+	own := newRelease(r.scale, r.upgrades, values...) // KeepFor changes its feed, which other programs share
+	own.feed.KeepFor(time.Duration(hours) * time.Hour)
+	return own
 }
 
 // A viewer is the turn of any handler.
@@ -200,6 +219,10 @@ func (p performer[S, V]) perform(s *S, t viewer, script *spec.Script, seen []str
 			seen = append(seen, spec.SawCaller(caller, hourOf(t.Now()), hourOf(due)))
 		case spec.Require:
 			refuses = refuses || p.meaning(s).Number < a.N
+		case spec.RemoveRange:
+			seen = append(seen, spec.SawRemoved(p.table.DeleteRange(writer, a.N, a.Value)))
+		case spec.RemoveFirst:
+			seen = append(seen, spec.SawRemoved(p.table.DeleteBefore(writer, a.Value, a.N)))
 		case spec.Note:
 			_ = p.note(s, string(spec.Saw(seen)))
 		default:

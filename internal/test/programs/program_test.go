@@ -16,7 +16,7 @@ type program struct {
 	commands []*command
 }
 
-// A setup is all that may differ between clusters without changing what a program means.
+// A setup is all that may differ between clusters. Only the periods change what a program means.
 type setup struct {
 	nodes  int
 	shards uint32
@@ -29,6 +29,8 @@ type setup struct {
 	// timeless leaves the nodes their own clock, which cannot jump. With the test's clock, a node that has one shard
 	// is like a test world, and holds every grain of a transaction.
 	timeless bool
+	// periods has the hours for which each release keeps the entries of its feed, or 0.
+	periods [2]int
 }
 
 // A verb says what a command does. The comments name the fields of the command that it uses.
@@ -87,6 +89,9 @@ func (s setup) String() string {
 	}
 	if s.timeless {
 		text += ", timeless"
+	}
+	if s.periods != [2]int{} {
+		text += fmt.Sprint(", periods ", s.periods)
 	}
 	for _, key := range keys {
 		text += fmt.Sprintf("; %s in %d", key, s.shardOf(key))
@@ -169,6 +174,8 @@ func describeAction(a spec.Action) string {
 		text += fmt.Sprintf(" before %dh", a.N)
 	case spec.Put:
 		text += fmt.Sprintf(" %d=%d", a.N, a.Value)
+	case spec.RemoveRange, spec.RemoveFirst:
+		text += fmt.Sprintf(" %d below %d", a.N, a.Value)
 	case spec.Append:
 		text += fmt.Sprint(" ", a.Value)
 	case spec.Send:

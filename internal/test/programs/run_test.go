@@ -79,6 +79,8 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 			life:     life,
 		}
 		r.waits = anyCommand(p.commands, (*command).mayWait)
+		r.periods = p.periods
+		r.model.KeepFor(p.periods)
 		r.release.Store(1)
 		r.follower <- newFollower()
 		err = r.run(p)

@@ -30,6 +30,7 @@ func shrink(p *program, fails func() bool) {
 		simplify(s, &p.lanes, false)
 		simplify(s, &p.joints, false)
 		simplify(s, &p.timeless, false)
+		simplify(s, &p.periods, [2]int{})
 		for _, c := range p.commands {
 			s.command(c)
 		}

@@ -51,6 +51,9 @@
 // some unsent entries, followed by its fix. They then migrate a kind during a crash, and retire its
 // first version, which a node must refuse to do before the migration.
 //
+// One worker appends to feeds whose entries expire, and deletes ranges of a table whose keys have times. The two
+// programs have different periods. No entry may go early, and all must go without a further write.
+//
 // One worker purges grains, repeats their calls, and has replicas compact their files.
 //
 // Two workers write grains that have indexes, and compare each query with what they have written. The two

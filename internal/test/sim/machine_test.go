@@ -149,7 +149,7 @@ func (p *process) kinds() []*grains.Kind {
 	}
 	release := w.release.Load()
 	return append(append(program(upgraded), w.trips.kinds(p)...),
-		lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
+		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
 		purseKind(), sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }

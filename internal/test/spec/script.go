@@ -43,6 +43,8 @@ const (
 	Reset       Op = "reset"       // set the state to its zero value
 	Put         Op = "put"         // store Value in the table's row with the key N
 	Remove      Op = "remove"      // delete the row with the key N
+	RemoveRange Op = "range"       // delete the rows from the key N up to the key Value, and see their number
+	RemoveFirst Op = "first"       // delete the first N rows whose keys are below Value, and see their number
 	Clear       Op = "clear"       // delete all rows
 	Append      Op = "append"      // append Value to the feed
 	Trim        Op = "trim"        // keep the newest N entries of the feed
@@ -176,6 +178,9 @@ func SawCaller(c Caller, now, due int) string {
 
 // SawRow returns what the operation [Get] sees.
 func SawRow(value int, exists bool) string { return fmt.Sprint("row ", value, exists) }
+
+// SawRemoved returns what the operations [RemoveRange] and [RemoveFirst] see.
+func SawRemoved(rows int) string { return fmt.Sprint("removed ", rows) }
 
 // NoteEntry returns the note that a subscriber makes of an entry.
 func NoteEntry(publisher string, e Entry) string { return fmt.Sprint("entry ", publisher, e) }

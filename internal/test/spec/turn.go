@@ -3,6 +3,7 @@ package spec
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 )
 
@@ -98,6 +99,10 @@ func (t *turn) perform(d *draft, a Action, id string) {
 		d.usedTable = true
 	case Remove:
 		delete(d.table, a.N)
+	case RemoveRange:
+		t.seen = append(t.seen, SawRemoved(d.removeRows(a.N, a.Value, len(d.table))))
+	case RemoveFirst:
+		t.seen = append(t.seen, SawRemoved(d.removeRows(math.MinInt, a.Value, a.N)))
 	case Clear:
 		clear(d.table)
 
@@ -127,6 +132,17 @@ func (t *turn) perform(d *draft, a Action, id string) {
 	case Invoke, Afresh:
 		// The job has made the call; see continueJob.
 	}
+}
+
+// removeRows deletes up to limit rows with first <= key < end, lowest first, and returns their number.
+func (g *grain) removeRows(first, end, limit int) (removed int) {
+	for _, key := range slices.Sorted(maps.Keys(g.table)) {
+		if first <= key && key < end && removed < limit {
+			delete(g.table, key)
+			removed++
+		}
+	}
+	return removed
 }
 
 func (g *grain) view() View {

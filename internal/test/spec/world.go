@@ -10,6 +10,8 @@ type world struct {
 	hour int
 	// release is the version of the state's type in the program that the nodes run.
 	release int
+	// periods has the hours for which each release keeps the entries of the feed, or 0.
+	periods [2]int
 	// rolling is set while some nodes may still run the earlier release.
 	rolling bool
 	// cluster counts the imports into new clusters.
@@ -84,18 +86,21 @@ func (w *world) events() (all []event) {
 	return all
 }
 
-// backgroundEvents returns the events of jobs and messages.
+// backgroundEvents returns the events of jobs, messages and expiry.
 func (w *world) backgroundEvents() (all []event) {
 	for id, j := range w.jobs {
 		if w.mayContinue(j) {
 			all = append(all, func(w *world) { w.continueJob(id) })
 		}
 	}
-	// A pause stops messages, reminders and tasks, but no calls.
+	// A pause stops messages, reminders, tasks and expiry, but no calls.
 	if w.paused {
 		return all
 	}
 	for key, g := range w.grains {
+		if w.mayExpire(key) {
+			all = append(all, func(w *world) { w.expire(key) })
+		}
 		for _, m := range g.inbox {
 			if w.mayDeliver(g, m) {
 				all = append(all, func(w *world) { w.deliver(m) })

@@ -1,0 +1,18 @@
+package spec
+
+// KeepFor reports for how many hours the releases 1 and 2 keep the entries of the feed. 0 means forever. Release 2
+// must not keep them longer, because the model does not know which release a grain has during an upgrade.
+func (m *Model) KeepFor(periods [2]int) { m.change(func(w *world) { w.periods = periods }) }
+
+// mayExpire reports whether the oldest entry of a grain's feed can be removed. That is never early, and does not
+// depend on calls or on the period under which the entry was appended. Like a reminder, it waits for a slow handler.
+func (w *world) mayExpire(key string) bool {
+	period, feed := w.periods[w.release-1], w.grain(key).feed
+	return period != 0 && len(feed) > 0 && feed[0].Hour+period <= w.hour && !w.busy(key)
+}
+
+// expire trims one entry. Its subscribers still get it.
+func (w *world) expire(key string) {
+	g := w.edit(key)
+	g.feed = g.feed[1:]
+}
