@@ -174,7 +174,7 @@ func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*m
 
 // Only weighedMessages of an inbox's messages, and as many of its agenda, count toward the resident limit.
 // If all of them counted, a backlog at one grain would make its shard refuse to load any other. Each
-// further one counts as messageOverhead bytes of the memory budget, in addition to its encoded size.
+// message, and the inbox itself, counts as messageOverhead bytes of the memory budget, beside the encoded sizes.
 const (
 	weighedMessages = 16
 	messageOverhead = 512
@@ -186,7 +186,7 @@ func (ib *inbox) weight() int {
 }
 
 // memory returns how much the inbox counts toward the memory budget.
-func (ib *inbox) memory() int { return ib.bytes + messageOverhead*(ib.size()-ib.weight()) }
+func (ib *inbox) memory() int { return ib.bytes + messageOverhead*(ib.size()+1) }
 
 // backlog returns the number and the size of the messages that count toward the limits of the inbox.
 func (ib *inbox) backlog() (n, bytes int) {

@@ -18,9 +18,10 @@ import (
 // inboxIdleTime is how long an idle inbox stays in memory after its last change, in milliseconds.
 const inboxIdleTime = int64(10 * time.Second / time.Millisecond)
 
-// restingInbox is an inbox that may have nothing to do for a long time.
+// restingInbox is an inbox that may have nothing to do for a long time. It does not keep an evicted grain in memory.
 type restingInbox struct {
-	grain *grain
+	kind  *kindGrains
+	key   string
 	since int64
 }
 
@@ -29,7 +30,7 @@ type restingInbox struct {
 func (ml *mail) rest(g *grain) {
 	if ib := g.inbox(); ib != nil && ib.size() > 0 && !ib.resting {
 		ib.resting = true
-		ml.resting = append(ml.resting, restingInbox{g, ml.shard.now()})
+		ml.resting = append(ml.resting, restingInbox{g.kind, g.key, ml.shard.now()})
 		ml.publishResting()
 	}
 }
@@ -55,11 +56,11 @@ func (ml *mail) forgetResting() {
 	s := ml.shard
 	now, n := s.now(), 0
 	for ; n < len(ml.resting) && ml.resting[n].since+inboxIdleTime <= now; n++ {
-		g := ml.resting[n].grain
-		ib := g.inbox()
-		if ib == nil || g.is(dropped) {
+		g := ml.resting[n].kind.grains.Get(ml.resting[n].key)
+		if g == nil || g.inbox() == nil || !g.inbox().resting {
 			continue
 		}
+		ib := g.inbox()
 		ib.resting = false
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
@@ -72,6 +73,7 @@ func (ml *mail) forgetResting() {
 		ml.forgetBacklog(g)
 		g.extra.inbox = nil
 		g.tidy()
+		s.residents.measure(g)
 	}
 	ml.resting = slices.Delete(ml.resting, 0, n)
 	if len(ml.resting) == 0 {
