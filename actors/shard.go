@@ -100,6 +100,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 		KindName: rt.catalog.CurrentName,
 		Wake:     s.effects.wake,
 		Lifetime: func() context.Context { return rt.life.ctx },
+		Reserve:  rt.budget.Reserve,
 	})
 	s.effects.turn = &s.turnArg
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}

@@ -69,14 +69,20 @@ func (task *boundTask) workOf(in unsafe.Pointer) string {
 	return task.resumption.work(in)
 }
 
+// KeepFor lets another grain decide how long the results of the attempt's writes are kept: for as long as that
+// grain calls the given work of its [Resumable] task unfinished. Call KeepFor before the first write.
+func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
+	t.attempt.Message = kind.MessageName(string(of), key, listedWork(task, work))
+}
+
 // listedWork returns the ID under which stored results ask about a piece of work. It is a stored format.
-func (task *boundTask) listedWork(work string) string {
-	return kind.TaskPrefix + task.name + ":" + base64.RawURLEncoding.EncodeToString([]byte(work))
+func listedWork(task, work string) string {
+	return kind.TaskPrefix + task + ":" + base64.RawURLEncoding.EncodeToString([]byte(work))
 }
 
 // workID returns the TaskTurn.ID of a piece of work at the grain with the given key.
 func (task *boundTask) workID(key, work string) string {
-	return kind.Identity{Of: task.listedWork(work), Grain: true}.ID([16]byte{}, task.stored, key)
+	return kind.Identity{Of: listedWork(task.name, work), Grain: true}.ID([16]byte{}, task.stored, key)
 }
 
 // resume makes an attempt a part of its request's work, if it has any.
@@ -86,8 +92,8 @@ func (task *boundTask) resume(t *TaskTurn, in unsafe.Pointer) error {
 		return failure.New(failure.Limit, "the name of the work of %s is too long: %d bytes, limit %d", task, len(work), MaxWorkName)
 	}
 	if work != "" {
-		t.once.Do(func() { t.id = task.workID(t.Key(), work) })
-		t.attempt.Message = kind.MessageName(task.stored, t.Key(), task.listedWork(work))
+		t.task, t.work = task, work
+		t.KeepFor(Name(task.stored), t.Key(), task.name, work)
 	}
 	return nil
 }

@@ -112,6 +112,8 @@ type TaskTurn struct {
 
 	of      Name
 	attempt *kind.TaskRun
+	task    *boundTask // nil unless the attempt belongs to a piece of resumable work
+	work    string
 	once    sync.Once
 	id      string
 }
@@ -126,7 +128,13 @@ func (t *TaskTurn) Key() string { return t.attempt.Key }
 // key. The ID is also the default owner of locks that the task acquires. The tasks for one piece of
 // [Resumable] work share their ID.
 func (t *TaskTurn) ID() string {
-	t.once.Do(func() { t.id = t.ownID() })
+	t.once.Do(func() {
+		if t.task != nil {
+			t.id = t.task.workID(t.Key(), t.work)
+		} else {
+			t.id = t.ownID()
+		}
+	})
 	return t.id
 }
 
@@ -207,7 +215,7 @@ type boundTask struct {
 
 // deliver decodes the result of the task q, and runs the function that receives the result.
 func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskResult) (err error) {
-	m, r := task.method, erasedResult{Name: ended.Name, ID: ended.Identity.ID(ended.Cluster, "", "")}
+	m, r := task.method, erasedResult{Name: ended.Name}
 	if r.Request, _, err = m.decode(q, nil); err != nil {
 		return err
 	}
@@ -217,6 +225,8 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	t.begin() // an upgrade is the user's code
 	if work := task.workOf(r.Request); work != "" {
 		r.ID = task.workID(t.key, work)
+	} else {
+		r.ID = ended.Identity.ID(ended.Cluster, "", "")
 	}
 	if r.Err == nil {
 		if r.Reply, err = task.decodeReply(ended.Reply); err != nil {

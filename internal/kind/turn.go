@@ -102,6 +102,9 @@ type Shard struct {
 	// Lifetime returns a context that is done once the node has stopped. It may be called from any
 	// goroutine, and may be nil.
 	Lifetime func() context.Context
+	// Reserve takes bytes from the node's memory budget, or returns nil if there is no room. It may be called
+	// from any goroutine, and may be nil.
+	Reserve func(bytes int64) (release func())
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -189,6 +192,14 @@ func (t *Turn) Lifetime() context.Context {
 		return context.Background()
 	}
 	return t.shard.Lifetime()
+}
+
+// Reserve returns the result of Shard.Reserve.
+func (t *Turn) Reserve(bytes int64) (release func()) {
+	if t.shard.Reserve == nil || bytes < 0 {
+		return nil
+	}
+	return t.shard.Reserve(bytes)
 }
 
 // Warn logs an action that a caller took on the grain, with the caller's reason. The first

@@ -4,7 +4,8 @@
 // grain can be large: a shard may exceed its share for as long as the node has bytes to spare.
 //
 // Grains and cached entries share one budget. Either group may use the bytes that the other group
-// leaves free, and may always claim half of the budget.
+// leaves free, and may always claim half of the budget. Libraries may reserve up to a quarter of the
+// limit, and the budget of the two groups is then the rest.
 package budget
 
 import (
@@ -22,9 +23,10 @@ type Budget struct {
 	// bytesEach are the shares of one shard. All three fields are written under mu.
 	forGrains, grainsEach, bytesEach atomic.Int64
 
-	mu     sync.Mutex // protects the fields below
-	served int64      // the number of shards
-	cached int64      // the bytes of cached entries
+	mu       sync.Mutex // protects the fields below
+	served   int64      // the number of shards
+	cached   int64      // the bytes of cached entries
+	reserved int64      // see Reserve
 }
 
 // Init sets the limits, for a store with the given number of shards.
@@ -60,12 +62,33 @@ func (b *Budget) ShareWithCache(cached int64) (limit int64) {
 	defer b.mu.Unlock()
 	b.cached = cached
 	b.divide()
-	return b.limits.bytes - min(b.used.Load(), b.limits.bytes/2)
+	shared := b.limits.bytes - b.reserved
+	return shared - min(b.used.Load(), shared/2)
+}
+
+// Reserve sets bytes aside until release is called. It returns nil if there is no room.
+func (b *Budget) Reserve(bytes int64) (release func()) {
+	if !b.reserve(bytes) {
+		return nil
+	}
+	return func() { b.reserve(-bytes) }
+}
+
+func (b *Budget) reserve(change int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if change > b.limits.bytes/4-b.reserved {
+		return false
+	}
+	b.reserved += change
+	b.divide()
+	return true
 }
 
 func (b *Budget) divide() {
 	shards := max(1, b.served)
-	bytes := b.limits.bytes - min(b.cached, b.limits.bytes/2)
+	shared := b.limits.bytes - b.reserved
+	bytes := shared - min(b.cached, shared/2)
 	b.forGrains.Store(bytes)
 	b.grainsEach.Store(max(1, b.limits.grains/shards))
 	b.bytesEach.Store(comfortable(bytes) / shards)

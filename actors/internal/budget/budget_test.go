@@ -41,3 +41,21 @@ func TestEntriesMayAlwaysClaimHalf(t *testing.T) {
 		}
 	}
 }
+
+func TestReservationsShrinkTheBudget(t *testing.T) {
+	t.Parallel()
+	var b Budget
+	b.Init(100, 800, 1)
+	release := b.Reserve(160)
+	if excess, _ := b.Excess(600); b.Reserve(41) != nil || b.ShareWithCache(0) != 640 || excess > 0 {
+		t.Error("a reservation must count toward a quarter of the limit, and shrink the room for entries")
+	}
+	b.Use(600)
+	if excess, _ := b.Excess(600); excess != 40 {
+		t.Errorf("beside the reservation, the excess is %d, want 40", excess)
+	}
+	release()
+	if excess, _ := b.Excess(600); excess > 0 || b.Reserve(200) == nil {
+		t.Error("the reservation has not been released")
+	}
+}
