@@ -11,16 +11,15 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
-// submit runs a grain command, and adds it to the audit trail if it bypasses the grain's handlers.
+// submit runs a grain command, and adds it to the audit trail if it repairs the grain.
 func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
-	if audit := access.AuditOfCommand(in); audit != nil {
+	if audit := c.control.Repairs.AuditOf(in); audit != nil {
 		return audited(audit, submitCommand)(ctx, c, e, in)
 	}
 	return submitCommand(ctx, c, e, in)

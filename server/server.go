@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -71,7 +72,7 @@ func newCore(cfg Config) *core {
 	control := &admit.Control{
 		Calls: admit.NewLimiter(cfg.MaxInFlight), Watches: admit.NewWatches(cfg.MaxWatches, cfg.MaxWatchesPerConn, nil),
 		Memory: cfg.Memory, Access: cfg.Access, Reads: cfg.Reads, Waits: cfg.Waits, Intercept: cfg.Intercept, Clustered: clustered,
-		Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
+		Repairs: access.RepairsOf(cfg.APIs), Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
 	}
 	if cfg.TLS != nil {
 		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext

@@ -14,6 +14,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -103,12 +104,42 @@ var repairs = map[string]*Audit{
 	handles.GrainDrop:   {command: "drop", namesMessage: true},
 }
 
-// AuditOfCommand returns the Audit of a command to a grain, or nil if the command calls a handler or only reads.
-func AuditOfCommand(q *quernv1.GrainCommand) *Audit {
-	if !strings.HasPrefix(q.GetMethod(), "$") {
+// libraryRepairs names the commands of the handlers that repair runs and queues, by a method that only their kinds have.
+var libraryRepairs = map[string]map[string]string{
+	"workflow_records": {"Retry": "workflow-retry", "Cancel": "workflow-cancel", "Abort": "workflow-abort", "Erase": "workflow-erase"},
+	"workflow_tick": {
+		"Retry": "queue-retry", "Drop": "queue-drop", "Interrupt": "queue-interrupt", "Pause": "queue-pause", "SetLimit": "queue-limit",
+	},
+}
+
+// Repairs has the Audits of a program's handlers, by kind and method. It is nil if there are none.
+type Repairs map[[2]string]*Audit
+
+// RepairsOf returns the Repairs of a program's kinds.
+func RepairsOf(apis []kind.API) (r Repairs) {
+	for _, api := range apis {
+		for _, mark := range api.Methods {
+			for method, command := range libraryRepairs[mark.Name] {
+				if r == nil {
+					r = make(Repairs)
+				}
+				r[[2]string{api.Name, method}] = &Audit{command: command, target: []string{"kind", "key"}}
+			}
+		}
+	}
+	return r
+}
+
+// AuditOf returns the Audit of a command to a grain, or nil if the command calls an ordinary handler or only reads.
+func (r Repairs) AuditOf(q *quernv1.GrainCommand) *Audit {
+	switch method := q.GetMethod(); method {
+	case "Retry", "Cancel", "Abort", "Erase", "Drop", "Interrupt", "Pause", "SetLimit": // other writes need no lookup
+		return r[[2]string{q.GetKind(), method}]
+	case handles.GrainDelete, handles.GrainRetry, handles.GrainDrop:
+		return repairs[method]
+	default:
 		return nil
 	}
-	return repairs[q.GetMethod()]
 }
 
 func onlyLists(request proto.Message) bool {

@@ -35,6 +35,7 @@ type Control struct {
 	Watches   *Watches
 	Memory    *listen.Memory
 	Access    *access.Control
+	Repairs   access.Repairs
 	Reads     func(kind, method string) bool
 	Waits     func(kind, method string) bool
 	Intercept Interceptor

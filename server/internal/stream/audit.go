@@ -10,9 +10,9 @@ import (
 )
 
 // auditOf returns the Audit of a request, or nil if the request is not logged.
-func (m *Method) auditOf(request proto.Message) *access.Audit {
+func (s *stream) auditOf(m *Method, request proto.Message) *access.Audit {
 	if q, ok := request.(*quernv1.GrainCommand); ok {
-		return access.AuditOfCommand(q)
+		return s.service.control.Repairs.AuditOf(q)
 	}
 	return m.audit
 }
@@ -31,7 +31,7 @@ func (o *operation) audit(audit *access.Audit, err *failure.Error) {
 
 // auditRefused adds a command of a batch that will not run to the audit trail, if it has an Audit.
 func (s *stream) auditRefused(spec *Method, cmd *op.Command, request proto.Message) {
-	if audit := spec.auditOf(request); audit != nil {
+	if audit := s.auditOf(spec, request); audit != nil {
 		s.audit(audit, access.Call{User: cmd.Info.UserName(), Request: request, Err: cmd.Err})
 	}
 }

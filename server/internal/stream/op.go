@@ -283,7 +283,7 @@ func (o *operation) answer(err error) {
 		succeeded.Fail(e.Reason)
 		succeeded = nil
 	}
-	if audit := o.spec.auditOf(o.op.Request); audit != nil {
+	if audit := s.auditOf(o.spec, o.op.Request); audit != nil {
 		o.audit(audit, e)
 	}
 	s.mu.Lock()
