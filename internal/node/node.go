@@ -310,6 +310,7 @@ func (n *Node) waits() func(kindName, method string) bool {
 func (n *Node) Close(ctx context.Context) error {
 	n.draining.Store(true)
 	n.closing.Do(func() {
+		n.census.Close()
 		n.finishWork(ctx)
 		n.err = n.stop(ctx)
 		n.access.Close()

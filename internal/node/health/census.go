@@ -33,6 +33,8 @@ type Census struct {
 	began    time.Time
 	counting *sync.WaitGroup
 	tallies  []*tally
+	stop     context.CancelFunc // ends the count
+	closed   bool
 }
 
 // tally is the result for one kind. If err is set, the value may be too low. The last fields describe a problem.
@@ -49,6 +51,10 @@ func (c *Census) current(ctx context.Context) []*tally {
 		return nil
 	}
 	c.mu.Lock()
+	if c.closed {
+		c.mu.Unlock()
+		return nil
+	}
 	if time.Since(c.began) > censusKept {
 		c.begin(context.WithoutCancel(ctx)) // other callers share the result
 	}
@@ -58,8 +64,26 @@ func (c *Census) current(ctx context.Context) []*tally {
 	return tallies
 }
 
+// Close ends the latest count, and waits for it. The census then reports nothing.
+func (c *Census) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	c.end()
+}
+
+// end requires the lock.
+func (c *Census) end() {
+	if c.counting != nil {
+		c.stop()
+		c.counting.Wait()
+	}
+}
+
 // begin starts to count all kinds. It requires the lock.
 func (c *Census) begin(ctx context.Context) {
+	c.end()
+	ctx, c.stop = context.WithCancel(ctx)
 	c.began = time.Now()
 	c.counting, c.tallies = new(sync.WaitGroup), nil
 	counters := map[string]func(context.Context, *tally){"workflow_phase": c.countBlocked, "workflow_queue": c.findOldest}
@@ -104,7 +128,7 @@ func (c *Census) countBlocked(ctx context.Context, t *tally) {
 		t.alert = "QuernRunsBlocked"
 	}
 	t.what = fmt.Sprintf("%s/%s is blocked: %.300s; blocked runs of this kind: at least %d", t.kind, t.key, run.Problem, t.value)
-	t.remedy = "Deploy a corrected program or the previous one, and the runs continue within a minute. To give up this run, run: quern workflow abort "
+	t.remedy = "If the code is at fault, deploy a corrected program or the previous one, and the runs continue within a minute. To give up this run, run: quern workflow abort "
 	if run.UndoFailed {
 		t.remedy = "Repair the cause, and then run: quern workflow retry "
 	}
