@@ -7,6 +7,8 @@ def call(method, body):
     """Repeats a call, under one idempotency key, until its outcome is known."""
     headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
     request = urllib.request.Request(f"{sys.argv[1]}/Labels/{method}?key=main", json.dumps(body).encode(), headers)
+    if len(request.data) > 1_000_000:  # the node might close the connection before it answers
+        raise ValueError("the result is too large")
     while True:
         try:
             with urllib.request.urlopen(request, timeout=40) as response:
@@ -15,7 +17,7 @@ def call(method, body):
             if error.headers["Quern-Code"] == "LEASE_LOST":
                 return None  # the job has gone to another attempt
             if error.code < 500 and error.code != 429:
-                sys.exit(error.read().decode())
+                raise ValueError(error.read().decode())
         except (OSError, http.client.HTTPException) as error:
             print(error, file=sys.stderr)
         time.sleep(1)
@@ -30,7 +32,7 @@ def render(address, idempotency_key):
 while True:
     for job in call("Take", {"Max": 1, "Wait": "30s"}):
         try:
-            outcome = {"Reply": render(job["Request"], idempotency_key=job["ID"])}
-        except Exception as error:
-            outcome = {"Fault": {"Message": str(error)}}
-        call("Finish", {"Token": job["Token"], **outcome})
+            label = render(job["Request"], idempotency_key=job["ID"])
+            call("Finish", {"Token": job["Token"], "Reply": label})
+        except Exception as error:  # also if the node has rejected the result
+            call("Finish", {"Token": job["Token"], "Fault": {"Message": ascii(error)[:1000]}})

@@ -5,8 +5,10 @@ type Lease = { Token: string; ID: string; Request: string };
 // Repeats a call, under one idempotency key, until its outcome is known.
 async function call(method: string, request: object): Promise<any> {
   const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID() };
+  const body = new Blob([JSON.stringify(request)]);
+  if (body.size > 1_000_000) throw new Error("the result is too large"); // the node might close the connection before it answers
   for (;;) {
-    const options = { method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(40_000) };
+    const options = { method: "POST", headers, body, signal: AbortSignal.timeout(40_000) };
     const reply = await fetch(`${process.argv[2]}/Labels/${method}?key=main`, options)
       .then(async (response) => ({ response, text: await response.text() }))
       .catch((error) => console.error(String(error)));
@@ -24,11 +26,11 @@ async function render(address: string, _idempotencyKey: string): Promise<string>
 
 for (;;) {
   for (const job of (await call("Take", { Max: 1, Wait: "30s" })) as Lease[]) {
-    const outcome = await render(job.Request, job.ID).then(
-      (Reply) => ({ Reply }),
-      (error) => ({ Fault: { Message: String(error) } }),
-    );
-    await call("Finish", { Token: job.Token, ...outcome });
+    try {
+      await call("Finish", { Token: job.Token, Reply: await render(job.Request, job.ID) });
+    } catch (error) { // also if the node has rejected the result
+      await call("Finish", { Token: job.Token, Fault: { Message: [...String(error)].slice(0, 1000).join("") } });
+    }
   }
 }
 

@@ -3,7 +3,9 @@
 package main
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -101,6 +103,10 @@ func testWorker(t *testing.T, worker *exec.Cmd) {
 		t.Errorf("after a restart: %+v", p)
 	}
 
+	if p := ship(ctx, t, node.Load(), "p3", rejected); !strings.Contains(p.Problem, "INVALID_FIELD") {
+		t.Errorf("after a rejected result: %+v", p)
+	}
+
 	link.interrupt.Store(true)
 	if _, err := Labels.Add.Call(ctx, node.Load(), "main", workflow.Job[string]{ID: interrupted, Request: "2 Mill Lane"}); err != nil {
 		t.Fatal(err)
@@ -134,7 +140,10 @@ func ship(ctx context.Context, t *testing.T, node *quern.Node, key, address stri
 	return Parcel{}
 }
 
-const interrupted = "interrupted"
+const (
+	interrupted = "interrupted"
+	rejected    = "REJECTED" // the link turns this label into a value of another type
+)
 
 // faultyLink connects a worker to the current node. It loses the first reply of each method.
 type faultyLink struct {
@@ -148,6 +157,9 @@ func (l *faultyLink) handler(ctx context.Context) http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.URL.Host = "http", l.node.Load().HTTPAddr()
+			body, _ := io.ReadAll(r.In.Body) // the node rejects a part of a request
+			body = bytes.Replace(body, []byte(`"`+rejected+`"`), []byte("{}"), 1)
+			r.Out.Body, r.Out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 			if r.In.URL.Path == "/Labels/Finish" && l.interrupt.Swap(false) {
 				_, _ = Labels.Interrupt.Call(ctx, l.node.Load(), "main", interrupted)
 			}
