@@ -3,7 +3,9 @@ package workflow_test
 import (
 	"context"
 	"log/slog"
+	"math"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -169,25 +171,39 @@ func BenchmarkFanOut(b *testing.B) {
 		func() float64 { return s.cpu(1, 3, s.runOf(fanOut, 1000)) / 3000 })
 }
 
-func heapInUse() int64 {
-	runtime.GC()
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc)
+// heapBesideTheStore returns the live bytes that the store has not allocated. Its caches have their own limits,
+// which the default budget leaves room for.
+func heapBesideTheStore() (bytes int64) {
+	for range 3 { // the profile lags by two collections
+		runtime.GC()
+	}
+	n, _ := runtime.MemProfile(nil, false)
+	records := make([]runtime.MemProfileRecord, n+100)
+	n, _ = runtime.MemProfile(records, false)
+	for _, r := range records[:n] {
+		if !slices.ContainsFunc(r.Stack(), isInStore) {
+			sampled := -math.Expm1(-float64(r.InUseBytes()) / float64(r.InUseObjects()) / float64(runtime.MemProfileRate))
+			bytes += int64(float64(r.InUseBytes()) / sampled)
+		}
+	}
+	return bytes
 }
 
-// TestSleepingRuns is not parallel, because it measures the whole process.
+func isInStore(pc uintptr) bool {
+	name := runtime.FuncForPC(pc).Name()
+	return strings.Contains(name, "/quern/storage/") || strings.Contains(name, "/pebble/")
+}
+
+// TestSleepingRuns is not parallel, because it measures the whole process. The runs would need several times the budget.
 func TestSleepingRuns(t *testing.T) {
-	const (
-		callers = 200
-		budget  = 64 << 20
-		buffers = 192 << 20 // of the store and of recent commits, which the budget does not cover
-	)
-	count := tier.Size(2000, 1_000_000)
+	const callers = 200
+	count, budget := tier.Size(10_000, 1_000_000), tier.Size[int64](4<<20, 64<<20)
+	limit := tier.Size(2*budget, budget) // a tiny budget has no room for the shards' own buffers
+	defer func(rate int) { runtime.MemProfileRate = rate }(runtime.MemProfileRate)
+	runtime.MemProfileRate = 32 << 10
 	kind := order.Kind(func(w *workflow.Run, _ int) (string, error) { return "", w.Sleep("month", 720*time.Hour) })
 	n := openDurable(t, budget, kind)
-	goroutines, heap := runtime.NumGoroutine(), heapInUse()
+	goroutines, heap := runtime.NumGoroutine(), heapBesideTheStore()
 	var all sync.WaitGroup
 	for first := range callers {
 		all.Go(func() {
@@ -199,9 +215,9 @@ func TestSleepingRuns(t *testing.T) {
 		})
 	}
 	all.Wait()
-	goroutines, heap = runtime.NumGoroutine()-goroutines, heapInUse()-heap
-	t.Logf("%d sleeping runs take %d goroutines and %d MiB, with a budget of %d MiB", count, goroutines, heap>>20, budget>>20)
-	if goroutines > 2*callers || workflow.Cached(kind) > 0 || heap > budget+buffers {
+	goroutines, heap = runtime.NumGoroutine()-goroutines, heapBesideTheStore()-heap
+	t.Logf("%d sleeping runs take %d goroutines and %d KiB, with a budget of %d KiB", count, goroutines, heap>>10, budget>>10)
+	if goroutines > 2*callers || workflow.Cached(kind) > 0 || heap > limit {
 		t.Error("that is too much")
 	}
 	if phase := do(t, n, order.Cancel, "0", ""); phase != workflow.Stopped {

@@ -2,25 +2,25 @@ package workflow
 
 import (
 	"encoding/json"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
+	"weak"
 )
 
-func TestCacheIsBounded(t *testing.T) {
+func TestUnusedKindIsForgotten(t *testing.T) {
 	t.Parallel()
-	var c cache
-	third := func() *execution { return &execution{weight: maxCacheWeight / 3} }
-	kept := third()
-	first, second := c.put(t.Context(), third()), c.put(t.Context(), kept)
-	last := c.put(t.Context(), third())
-	if c.take(first) != nil || c.take(second) != kept || c.take(second) != nil {
-		t.Error("the oldest execution must be gone, and the second must be there once")
+	kind := New[int, int]("Unused").Kind(func(*Run, int) (int, error) { return 0, nil })
+	e := weak.Make(engineOf(kind))
+	for range 100 {
+		runtime.GC()
+		if e.Value() == nil {
+			return
+		}
+		runtime.Gosched() // the cleanup has its own goroutine
 	}
-	huge := c.put(t.Context(), &execution{weight: 2 * maxCacheWeight})
-	if c.take(last) != nil || c.take(huge) == nil || c.weight != 0 {
-		t.Errorf("a huge execution must replace all others; the empty cache weighs %d", c.weight)
-	}
+	t.Error("the engine of the kind is still in memory")
 }
 
 func TestResultsAreBounded(t *testing.T) {
@@ -39,7 +39,7 @@ func TestResultsAreBounded(t *testing.T) {
 			w.Timer("last", 0)
 			return outcome{}
 		}}
-		x := e.newExecution("key", false, records)
+		x := e.newExecution(run{}, records)
 		x.evaluate(1, 1)
 		if got, _, _ := strings.Cut(x.problem, ";"); got != problem {
 			t.Errorf("after %d results, the problem is %q, want %q", ended, got, problem)

@@ -19,6 +19,7 @@ type branch struct {
 	clock    int   // the End of the latest record that the branch has waited for
 	now      int64 // the time of that record
 	started  []*operation
+	raced    map[*operation]bool // the operations that the branch has passed to First
 	canceled bool
 	ended    bool
 
@@ -32,6 +33,9 @@ type branch struct {
 	// delayed starts the children that have yet to run if the mode is reversing.
 	delayed []func()
 }
+
+// body is the code of a branch.
+type body func(*Run) (succeeded bool)
 
 // moment is a point in the code of a run, as the calls of Undo and Report have. Its position is the place that
 // it has in a replay, however the branches were really scheduled.
@@ -57,7 +61,7 @@ func (b *branch) observe(r *record) {
 }
 
 // fork starts a child, and returns the operation that ends with it.
-func (b *branch) fork(path string, code func(*Run)) *operation {
+func (b *branch) fork(path string, code body) *operation {
 	x := b.of
 	x.claim(path)
 	x.count()
@@ -91,7 +95,7 @@ func (b *branch) flush() {
 }
 
 // start runs the branch until it is suspended or has ended. The branch calls atEnd if it ends.
-func (b *branch) start(code func(*Run), atEnd func()) {
+func (b *branch) start(code body, atEnd func()) {
 	if b.of.mode == parking {
 		b.baton = make(chan none)
 		go func() {
@@ -118,8 +122,8 @@ func (b *branch) proceed() {
 	b.of.current = caller
 }
 
-// run calls the code, and then cancels and awaits what the code has started.
-func (b *branch) run(code func(*Run), atEnd func()) {
+// run calls the code, and then awaits what the code has started; see Future.
+func (b *branch) run(code body, atEnd func()) {
 	x := b.of
 	defer func() {
 		reason := recover()
@@ -128,10 +132,12 @@ func (b *branch) run(code func(*Run), atEnd func()) {
 		}
 	}()
 	w := &Run{branch: b}
-	code(w)
+	succeeded := code(w)
 	w.enter()
 	for _, op := range b.started {
-		x.cancel(op)
+		if isWork := op.isTask() || op.isDelegated(); !succeeded || !isWork || b.raced[op] {
+			x.cancel(op)
+		}
 	}
 	b.awaitAll(b.started...)
 	atEnd()

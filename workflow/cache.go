@@ -1,10 +1,11 @@
 package workflow
 
 import (
-	"container/list"
 	"context"
 	"sync"
 	"time"
+
+	"github.com/quern-io/quern/grains"
 )
 
 // The weights are estimates in bytes.
@@ -12,48 +13,40 @@ const (
 	operationWeight = 1 << 10
 	branchWeight    = 16 << 10
 	minCachedWeight = 32 << 10 // a lighter execution is cheap to replay
-	maxCacheWeight  = 256 << 20
 	cacheIdleTime   = time.Minute
 )
 
-// cache keeps the parked executions of one kind's active runs. Each can be taken once, with the ticket that put
-// has returned. The cache discards an execution after cacheIdleTime, when its node stops, or to make room.
+// cache keeps the parked executions of one kind's active runs, within the memory budgets of their nodes. Each
+// can be taken once, with the ticket that put has returned. The cache discards an execution after cacheIdleTime,
+// or when its node stops.
 type cache struct {
 	mu      sync.Mutex
-	tickets map[uint64]*list.Element
-	entries list.List // of *cached, oldest first
-	weight  int
-	last    uint64 // the latest ticket
+	entries map[uint64]cached // by ticket
+	last    uint64            // the latest ticket
 }
 
 type cached struct {
 	execution *execution
-	ticket    uint64
-	weight    int
-	unwatch   func()
+	release   func()
 }
 
-// put adds an execution, even if it alone exceeds maxCacheWeight.
-func (c *cache) put(node context.Context, x *execution) (ticket uint64) {
+// put adds an execution. It returns 0 if the node has no room.
+func (c *cache) put(t *grains.Turn, x *execution) (ticket uint64) {
+	unreserve := t.Reserve(x.weight + x.results + (x.branches+1)*branchWeight)
+	if unreserve == nil {
+		return 0
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	weight := x.weight + x.results + (x.branches+1)*branchWeight
-	for c.entries.Len() > 0 && c.weight+weight > maxCacheWeight {
-		go c.remove(c.entries.Front()).discard() // that runs the deferred code of another run
-	}
 	c.last++
 	ticket = c.last
-	idle, cancel := context.WithTimeout(node, cacheIdleTime)
+	idle, cancel := context.WithTimeout(t.Lifetime(), cacheIdleTime)
 	stop := context.AfterFunc(idle, func() { c.take(ticket).discard() })
-	unwatch := func() {
+	c.entries[ticket] = cached{x, func() {
 		stop()
 		cancel()
-	}
-	if c.tickets == nil {
-		c.tickets = make(map[uint64]*list.Element)
-	}
-	c.tickets[ticket] = c.entries.PushBack(&cached{execution: x, ticket: ticket, weight: weight, unwatch: unwatch})
-	c.weight += weight
+		unreserve()
+	}}
 	return ticket
 }
 
@@ -64,18 +57,11 @@ func (c *cache) take(ticket uint64) *execution {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if element := c.tickets[ticket]; element != nil {
-		return c.remove(element)
+	entry, ok := c.entries[ticket]
+	if ok {
+		delete(c.entries, ticket)
+		entry.release()
 	}
-	return nil
-}
-
-// remove requires the lock.
-func (c *cache) remove(element *list.Element) *execution {
-	entry, _ := c.entries.Remove(element).(*cached)
-	delete(c.tickets, entry.ticket)
-	c.weight -= entry.weight
-	entry.unwatch()
 	return entry.execution
 }
 

@@ -263,3 +263,30 @@ func TestWorldsReplayEveryStep(t *testing.T) {
 		t.Errorf("the function was called %d times, want 41", got)
 	}
 }
+
+func TestParkedFunctionsShareTheBudget(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		n.budget = 1 << 20
+		kinds := []*grains.Kind{
+			newBank().orders(notes, workflow.CacheFrom(0)),
+			ship.Kind(func(w *workflow.Run, _ string) (string, error) { return "", w.Sleep("pack", 30*time.Second) }, workflow.CacheFrom(0)),
+		}
+		n.deploy(kinds...)
+		for _, round := range []string{"first", "second"} {
+			for i := range 20 {
+				do(t, n, order.Start, fmt.Sprint(round, i), 0)
+				do(t, n, ship.Start, fmt.Sprint(round, i), "")
+			}
+			n.Settle()
+			// Each takes a little more than 16 KiB, and a quarter of the budget is 256 KiB.
+			if parked := workflow.Cached(kinds[0]) + workflow.Cached(kinds[1]); parked < 12 || parked > 15 {
+				t.Errorf("in the %s round, %d functions are parked", round, parked)
+			}
+			n.Advance(time.Minute)
+		}
+		if got := status(t, n, ship, "second19"); got.Phase != workflow.Succeeded {
+			t.Errorf("a run that has found no room is %+v", got)
+		}
+	})
+}

@@ -5,9 +5,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"unicode/utf8"
 
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
@@ -149,11 +153,44 @@ func commit(t *grains.TaskTurn, request []byte) (json.RawMessage, error) {
 	op := &handles.Operation{Method: handles.TransactionCommit, Key: q.GetKey(), Request: q, Reply: a}
 	op.IdempotencyKey = q.GetIdempotencyKey()
 	if err := t.Invoke(t, op); err != nil {
-		return nil, err
+		return nil, nameCall(q, err)
 	}
 	reply, err := proto.Marshal(a)
 	if err != nil {
 		return nil, err
 	}
 	return grains.Marshal(reply)
+}
+
+// nameCall adds the grain and the method to the error of a call in a transaction, which has only its position.
+func nameCall(q *quernv1.TransactionServiceCommitRequest, err error) error {
+	e, ok := errors.AsType[*failure.Error](err)
+	for i, one := range q.GetOperations() {
+		c, position := one.GetCall(), fmt.Sprintf("operations[%d]", i)
+		if ok && c != nil && strings.HasPrefix(e.Message, position) {
+			named := *e
+			named.Message = fmt.Sprintf("%s, %s of %s/%s%s", position, c.GetMethod(), c.GetKind(), c.GetKey(), e.Message[len(position):])
+			return &named
+		}
+	}
+	return err
+}
+
+// describeResults converts a result of commit into a list of the transaction's replies that people can read.
+func describeResults(result json.RawMessage) json.RawMessage {
+	var response quernv1.TransactionServiceCommitResponse
+	encoded, err := grains.Unmarshal[[]byte](result)
+	if err != nil || len(encoded) == 0 || proto.Unmarshal(encoded, &response) != nil {
+		return result
+	}
+	var replies []json.RawMessage
+	for _, one := range response.GetResults() {
+		reply := one.GetCall().GetReply()
+		if !json.Valid(reply) || !utf8.Valid(reply) {
+			reply, _ = protojson.Marshal(one) // it has just been decoded
+		}
+		replies = append(replies, reply)
+	}
+	described, _ := json.Marshal(replies) // they are all valid
+	return described
 }

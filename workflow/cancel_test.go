@@ -128,7 +128,7 @@ func TestFunctionDecidesWhatACancellationMeans(t *testing.T) {
 	}
 }
 
-func TestReturnCancelsAndAwaits(t *testing.T) {
+func TestReturnAwaitsWhatItHasStarted(t *testing.T) {
 	t.Parallel()
 	service := newOutage()
 	w := begun(t, lines(func(w *workflow.Run) {
@@ -137,19 +137,20 @@ func TestReturnCancelsAndAwaits(t *testing.T) {
 			_, _ = flaky.Do(w, 1)
 			return double.Do(w, 1)
 		})
-		_ = w.Sleep("moment", time.Second)
+		workflow.First(w, ship.Go(w.Scope("raced"), "raced", "box"), w.Timer("moment", time.Second))
 		charge.Go(w, 1)
+		ship.Go(w, "forgotten", "box")
 	}), service.part(t))
 	w.Advance(time.Minute)
 	wantRun(t, w, workflow.Running, "")
 	service.over.Store(true)
-	w.Advance(5 * time.Minute)
+	w.Advance(24 * time.Hour)
 	wantRun(t, w, workflow.Succeeded, "done")
 	var got string
 	for _, r := range history(t, w, order, "o") {
 		got += fmt.Sprint(r.Name, "=", errors.Is(r.Fault.Err(), workflow.Canceled), " ")
 	}
-	if want := "Charge=true moment=false side/Double=true side/Flaky=false timer=true "; got != want {
+	if want := "Charge=false Ship=false moment=false raced:Ship=true side/Double=true side/Flaky=false timer=true "; got != want {
 		t.Errorf("the canceled operations are %s, want %s", got, want)
 	}
 }

@@ -5,38 +5,55 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
+	"weak"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 )
 
-// engines maps each result of Workflow.Kind to its engine.
+// engines maps a weak pointer to each result of Workflow.Kind to its engine, for as long as the kind is in use.
 var engines sync.Map
+
+func register(kind *grains.Kind, e *engine) {
+	key := weak.Make(kind)
+	engines.Store(key, e)
+	runtime.AddCleanup(kind, engines.Delete, any(key))
+}
+
+// engineOf returns nil if the kind is not a workflow.
+func engineOf(kind *grains.Kind) *engine {
+	stored, _ := engines.Load(weak.Make(kind))
+	runtime.KeepAlive(kind)
+	e, _ := stored.(*engine)
+	return e
+}
 
 // Check evaluates the unfinished runs of a cluster with the code of kind, which must be a result of
 // [Workflow.Kind]. It changes nothing, and returns the Status.Problem of each key that would be blocked.
 func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[string]string, error) {
-	stored, _ := engines.Load(kind)
-	e, ok := stored.(*engine)
-	if !ok {
+	e := engineOf(kind)
+	if e == nil {
 		return nil, failure.New(failure.InvalidField, "the kind is not a workflow")
 	}
 	problems := make(map[string]string)
-	for _, phase := range []Phase{Blocked, Running, Blocked} { // a run may change its phase meanwhile
-		for run, err := range runsIn(ctx, to, e.name, phase) {
-			if err != nil {
-				return nil, err
-			}
-			problem, err := e.check(ctx, to, run.Key, run.State.ID)
-			if err != nil {
-				return nil, fmt.Errorf("cannot check %s/%s: %w", e.name, run.Key, err)
-			}
-			if problem != "" {
-				problems[run.Key] = clip(problem)
-			}
+	// In the index of phases, a run could move behind the scan.
+	for run, err := range grains.All[state](ctx, to, e.name, grains.Range[string]{}) {
+		if err != nil {
+			return nil, err
+		}
+		if !run.State.isUnfinished() {
+			continue
+		}
+		problem, err := e.check(ctx, to, run.Key, run.State.ID)
+		if err != nil {
+			return nil, fmt.Errorf("cannot check %s/%s: %w", e.name, run.Key, err)
+		}
+		if problem != "" {
+			problems[run.Key] = clip(problem)
 		}
 	}
 	return problems, nil
@@ -72,7 +89,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, key, id string) 
 			break
 		}
 	}
-	x := e.newExecution(key, first.Canceled, records)
+	x := e.newExecution(run{key: key, round: first.Round, canceled: first.Canceled}, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil
 }
@@ -90,13 +107,26 @@ type page struct {
 
 func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
 	const pageRecords = 500
-	if s.Phase == "" || subtle.ConstantTimeCompare([]byte(q.Run), []byte(s.ID)) != 1 {
-		return page{}, NotFound.Refuse("there is no run with that ID")
+	if err := s.checkID(q.Run); err != nil {
+		return page{}, err
 	}
 	rows, err := e.rows(t, q.After, pageRecords, func(*record) bool { return true })
 	p := page{Phase: s.Phase, Round: s.Round, Retries: s.Retries, Seq: s.Seq, Canceled: s.Cancel != nil, Rows: rows}
 	p.More = len(rows) > 0 && (q.After != "" || len(rows) < e.records.Len(t))
 	return p, err
+}
+
+// request returns the record of the round's request, for the console. It takes the run's ID; see pageRequest.
+func (e *engine) request(s *state, t *grains.View, id string) (record, error) {
+	request, _ := e.records.Get(t, requestPath)
+	return request, s.checkID(id)
+}
+
+func (s *state) checkID(id string) error {
+	if s.Phase == "" || subtle.ConstantTimeCompare([]byte(id), []byte(s.ID)) != 1 {
+		return NotFound.Refuse("there is no run with that ID")
+	}
+	return nil
 }
 
 // audit returns an error for each blocked run, at the end of a test.

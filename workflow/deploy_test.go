@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -246,6 +247,31 @@ func TestRenamedResultOfAnExpiredChildBlocks(t *testing.T) {
 type invokerFunc func(context.Context, *handles.Operation) error
 
 func (f invokerFunc) Invoke(ctx context.Context, op *handles.Operation) error { return f(ctx, op) }
+
+// TestCheckFindsARunThatChangesItsPhase lets a run leave its phase before each query.
+func TestCheckFindsARunThatChangesItsPhase(t *testing.T) {
+	t.Parallel()
+	var broken atomic.Bool
+	w := begun(t, func(w *workflow.Run, _ int) (string, error) {
+		if broken.Load() {
+			panic("bug")
+		}
+		return "", w.Sleep("wait", time.Hour)
+	})
+	queries := 0
+	evasive := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
+		if op.Method != handles.GrainRead {
+			broken.Store(queries%2 == 1)
+			queries++
+			do(t, w, order.Retry, "o", none{})
+		}
+		return w.Invoke(ctx, op)
+	})
+	if found, err := workflow.Check(t.Context(), evasive, newBank().orders(lines())); err != nil || found["o"] == "" {
+		t.Errorf("Check returned %v, %v", found, err)
+	}
+	do(t, w, order.Abort, "o", "")
+}
 
 // TestCheckReadsPages checks a run that is too large for one reply, and that goes on between the pages.
 func TestCheckReadsPages(t *testing.T) {

@@ -21,6 +21,9 @@
 // A long run keeps its suspended branches on goroutines while it is active (cache.go), so that an event does
 // not cost a replay. Resuming them makes the same decisions as a replay, in the same order.
 //
+// Runs and queues give each other work in one envelope (envelope.go), and notice through inquiries if the other
+// side has lost it (inquiry.go).
+//
 // A queue is a grain too (queue_state.go). Each group has a line of due jobs, and the groups that may start
 // a job are in a rotation, so the next job is found without a search. All that waits for a time is in one
 // table of timers, which a single reminder works off in batches (queue_turn.go).

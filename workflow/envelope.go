@@ -36,10 +36,19 @@ type (
 // These are the internal methods through which runs and queues give each other work. The performer answers
 // each job either with a refusal, or with a Done.
 const (
-	beginMethod    = "workflow_begin"    // takes a rawJob, whose ID no other work has
+	beginMethod    = "workflow_begin"    // takes an assignment
 	withdrawMethod = "workflow_withdraw" // takes the ID of a job that its sender wants to cancel
+	abandonMethod  = "workflow_abandon"  // is like withdrawMethod, but the sender no longer needs the result
+	inquireMethod  = "workflow_inquire"  // takes an inquiry
 	doneMethod     = "workflow_done"     // takes a rawDone
 )
+
+// assignment is a job whose ID no other work has. Try is higher each time that the job is retried.
+type assignment struct {
+	rawJob
+
+	Try int `json:",omitempty"`
+}
 
 // resendDelay is the time after which a message is sent again to a grain whose inbox was full.
 const resendDelay = time.Second
@@ -63,11 +72,6 @@ func (a *address) send(t *grains.Turn, reply json.RawMessage, f *Fault, options 
 		done := rawDone{ID: a.ID, Tag: a.Tag, Reply: reply, Fault: f}
 		method[rawDone](a.Kind, a.Method).Send(t, a.Key, done, options...)
 	}
-}
-
-// resend sends a message that has come back again, after resendDelay.
-func resend(t *grains.Turn, m grains.EncodedCall) {
-	method[json.RawMessage](m.Kind, m.Method).Send(t, m.Key, m.Request, grains.After(resendDelay))
 }
 
 // methods holds the results of declare, because a declaration costs more than a message.

@@ -26,16 +26,25 @@ const (
 	reversing             // like replaying, but branches start as late as possible, and in reverse order
 )
 
+// run is what an execution knows about its run, apart from the records.
+type run struct {
+	key      string
+	round    int
+	canceled bool // the method Cancel has been called
+	// restarts selects the operations in flight that are to be started again. It may be nil.
+	restarts func(*record) bool
+}
+
 // execution is one call of a workflow's function, and of its undo functions. It has no effects: the turn that
 // evaluates it stores its decisions, or drops them all. It belongs to that turn, or to the cache.
 type execution struct {
-	engine   *engine
-	key      string
-	mode     mode
-	request  record
-	canceled bool // the method Cancel has been called
-	now      int64
-	seq      int // see state.Seq
+	run
+
+	engine  *engine
+	mode    mode
+	request record
+	now     int64
+	seq     int // see state.Seq
 
 	unreached map[string]record // the stored records that the code has yet to reach
 	sorted    []string          // the paths of those records, or nil until they are needed
@@ -56,6 +65,7 @@ type execution struct {
 	tasks     int                   // counts the steps and calls in flight
 	taskBytes int
 	waits     []*operation // for signals
+	lost      []*operation
 	unsent    []*operation // may include operations that have ended
 	backlog   []*operation // like unsent, for steps and calls that have found no room
 
@@ -91,8 +101,8 @@ type undo struct {
 }
 
 // newExecution takes ownership of the records of a run.
-func (e *engine) newExecution(key string, canceled bool, records map[string]record) *execution {
-	x := &execution{engine: e, key: key, canceled: canceled, request: records[requestPath], unreached: records}
+func (e *engine) newExecution(of run, records map[string]record) *execution {
+	x := &execution{run: of, engine: e, request: records[requestPath], unreached: records}
 	x.names = make(map[string]bool, len(records))
 	for path, r := range records {
 		x.results += len(r.Result)
@@ -114,7 +124,7 @@ func (x *execution) evaluate(now int64, seq int) {
 		x.top.resume()
 	} else {
 		x.top = &branch{of: x, now: x.request.Began, canceled: x.canceled}
-		x.top.start(func(w *Run) { x.outcome = x.engine.code(w, x.request.Result) }, x.sortUndos)
+		x.top.start(x.callFunction, x.sortUndos)
 	}
 	for x.problem == "" && x.top.ended && x.outcome.fault != nil && len(x.undos) > 0 {
 		x.startUndo()
@@ -123,6 +133,11 @@ func (x *execution) evaluate(now int64, seq int) {
 		x.problem = x.validate()
 	}
 	x.unreached, x.sorted = nil, nil
+}
+
+func (x *execution) callFunction(w *Run) (succeeded bool) {
+	x.outcome = x.engine.code(w, x.request.Result)
+	return x.outcome.fault == nil
 }
 
 func (x *execution) sortUndos() {
@@ -138,7 +153,11 @@ func (x *execution) startUndo() {
 	x.top = &branch{of: x, prefix: prefix, clock: last.clock, now: last.now}
 	x.reported = moment{} // whatever the undo function reports is later
 	var f *Fault
-	x.top.start(func(w *Run) { f = faultOf(u.code(w)) }, func() {
+	code := func(w *Run) bool {
+		f = faultOf(u.code(w))
+		return f == nil
+	}
+	x.top.start(code, func() {
 		if f != nil {
 			x.undoFailed = true
 			x.block("cannot undo %s: %v", u.path, f.Err())
@@ -154,6 +173,11 @@ func (x *execution) validate() string {
 			return x.unreached[a].Start - x.unreached[b].Start
 		})
 		return "the code does not reach " + first + ", which the run has recorded; use Removed or Since, or roll back"
+	}
+	for _, op := range x.lost {
+		if op.Lost {
+			return fmt.Sprintf("%s/%s no longer knows %s, so the outcome is unknown; retry the run to start that again, or cancel the run", op.Kind, op.Key, op.path)
+		}
 	}
 	x.waits = slices.DeleteFunc(x.waits, (*operation).hasEnded)
 	for i, op := range x.waits {
@@ -176,7 +200,7 @@ func (x *execution) evaluateReversed(records map[string]record) {
 	for _, c := range x.changes {
 		records[c.Path] = c.Record
 	}
-	other := x.engine.newExecution(x.key, x.canceled, records)
+	other := x.engine.newExecution(x.run, records)
 	other.mode = reversing
 	other.evaluate(x.now, x.seq)
 	a, b := x.outcome, other.outcome

@@ -7,9 +7,8 @@ func CacheFrom(weight int) Part { return Part{bind: func(e *engine) { e.cachedFr
 
 // Cached returns the number of parked functions of a kind.
 func Cached(kind *grains.Kind) int {
-	stored, _ := engines.Load(kind)
-	c := &stored.(*engine).cache
+	c := &engineOf(kind).cache
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.entries.Len()
+	return len(c.entries)
 }

@@ -8,7 +8,8 @@ import (
 )
 
 // Future is an operation or a branch that has been started. When the function that has started it returns,
-// it is canceled and awaited.
+// it is canceled and awaited. But if that function has succeeded, its steps, jobs and children run to their
+// end, unless it has passed them to [First].
 type Future[A any] struct {
 	_      [0]func() A // prevents comparison, so that fields can be added later
 	op     *operation
@@ -55,7 +56,10 @@ func (f Future[A]) Cancel(w *Run) { w.enter().of.cancel(f.op) }
 // Go starts a branch, which is also a scope. A branch must pass on its findings only through its result.
 func Go[A any](w *Run, name string, code func(w *Run) (A, error)) Future[A] {
 	path, result := w.path(name), new(branchResult[A])
-	op := w.branch.fork(path, func(w *Run) { result.value, result.err = code(w) })
+	op := w.branch.fork(path, func(w *Run) bool {
+		result.value, result.err = code(w)
+		return faultOf(result.err) == nil
+	})
 	w.enter() // the new branch may have blocked the run
 	return Future[A]{op: op, result: result}
 }
@@ -78,11 +82,18 @@ func All[A any](w *Run, futures ...Future[A]) (all []A, first error) {
 	return all, first
 }
 
-// First waits until a future has ended, and returns the position of the one that ended first. The others continue.
+// First waits until a future has ended, and returns the position of the one that ended first. The others
+// continue until they are canceled, or the function returns.
 func First(w *Run, futures ...AnyFuture) int {
 	b := w.enter()
 	if len(futures) == 0 {
 		b.of.block("First has no future to wait for")
+	}
+	if b.raced == nil {
+		b.raced = make(map[*operation]bool)
+	}
+	for _, f := range futures {
+		b.raced[f.future()] = true
 	}
 	first := -1
 	b.await(func() (missing int) {

@@ -3,10 +3,12 @@ package workflow
 import (
 	"encoding/json"
 	"errors"
+	"strconv"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // start handles Workflow.Start.
@@ -22,23 +24,23 @@ func start[Q any](r *turn, in Q) (Phase, error) {
 	if err != nil {
 		return "", err
 	}
-	err = r.create(request, hash, nil)
+	err = r.create(request, state{Hash: hash})
 	return r.Phase, err
 }
 
-// begin starts the run for a parent or a queue. If a queue retries its job, so does the run if it can.
-func (r *turn) begin(j rawJob) (none, error) { //nolint:unparam // every handler has a reply
+// begin starts the run for a parent or a queue. If that retries its job, so does the run if it can.
+func (r *turn) begin(j assignment) error {
 	parent := senderOf(r.t, doneMethod, j.ID, j.Tag)
 	if !r.isParent(j.ID) {
-		return none{}, r.create(j.Request, 0, parent)
+		return r.create(j.Request, state{Parent: parent, Seed: j.ID + "/" + strconv.Itoa(j.Try)})
 	}
 	r.Parent = parent
 	if r.mayRetry() && r.reopen() {
-		r.resume()
-	} else if r.Phase.Final() {
-		parent.send(r.t, r.Result, r.Fault, grains.OnBehalfOf(r.Requester))
+		r.resume(nil)
+	} else {
+		r.sendResult()
 	}
-	return none{}, nil
+	return nil
 }
 
 // isParent reports whether the caller has started the run with the given ID.
@@ -46,14 +48,15 @@ func (r *turn) isParent(id string) bool {
 	return r.Parent != nil && r.Parent.ID == id && r.Parent.Key == r.t.Caller().Key
 }
 
-func (r *turn) create(request json.RawMessage, hash uint64, parent *address) error {
+func (r *turn) create(request json.RawMessage, initial state) error {
 	switch {
 	case r.Phase != "":
 		return Exists.Refuse("%s/%s already has a run with another request or parent", r.name, r.t.Key())
 	case len(request) > maxValueBytes:
 		return TooLarge.Refuse("%s", errLimit("the request", len(request)).Message)
 	}
-	*r.state = state{ID: r.t.ID(), Hash: hash, Requester: r.t.Requester(), Parent: parent}
+	*r.state = initial
+	r.ID, r.Requester = r.t.ID(), r.t.Requester()
 	r.enter(Running)
 	r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.Since, Result: request})
 	r.advance(nil)
@@ -61,66 +64,80 @@ func (r *turn) create(request json.RawMessage, hash uint64, parent *address) err
 }
 
 // withdraw cancels the run for its parent.
-func (r *turn) withdraw(id string) (none, error) { //nolint:unparam // every handler has a reply
+func (r *turn) withdraw(id string) error {
 	if !r.isParent(id) {
-		return none{}, nil
+		return nil
 	}
 	_, err := r.cancel("canceled by " + string(r.Parent.Kind) + "/" + r.Parent.Key)
-	return none{}, err
+	return err
 }
 
 // done receives the result of a job or a child, or the end of a timer.
-func (r *turn) done(d rawDone) (none, error) { //nolint:unparam // every handler has a reply
+func (r *turn) done(d rawDone) error {
 	op, ok := r.awaited(d.Tag, d.ID)
 	from := r.t.Caller().Key
 	if ok && ((op.isDelegated() && from == op.Key) || (op.isTimer() && from == r.t.Key())) {
 		r.finish(d.Tag, op, d.Reply, d.Fault)
 	}
-	return none{}, nil
+	return nil
 }
 
-func (r *turn) wake(none) (none, error) { //nolint:unparam // every handler has a reply
-	switch expiry := timeOf(r.Since).Add(r.keep); {
-	case r.Phase == "":
-	case !r.Phase.Final():
+func (r *turn) wake(none) error {
+	switch {
+	case r.isUnfinished():
 		r.advance(r.takeCached())
-	case r.t.Now().Before(expiry):
-		r.wakeAfter(expiry.Sub(r.t.Now()))
+	case !r.hasExpired():
+		r.wakeAfter(r.expiry().Sub(r.t.Now()))
+	case r.mayRetry() && r.Parent != nil:
+		method[inquiry](r.Parent.Kind, inquireMethod).Send(r.t, r.Parent.Key, inquiry{ID: r.Parent.ID})
+		r.wakeAfter(max(r.keep, time.Hour))
 	default:
 		r.t.Delete()
 	}
-	return none{}, nil
+	return nil
 }
+
+func (r *turn) expiry() time.Time { return timeOf(r.Since).Add(r.keep) }
+
+// hasExpired is also true if the key has no run.
+func (r *turn) hasExpired() bool { return !r.isUnfinished() && !r.t.Now().Before(r.expiry()) }
 
 // refused handles a message of the run that has come back.
 func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 	overloaded := errors.Is(m.Why, failure.Overloaded)
-	if m.In.Method != beginMethod {
+	switch {
+	case m.In.Method == beginMethod:
+		return r.notBegun(m)
+	case m.In.Method == inquireMethod:
+		in, err := grains.Unmarshal[inquiry](m.In.Request)
 		if !overloaded {
-			return m.Why // nothing refuses these messages, so an operator should see it
+			r.unknown(in)
 		}
-		resend(r.t, m.In)
-		if r.Phase.Final() {
-			r.wakeAfter(max(r.keep, time.Minute)) // the deletion would cancel the message
-		}
-		return nil
-	}
-	j, err := grains.Unmarshal[rawJob](m.In.Request)
-	if err != nil {
 		return err
+	case !overloaded:
+		return m.Why // nothing refuses the other messages, so an operator should see it
 	}
+	method[json.RawMessage](m.In.Kind, m.In.Method).Send(r.t, m.To, m.In.Request, grains.After(resendDelay))
+	if r.Phase.Final() {
+		r.wakeAfter(max(r.keep, time.Minute)) // the deletion would cancel the message
+	}
+	return nil
+}
+
+// notBegun handles a job that a queue or a child has refused.
+func (r *turn) notBegun(m grains.Refused[grains.EncodedCall]) error {
+	j, err := grains.Unmarshal[assignment](m.In.Request)
 	op, ok := r.awaited(j.Tag, j.ID)
 	switch {
 	case !ok:
-	case !overloaded:
+		return err
+	case !errors.Is(m.Why, failure.Overloaded):
 		r.finish(j.Tag, op, nil, faultOf(m.Why))
 	case op.Canceled:
-		r.finish(j.Tag, op, nil, &Fault{Refusal: string(Canceled)})
+		r.finish(j.Tag, op, nil, faultOf(Canceled))
 	default: // the next evaluation sends the job again, so that no cancellation can overtake it
 		op.Unsent = true
-		r.put(j.Tag, op)
-		r.takeCached().discard()
-		r.wakeAfter(resendDelay)
+		r.amend(j.Tag, op, resendDelay)
 	}
 	return nil
 }
@@ -128,11 +145,12 @@ func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 func statusOf[A any](s *state, _ *grains.View, _ none) (Status[A], error) {
 	result, err := grains.Unmarshal[A](s.Result)
 	return Status[A]{
-		Phase: s.Phase, Since: timeOf(s.Since), Progress: s.Progress, Problem: s.Problem, Result: result, Fault: s.Fault,
+		Phase: s.Phase, Since: timeOf(s.Since), Progress: s.Progress, Problem: s.Problem,
+		Cancel: s.Cancel, Result: result, Fault: s.Fault,
 	}, err
 }
 
-func (e *engine) history(_ *state, t *grains.View, after string) ([]Record, error) {
+func (e *engine) history(s *state, t *grains.View, after string) ([]Record, error) {
 	const pageRecords = 100
 	rows, err := e.rows(t, after, pageRecords, (*record).isOperation)
 	page := make([]Record, len(rows))
@@ -144,6 +162,12 @@ func (e *engine) history(_ *state, t *grains.View, after string) ([]Record, erro
 		}
 		if r.Key != "" {
 			page[i].Target = string(r.Kind) + "/" + r.Key
+		}
+		if r.Type == typeJob {
+			page[i].Job = s.idOf(one.Path)
+		}
+		if r.Type == typeCall && r.Kind == handles.KindTransaction {
+			page[i].Result = describeResults(r.Result)
 		}
 	}
 	return page, err

@@ -50,7 +50,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		unread:  grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
 		pages:   grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
 	}
-	e.cachedFrom = minCachedWeight
+	e.cache.entries, e.cachedFrom = make(map[uint64]cached), minCachedWeight
 	e.calls = e.bindTask(callTask, attemptCall)
 	for _, p := range parts {
 		if p.bind == nil {
@@ -64,14 +64,17 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		onWrite(e, f.Cancel, (*turn).cancel),
 		onWrite(e, f.Abort, (*turn).abort),
 		onWrite(e, f.Retry, (*turn).retry),
-		onWrite(e, f.Erase, (*turn).erase),
+		onCommand(e, f.Erase, (*turn).erase),
 		grains.OnRead(f.Status, statusOf[A]),
 		grains.OnRead(f.History, e.history),
 		grains.OnRead(e.pages, e.page),
-		onWrite(e, method[rawJob](f.name, beginMethod), (*turn).begin).Internal(),
-		onWrite(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
-		onWrite(e, method[rawDone](f.name, doneMethod), (*turn).done).Internal(),
-		onWrite(e, method[none](f.name, wakeMethod), (*turn).wake).Internal(),
+		grains.OnRead(grains.Read[string, record](f.name, "workflow_request").Refuses(NotFound), e.request),
+		onCommand(e, method[assignment](f.name, beginMethod), (*turn).begin).Internal(),
+		onCommand(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
+		onCommand(e, method[inquiry](f.name, inquireMethod), (*turn).inquire).Internal(),
+		onCommand(e, method[rawDone](f.name, doneMethod), (*turn).done).Internal(),
+		onCommand(e, method[none](f.name, wakeMethod), (*turn).wake).Internal(),
+		onCommand(e, method[survey](f.name, surveyMethod), (*turn).survey).Internal(),
 		grains.OnAnyRefusal(func(s *state, t *grains.Turn, m grains.Refused[grains.EncodedCall]) error {
 			return e.turn(s, t).refused(m)
 		}),
@@ -79,7 +82,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		grains.Stores[state, Q]("request"),
 		grains.Stores[state, A]("result"))
 	kind := grains.New(f.name, e.parts...).Keeps(e.records, e.unread).Audit(e.audit)
-	engines.Store(kind, e)
+	register(kind, e)
 	return kind
 }
 
@@ -117,6 +120,11 @@ func onWrite[Q, A any](e *engine, m grains.WriteMethod[Q, A], handle func(*turn,
 	return grains.OnWrite(m, func(s *state, t *grains.Turn, in Q) (A, error) { return handle(e.turn(s, t), in) })
 }
 
+// onCommand is onWrite for a method without a reply.
+func onCommand[Q any](e *engine, m grains.WriteMethod[Q, none], handle func(*turn, Q) error) grains.Part[state] {
+	return onWrite(e, m, func(r *turn, in Q) (none, error) { return none{}, handle(r, in) })
+}
+
 // bindTask binds the task that performs a step, or all calls.
 func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskRequest, ending] {
 	task := grains.NewTask[taskRequest, ending](e.name, name)
@@ -128,11 +136,12 @@ func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskReques
 		if result.Err != nil {
 			result.Reply.Fault = faultOf(result.Err)
 		}
-		if pending, ok := r.awaited(path, result.Request.ID); ok {
+		if pending, ok := r.awaited(path, result.Name); ok {
 			r.finish(path, pending, result.Reply.Reply, result.Reply.Fault)
 		}
 		return nil
 	}
-	e.parts = append(e.parts, grains.OnTask(task, run, ended))
+	work := func(q taskRequest) string { return q.ID }
+	e.parts = append(e.parts, grains.OnTask(task, run, ended), grains.Resumable(task, work, (*state).mayRepeat))
 	return task
 }

@@ -1,6 +1,9 @@
 package workflow
 
 import (
+	"strconv"
+	"time"
+
 	"github.com/quern-io/quern/grains"
 )
 
@@ -31,42 +34,47 @@ func (r *turn) launch(x *execution) {
 		r.wakeAfter(0)
 	}
 	if x.mode == parking && !x.isDormant(r.now()) {
-		r.Cached = r.cache.put(r.t.Lifetime(), x)
+		r.Cached = r.cache.put(r.t, x)
 	}
 }
 
 // tryLaunch starts an operation, unless it has ended. It returns false if too many steps and calls are in flight.
 func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	o := op.order
-	if o == nil {
+	if o == nil || op.End != 0 {
 		return true
 	}
 	size := len(op.path) + len(o.job.Request) + len(o.job.Group) + len(r.Requester.User) + rowBytes
 	for name, value := range r.Requester.Meta {
 		size += len(name) + len(value)
 	}
-	if op.isTask() && x.tasks > 0 && (x.tasks >= maxTasks || x.taskBytes+size > maxTaskBytes) {
+	if op.inFlight() { // it starts again
+		x.untrack(op)
+	} else if op.isTask() && x.tasks > 0 && (x.tasks >= maxTasks || x.taskBytes+size > maxTaskBytes) {
 		return false
 	}
 	r.spent += size
 	x.weight -= len(o.job.Request)
 	op.order, op.Unsent = nil, false
+	op.Began = r.now()
 	if op.Start == 0 {
 		r.Seq++
-		op.Start, op.Began = r.Seq, r.now()
+		op.Start = r.Seq
 	}
 	switch {
 	case op.isTask():
 		op.Bytes = size
-		r.startTask(op.path, o)
+		r.startTask(op, o)
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
-		method[rawJob](op.Kind, beginMethod).Send(r.t, op.Key, o.job, grains.After(0), grains.OnBehalfOf(r.Requester))
-	case op.Type == typeSleep:
-		r.setTimer(op, o, nil)
-	default:
-		r.startWait(x, op, o)
+		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{o.job, op.Try}, grains.After(0), grains.OnBehalfOf(r.Requester))
+		r.surveyAfter(nextInquiry(0))
+	case op.Type == typeSignal && r.takeUnread(x, op):
+		x.stale = true
+	case op.Type == typeSleep || o.delay != 0:
+		op.Due = r.t.Now().Add(max(0, o.delay)).Add(time.Millisecond - 1).UnixMilli()
+		r.setTimer(op.path, &op.record)
 	}
 	r.put(op.path, op.record)
 	if op.inFlight() {
@@ -75,8 +83,8 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	return true
 }
 
-func (r *turn) startTask(path string, o *order) {
-	id := r.idOf(path)
+func (r *turn) startTask(op *operation, o *order) {
+	id := r.idOf(op.path)
 	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
 	if o.retries != (Retries{}) {
 		retries, _ := o.retries.withDefaults() // Step.Go has checked them
@@ -85,27 +93,35 @@ func (r *turn) startTask(path string, o *order) {
 	if o.retries.Attempts > 0 {
 		options = append(options, grains.Attempts(o.retries.Attempts))
 	}
-	o.task.Start(r.t, taskRequest{Round: r.round(), ID: id, Path: path, Request: o.job.Request}, options...)
-}
-
-// startWait ends a wait with an unread value of its signal, or else sets its timeout.
-func (r *turn) startWait(x *execution, op *operation, o *order) {
-	value, arrived := r.takeSignal(string(op.Kind))
-	if arrived {
-		r.Seq++
-		op.finish(r.Seq, r.now(), value, nil)
-		r.spent += len(value)
-		x.results += len(value)
-		x.stale = true
-	} else if o.delay != 0 {
-		r.setTimer(op, o, &Fault{Refusal: string(TimedOut)})
+	if op.Type == typeCall { // otherwise a retry would get a replay of the refusal
+		id += strconv.Itoa(op.Try)
 	}
+	o.task.Start(r.t, taskRequest{ID: id, Path: op.path, Request: o.job.Request}, options...)
 }
 
-// setTimer sets the reminder that ends an operation with the given fault, which may be nil.
-func (r *turn) setTimer(op *operation, o *order, f *Fault) {
-	id, due := r.idOf(op.path), r.t.Now().Add(max(0, o.delay))
-	op.Due = due.UnixMilli()
-	self := address{Kind: r.name, Key: r.t.Key(), Method: doneMethod, ID: id, Tag: op.path}
-	self.send(r.t, nil, f, grains.Named(id), grains.At(due))
+// takeUnread ends a wait with the oldest unread value of its signal, and reports whether there is one.
+func (r *turn) takeUnread(x *execution, op *operation) bool {
+	if r.Signals == 0 {
+		return false
+	}
+	key, value, ok := firstEntry(r.unread.From(r.t, signalKey{Name: string(op.Kind)}))
+	if !ok || key.Name != string(op.Kind) {
+		return false
+	}
+	r.unread.Delete(r.t, key)
+	r.Seq++
+	op.finish(r.Seq, r.now(), value, nil)
+	r.spent += len(value)
+	x.results += len(value)
+	return true
+}
+
+// setTimer sets the reminder that ends a sleep, or a wait for a signal, when it is due.
+func (r *turn) setTimer(path string, op *record) {
+	var f *Fault
+	if op.Type == typeSignal {
+		f = faultOf(TimedOut)
+	}
+	self := address{Kind: r.name, Key: r.t.Key(), Method: doneMethod, ID: r.idOf(path), Tag: path}
+	self.send(r.t, nil, f, grains.Named(self.ID), grains.At(timeOf(op.Due)))
 }

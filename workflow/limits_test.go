@@ -183,6 +183,7 @@ func (c *clogged) kind() *grains.Kind {
 			return receive(seen)
 		}),
 		grains.OnWrite(grains.Write[string, none]("Peer", "workflow_withdraw"), func(*int, *grains.Turn, string) (none, error) { return none{}, nil }),
+		grains.OnWrite(grains.Write[json.RawMessage, none]("Peer", "workflow_inquire"), func(*int, *grains.Turn, json.RawMessage) (none, error) { return none{}, nil }),
 		grains.OnWrite(doneOf("Peer"), func(seen *int, _ *grains.Turn, _ anyDone) (none, error) { return receive(seen) }),
 		grains.OnWrite(peerSend, func(_ *int, t *grains.Turn, i int) (none, error) {
 			beginOf("Order").Send(t, fmt.Sprint(i), anyJob{ID: fmt.Sprint(i), Request: json.RawMessage("0")})
@@ -270,14 +271,14 @@ func TestInternalMethodsTrustNobody(t *testing.T) {
 
 	for method, body := range map[string]string{
 		"workflow_done": string(forgedJSON), "workflow_begin": "{}", "workflow_withdraw": `""`, "workflow_wake": "{}",
-		"workflow_records": fmt.Sprintf(`{"Run":%q}`, forged.ID),
+		"workflow_records": fmt.Sprintf(`{"Run":%q}`, forged.ID), "workflow_request": fmt.Sprintf("%q", forged.ID),
 	} {
 		request := httptest.NewRequest(http.MethodPost, "/Order/"+method+"?key=o", strings.NewReader(body))
 		request.Header.Set("Content-Type", "application/json")
 		response := httptest.NewRecorder()
 		w.Handler(kind).ServeHTTP(response, request)
 		text, _ := io.ReadAll(response.Body)
-		if !strings.Contains(string(text), map[bool]string{true: "NOT_FOUND", false: "DENIED"}[method == "workflow_records"]) {
+		if !strings.Contains(string(text), map[bool]string{true: "NOT_FOUND", false: "DENIED"}[strings.HasPrefix(method, "workflow_re")]) {
 			t.Errorf("%s: got %d %s", method, response.Code, text)
 		}
 	}

@@ -57,7 +57,7 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	case recorded && r.Type != want.as:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.as)
 	case !recorded || r.Unsent:
-		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Start: r.Start, Began: r.Began, Unsent: true}
+		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Start: r.Start, Try: r.Try, Unsent: true}
 	case !want.anyRequest && (r.Hash != want.hash || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
@@ -68,8 +68,8 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	if !recorded && x.results > maxResultBytes && !b.canceled && !isUndo(path) {
 		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
-	if op.Unsent {
-		op.order = new(order)
+	if op.Unsent || (x.restarts != nil && x.restarts(&op.record)) {
+		op.order, op.Lost = new(order), false
 		prepare(op.order)
 		x.unsent = append(x.unsent, op)
 		x.weight += len(op.order.job.Request)
@@ -106,6 +106,9 @@ func (b *branch) adopt(op *operation) {
 	if op.Type == typeSignal {
 		b.of.waits = append(b.of.waits, op)
 	}
+	if op.Lost {
+		b.of.lost = append(b.of.lost, op)
+	}
 	if op.inFlight() {
 		b.of.track(op)
 	}
@@ -131,9 +134,9 @@ func (x *execution) interrupt(op *operation) {
 		for _, inner := range op.branch.started {
 			x.interrupt(inner)
 		}
-	case op.Unsent || op.isTimer() || op.interruptible:
+	case op.Unsent || op.Lost || op.isTimer() || op.interruptible:
 		op.Canceled = true
-		x.end(op, &Fault{Refusal: string(Canceled)})
+		x.end(op, faultOf(Canceled))
 	case !op.Canceled:
 		op.Canceled = true
 		x.changes = append(x.changes, change{row{op.path, op.record}, op.isDelegated()})

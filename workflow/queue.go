@@ -26,6 +26,7 @@ type Queue[Q, A any] struct {
 	Stats     grains.ReadMethod[struct{}, Stats]
 	Describe  grains.ReadMethod[string, QueueInfo]    // takes "", or QueueInfo.Next
 	Dead      grains.ReadMethod[string, []DeadJob[Q]] // up to 100 jobs whose IDs follow the given ID
+	Pending   grains.ReadMethod[string, []PendingJob] // up to 100 waiting or running jobs, from the given ID on
 	Pause     grains.WriteMethod[bool, struct{}]      // while true, no attempt starts
 	SetLimit  grains.WriteMethod[Override, struct{}]
 
@@ -45,6 +46,7 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		Stats:     grains.Read[none, Stats](kind, "Stats"),
 		Describe:  grains.Read[string, QueueInfo](kind, "Describe"),
 		Dead:      grains.Read[string, []DeadJob[Q]](kind, "Dead"),
+		Pending:   grains.Read[string, []PendingJob](kind, "Pending"),
 		Pause:     grains.Write[bool, none](kind, "Pause"),
 		SetLimit:  grains.Write[Override, none](kind, "SetLimit").Refuses(Invalid),
 		name:      kind,
@@ -105,8 +107,18 @@ type DeadJob[Q any] struct {
 	ID, Group string
 	Request   Q
 	Fault     *Fault
+	// Unreadable says why the request cannot be decoded, in which case Request is the zero value.
+	Unreadable string `json:",omitempty"`
 	// Done is set instead of Group and Request if the job's Reply method has refused this Done. Retry sends it again.
 	Done json.RawMessage `json:",omitempty"`
+}
+
+// PendingJob is a job that waits or runs.
+type PendingJob struct {
+	ID, Group string
+	Running   bool
+	Attempts  int    // including a running one
+	Fault     *Fault `json:",omitempty"` // of the latest attempt that has failed
 }
 
 // Stats counts the jobs of a queue.
@@ -116,6 +128,7 @@ type Stats struct{ Waiting, Running, Dead int }
 type QueueInfo struct {
 	Stats
 
+	Exists    bool // an idle queue deletes itself
 	Paused    bool
 	Oldest    time.Time  `json:",omitzero"` // the second since which a job that is due has been waiting
 	Performer string     // function, workflow or workers

@@ -19,8 +19,6 @@ const (
 	jobTagBytes    = 4 << 10  // a tag
 	jobWorkerBytes = 60 << 10 // a request that workers take; the reply of a write has 4 KiB more
 	jobLastYear    = 9000
-	// jobRetryWindow is how long the writes of a run's failed job are remembered for Workflow.Retry.
-	jobRetryWindow = 90 * 24 * time.Hour
 )
 
 var jobReplyName = regexp.MustCompile(`^\w{1,200}$`)
@@ -33,19 +31,16 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	if in.ID == "" { // the time keeps neighbors in the queue close together in its tables
 		in.ID = fmt.Sprintf("%012x-%s", q.now, q.t.ID())
 	}
-	return in.ID, q.add(q.t.ID(), rawJob{request, in.ID, in.Group, in.Priority, in.At, in.Reply, in.Tag})
+	return in.ID, q.add(&jobState{Key: q.t.ID()}, rawJob{request, in.ID, in.Group, in.Priority, in.At, in.Reply, in.Tag})
 }
 
 // addForRun handles Queue.Go. The job's ID is its key, because it must be the same after Workflow.Retry.
-func (q *queueTurn) addForRun(in rawJob) error {
-	if timer, ok := q.failed.Get(q.t, in.ID); ok {
-		q.stopTimer(&timer)
-		q.failed.Delete(q.t, in.ID)
-	}
-	return q.add(in.ID, in)
+func (q *queueTurn) addForRun(in assignment) error {
+	return q.add(&jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}, in.rawJob)
 }
 
-func (q *queueTurn) add(key string, in rawJob) error {
+// add adds a job, and completes its state.
+func (q *queueTurn) add(j *jobState, in rawJob) error {
 	body := jobBody{Request: in.Request, Requester: q.t.Requester()}
 	if in.Reply != "" {
 		body.To = senderOf(q.t, in.Reply, in.ID, in.Tag)
@@ -54,7 +49,9 @@ func (q *queueTurn) add(key string, in rawJob) error {
 		return err
 	}
 	q.bodies.Put(q.t, in.ID, body)
-	j := &jobState{ID: in.ID, Key: key, Group: in.Group, Priority: in.Priority, Seq: q.nextSeq(), Replies: body.To != nil}
+	j.ID, j.Replies = in.ID, body.To != nil
+	j.Group, j.Priority = in.Group, in.Priority
+	j.Seq = q.nextSeq()
 	at := q.now
 	if in.At.After(q.t.Now()) {
 		at = in.At.Add(time.Millisecond - 1).UnixMilli()
@@ -182,11 +179,21 @@ func (q *queueTurn) finish(j *jobState, reply json.RawMessage, f *Fault, delay t
 		q.end(j, reply, f)
 		return
 	}
+	j.Failures++
+	q.backOff(j, f, j.Failures, delay)
+	if j.ForRun {
+		body, _ := q.bodies.Get(q.t, j.ID)
+		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.ID})
+	}
+}
+
+// backOff makes a job wait after its nth failure or skip, and at least for delay.
+func (q *queueTurn) backOff(j *jobState, f *Fault, n int, delay time.Duration) {
+	r := q.limits.Retries
 	backoff := r.First
-	for n := 0; n < j.Failures && backoff < r.Longest; n++ {
+	for ; n > 1 && backoff < r.Longest; n-- {
 		backoff *= 2
 	}
-	j.Failures++
 	j.Fault = &Fault{Reason: f.Reason, Message: strings.ToValidUTF8(f.Message[:min(len(f.Message), jobNameBytes)], "")}
 	q.enqueue(j, q.now+max(min(backoff, r.Longest), delay).Milliseconds())
 }
@@ -206,11 +213,6 @@ func (q *queueTurn) forget(j *jobState, reply json.RawMessage, f *Fault) {
 	if j.Replies {
 		body, _ := q.bodies.Get(q.t, j.ID)
 		q.post(messageTo(body.To, body.Requester, rawDone{ID: j.ID, Tag: body.To.Tag, Reply: reply, Fault: f}))
-		if f != nil && j.Attempt > 0 && body.To.Method == doneMethod && q.function != nil {
-			var timer queueTimerKey
-			q.setTimer(&timer, q.now+jobRetryWindow.Milliseconds(), queueTimer{Of: timerFailed, Name: j.ID})
-			q.failed.Put(q.t, j.ID, timer)
-		}
 	}
 	q.bodies.Delete(q.t, j.ID)
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
+	"runtime"
 
 	"github.com/quern-io/quern/grains"
 )
@@ -54,12 +56,15 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	k.limits.Retries, wrong = k.limits.Retries.withDefaults()
 	wrong = errors.Join(wrong, k.limits.Total.check(), k.limits.Group.check())
 	if wrong != nil {
-		wrong = fmt.Errorf("the limits of the queue %s: %w", q.name, wrong)
+		_, file, line, _ := runtime.Caller(2) // has called Kind or KindFor
+		wrong = fmt.Errorf("the limits of the queue %s, at %s:%d: %w", q.name, path.Base(file), line, wrong)
 	}
 	return grains.New(q.name,
 		queueMethod(k, q.Add, addJob[Q]),
-		queueCommand(k, method[rawJob](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
+		queueCommand(k, method[assignment](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
 		queueCommand(k, method[string](q.name, withdrawMethod), (*queueTurn).withdraw).Internal(),
+		queueCommand(k, method[string](q.name, abandonMethod), (*queueTurn).abandon).Internal(),
+		queueCommand(k, method[inquiry](q.name, inquireMethod), (*queueTurn).inquire).Internal(),
 		queueCommand(k, k.tick, (*queueTurn).runTimers).Internal(),
 
 		grains.OnWrite(q.Take, func(s *queueState, t *grains.Turn, in Take) ([]Lease[Q], error) { return takeJobs[Q](k, s, t, in) }),
@@ -79,6 +84,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		queueCommand(k, q.SetLimit, (*queueTurn).setLimit),
 		grains.OnRead(q.Stats, func(s *queueState, _ *grains.View, _ none) (Stats, error) { return s.Stats, nil }),
 		grains.OnRead(q.Describe, k.describe),
+		grains.OnRead(q.Pending, k.pending),
 		grains.OnRead(q.Dead, func(_ *queueState, t *grains.View, after string) ([]DeadJob[Q], error) {
 			return deadJobs[Q](k, t, after)
 		}),

@@ -11,7 +11,7 @@ import (
 // This file has the queue's messages: those to the runs that perform its jobs, and the Dones.
 
 // messageTo returns a message whose request can always be encoded.
-func messageTo[Q rawJob | rawDone | string](to *address, by grains.Requester, in Q) jobBody {
+func messageTo[Q assignment | inquiry | rawDone | string](to *address, by grains.Requester, in Q) jobBody {
 	request, _ := grains.Marshal(in)
 	return jobBody{Request: request, Requester: by, To: to}
 }
@@ -24,7 +24,9 @@ func (q *queueTurn) post(m jobBody) {
 func (q *queueTurn) startRun(j *jobState, body jobBody) {
 	j.Run = q.workflow
 	to := &address{Kind: j.Run, Key: j.ID, Method: beginMethod}
-	q.post(messageTo(to, body.Requester, rawJob{Request: body.Request, ID: j.Key, Reply: doneMethod, Tag: j.Token}))
+	job := rawJob{Request: body.Request, ID: j.Key, Reply: doneMethod, Tag: j.Token}
+	q.post(messageTo(to, body.Requester, assignment{job, j.Try + j.Attempt}))
+	q.watchRun(j, 0)
 }
 
 func (q *queueTurn) cancelRun(j *jobState) {
@@ -41,7 +43,7 @@ func (q *queueTurn) runEnded(d rawDone) error {
 // withdraw cancels a job for the run that has added it. A job that has begun goes on, so that the run learns
 // its result.
 func (q *queueTurn) withdraw(id string) error {
-	if body, _ := q.bodies.Get(q.t, id); body.To == nil || body.To.Key != q.t.Caller().Key {
+	if !q.isSender(id) {
 		return nil
 	}
 	if j, ok := jobIn(q.t, q.waiting, id); ok && j.Attempt == 0 {
@@ -56,15 +58,48 @@ func (q *queueTurn) withdraw(id string) error {
 	return nil
 }
 
+// abandon ends a job whose run no longer waits for it. A run that performs the job is canceled, and keeps its slot
+// until it has ended.
+func (q *queueTurn) abandon(id string) error {
+	if !q.isSender(id) {
+		return nil
+	}
+	switch j, running := jobIn(q.t, q.running, id); {
+	case j.Run != "":
+		return q.withdraw(id)
+	case running:
+		q.t.Cancel(j.Key)
+		q.release(j)
+	default:
+		j, _ = jobIn(q.t, q.waiting, id) // a job with a sender never becomes dead
+		q.remove(j)
+	}
+	q.bodies.Delete(q.t, id)
+	return nil
+}
+
+// isSender reports whether the caller has added the job with the given ID, and gets its Done.
+func (q *queueTurn) isSender(id string) bool {
+	body, _ := q.bodies.Get(q.t, id)
+	return body.To != nil && body.To.ID == id && body.To.Key == q.t.Caller().Key
+}
+
 // returned handles a message that has come back. The queue's own timers delay it, because reminders are
 // limited in number, and would be canceled when the queue deletes itself.
 func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
-	if r.In.Method == beginMethod {
-		in, err := grains.Unmarshal[rawJob](r.In.Request)
+	switch r.In.Method {
+	case beginMethod:
+		in, err := grains.Unmarshal[assignment](r.In.Request)
 		if j, ok := q.attemptOf(in.Tag); ok {
 			q.runRefused(j, r.Why)
 		}
 		return err
+	case inquireMethod:
+		in, err := grains.Unmarshal[inquiry](r.In.Request)
+		if err != nil || errors.Is(r.Why, failure.Overloaded) {
+			return err
+		}
+		return q.unknown(in)
 	}
 	m := jobBody{Request: r.In.Request, Requester: q.t.Requester(), To: &address{Kind: r.In.Kind, Key: r.To, Method: r.In.Method}}
 	if errors.Is(r.Why, failure.Overloaded) {

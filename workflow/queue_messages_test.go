@@ -35,7 +35,7 @@ func errands(step func(*workflow.Attempt, string) (string, error)) *grains.Kind 
 func managers() *grains.Kind {
 	return manager.Kind(func(w *workflow.Run, request string) (string, error) {
 		return chores.Do(w, "main", textJob{Request: request})
-	})
+	}, workflow.Keep(365*24*time.Hour))
 }
 
 // queueTell is queueDo for another key.
@@ -140,7 +140,7 @@ func TestQueueRetriesADeadRun(t *testing.T) {
 	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(writeAndRefuse(&mended)))
 	r.add("a1")
 	r.counts(0, 0, 1)
-	r.Advance(72 * time.Hour)
+	r.Advance(30 * 24 * time.Hour) // longer than the run would be kept
 	mended.Store(true)
 	queueDo(r, chores.Retry, "a1")
 	r.counts(0, 1, 0)
@@ -158,16 +158,16 @@ func TestQueueRemembersTheJobOfAFailedRun(t *testing.T) {
 	queueTell(r, manager.Start, "retried", "")
 	queueTell(r, manager.Start, "left", "")
 	r.runIs(manager, "retried", workflow.Failed, "")
-	r.Advance(72 * time.Hour)
+	r.Advance(2 * time.Minute)
+	if all := r.listed(); len(all) != 0 {
+		t.Errorf("the queue still exists: %v", all)
+	}
+	r.Advance(100 * 24 * time.Hour)
 	mended.Store(true)
 	queueTell(r, manager.Retry, "retried", struct{}{})
 	r.runIs(manager, "retried", workflow.Succeeded, "mended")
 	if total := r.boss().Total; total != 2 {
 		t.Errorf("two jobs have written %d times", total)
-	}
-	r.Advance(90 * 24 * time.Hour)
-	if all := r.listed(); len(all) != 0 {
-		t.Errorf("the queue still exists: %v", all)
 	}
 }
 

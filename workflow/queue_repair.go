@@ -2,6 +2,8 @@ package workflow
 
 import (
 	"log/slog"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -99,7 +101,7 @@ func (q *queueTurn) setLimit(o Override) error {
 }
 
 func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueInfo, error) {
-	info := QueueInfo{Stats: s.Stats, Paused: s.Paused, Performer: "workers", Limits: k.limits}
+	info := QueueInfo{Stats: s.Stats, Exists: *s != queueState{}, Paused: s.Paused, Performer: "workers", Limits: k.limits}
 	if k.function != nil {
 		info.Performer = "function"
 	} else if k.workflow != "" {
@@ -123,6 +125,21 @@ func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueI
 	return info, nil
 }
 
+func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]PendingJob, error) {
+	page := []PendingJob{}
+	for _, table := range []grains.Table[string, jobState]{k.running, k.waiting} {
+		full := len(page) + queuePage
+		for id, j := range table.From(t, from) {
+			page = append(page, PendingJob{ID: id, Group: j.Group, Running: j.Token != "", Attempts: j.Attempt, Fault: j.Fault})
+			if len(page) == full {
+				break
+			}
+		}
+	}
+	slices.SortFunc(page, func(a, b PendingJob) int { return strings.Compare(a.ID, b.ID) })
+	return page[:min(len(page), queuePage)], nil
+}
+
 func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], error) {
 	page, size := []DeadJob[Q]{}, 0
 	for id, j := range k.dead.From(t, after+"\x00") {
@@ -130,8 +147,10 @@ func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], 
 		body, _ := k.bodies.Get(t, id)
 		if j.Returned {
 			one.Done = body.Request
+		} else if request, err := grains.Unmarshal[Q](body.Request); err != nil {
+			one.Unreadable = clip(err.Error())
 		} else {
-			one.Request, _ = grains.Unmarshal[Q](body.Request) // a job must be listed even if it has died of its request
+			one.Request = request
 		}
 		encoded, err := grains.Marshal(one)
 		if err != nil {

@@ -3,6 +3,7 @@ package workflow
 import (
 	"encoding/json"
 	"iter"
+	"time"
 
 	"github.com/quern-io/quern/grains"
 )
@@ -34,7 +35,6 @@ type queueTables struct {
 	rotation               grains.Table[rank, string]       // the groups that may start a job
 	overrides              grains.Table[string, Limit]
 	timers                 grains.Table[queueTimerKey, queueTimer]
-	failed                 grains.Table[string, queueTimerKey] // the ended jobs that their runs can retry
 }
 
 func newQueueTables(kind grains.Name) queueTables {
@@ -49,12 +49,11 @@ func newQueueTables(kind grains.Name) queueTables {
 		rotation:  grains.NewTable[rank, string](kind, "rotation"),
 		overrides: grains.NewTable[string, Limit](kind, "overrides"),
 		timers:    grains.NewTable[queueTimerKey, queueTimer](kind, "timers"),
-		failed:    grains.NewTable[string, queueTimerKey](kind, "failed"),
 	}
 }
 
 func (q *queueTables) all() []grains.Collection {
-	return []grains.Collection{q.waiting, q.running, q.dead, q.bodies, q.line, q.ages, q.groups, q.rotation, q.overrides, q.timers, q.failed}
+	return []grains.Collection{q.waiting, q.running, q.dead, q.bodies, q.line, q.ages, q.groups, q.rotation, q.overrides, q.timers}
 }
 
 // jobState is the part of a job that changes. It is small, except for the Fault of a dead job.
@@ -65,10 +64,13 @@ type jobState struct {
 	Priority  int           `json:",omitempty"`
 	Seq       int64         // orders the jobs of a group
 	Replies   bool          `json:",omitempty"` // the body has an address
+	ForRun    bool          `json:",omitempty"` // a run has added the job with Queue.Go
+	Try       int           `json:",omitempty"` // of that run's assignment
 	Attempt   int           `json:",omitempty"` // the number of the latest attempt
 	Failures  int           `json:",omitempty"` // since the job was added or retried
+	Skips     int           `json:",omitempty"` // counts the tasks that could not call the function
 	Since     int64         `json:",omitempty"` // the second at which the job became due, while it is in line
-	Timer     queueTimerKey `json:",omitzero"`  // ends a delay or a lease
+	Timer     queueTimerKey `json:",omitzero"`  // ends a delay or a lease, or asks for the run
 	Token     string        `json:",omitempty"` // names the running attempt
 	Load      int           `json:",omitempty"` // about the size of the attempt's task, if it has one
 	Run       grains.Name   `json:",omitempty"` // the kind of the attempt's run, if it has one
@@ -114,8 +116,9 @@ type queueTimerKey struct{ At, Seq int64 }
 // queueTimer says what a timer ends.
 type queueTimer struct {
 	Of      string
-	Name    string   `json:",omitempty"` // of the job or the group
-	Message *jobBody `json:",omitempty"`
+	Name    string        `json:",omitempty"` // of the job or the group
+	Delay   time.Duration `json:",omitempty"` // after which a timerRun is due
+	Message *jobBody      `json:",omitempty"`
 }
 
 // The values of queueTimer.Of.
@@ -123,7 +126,7 @@ const (
 	timerDelay  = "delay"
 	timerLease  = "lease"
 	timerGroup  = "group"
-	timerFailed = "failed"
+	timerRun    = "run"
 	timerResend = "resend"
 )
 
@@ -141,6 +144,16 @@ func jobIn(t grains.Reader, table grains.Table[string, jobState], id string) (*j
 	j, ok := table.Get(t, id)
 	j.ID = id
 	return &j, ok
+}
+
+// hasJob reports whether the queue has the job with the given ID and key, even as a dead one.
+func (q *queueTables) hasJob(t *grains.View, id, key string) bool {
+	for _, table := range []grains.Table[string, jobState]{q.running, q.waiting, q.dead} {
+		if j, ok := table.Get(t, id); ok {
+			return j.Key == key
+		}
+	}
+	return false
 }
 
 // firstEntry returns the first of the entries, if there is one.

@@ -3,6 +3,7 @@ package workflow
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 
@@ -26,14 +27,19 @@ type jobTask struct {
 	Token   string
 	Number  int
 	Request json.RawMessage `json:",omitempty"`
+	// Kind and Key name the run that has added the job. It can retry the job after the queue has forgotten it.
+	Kind grains.Name `json:",omitempty"`
+	Key  string      `json:",omitempty"`
 }
 
 // jobEnding is the reply of a task.
 type jobEnding struct {
 	ending
 
-	Skipped bool `json:",omitempty"` // the function was not called, so the attempt has not failed
+	Skipped bool `json:",omitempty"` // the function was not called, so there was no attempt
 }
+
+func skipped(why error) jobEnding { return jobEnding{ending{Fault: faultOf(why)}, true} }
 
 func (q *queueTurn) tasksAreFull(running int) bool {
 	return q.function != nil && (running >= jobTasks || q.s.Load >= jobTasksBytes)
@@ -61,8 +67,11 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 	if len(body.Request) <= jobInlineBytes {
 		in.Request = body.Request
 	}
+	if j.ForRun {
+		in.Kind, in.Key = body.To.Kind, body.To.Key
+	}
 	by := body.Requester
-	j.Load = jobTaskBytes + 2*len(q.t.Key()) + len(in.Work) + len(in.Token) + len(in.Request) + len(by.User) + len(by.TraceState)
+	j.Load = jobTaskBytes + 2*len(q.t.Key()) + len(in.Key) + len(in.Work) + len(in.Token) + len(in.Request) + len(by.User) + len(by.TraceState)
 	for name, value := range by.Meta {
 		j.Load += len(name) + len(value)
 	}
@@ -74,15 +83,18 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 	key, id, _ := strings.Cut(in.Work, " ")
 	if k.function == nil {
-		return jobEnding{Skipped: true}, nil
+		return skipped(errors.New("a deployment has taken the queue's function away")), nil
 	}
 	if in.Request == nil {
 		request, err := k.fetch.Call(t, t, t.Key(), id)
 		if err != nil {
 			t.Log().Warn("cannot read the request of a job; retrying", slog.String("job", id), slog.Any("err", err))
-			return jobEnding{Skipped: true}, nil
+			return skipped(fmt.Errorf("cannot read the request: %w", err)), nil
 		}
 		in.Request = request
+	}
+	if in.Kind != "" {
+		t.KeepFor(in.Kind, in.Key, callTask, key)
 	}
 	result, err := k.function(t, key, in.Number, in.Request)
 	return jobEnding{ending: result}, err
@@ -107,7 +119,9 @@ func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
 	}
 	q.release(j)
 	if r.Reply.Skipped {
-		q.enqueue(j, q.now+resendDelay.Milliseconds())
+		j.Attempt--
+		j.Skips++
+		q.backOff(j, r.Reply.Fault, j.Skips, 0)
 	} else {
 		q.end(j, r.Reply.Reply, r.Reply.Fault)
 	}
@@ -117,10 +131,5 @@ func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
 // isUnfinished reports whether a job may get another attempt, so that its writes must be remembered.
 func (k *queueKind) isUnfinished(_ *queueState, t *grains.View, work string) bool {
 	key, id, _ := strings.Cut(work, " ")
-	for _, table := range []grains.Table[string, jobState]{k.running, k.waiting, k.dead} {
-		if j, ok := table.Get(t, id); ok {
-			return j.Key == key
-		}
-	}
-	return k.failed.Has(t, id)
+	return k.hasJob(t, id, key)
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -98,6 +99,50 @@ func TestQueueBacksOff(t *testing.T) {
 			t.Fatalf("attempt %d has not followed after %v", n+2, delay)
 		}
 	}
+}
+
+func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		var number atomic.Int64
+		n.deploy(chores.Kind(workflow.Limits{Retries: workflow.Retries{Attempts: 1}}, func(a *workflow.Attempt, _ string) (string, error) {
+			number.Store(int64(a.Number()))
+			return "", nil
+		}))
+		if _, err := n.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Chores", Method: "workflow_request"}); err != nil {
+			t.Fatal(err)
+		}
+		do(t, n, chores.Add, "main", textJob{Request: strings.Repeat("x", 1000)})
+		n.Advance(40 * time.Second) // the tries are 1, 2, 4, 8, 16 and 32 s apart
+		jobs, err := chores.Pending.Call(t.Context(), n, "main", "")
+		if err != nil || len(jobs) != 1 || jobs[0].Attempts != 0 || !strings.Contains(jobs[0].Fault.Message, "cannot read the request") {
+			t.Fatalf("the jobs are %+v, %v", jobs, err)
+		}
+		if _, err := n.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Chores", Method: "workflow_request"}); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []int64{0, 1} {
+			n.Advance(15 * time.Second)
+			if number.Load() != want {
+				t.Errorf("the latest attempt is %d, want %d", number.Load(), want)
+			}
+		}
+	})
+}
+
+func TestDeadJobSaysThatItsRequestIsUnreadable(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		numbers := workflow.NewQueue[int, string]("Chores")
+		n.deploy(forWorkers(workflow.Limits{}))
+		do(t, n, chores.Add, "main", textJob{Request: "text"})
+		n.acceptTypes = true
+		n.deploy(numbers.Kind(workflow.Limits{}, nil))
+		do(t, n, numbers.Take, "main", workflow.Take{})
+		if dead, err := numbers.Dead.Call(t.Context(), n, "main", ""); err != nil || len(dead) != 1 || dead[0].Unreadable == "" {
+			t.Errorf("the dead jobs are %+v, %v", dead, err)
+		}
+	})
 }
 
 // A queue can pass on any JSON.

@@ -132,8 +132,12 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 		}
 	case timerGroup:
 		q.review(timer.Name, q.group(timer.Name))
-	case timerFailed:
-		q.failed.Delete(q.t, timer.Name)
+	case timerRun:
+		if j, ok := jobIn(q.t, q.running, timer.Name); ok {
+			q.ask(j.Run, j.ID, inquiry{ID: j.Key, Tag: j.Token})
+			q.watchRun(j, timer.Delay)
+			q.running.Put(q.t, j.ID, *j)
+		}
 	case timerResend:
 		q.post(*timer.Message)
 	}

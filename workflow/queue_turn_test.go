@@ -55,7 +55,7 @@ func (b *bareQueue) turn(change func(*queueTurn)) {
 func (b *bareQueue) add(n int, at time.Time) {
 	b.turn(func(q *queueTurn) {
 		for group := range n {
-			_ = q.add("key", rawJob{Request: fmt.Append(nil, group), ID: fmt.Sprint(q.nextSeq()), Group: fmt.Sprint(group), At: at})
+			_ = q.add(&jobState{Key: "key"}, rawJob{Request: fmt.Append(nil, group), ID: fmt.Sprint(q.nextSeq()), Group: fmt.Sprint(group), At: at})
 		}
 	})
 }

@@ -93,7 +93,7 @@ func (q *queueTurn) lease(j *jobState) {
 // leased returns the job whose lease has the given token.
 func (q *queueTurn) leased(token string) (*jobState, error) {
 	j, ok := q.attemptOf(token)
-	if !ok || j.Timer.At <= q.now {
+	if !ok || j.Run != "" || j.Timer.At <= q.now {
 		return nil, Lost.Refuse("%s/%s has no lease with this token; it may have expired or been finished", q.name, q.t.Key())
 	}
 	return j, nil

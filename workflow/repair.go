@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"log/slog"
 	"maps"
-	"strings"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -30,9 +29,10 @@ func (r *turn) cancel(reason string) (Phase, error) {
 	}
 	if !r.Phase.Final() && r.Cancel == nil {
 		r.Cancel = &Fault{Refusal: string(Canceled), Message: clip(reason)}
-		r.resume()
+		r.resume(nil)
 		logRepair(r.t, "workflow-cancel")
 	}
+	r.surveyNow()
 	return r.Phase, nil
 }
 
@@ -54,7 +54,7 @@ func (r *turn) stopAll(options ...grains.SendOption) (delegated int) {
 	r.takeCached().discard()
 	for path, op := range r.records.All(r.t) {
 		if op.inFlight() {
-			r.stop(path, &op, options...)
+			r.stop(path, &op, abandonMethod, options...)
 		}
 		if op.inFlight() && op.isDelegated() {
 			delegated++
@@ -63,45 +63,51 @@ func (r *turn) stopAll(options ...grains.SendOption) (delegated int) {
 	return delegated
 }
 
-func (r *turn) erase(none) (none, error) { //nolint:unparam // every handler has a reply
-	if !r.Phase.Final() && r.stopAll() > maxErasedJobs {
-		return none{}, Full.Refuse("the run has more than %d pending jobs and children; abort it first", maxErasedJobs)
+func (r *turn) erase(none) error {
+	if r.isUnfinished() && r.stopAll() > maxErasedJobs {
+		return Full.Refuse("the run has more than %d pending jobs and children; abort it first", maxErasedJobs)
 	}
 	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
 	r.Parent.send(r.t, nil, &Fault{Refusal: string(Canceled), Message: "the run was erased"})
 	r.t.Purge()
 	logRepair(r.t, "workflow-erase")
-	return none{}, nil
+	return nil
 }
 
 func (r *turn) retry(none) (Phase, error) {
+	restarts := func(op *record) bool { return op.Lost }
 	switch {
 	case r.Phase == "":
 		return "", r.errNoRun()
-	case r.Phase.Final() && (!r.mayRetry() || r.Parent != nil):
-		return "", Ended.Refuse("only a run that has failed by itself and has no parent can be retried")
+	case r.Phase.Final() && !r.mayRetry():
+		return "", Ended.Refuse("only a run that has failed by itself can be retried")
+	case r.Phase == Failed && r.Parent != nil:
+		return "", Ended.Refuse("%s/%s has the result of the run; retry that run, or its dead job", r.Parent.Kind, r.Parent.Key)
 	case r.Phase == Failed && !r.reopen():
-		return "", Ended.Refuse("the run has not failed because of its last steps, or has done more since")
+		return "", Ended.Refuse("the run has not failed because of its last operations, or has done more since")
+	case r.Phase == Running:
+		restarts = func(op *record) bool { return op.Lost || op.isTask() }
 	case r.UndoFailed:
 		r.reopen()
 	}
-	r.resume()
+	r.resume(restarts)
+	r.surveyNow()
 	logRepair(r.t, "workflow-retry")
 	return r.Phase, nil
 }
 
 // resume replays the run, even if it has failed. The reminder that would have deleted it only wakes it.
-func (r *turn) resume() {
-	r.Fault = nil
+func (r *turn) resume(restarts func(*record) bool) {
+	r.Fault, r.restarts = nil, restarts
 	r.takeCached().discard()
 	r.advance(nil)
 }
 
-func (s *state) mayRetry() bool { return s.Phase == Failed && s.Cancel == nil }
-
-// mayRepeat reports whether the step with the given name of its work may still run; see grains.Resumable.
-func (s *state) mayRepeat(_ *grains.View, work string) bool {
-	return strings.HasPrefix(work, s.round()) && (!s.Phase.Final() || s.mayRetry())
+// surveyNow lets the run notice at once what it has lost.
+func (r *turn) surveyNow() {
+	if r.isUnfinished() {
+		r.surveyAfter(0)
+	}
 }
 
 // reopen makes the failed operations pending again on which nothing depends, because the run has neither begun
@@ -122,7 +128,7 @@ func (r *turn) reopen() bool {
 	for path, one := range records {
 		if one.End >= acted && one.isRepeatable() && isUndo(path) == r.UndoFailed {
 			earliest = min(earliest, one.End)
-			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Began: one.Began, Unsent: true})
+			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Try: one.Try + 1, Unsent: true})
 		}
 	}
 	for path, one := range records {
@@ -142,6 +148,8 @@ func (r *record) isRepeatable() bool {
 		return false
 	case r.Type == typeCall:
 		return r.Fault.Refusal != "" || r.Fault.Reason == failure.ConditionFailed.String()
+	case r.Type == typeChild: // one that was stopped or erased must not come back
+		return r.Fault.Refusal != string(Canceled)
 	default:
 		return r.Type == typeStep || r.Type == typeJob
 	}

@@ -195,6 +195,9 @@ type realNode struct {
 
 	t     *testing.T
 	store *faultstore.Store
+
+	budget      int64
+	acceptTypes bool
 }
 
 func inBubble(t *testing.T, test func(*testing.T, *realNode)) {
@@ -224,7 +227,7 @@ func (n *realNode) stop() {
 func (n *realNode) deploy(kinds ...*grains.Kind) {
 	n.t.Helper()
 	n.stop()
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: n.Shards(), Kinds: kinds}
+	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: n.Shards(), MemoryBudget: n.budget, AcceptTypes: n.acceptTypes, Kinds: kinds}
 	cfg.Logger = slog.New(slog.NewTextHandler(n.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	opened, err := node.OpenIn(n.t.Context(), cfg, node.Environment{Store: n.store})
 	if err != nil {

@@ -25,6 +25,10 @@ type Run struct {
 // Key returns the key of the run.
 func (w *Run) Key() string { return w.branch.of.key }
 
+// Round returns how often the run has begun again; see [Workflow.Again]. Put it into the keys of children, so
+// that each round has its own.
+func (w *Run) Round() int { return w.branch.of.round }
+
 // Now returns the time at which the latest operation that the function has waited for ended, or else the
 // time at which the run began. It returns the same time at the same point of each evaluation.
 func (w *Run) Now() time.Time { return timeOf(w.enter().now) }

@@ -252,7 +252,7 @@ func TestAgain(t *testing.T) {
 	b := newBank()
 	w := grainstest.Strict(t, b.orders(func(w *workflow.Run, n int) (string, error) {
 		text, err := note.Wait(w, 0)
-		if err != nil || text != fmt.Sprint(n) {
+		if err != nil || text != fmt.Sprint(n) || w.Round() != n {
 			return "", fmt.Errorf("round %d got %q: %w", n, text, rejected)
 		}
 		receipt, _ := charge.Do(w, 1)
@@ -301,6 +301,7 @@ func TestCallsAndTransactions(t *testing.T) {
 			txn.IfCounter("payments", handles.Equal, 0)
 			add.In(txn, "a", 100)
 		})
+		_ = workflow.Transact(w, "refused", "a", func(txn *handles.Txn) { add.In(txn, "closed", 1) })
 		e, _ := errors.AsType[*failure.Error](refusal)
 		balance, _ := sum.Value()
 		payments, _ := count.Value()
@@ -309,6 +310,11 @@ func TestCallsAndTransactions(t *testing.T) {
 	do(t, w, setClosed, "closed", true)
 	do(t, w, order.Start, "o", 0)
 	wantRun(t, w, workflow.Succeeded, "quern: CLOSED: the account is closed map[since:today] true 3 1 true")
+	records := history(t, w, order, "o")
+	got := fmt.Sprintf("%s %v", records[3].Result, records[4].Fault.Err())
+	if want := `[3,{"counterAdd":{"value":"1","applied":"1"}}] quern: CLOSED: operations[0], Add of Account/closed: the account is closed`; got != want {
+		t.Errorf("the history has %s, want %s", got, want)
+	}
 }
 
 func TestAllWorkActsAsTheStarter(t *testing.T) {

@@ -78,18 +78,3 @@ func (r *turn) signal(name string, value json.RawMessage) (waited bool, err erro
 	r.unread.Put(r.t, signalKey{name, r.Signals}, value)
 	return false, nil
 }
-
-// takeSignal removes the oldest unread value of a signal, and returns it.
-func (r *turn) takeSignal(name string) (value json.RawMessage, ok bool) {
-	if r.Signals == 0 {
-		return nil, false
-	}
-	for key, value := range r.unread.From(r.t, signalKey{Name: name}) {
-		if key.Name != name {
-			break
-		}
-		r.unread.Delete(r.t, key)
-		return value, true
-	}
-	return nil, false
-}

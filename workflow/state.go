@@ -1,10 +1,12 @@
 package workflow
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/json"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -12,7 +14,10 @@ import (
 
 // state is the state of a run. Whatever grows with the run is in its tables. Times are in Unix milliseconds.
 type state struct {
-	ID        string           `json:"id"` // known only to those who may read the state
+	ID string `json:"id"` // known only to those who may read the state
+	// Seed takes the place of ID in the IDs of the operations, if a parent has begun the run. It derives from the
+	// parent's own IDs, so a run that begins again after a restore has the same.
+	Seed      string           `json:"seed,omitempty"`
 	Phase     Phase            `json:"phase"`
 	Since     int64            `json:"since"`
 	Hash      uint64           `json:"hash,omitempty"` // of the first request
@@ -21,6 +26,7 @@ type state struct {
 	Round     int              `json:"round,omitempty"`   // counts the returns of Again
 	Retries   int              `json:"retries,omitempty"` // counts the calls of Retry that have changed records
 	Seq       int              `json:"seq,omitempty"`     // the highest Start or End of a record
+	Survey    int64            `json:"survey,omitempty"`  // when the latest reminder for surveyMethod is due
 
 	// Need is the number of results before which another evaluation cannot get any further. Backlog is true
 	// if steps or calls are waiting for others to end.
@@ -44,13 +50,29 @@ type state struct {
 	Signaled string `json:"-"`
 }
 
-// round names the run's current round among all rounds of all runs.
-func (s *state) round() string { return s.ID + "." + strconv.Itoa(s.Round) + "." }
+// An ID has 26 letters and digits, of which the first name the round. It does not disclose the ID of the run.
+const idLength, roundLength = 26, 8
 
-// idOf returns the ID of an operation in the current round. It does not disclose the ID of the run.
+// idOf returns the ID of an operation in the current round.
 func (s *state) idOf(path string) string {
-	sum := sha256.Sum256([]byte(s.round() + path))
-	return base32.StdEncoding.EncodeToString(sum[:20])[:26]
+	var buffer [128]byte
+	text := append(append(buffer[:0], cmp.Or(s.Seed, s.ID)...), '.')
+	text = append(strconv.AppendInt(text, int64(s.Round), 10), '.')
+	round, own := sha256.Sum256(text), sha256.Sum256(append(text, path...))
+	copy(own[:], round[:base32.StdEncoding.DecodedLen(roundLength)])
+	return string(base32.StdEncoding.AppendEncode(buffer[:0], own[:20])[:idLength])
+}
+
+// mayRetry reports whether Retry may let the run continue although it has ended.
+func (s *state) mayRetry() bool { return s.Phase == Failed && s.Cancel == nil }
+
+// isUnfinished reports whether the run has begun and not ended.
+func (s *state) isUnfinished() bool { return s.Phase != "" && !s.Phase.Final() }
+
+// mayRepeat reports whether the operation with the given ID may still run, so that its writes must be
+// remembered; see grains.Resumable.
+func (s *state) mayRepeat(_ *grains.View, id string) bool {
+	return (s.isUnfinished() || s.mayRetry()) && strings.HasPrefix(id, s.idOf("")[:roundLength])
 }
 
 // The types of operations.
@@ -95,7 +117,9 @@ type record struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Fault  *Fault          `json:"fault,omitempty"`
 
+	Try      int  `json:"try,omitempty"`      // counts how often Retry has made the operation pending again
 	Bytes    int  `json:"bytes,omitempty"`    // the size of the pending task
+	Lost     bool `json:"lost,omitempty"`     // the queue or the child no longer knows the pending operation
 	Unsent   bool `json:"unsent,omitempty"`   // the operation is pending, but nobody is working on it
 	Canceled bool `json:"canceled,omitempty"` // the function has asked for the operation to end
 }
@@ -116,12 +140,11 @@ func (r *record) inFlight() bool { return r.isOperation() && r.End == 0 && !r.Un
 
 // finish gives the record its result.
 func (r *record) finish(seq int, now int64, result json.RawMessage, f *Fault) {
-	if r.Start == 0 {
-		r.Start, r.Began = seq, now
-	}
+	r.Start, r.Began = cmp.Or(r.Start, seq), cmp.Or(r.Began, now)
 	r.End, r.Ended = seq, now
 	r.Result, r.Fault = result, f
-	r.Bytes, r.Unsent = 0, false
+	r.Bytes = 0
+	r.Lost, r.Unsent = false, false
 }
 
 // timeOf converts a stored time, of which 0 means none.
@@ -150,6 +173,6 @@ func byPhase(kind grains.Name) grains.Index[state, listing] {
 
 // taskRequest is the request of the task that performs a step or a call.
 type taskRequest struct {
-	Round, ID, Path string
-	Request         json.RawMessage
+	ID, Path string // ID also names the task's work
+	Request  json.RawMessage
 }

@@ -66,12 +66,7 @@ type boundStep struct {
 // fails only the attempt.
 func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
 	return Part{bind: func(e *engine) {
-		task := e.bindTask(s.name, attemptWith(attempt))
-		e.steps[s.name] = boundStep{task, reflect.TypeFor[Step[Q, A]]()}
-		work := func(q taskRequest) string { return q.Round + q.ID }
-		e.parts = append(e.parts,
-			grains.Resumable(task, work, (*state).mayRepeat),
-			grains.Stores[state, Q]("request_"+s.name),
-			grains.Stores[state, A]("result_"+s.name))
+		e.steps[s.name] = boundStep{e.bindTask(s.name, attemptWith(attempt)), reflect.TypeFor[Step[Q, A]]()}
+		e.parts = append(e.parts, grains.Stores[state, Q]("request_"+s.name), grains.Stores[state, A]("result_"+s.name))
 	}}
 }

@@ -29,8 +29,9 @@ type turn struct {
 	*engine
 	*state
 
-	t     *grains.Turn
-	spent int // toward maxTurnBytes
+	t        *grains.Turn
+	spent    int                // toward maxTurnBytes
+	restarts func(*record) bool // see run.restarts
 }
 
 func (e *engine) turn(s *state, t *grains.Turn) *turn { return &turn{engine: e, state: s, t: t} }
@@ -64,7 +65,7 @@ func (r *turn) takeCached() *execution {
 
 // awaited returns the record of an operation, and reports whether the run awaits a result with the given ID for it.
 func (r *turn) awaited(path, id string) (record, bool) {
-	if r.Phase == "" || r.Phase.Final() || id != r.idOf(path) {
+	if !r.isUnfinished() || id != r.idOf(path) {
 		return record{}, false
 	}
 	pending, _ := r.records.Get(r.t, path)
@@ -102,6 +103,13 @@ func (r *turn) finish(path string, op record, result json.RawMessage, f *Fault) 
 	case r.Backlog:
 		r.wakeAfter(backlogDelay)
 	}
+}
+
+// amend changes the record of a pending operation, and lets the run be replayed after d.
+func (r *turn) amend(path string, op record, d time.Duration) {
+	r.put(path, op)
+	r.takeCached().discard()
+	r.wakeAfter(d)
 }
 
 // put stores a record, and keeps the waits for signals in step with it.
@@ -151,13 +159,14 @@ func (r *turn) advance(x *execution) {
 
 // replay evaluates the run from the top.
 func (r *turn) replay() *execution {
-	records := maps.Collect(r.records.All(r.t))
+	records := make(map[string]record, r.records.Len(r.t))
+	maps.Insert(records, r.records.All(r.t))
 	var before map[string]record
 	inWorld, strict := r.t.Testing()
 	if strict {
 		before = maps.Clone(records)
 	}
-	x := r.newExecution(r.t.Key(), r.Cancel != nil, records)
+	x := r.newExecution(run{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restarts: r.restarts}, records)
 	if !inWorld && len(records)*operationWeight+x.results >= r.cachedFrom {
 		x.mode, x.inFlight = parking, make(map[string]*operation)
 	}
@@ -196,19 +205,22 @@ func (r *turn) store(x *execution) bool {
 		}
 		r.put(c.Path, c.Record)
 		if c.stop {
-			r.stop(c.Path, &c.Record, grains.After(0))
+			r.stop(c.Path, &c.Record, withdrawMethod, grains.After(0))
 		}
 	}
 	return true
 }
 
-// stop cancels the task or the reminder of an operation, or asks its queue or child to give it up.
-func (r *turn) stop(path string, op *record, options ...grains.SendOption) {
-	if op.isDelegated() {
-		options = append(options, grains.OnBehalfOf(r.Requester))
-		method[string](op.Kind, withdrawMethod).Send(r.t, op.Key, r.idOf(path), options...)
-	} else {
-		r.t.Cancel(r.idOf(path))
+// stop cancels the task or the reminder of an operation, withdraws its child, or calls the given method of its queue.
+func (r *turn) stop(path string, op *record, ofQueue string, options ...grains.SendOption) {
+	options = append(options, grains.OnBehalfOf(r.Requester))
+	switch id := r.idOf(path); op.Type {
+	case typeJob:
+		method[string](op.Kind, ofQueue).Send(r.t, op.Key, id, options...)
+	case typeChild:
+		method[string](op.Kind, withdrawMethod).Send(r.t, op.Key, id, options...)
+	default:
+		r.t.Cancel(id)
 	}
 }
 
@@ -234,6 +246,17 @@ func (r *turn) end(p Phase, result json.RawMessage, f *Fault) {
 	r.enter(p)
 	r.Result, r.Fault = result, f
 	r.Problem, r.UndoFailed = "", false
-	r.Parent.send(r.t, result, f, grains.OnBehalfOf(r.Requester))
+	r.sendResult()
 	r.wakeAfter(r.keep)
+	if r.Survey != 0 {
+		r.Survey = 0
+		r.t.Cancel(surveyMethod)
+	}
+}
+
+// sendResult tells the parent how the run has ended, if it has.
+func (r *turn) sendResult() {
+	if r.Parent != nil && r.Phase.Final() {
+		r.Parent.send(r.t, r.Result, r.Fault, grains.OnBehalfOf(r.Requester))
+	}
 }

@@ -32,6 +32,7 @@ type Status[A any] struct {
 	Since    time.Time       // when the phase began
 	Progress json.RawMessage `json:",omitempty"` // see Run.Report
 	Problem  string          `json:",omitempty"` // why the run is blocked; names the operation
+	Cancel   *Fault          `json:",omitempty"` // is set once the run has been canceled, even if it goes on
 	Result   A               `json:",omitzero"`
 	Fault    *Fault          `json:",omitempty"`
 }
@@ -42,6 +43,7 @@ type Record struct {
 	Name, Type string
 	Seq        int             // is higher for operations that began later
 	Target     string          `json:",omitempty"` // the grain of a call, a job or a child, as KIND/KEY
+	Job        string          `json:",omitempty"` // the ID of a job in its queue
 	Began      time.Time       `json:",omitzero"`
 	Due        time.Time       `json:",omitzero"` // the end of a timer, or the timeout of a signal
 	Ended      time.Time       `json:",omitzero"` // zero while the operation is pending
@@ -59,11 +61,12 @@ type Workflow[Q, A any] struct {
 	// with Canceled, and so does each later operation outside undo functions. Children are canceled. Other
 	// steps, calls and jobs that have begun run to their end, so that the function learns their results.
 	Cancel grains.WriteMethod[string, Phase]
-	// Abort ends the run at once, even if it is blocked. No undo function runs.
+	// Abort ends the run at once, even if it is blocked. No undo function runs. Its jobs get no further attempt.
 	Abort grains.WriteMethod[string, Phase]
 	// Retry lets a blocked run try again now, and repeats its undo step if that has failed. For a failed
-	// run, it repeats the steps and jobs that failed last, with the same Attempt.ID. It is refused with Ended
-	// if the run has begun or canceled anything since, such as an undo step, or if a parent has the result.
+	// run, it repeats the steps, jobs and children that failed last, with the same Attempt.ID. It is refused with
+	// Ended if the run has begun or canceled anything since, such as an undo step, or if a parent has the result.
+	// For a running run, it starts the pending steps and calls again at once, as a restart of the node would.
 	Retry grains.WriteMethod[struct{}, Phase]
 	// Erase aborts the run, and purges it; see grains.Turn.Purge.
 	Erase  grains.WriteMethod[struct{}, struct{}]

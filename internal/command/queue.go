@@ -22,11 +22,12 @@ import (
 )
 
 type queueCommands struct {
-	Show   queueShowCommand  `cmd:"" help:"Print how many jobs a queue has, its limits, and its first dead jobs."`
-	Pause  queuePauseCommand `cmd:"" help:"Keep the jobs of a queue from starting. Running attempts go on."`
-	Resume queuePauseCommand `cmd:"" help:"Let the jobs of a paused queue start again."`
-	Retry  queueRetryCommand `cmd:"" help:"Put a dead job back into its queue. With --all, retry all dead jobs."`
-	Drop   queueDropCommand  `cmd:"" help:"Delete a dead or waiting job. With --all, delete all dead jobs."`
+	Show      queueShowCommand      `cmd:"" help:"Print how many jobs a queue has, its limits, and its first running, failing and dead jobs."`
+	Pause     queuePauseCommand     `cmd:"" help:"Keep the jobs of a queue from starting. Running attempts go on."`
+	Resume    queuePauseCommand     `cmd:"" help:"Let the jobs of a paused queue start again."`
+	Retry     queueRetryCommand     `cmd:"" help:"Put a dead job back into its queue. With --all, retry all dead jobs."`
+	Drop      queueDropCommand      `cmd:"" help:"Delete a dead or waiting job. With --all, delete all dead jobs, or all waiting ones."`
+	Interrupt queueInterruptCommand `cmd:"" help:"Fail the attempt of a running job."`
 }
 
 // queueTarget has the arguments that name a queue.
@@ -47,11 +48,12 @@ func (k *queueShowCommand) Run(ctx context.Context, a *app) error {
 	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) error {
 		q, unread := k.methods().Describe.Call(ctx, c, k.Key, "")
 		dead, err := k.methods().Dead.Call(ctx, c, k.Key, "")
-		if err := cmp.Or(unread, err); err != nil {
+		pending, unlisted := k.methods().Pending.Call(ctx, c, k.Key, "")
+		if err := cmp.Or(unread, unlisted, err); err != nil {
 			return err
 		}
 		if k.JSON {
-			a.printJSON(map[string]any{"kind": k.Kind, "key": k.Key, "queue": q, "dead": dead})
+			a.printJSON(map[string]any{"kind": k.Kind, "key": k.Key, "queue": q, "pending": pending, "dead": dead})
 			return nil
 		}
 		t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
@@ -61,22 +63,47 @@ func (k *queueShowCommand) Run(ctx context.Context, a *app) error {
 		for _, o := range q.Overrides {
 			fmt.Fprintf(t, "override for %s\t%+v\n", a.out.cell(*cmp.Or(o.Group, new("the total"))), valueOf(o.Limit))
 		}
-		header := "\nDEAD JOB\tGROUP\tREQUEST\tFAULT\n"
+		header := "\nJOB\tGROUP\tSTATUS\n"
+		for _, j := range pending {
+			if j.Running || j.Fault != nil {
+				fmt.Fprintln(t, header+a.out.row(j.ID, j.Group, jobText(j)))
+				header = ""
+			}
+		}
+		header = "\nDEAD JOB\tGROUP\tREQUEST\tFAULT\n"
 		for _, j := range dead {
-			fmt.Fprintln(t, header+a.out.row(j.ID, j.Group, shorten(string(j.Request)), faultText(j.Fault)))
+			fmt.Fprintln(t, header+a.out.row(j.ID, j.Group, shorten(cmp.Or(j.Unreadable, string(j.Request))), faultText(j.Fault)))
 			header = ""
 		}
 		return t.Flush()
 	})
 }
 
-type queuePauseCommand struct{ queueTarget }
+func jobText(j workflow.PendingJob) string {
+	text := fmt.Sprint("waiting, attempts: ", j.Attempts)
+	if j.Running {
+		text = fmt.Sprint("running, attempt ", j.Attempts)
+	}
+	if j.Fault != nil {
+		text += ", last error: " + faultText(j.Fault)
+	}
+	return text
+}
+
+type queuePauseCommand struct {
+	queueTarget
+	Idle bool `help:"Also accept a queue that is not stored, because it has no jobs. Otherwise, its key counts as a typo."`
+}
 
 // Run pauses or resumes the queue.
 func (k *queuePauseCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
 	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) error {
 		verb := parsed.Selected().Name
-		_, err := k.methods().Pause.Call(ctx, c, k.Key, verb == "pause")
+		q, err := k.methods().Describe.Call(ctx, c, k.Key, "")
+		if err != nil || (!q.Exists && !k.Idle) {
+			return cmp.Or(err, error(workflow.NotFound.Refuse("%s/%s has no jobs; check the key, or add --idle", k.Kind, k.Key)))
+		}
+		_, err = k.methods().Pause.Call(ctx, c, k.Key, verb == "pause")
 		if err == nil {
 			k.print(a, verb+"d", map[string]bool{"paused": verb == "pause"})
 		}
@@ -93,34 +120,78 @@ type queueRetryCommand struct {
 
 // Run retries the jobs.
 func (k *queueRetryCommand) Run(ctx context.Context, a *app) error {
-	return k.change(ctx, a, math.MaxInt64, k.methods().Retry, "retried")
+	return k.change(ctx, a, k.deadJobs, math.MaxInt64, k.methods().Retry, "retried")
 }
 
 type queueDropCommand struct {
 	queueRetryCommand
-	Confirm integer `placeholder:"N" help:"Confirm that --all may drop up to N jobs. If more jobs are dead, none is dropped."`
+	Waiting bool    `help:"With --all, drop the waiting jobs instead of the dead ones."`
+	Group   *string `help:"With --waiting, drop only the jobs of this group."`
+	Confirm integer `placeholder:"N" help:"Confirm that --all may drop up to N jobs. If more jobs are selected, none is dropped."`
 }
 
 // Run deletes the jobs.
 func (k *queueDropCommand) Run(ctx context.Context, a *app) error {
-	return k.change(ctx, a, k.Confirm, k.methods().Drop, "dropped")
+	list := k.deadJobs
+	if (k.Waiting && !k.All) || (k.Group != nil && !k.Waiting) {
+		return cli.Usagef("--waiting needs --all, and --group needs --waiting")
+	} else if k.Waiting {
+		list = k.waitingJobs
+	}
+	return k.change(ctx, a, list, k.Confirm, k.methods().Drop, "dropped")
 }
 
-func (k *queueRetryCommand) change(ctx context.Context, a *app, confirmed integer, m grains.WriteMethod[string, struct{}], verb string) error {
+type queueInterruptCommand struct {
+	queueTarget
+	Job string `arg:"" type:"name" help:"The job's ID, as printed by 'quern queue show'."`
+}
+
+// Run interrupts the job.
+func (k *queueInterruptCommand) Run(ctx context.Context, a *app) error {
+	one := queueRetryCommand{queueTarget: k.queueTarget, Job: &k.Job}
+	return one.change(ctx, a, nil, 0, k.methods().Interrupt, "interrupted")
+}
+
+// A jobLister returns the IDs of the jobs that --all selects.
+type jobLister func(context.Context, handles.Invoker) ([]string, error)
+
+func (k *queueRetryCommand) deadJobs(ctx context.Context, c handles.Invoker) (ids []string, _ error) {
+	for after := ""; ; after = ids[len(ids)-1] {
+		page, err := k.methods().Dead.Call(ctx, c, k.Key, after)
+		if len(page) == 0 {
+			return ids, err
+		}
+		for _, j := range page {
+			ids = append(ids, j.ID)
+		}
+	}
+}
+
+func (k *queueDropCommand) waitingJobs(ctx context.Context, c handles.Invoker) (ids []string, _ error) {
+	for from := ""; ; {
+		page, err := k.methods().Pending.Call(ctx, c, k.Key, from)
+		if len(page) == 0 {
+			return ids, err
+		}
+		for _, j := range page {
+			if !j.Running && (k.Group == nil || j.Group == *k.Group) {
+				ids = append(ids, j.ID)
+			}
+			from = j.ID + "\x00"
+		}
+	}
+}
+
+func (k *queueRetryCommand) change(ctx context.Context, a *app, list jobLister, confirmed integer, m grains.WriteMethod[string, struct{}], verb string) error {
 	if k.All == (k.Job != nil) || checkOptional(k.Job) != nil {
 		return cli.Usagef("expected either <job>, or --all")
 	}
-	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) error {
+	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) (err error) {
 		var ids []string
-		for after, more := "", k.All; more; {
-			page, err := k.methods().Dead.Call(ctx, c, k.Key, after)
-			if err != nil {
+		if k.All {
+			if ids, err = list(ctx, c); err != nil {
 				return err
 			}
-			for _, j := range page {
-				ids, after = append(ids, j.ID), j.ID
-			}
-			more = len(page) > 0
 		}
 		return k.changeEach(a, k.Job, ids, confirmed, func(id string) (string, error) {
 			_, err := m.Call(ctx, c, k.Key, id)
@@ -165,6 +236,8 @@ func (r *remote) changeEach(a *app, one *string, all []string, confirmed integer
 	}
 	if one != nil {
 		all = []string{*one}
+	} else if len(all) == 0 {
+		fmt.Fprintln(a.stderr, "quern: --all selects nothing; see --help")
 	}
 	for i, name := range all {
 		outcome, err := change(name)

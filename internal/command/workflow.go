@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -23,12 +24,13 @@ import (
 )
 
 type workflowCommands struct {
-	List   workflowListCommand  `cmd:"" help:"List the runs of a workflow by phase, each with its problem, its fault or its progress."`
+	List   workflowListCommand  `cmd:"" help:"List the runs of a workflow by phase, each with its problem, its outcome or its progress."`
 	Show   workflowShowCommand  `cmd:"" help:"Print the phase of a run, and its operations in the order in which they began."`
-	Retry  workflowRetryCommand `cmd:"" help:"Let a blocked run try again now, or repeat the last steps of a failed run."`
+	Retry  workflowRetryCommand `cmd:"" help:"Let a blocked run try again now, repeat the last steps of a failed run, or start the pending steps of a running one again."`
 	Cancel workflowEndCommand   `cmd:"" help:"Cancel a run. It waits for the steps that have begun, and runs its undo functions."`
 	Abort  workflowEndCommand   `cmd:"" help:"End a run at once, without its undo functions."`
-	Check  workflowCheckCommand `cmd:"" help:"List the runs that this binary's code would block. It exits with 1 if there are any. Run it with your new program before you deploy that."`
+	Erase  workflowEraseCommand `cmd:"" help:"Abort a run, and purge it."`
+	Check  workflowCheckCommand `cmd:"" help:"List the runs that this binary's code would block. It exits with 1 if any of them is not blocked already. Run it with your new program before you deploy that."`
 }
 
 // workflowTarget has the arguments that name a workflow.
@@ -39,6 +41,10 @@ type workflowTarget struct {
 
 func (k *workflowTarget) methods() workflow.Workflow[json.RawMessage, json.RawMessage] {
 	return workflow.New[json.RawMessage, json.RawMessage](grains.Name(k.Kind))
+}
+
+func (k *workflowTarget) errNoRun(key string) error {
+	return workflow.NotFound.Refuse("%s/%s has no run", k.Kind, key)
 }
 
 type workflowListCommand struct {
@@ -60,13 +66,14 @@ func (k *workflowListCommand) Run(ctx context.Context, a *app) error {
 				Since    int64           `json:"since"`
 				Problem  string          `json:"problem,omitempty"`
 				Fault    *workflow.Fault `json:"fault,omitempty"`
+				Result   json.RawMessage `json:"result,omitempty"`
 				Progress json.RawMessage `json:"progress,omitempty"`
 			}
 			if err := cmp.Or(err, a.out.err, json.Unmarshal([]byte(g.GetState()), &run)); err != nil {
 				return err
 			}
 			run.Key = g.GetKey()
-			detail := cmp.Or(run.Problem, faultText(run.Fault), string(run.Progress))
+			detail := cmp.Or(run.Problem, faultText(run.Fault), shorten(cmp.Or(string(run.Result), string(run.Progress))))
 			k.print(a, a.out.row(run.Key, run.Phase, timeCell(time.UnixMilli(run.Since)), detail), run)
 		}
 		return nil
@@ -83,7 +90,7 @@ func (k *workflowShowCommand) Run(ctx context.Context, a *app) error {
 	return k.withKind(ctx, a, workflows, k.Kind, func(c handles.Invoker, _ []string) error {
 		s, err := k.methods().Status.Call(ctx, c, k.Key, struct{}{})
 		if err != nil || s.Phase == "" {
-			return cmp.Or(err, error(workflow.NotFound.Refuse("%s/%s has no run", k.Kind, k.Key)))
+			return cmp.Or(err, k.errNoRun(k.Key))
 		}
 		records := []workflow.Record{}
 		page, unread := k.methods().History.Call(ctx, c, k.Key, "")
@@ -102,19 +109,80 @@ func (k *workflowShowCommand) Run(ctx context.Context, a *app) error {
 			return nil
 		}
 		detail := cmp.Or(s.Problem, faultText(s.Fault), string(s.Result), string(s.Progress), "-")
-		fmt.Fprintf(a.stdout, "%s since %s: %s\n\n", s.Phase, timeCell(s.Since), a.out.cell(detail))
+		fmt.Fprintf(a.stdout, "%s since %s: %s\n", s.Phase, timeCell(s.Since), a.out.cell(detail))
+		if s.Cancel != nil && !s.Phase.Final() {
+			fmt.Fprintf(a.stdout, "canceled (%s), but waits for the operations that have begun\n", a.out.cell(s.Cancel.Message))
+		}
 		t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(t, "BEGAN\tENDED\tDUE\tTYPE\tOPERATION\tTARGET\tOUTCOME")
+		fmt.Fprintln(t, "\nBEGAN\tENDED\tDUE\tTYPE\tOPERATION\tTARGET\tOUTCOME")
+		lookups := 20 // each is a call
 		for _, r := range records {
-			outcome := cmp.Or(faultText(r.Fault), shorten(string(r.Result)))
-			if r.Ended.IsZero() {
-				outcome = "pending"
+			outcome := "pending"
+			switch {
+			case !r.Ended.IsZero():
+				outcome = cmp.Or(faultText(r.Fault), shorten(string(r.Result)))
+			case s.Phase.Final():
+				outcome = "unknown"
+			case r.Type != "job" && r.Type != "child":
+				outcome += noteIfLost(r, messages)
+			case lookups > 0:
+				lookups--
+				outcome += ": " + describePerformer(ctx, c, r)
 			}
 			fmt.Fprintln(t, a.out.row(timeCell(r.Began), timeCell(r.Ended), timeCell(r.Due), r.Type, r.Name, r.Target, outcome))
 		}
 		_ = t.Flush() // a.out records the error
 		printMessages(a, slices.DeleteFunc(messages, func(m waitingMessage) bool { return m.Why == "" }))
 		return nil
+	})
+}
+
+// noteIfLost returns a note if a pending operation lacks its task or its timer, and otherwise "".
+func noteIfLost(r workflow.Record, messages []waitingMessage) string {
+	serves := func(m waitingMessage) bool {
+		var request struct{ Path, Tag string }
+		_ = json.Unmarshal(m.Request, &request) // other messages have other requests
+		return m.Omitted > 0 || cmp.Or(request.Path, request.Tag) == r.Name
+	}
+	if (r.Type == "signal" && r.Due.IsZero()) || slices.ContainsFunc(messages, serves) {
+		return ""
+	}
+	return ", without a task or a timer; if that lasts, run quern workflow retry"
+}
+
+// describePerformer says how far the queue or the child has got with a pending operation.
+func describePerformer(ctx context.Context, c handles.Invoker, r workflow.Record) string {
+	kind, key, _ := strings.Cut(r.Target, "/")
+	if r.Type == "child" {
+		s, err := (&workflowTarget{Kind: kind}).methods().Status.Call(ctx, c, key, struct{}{})
+		if err != nil {
+			return oneLine(err.Error())
+		}
+		return strings.TrimSuffix(fmt.Sprintf("the child is %s: %s", cmp.Or(s.Phase, "missing"), s.Problem), ": ")
+	}
+	jobs, err := (&queueTarget{Kind: kind}).methods().Pending.Call(ctx, c, key, r.Job)
+	switch {
+	case err != nil:
+		return "job " + r.Job + ": " + oneLine(err.Error())
+	case len(jobs) == 0 || jobs[0].ID != r.Job:
+		return "job " + r.Job + " is missing"
+	default:
+		return "job " + r.Job + " is " + jobText(jobs[0])
+	}
+}
+
+type workflowEraseCommand workflowShowCommand
+
+// Run erases the run.
+func (k *workflowEraseCommand) Run(ctx context.Context, a *app) error {
+	return k.withKind(ctx, a, workflows, k.Kind, func(c handles.Invoker, _ []string) error {
+		return k.changeEach(a, &k.Key, nil, 0, func(key string) (string, error) {
+			if s, err := k.methods().Status.Call(ctx, c, key, struct{}{}); err != nil || s.Phase == "" {
+				return "", cmp.Or(err, k.errNoRun(key))
+			}
+			_, err := k.methods().Erase.Call(ctx, c, key, struct{}{})
+			return "erased", err
+		})
 	})
 }
 
@@ -139,6 +207,9 @@ type workflowEndCommand struct {
 
 // Run cancels or aborts the runs.
 func (k *workflowEndCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
+	if k.Phase == workflow.Failed {
+		return cli.Usagef("--phase failed: those runs have already ended")
+	}
 	method := k.methods().Cancel
 	if parsed.Selected().Name == "abort" {
 		method = k.methods().Abort
@@ -167,6 +238,9 @@ func changeRuns[Q any](ctx context.Context, a *app, k *workflowRetryCommand, con
 				return "skipped", err
 			}
 			phase, err := m.Call(ctx, c, key, in)
+			if phase == now.Phase {
+				return "still " + string(phase) + "; see quern workflow show", err
+			}
 			return string(phase), err
 		})
 	})
@@ -179,6 +253,9 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 	if len(a.serve.Kinds) == 0 {
 		return cli.Usagef("the check needs the code of your workflows; run it with your own program, which calls serve.Main")
 	}
+	if _, err := grains.Engines(a.serve.Kinds); err != nil {
+		return err
+	}
 	return k.withKind(ctx, a, workflows, "", func(c handles.Invoker, served []string) error {
 		var blocked error
 		for _, kind := range a.serve.Kinds {
@@ -189,6 +266,14 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 				return err
 			}
 			for _, key := range slices.Sorted(maps.Keys(problems)) {
+				now, err := (&workflowTarget{Kind: name}).methods().Status.Call(ctx, c, key, struct{}{})
+				if err != nil {
+					return err
+				}
+				if now.Problem == problems[key] {
+					fmt.Fprintf(a.stderr, "quern: %s is blocked already, and would stay so\n", printable(name+"/"+key))
+					continue
+				}
 				k.print(a, a.out.row(name, key, problems[key]), map[string]string{"kind": name, "key": key, "problem": problems[key]})
 				blocked = errReported
 			}
@@ -198,7 +283,7 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 			return fmt.Errorf("this program lacks the workflows %v, so it would not continue their runs", served)
 		}
 		if blocked == nil {
-			fmt.Fprintln(a.stderr, "quern: no run would be blocked")
+			fmt.Fprintln(a.stderr, "quern: the program would block no run; grainstest.CheckTypes checks its stored types")
 		}
 		return blocked
 	})
@@ -208,7 +293,7 @@ func faultText(f *workflow.Fault) string {
 	if f == nil {
 		return ""
 	}
-	return f.Refusal + f.Reason + ": " + f.Message
+	return strings.TrimSuffix(f.Refusal+f.Reason+": "+f.Message, ": ")
 }
 
 // timeCell formats a time for a table. The zero time has no text.

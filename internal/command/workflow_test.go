@@ -28,7 +28,8 @@ var (
 )
 
 // orderKind returns a workflow that charges, and then waits for an approval. Until it is fixed, the request "bug" blocks a
-// run, "declined" fails it, and "down" keeps its step failing. The request "long" sets 120 timers.
+// run, "declined" fails it, and "down" keeps its step failing. The request "long" sets 120 timers, and "parent"
+// waits for a job and two children.
 func orderKind(fixed *atomic.Bool, wait string) *grains.Kind {
 	code := func(w *workflow.Run, in string) (int, error) {
 		if in == "bug" && !fixed.Load() {
@@ -36,6 +37,11 @@ func orderKind(fixed *atomic.Bool, wait string) *grains.Kind {
 		}
 		for i := 0; in == "long" && i < 120; i++ {
 			w.Scope(i).Timer("remind", time.Hour)
+		}
+		if in == "parent" {
+			label := labels.Go(w, "main", workflow.Job[string]{Request: "box"})
+			_, err := workflow.All(w, label, orders.Go(w, "child", "bug"), workflow.New[string, int]("Ghost").Go(w, "g", ""))
+			return 0, err
 		}
 		if _, err := chargeCard.Do(w, in); err != nil {
 			return 0, err
@@ -145,33 +151,64 @@ func TestWorkflowCommands(t *testing.T) {
 	o.want("workflow abort Order w1 --phase blocked", 2, `either <key>`, "")
 	o.want("workflow abort Order/ --all --phase blocked", 2, `either <key>`, "")
 	o.want("workflow abort Order --all --phase blocked --confirm 1", 1, `nothing was changed.*--confirm 2`, "")
-	o.want("workflow abort Order nobody", 1, `NOT_FOUND`, "")
+	o.want("workflow abort Order nobody", 1, `NOT_FOUND`, "workflow-abort user=anonymous result=REFUSED kind=Order key=nobody")
 	o.want("workflow abort Order l1 --reason spam --json", 0, `^{"name":"l1","outcome":"stopped"}\n$`, "workflow-abort user=anonymous result=started")
 	o.want("workflow show Order l1", 0, `^stopped since TIME: RUN_CANCELED: spam\n`, "")
-	o.want("workflow cancel Order d2", 0, `^d2\trunning\n$`, "workflow-cancel")
-	o.want("workflow retry Order l1", 1, `RUN_ENDED`, "")
-	o.want("workflow retry Order b1", 0, `^b1\tblocked\n$`, "workflow-retry")
+	o.want("workflow cancel Order d2", 0, `^d2\tstill running; see quern workflow show\n$`, "workflow-cancel")
+	o.want("workflow show Order d2", 0, `^running since .*\ncanceled \(ended by an operator\), but waits`, "")
+	o.want("workflow abort Order --all --phase failed", 2, `already ended`, "")
+	o.want("workflow retry Order l1", 1, `RUN_ENDED`, "workflow-retry user=anonymous result=REFUSED")
+	o.want("workflow retry Order b1", 0, `^b1\tstill blocked;`, "workflow-retry")
 
 	o.fixed.Store(true)
 	o.want("workflow retry Order --all --phase blocked", 0, `^b1\trunning\nb2\trunning\n$`, "workflow-retry")
 	o.want("workflow retry Order --all --phase failed", 0, `^d1\trunning\n$`, "workflow-retry")
 	o.want("workflow abort Order --all --phase running --confirm 5", 0, `^(\w+\tstopped\n){5}$`, "workflow-abort")
+	o.want("workflow erase Order w1", 0, `^w1\terased\n$`, "workflow-erase user=anonymous result=started\nworkflow-erase user=anonymous result=ok")
+	o.want("workflow erase Order w1", 1, `Order/w1 has no run`, "")
+}
+
+func TestShowSaysWhyARunWaits(t *testing.T) {
+	o := openOperated(t)
+	o.start("p", "parent")
+	o.await("workflow show Order p", `Labels/main +pending: job \w+ is waiting, attempts: 0\n.*Order/child +pending: the child is blocked: .*defect\n`+
+		`.*Ghost/g +pending: .*UNKNOWN_KIND`)
+	leases, err := labels.Take.Call(t.Context(), o.node, "main", workflow.Take{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := leases[0].ID
+	o.want("queue show Labels main", 0, `\n`+id+` +- +running, attempt 1\n`, "")
+	o.want("queue interrupt Labels main "+id, 0, `interrupted\n$`, "queue-interrupt")
+	o.want("workflow show Order p", 0, id+` is waiting, attempts: 1, last error: CANCELED: the attempt was interrupted\n`, "")
+
+	o.start("d", "down")
+	o.await("grain show Order d", "the bank is down")
+	_, shown := o.run("grain show Order d")
+	task := regexp.MustCompile(`(?m)^(\S+) .*Charge \(task`).FindStringSubmatch(shown)[1]
+	o.want("grain drop Order d "+task, 0, ``, "drop")
+	o.want("workflow show Order d", 0, `Charge +- +pending, without a task`, "")
+	o.want("workflow retry Order d", 0, `still running`, "workflow-retry")
+	o.await("workflow show Order d", `Charge +- +pending\n\nMESSAGE`)
 }
 
 func TestWorkflowCheck(t *testing.T) {
 	o := openOperated(t)
 	o.start("w1", "")
+	o.start("b1", "bug")
 	o.await("workflow list Order", "charged")
 	o.want("workflow check", 2, `run it with your own program`, "")
 
 	unserved := workflow.New[int, int]("Refund").Kind(func(*workflow.Run, int) (int, error) { return 0, nil })
 	o.kinds = []*grains.Kind{purses(), unserved, orderKind(&o.fixed, "first")}
-	o.want("workflow check", 0, `^quern: no run would be blocked\n$`, "")
+	o.want("workflow check", 0, `^quern: Order/b1 is blocked already.*\nquern: the program would block no run.*\n$`, "")
 	o.kinds[2] = orderKind(&o.fixed, "second")
-	o.want("workflow check", 1, `^Order\tw1\t.*first:Approve.*\n$`, "")
-	o.want("workflow check --json", 1, `^{"key":"w1","kind":"Order","problem":".*"}\n$`, "")
+	o.want("workflow check", 1, `\nOrder\tw1\t.*first:Approve.*\n$`, "")
+	o.want("workflow check --json", 1, `\n{"key":"w1","kind":"Order","problem":".*"}\n$`, "")
 	o.kinds = o.kinds[:2]
 	o.want("workflow check", 1, `lacks the workflows \[Order\]`, "")
+	o.kinds[1] = labels.Kind(workflow.Limits{Total: workflow.Limit{Starts: 1}}, nil)
+	o.want("workflow check", 1, `limits of the queue Labels, at workflow_test.go:\d+`, "")
 }
 
 func TestQueueCommands(t *testing.T) {
@@ -191,17 +228,23 @@ func TestQueueCommands(t *testing.T) {
 	o.want("queue show Labels main", 0, `\n1 +0 +103 +false +workers +TIME\n(?s:.*)each group +{Running:500 .*\noverride for bob +{Running:0 Starts:6 Per:1m0s}\n\n`+
 		`DEAD JOB.*\n(j\d+ +ann +"box" +TORN: a.b\n){100}$`, "")
 	o.want("queue show Order main", 1, `no queue "Order".*\[Labels\]`, "")
+	o.want("queue pause Labels mian", 1, `Labels/mian has no jobs`, "")
+	o.want("queue pause Labels other --idle", 0, `^paused\n$`, "queue-pause")
 	o.want("queue pause Labels/main", 0, `^paused\n$`, "queue-pause user=anonymous result=started")
-	o.want("queue show Labels main --json", 0, `"queue":{"Waiting":1,"Running":0,"Dead":103,"Paused":true,`, "")
+	o.want("queue show Labels main --json", 0, `"queue":{"Waiting":1,"Running":0,"Dead":103,"Exists":true,"Paused":true,`, "")
 	o.want("queue resume Labels main --json", 0, `^{"paused":false}\n$`, "queue-pause user=anonymous result=started paused=false")
 
 	o.want("queue drop Table t1 j000", 1, `no queue "Table"`, "")
 	o.want("queue drop Labels main", 2, `either <job>, or --all`, "")
 	o.want("queue drop Labels main j000 --all", 2, `either <job>, or --all`, "")
 	o.want("queue drop Labels main --all", 1, `nothing was changed.*--confirm 103`, "")
-	o.want("queue retry Labels main j103", 1, `NOT_FOUND`, "")
+	o.want("queue retry Labels main j103", 1, `NOT_FOUND`, "queue-retry user=anonymous result=REFUSED")
 	o.want("queue retry Labels main j000", 0, `^j000\tretried\n$`, "queue-retry user=anonymous result=started job=j000")
 	o.want("queue drop Labels main j103", 0, `^j103\tdropped\n$`, "queue-drop")
 	o.want("queue drop Labels main --all --confirm 102", 0, `^j001\tdropped\n(j\d+\tdropped\n){101}$`, "queue-drop")
 	o.want("queue show Labels main", 0, `\n1 +0 +0 +false `, "")
+	o.want("queue drop Labels main --all", 0, `selects nothing`, "")
+	o.want("queue drop Labels main j000 --waiting", 2, `--waiting needs --all`, "")
+	o.want("queue drop Labels main --all --waiting --group bob", 0, `selects nothing`, "")
+	o.want("queue drop Labels main --all --waiting --group ann --confirm 1", 0, `^j000\tdropped\n$`, "queue-drop")
 }

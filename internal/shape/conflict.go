@@ -64,7 +64,7 @@ func (c *conflict) describe(of *Value) string {
 	case of.Place == Collection:
 		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
 	case of.Place == Inner:
-		convert = "give " + of.Name + " a new name"
+		convert = "rename the step, the signal, the workflow or the queue that stores it"
 	case of.Place == Request, of.Place == Task:
 		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
 	default:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -36,6 +37,7 @@ const (
 	startBurst = 200 * time.Millisecond
 
 	revivedJob path = "retry of a dead job"
+	limitedRun path = "run that a queue limits"
 	fullQueue  path = "queue at its limit"
 )
 
@@ -151,6 +153,9 @@ func (l *porters) operate(k *worker) {
 		l.post(k)
 		return
 	}
+	if k.oneIn(4) {
+		k.try(func(ctx context.Context) error { return l.checkCharters(ctx, k.client) })
+	}
 	var leases []workflow.Lease[booking]
 	k.write(func(ctx context.Context, id string) (err error) {
 		leases, err = once(porterJobs.Take, id).Call(ctx, k.client, mainQueue, workflow.Take{Max: 3, Wait: 1500 * time.Millisecond})
@@ -163,6 +168,53 @@ func (l *porters) operate(k *worker) {
 			k.try(func(ctx context.Context) error { return l.finish(ctx, k.client, lease) })
 		}
 	}
+}
+
+// checkCharters checks the limits of Charter against its runs, not against the queue's own account. A run that is listed
+// twice has been running in between, at the same time as all other such runs.
+func (l *porters) checkCharters(ctx context.Context, c *client.Client) error {
+	type run struct {
+		ID     string                 `json:"id"`
+		Parent *struct{ Kind string } `json:"parent"`
+	}
+	running := grains.NewIndex[run, phaseListing]("Detour", "workflow_phase")
+	all := grains.Range[phaseListing]{From: &phaseListing{workflow.Running, 0}, To: &phaseListing{workflow.Running, math.MaxInt64}}
+	first, groups := make(map[string]string), make(map[string]string)
+	for scan := range 2 {
+		for m, err := range running.Scan(ctx, c, all) {
+			if err != nil || m.State.Parent == nil || m.State.Parent.Kind != "Charter" {
+				continue // the runs that are left out cannot cause a violation
+			}
+			if scan == 1 && first[m.State.ID] != "" {
+				groups[m.State.ID] = first[m.State.ID]
+			} else if scan == 0 {
+				first[m.State.ID] = groupOfRun(ctx, c, m.Key, m.State.ID)
+			}
+		}
+	}
+	if len(groups) > 0 {
+		l.world.take(limitedRun)
+	}
+	l.checkRunning("Charter", slices.Collect(maps.Values(groups)))
+	return ctx.Err()
+}
+
+type phaseListing struct {
+	Phase workflow.Phase
+	Since int64
+}
+
+var detourRequest = grains.Read[string, struct {
+	Result booking `json:"result"`
+}]("Detour", "workflow_request")
+
+// groupOfRun returns "" if the run cannot be read.
+func groupOfRun(ctx context.Context, c *client.Client, key, id string) string {
+	request, err := detourRequest.Call(ctx, c, key, id)
+	if err != nil {
+		return ""
+	}
+	return groupOf(request.Result)
 }
 
 // post makes a diary add some jobs to one queue, or adds a job that dies.

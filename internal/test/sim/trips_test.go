@@ -87,7 +87,10 @@ func (l *trips) kinds(p *process) []*grains.Kind {
 	if !upgraded {
 		l.mixed.Store(true)
 	}
-	book := workflow.OnStep(bookLeg, l.world.attemptBooking)
+	book := workflow.OnStep(bookLeg, func(a *workflow.Attempt, e booking) (int64, error) {
+		pass(300 * time.Millisecond) // so that the runs of Charter reach its limits
+		return l.world.attemptBooking(a, e)
+	})
 	return append(l.porters.kinds(), diaryKind(), l.tripKind(upgraded), detour.Kind(bookLeg.Do, book))
 }
 

@@ -1,5 +1,5 @@
 // The timeline of a workflow's run.
-import { call, exact, grain } from "./api.js";
+import { exact, grain } from "./api.js";
 import { h, table } from "./dom.js";
 import { keyLink, moment, name, plural, took } from "./format.js";
 
@@ -14,11 +14,11 @@ let last;
 export async function read(kind, key, state) {
   const version = JSON.stringify([kind, key, state]);
   if (last?.version === version) return last;
-  const { entries } = await call("KeyService/Get", { kind, keys: [key], entries: { collection: "records", after: '"$reques"', limit: 1 } });
+  const run = exact(state || "{}");
+  const first = run.phase && (await grain(kind, "workflow_request", key, run.id));
   const records = [];
   for (let page; (page = await grain(kind, "History", key, records.at(-1)?.Name ?? ""))?.length; ) records.push(...page);
-  const first = entries.entries.find((entry) => entry.key === '"$request"');
-  last = { version, ...exact(state || "{}"), first: first && exact(first.value), records: records.sort((a, b) => a.Seq - b.Seq) };
+  last = { version, ...run, first, records: records.sort((a, b) => a.Seq - b.Seq) };
   return last;
 }
 

@@ -1,0 +1,125 @@
+package workflow
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// A purge, a put-back or a dropped message can make either side of a job forget it, and no handler runs then.
+// So whoever depends on the other side sends it an inquiry now and then, which is refused with NotFound if the job
+// is unknown there:
+//
+//   - A run asks the queues and children for which it waits. A lost operation blocks it, because its outcome is unknown.
+//   - A queue asks the runs that perform its jobs. A lost run fails its job.
+//   - A queue asks the run that has added a job whenever an attempt has failed, and drops a job that is not wanted.
+//   - A failed run asks its parent before it is deleted, because the parent may still retry it.
+//
+// An inquiry follows the job's own message, and its refusal follows the job's Done. A run that waits for nothing
+// but steps, timers and signals sends none.
+
+// inquiry asks for the job with the given ID. The other fields are for its sender, and are zero if that is the
+// job's performer.
+type inquiry struct {
+	ID  string
+	Tag string `json:",omitempty"` // as in the job
+	At  int64  `json:",omitempty"`
+}
+
+// nextInquiry returns the time until an inquiry, given the time before the previous one, or 0.
+func nextInquiry(previous time.Duration) time.Duration {
+	return min(max(4*previous, time.Minute), time.Hour)
+}
+
+// surveyMethod takes a survey. The method's name is also that of its reminder.
+const surveyMethod = "workflow_survey"
+
+// survey makes a run look after its pending operations, starting after a path.
+type survey struct {
+	After string        `json:",omitempty"`
+	Delay time.Duration `json:",omitempty"` // after which the reminder was due
+}
+
+// surveyAfter sets the reminder for a survey, unless an earlier one is set.
+func (r *turn) surveyAfter(d time.Duration) {
+	if due := r.now() + d.Milliseconds(); r.Survey <= r.now() || due < r.Survey {
+		r.Survey = due
+		method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{Delay: d}, grains.Named(surveyMethod), grains.After(d))
+	}
+}
+
+// survey sends the inquiries for some jobs and children. It also sets the timers again, which may have been lost too.
+func (r *turn) survey(in survey) error {
+	const batch = 128
+	if !r.isUnfinished() {
+		return nil
+	}
+	seen := 0
+	for path, op := range r.records.From(r.t, in.After+"\x00") {
+		switch {
+		case op.inFlight() && op.isDelegated() && !op.Lost:
+			method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{r.idOf(path), path, r.now()}, grains.After(0))
+			r.surveyAfter(nextInquiry(in.Delay))
+		case op.inFlight() && op.Due != 0:
+			r.setTimer(path, &op)
+		}
+		seen++
+		if seen == batch {
+			method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{path, in.Delay}, grains.After(0))
+			break
+		}
+	}
+	return nil
+}
+
+// inquire answers the run's parent, or the performer of one of its operations.
+func (r *turn) inquire(in inquiry) error {
+	switch {
+	case r.isParent(in.ID):
+		r.Parent.Tag = in.Tag
+		r.sendResult() // the parent may have lost it
+	case !r.mayRepeat(nil, in.ID):
+		return NotFound
+	}
+	return nil
+}
+
+// unknown handles an inquiry of the run that has been refused.
+func (r *turn) unknown(in inquiry) {
+	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() {
+		r.t.Delete()
+	}
+	if op, ok := r.awaited(in.Tag, in.ID); ok && op.Began <= in.At { // otherwise the job has been sent again since
+		op.Lost = true
+		r.amend(in.Tag, op, 0)
+	}
+}
+
+// inquire answers the run that has added a job, or the run that has performed it.
+func (q *queueTurn) inquire(in inquiry) error {
+	if q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
+		return nil
+	}
+	return NotFound
+}
+
+// watchRun sets the timer for the next inquiry about the run of a job. The caller stores the job.
+func (q *queueTurn) watchRun(j *jobState, previous time.Duration) {
+	delay := nextInquiry(previous)
+	q.setTimer(&j.Timer, q.now+delay.Milliseconds(), queueTimer{Of: timerRun, Name: j.ID, Delay: delay})
+}
+
+func (q *queueTurn) ask(kind grains.Name, key string, in inquiry) {
+	q.post(messageTo(&address{Kind: kind, Key: key, Method: inquireMethod}, grains.Requester{}, in))
+}
+
+// unknown handles an inquiry of the queue that has been refused.
+func (q *queueTurn) unknown(in inquiry) error {
+	if in.Tag == "" {
+		return q.abandon(in.ID)
+	}
+	if j, ok := q.attemptOf(in.Tag); ok {
+		q.finish(j, nil, faultOf(NotFound.Refuse("the run %s/%s no longer exists", j.Run, j.ID)), 0)
+	}
+	return nil
+}
