@@ -80,9 +80,10 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 // Web returns an HTTP handler for browsers. It serves only the methods and feeds that have routes, and
 // only to the callers that their rules admit:
 //
-//	api := node.Web(Balance.Allow(grains.Owner), Lines.Allow(grains.Anyone))
+//	api := node.Web(Balance.Allow(grains.Owner), Lines.Allow(grains.Anyone), Admin.Allow(Invite, Remove))
 //	mux.Handle("/api/", http.StripPrefix("/api", login(api)))
 //
+// Admin is a rule that asks a grain; see [grains.Ask]. Such a rule can also guard your own handlers; see [Route].
 // Your login names the user by calling [grains.WithUser] on the request's context. The handler also serves
 // the JavaScript module at /quern.js, and the OpenAPI document of its routes at /openapi.json. It refuses
 // a call that has cookies and comes from a page of another origin; see [TrustOrigins]. It takes batches of calls

@@ -7,13 +7,13 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Route opens one method or feed to browsers; see quern.Node.Web. Create routes with [WriteMethod.Allow],
-// [ReadMethod.Allow] and [Feed.Allow]. Its fields are for the engine.
+// Route opens methods or feeds to the web; see quern.Node.Web. Create routes with [WriteMethod.Allow],
+// [ReadMethod.Allow], [Feed.Allow] and [Rule.Allow]. Its fields are for the engine.
 type Route kind.Route
 
 // Allow returns a route that admits the calls for which the rule returns true. The rule gets the user,
 // who is empty for an anonymous caller, the grain's key, and the request. It must be safe for concurrent
-// use. [Anyone], [LoggedIn] and [Owner] are common rules.
+// use. [Anyone], [LoggedIn] and [Owner] are common rules. For a rule that depends on a state, see [Ask].
 func (m WriteMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
 	return routeTo(m.to, caller(), rule)
 }

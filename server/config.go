@@ -113,6 +113,8 @@ type Config struct {
 	// Closed tells Handlers.New that Intercept refuses everything that APIs lacks, and that the handler is open
 	// to the web. The handler then checks origins, and limits the watches of each client.
 	Closed bool
+	// OwnRoutes are the further routes of a closed handler.
+	OwnRoutes []OwnRoute
 	// Access authorizes requests. If Access is nil, everything is allowed.
 	Access *access.Control
 	// Logger receives state changes at level Info, bugs at Error and bad connections at Debug. If

@@ -119,7 +119,7 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	c.control.Logins = &h.logins
 	if cfg.Closed {
 		c.control.ClientOf = web.ClientOf
-		return web.Closed(c.newRoutes().Mounted())
+		return web.Closed(c.newRoutes().Mounted(), cfg.OwnRoutes)
 	}
 	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {
@@ -145,6 +145,9 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	return routes.Mounted()
 }
 
+// OwnRoute is a program's own handler behind its rules.
+type OwnRoute = web.OwnRoute
+
 // TrustOrigins implements quern.TrustOrigins. The origins are a result of [ParseOrigins].
 func TrustOrigins(next http.Handler, origins []string) http.Handler {
 	return web.TrustOrigins(next, origins)
@@ -159,4 +162,9 @@ func Batches(next http.Handler, memory *Memory) http.Handler {
 // The memory may be nil.
 func ServeJSON(w http.ResponseWriter, r *http.Request, memory *Memory, in any, run func() (any, error)) {
 	web.ServeJSON(w, r, memory, in, run)
+}
+
+// ServeWebhook is like [ServeJSON], and implements quern.Webhook.
+func ServeWebhook(w http.ResponseWriter, r *http.Request, memory *Memory, verify func(body []byte) bool, in any, run func() (any, error)) {
+	web.ServeWebhook(w, r, memory, verify, in, run)
 }

@@ -1,8 +1,11 @@
 package kind
 
 import (
+	"context"
+	"net/http"
 	"reflect"
 
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -64,12 +67,31 @@ type PublicFeed struct {
 	Value reflect.Type
 }
 
-// Route opens a method or a feed to the web.
+// Route opens a method, a feed, a program's own handler or other routes to the web. If the declaration is
+// invalid, only Site is set.
 type Route struct {
+	Site string // file and line of the declaration
+
 	Kind, Method, Feed string
-	Site               string // file and line of the declaration
-	// Bind decodes a request, and returns the rule for it. Bind is nil if the declaration is invalid.
+	// Bind decodes a request, and returns the rule for it. Bind is nil if the route has no rule of its own.
 	Bind func(*quernv1.GrainCommand) (Rule, error)
+
+	Pattern string // as for http.ServeMux
+	Handler http.Handler
+
+	// Ask applies to all Members, in addition to their own rules.
+	Ask     *Ask
+	Members []Route
+}
+
+// Ask is a rule that calls a read method on the grain of a tenant.
+type Ask struct {
+	Kind, Method string
+	Site         string // file and line of the declaration
+	// Admits makes the call as the user in ctx, and judges its reply. It returns false with any error.
+	Admits func(ctx context.Context, to handles.Invoker, tenant string) (bool, error)
+	// AdmitsZero judges the zero reply.
+	AdmitsZero func() bool
 }
 
 // Rule reports whether a user may make a certain request to the grain with a key.

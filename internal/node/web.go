@@ -1,11 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -21,56 +23,121 @@ func (n *Node) Web(routes []grains.Route) http.Handler {
 
 // WebThrough is like Web, but uses the given interceptors instead of the node's own.
 func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) http.Handler {
-	w := &web{node: n, chain: chain, routes: make(map[routeName]grains.Route)}
 	cfg := n.handlerConfig()
+	w := &web{
+		node: n, chain: chain, apis: cfg.APIs, routes: make(map[routeName]route),
+		asker: asker{backend: cfg.Backend, log: n.cfg.Logger},
+	}
 	for _, r := range routes {
-		if err := w.add(r, cfg.APIs); err != nil {
-			panic(fmt.Sprintf("quern: the route at %s: %v", r.Site, err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
+		if err := w.add(kind.Route(r), nil); err != nil {
+			panic(fmt.Sprintf("quern: %v", err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
 		}
 	}
 	cfg.Closed = true
 	cfg.Intercept = w.intercept
-	cfg.APIs = w.exposed(cfg.APIs)
+	cfg.OwnRoutes = w.own
+	cfg.APIs = w.exposed()
 	for _, api := range cfg.APIs {
 		cfg.Kinds = append(cfg.Kinds, api.Name)
 	}
 	return n.handlers.New(cfg)
 }
 
-// web admits the requests of a handler that is closed by default.
+// web admits the requests of a handler that is closed by default. Its routes do not change once it serves.
 type web struct {
 	node   *Node
 	chain  []grains.Interceptor
-	routes map[routeName]grains.Route
+	apis   []kind.API // of all kinds of the node
+	routes map[routeName]route
+	own    []server.OwnRoute
+	asker  asker
 }
 
 // routeName names a method or a feed, with the current name of its kind.
 type routeName struct{ kind, method, feed string }
 
-func (w *web) add(r grains.Route, apis []kind.API) error {
-	if r.Bind == nil {
-		return errors.New("its rule is nil, or its method or feed is uninitialized")
-	}
-	name := routeName{w.node.currentName(r.Kind), r.Method, r.Feed}
-	at := slices.IndexFunc(apis, func(api kind.API) bool { return api.Name == name.kind })
-	_, again := w.routes[name]
+// route holds the rules of a method or a feed, all of which must admit a call. It has at least one.
+type route struct {
+	bind func(*quernv1.GrainCommand) (kind.Rule, error) // may be nil
+	asks []*kind.Ask
+}
+
+// add opens a route. The argument asks holds the rules of the routes of which it is a member.
+func (w *web) add(r kind.Route, asks []*kind.Ask) (err error) {
 	switch {
-	case at < 0:
-		return fmt.Errorf("this node does not serve the kind %s", r.Kind)
-	case again:
-		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
-	case r.Feed != "" && !slices.ContainsFunc(apis[at].Feeds, func(f kind.PublicFeed) bool { return f.Name == r.Feed }):
-		return fmt.Errorf("%s has no public feed %s; declare the feed with Public, and pass it to Keeps", r.Kind, r.Feed)
-	case r.Method != "" && !slices.ContainsFunc(apis[at].Methods, func(m kind.Signature) bool { return m.Name == r.Method && !m.Internal }):
-		return fmt.Errorf("%s has no handler for %s, or the handler is internal", r.Kind, r.Method)
+	case r.Ask != nil:
+		return w.addMembers(r, asks)
+	case r.Kind == "" && r.Handler == nil:
+		err = errors.New("its rule is nil, or its method, feed or handler is uninitialized")
+	case r.Bind == nil && len(asks) == 0:
+		err = errors.New("it has no rule; pass it to the method Allow of a grains.Rule")
+	case r.Handler != nil:
+		err = w.addOwn(r, asks)
+	default:
+		err = w.addMethod(r, asks)
 	}
-	w.routes[name] = r
+	if err != nil {
+		return fmt.Errorf("the route at %s: %w", r.Site, err)
+	}
 	return nil
 }
 
+func (w *web) addMembers(r kind.Route, asks []*kind.Ask) error {
+	if err := w.checkServed(r.Ask.Kind, r.Ask.Method, ""); err != nil {
+		return fmt.Errorf("the rule at %s: %w", r.Ask.Site, err)
+	}
+	if r.Ask.AdmitsZero() {
+		return fmt.Errorf("the rule at %s admits the zero reply of %s/%s, which a stranger may get; "+
+			"make the zero value mean no access", r.Ask.Site, r.Ask.Kind, r.Ask.Method)
+	}
+	asks = append(slices.Clip(asks), r.Ask)
+	for _, member := range r.Members {
+		if err := w.add(member, asks); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *web) addOwn(r kind.Route, asks []*kind.Ask) error {
+	if !strings.Contains(r.Pattern, "/{"+tenantWildcard+"}") {
+		return fmt.Errorf("the pattern %q lacks the wildcard {%s}, whose grain the rule asks", r.Pattern, tenantWildcard)
+	}
+	w.own = append(w.own, server.OwnRoute{Pattern: r.Pattern, Serve: w.asker.guard(asks, r.Handler)})
+	return nil
+}
+
+// addMethod opens a method or a feed.
+func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
+	if err := w.checkServed(r.Kind, r.Method, r.Feed); err != nil {
+		return err
+	}
+	name := routeName{w.node.currentName(r.Kind), r.Method, r.Feed}
+	if _, again := w.routes[name]; again {
+		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
+	}
+	w.routes[name] = route{bind: r.Bind, asks: asks}
+	return nil
+}
+
+// checkServed returns an error unless the node offers its clients a method or a feed. The other name is empty.
+func (w *web) checkServed(kindName, method, feed string) error {
+	at := slices.IndexFunc(w.apis, func(api kind.API) bool { return api.Name == w.node.currentName(kindName) })
+	switch {
+	case at < 0:
+		return fmt.Errorf("this node does not serve the kind %s", kindName)
+	case feed != "" && !slices.ContainsFunc(w.apis[at].Feeds, func(f kind.PublicFeed) bool { return f.Name == feed }):
+		return fmt.Errorf("%s has no public feed %s; declare the feed with Public, and pass it to Keeps", kindName, feed)
+	case feed == "" && !slices.ContainsFunc(w.apis[at].Methods, func(m kind.Signature) bool { return m.Name == method && !m.Internal }):
+		return fmt.Errorf("%s has no handler for %s, or the handler is internal", kindName, method)
+	default:
+		return nil
+	}
+}
+
 // exposed returns the methods and feeds that have routes.
-func (w *web) exposed(apis []kind.API) (exposed []kind.API) {
-	for _, api := range apis {
+func (w *web) exposed() (exposed []kind.API) {
+	for _, api := range w.apis {
 		open := kind.API{Name: api.Name}
 		for _, m := range api.Methods {
 			if _, ok := w.routes[routeName{kind: api.Name, method: m.Name}]; ok {
@@ -89,32 +156,44 @@ func (w *web) exposed(apis []kind.API) (exposed []kind.API) {
 	return exposed
 }
 
-var (
-	errNoRoute   = failure.New(failure.Denied, "this method or feed is not open to the web")
-	errAnonymous = failure.New(failure.Unauthenticated, "log in first")
-	errRule      = failure.New(failure.Denied, "you may not make this call")
-)
+var errNoRoute = failure.New(failure.Denied, "this method or feed is not open to the web")
 
-// intercept implements server.Interceptor. The rule runs after the program's interceptors, because they may
+// intercept implements server.Interceptor. The rules run after the program's interceptors, because those may
 // name the user.
-func (w *web) intercept(ctx context.Context, to server.Target, next func(context.Context) error) error {
+func (w *web) intercept(ctx context.Context, to server.Target, next func(context.Context) error) (err error) {
 	r, ok := w.routes[routeName{w.node.currentName(to.Kind), to.Method, to.Feed}]
 	if !ok {
 		return errNoRoute
 	}
-	allows, err := r.Bind(&quernv1.GrainCommand{Request: to.Request, Encoding: to.Encoding, Strict: to.Strict})
-	if err != nil {
-		return err
-	}
-	rule := func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
-		switch {
-		case allows(call.Caller.User, call.Key):
-			return next(ctx)
-		case call.Caller.User == "":
-			return errAnonymous
-		default:
-			return errRule
+	var allows kind.Rule
+	if r.bind != nil {
+		allows, err = r.bind(&quernv1.GrainCommand{Request: to.Request, Encoding: to.Encoding, Strict: to.Strict})
+		if err != nil {
+			return err
 		}
 	}
-	return w.node.interceptor(append(slices.Clip(w.chain), rule))(ctx, to, next)
+	rules := func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+		if err := w.admit(ctx, call, r.asks, allows); err != nil {
+			return err
+		}
+		return next(ctx)
+	}
+	return w.node.interceptor(append(slices.Clip(w.chain), rules))(ctx, to, next)
+}
+
+// admit returns nil if all rules admit a call. The rule "allows" may be nil.
+func (w *web) admit(ctx context.Context, call grains.Call, asks []*kind.Ask, allows kind.Rule) error {
+	if len(asks) > 0 {
+		if refused := w.asker.check(ctx, asks, grains.Tenant(call.Key)); refused != nil {
+			return cmp.Or[error](ctx.Err(), refused) // a stream must end for the reason that has canceled it
+		}
+	}
+	switch {
+	case allows == nil || allows(call.Caller.User, call.Key):
+		return nil
+	case call.Caller.User == "":
+		return errAnonymous
+	default:
+		return errRule
+	}
 }

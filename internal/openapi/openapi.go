@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"strconv"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/schema"
@@ -111,12 +113,22 @@ func (b *builder) addMethod(kindName string, m kind.Signature) {
 		item["get"] = operation(kindName, m.Name, ".watch", "Sends the method's reply, and then each new reply.", events(reply),
 			parameter("request", "query", "The method's request as JSON."))
 	}
-	if len(m.Refusals) > 0 {
-		responses, _ := call["responses"].(object)
-		responses["400"] = errorResponse("The call was refused, or its request is invalid.", errorBody(m.Refusals))
+	responses, _ := call["responses"].(object)
+	for status, refusals := range byStatus(m.Refusals) {
+		responses[strconv.Itoa(status)] = errorResponse("The call was refused, or has failed for the given reason.", errorBody(refusals))
 	}
 	call["requestBody"], item["post"] = body, call
 	b.paths["/"+kindName+"/"+m.Name] = item
+}
+
+// byStatus groups the names of refusals by their HTTP status.
+func byStatus(refusals []string) map[int][]string {
+	groups := make(map[int][]string)
+	for _, name := range refusals {
+		status := failure.Refusal(name).HTTP()
+		groups[status] = append(groups[status], name)
+	}
+	return groups
 }
 
 func (b *builder) addFeed(kindName string, f kind.PublicFeed) {

@@ -30,3 +30,14 @@ func TestModuleBatches(t *testing.T) {
 	batching, plain := serveSite(t, quern.Batches(ownBoards(t))), serveSite(t, ownBoards(t))
 	withModule(t).Run(t, "batches.js", batching.URL+"/api", plain.URL+"/api")
 }
+
+// TestModuleRefusals checks the statuses and the short errors with the current module and with a released one.
+func TestModuleRefusals(t *testing.T) {
+	t.Parallel()
+	js := withModule(t)
+	if err := os.CopyFS(js.Dir+"/released", os.DirFS("../compat/testdata/releases/87be9762/module")); err != nil {
+		t.Fatal(err)
+	}
+	js.Run(t, "refusals.js", serveSite(t, tillSite(t)).URL+"/api")
+	js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--target", "es2022", "--module", "nodenext", "refusals.ts")
+}

@@ -51,13 +51,18 @@ func (b *batcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case isBatch(r):
 		if refused := b.admit(w, r); refused != nil {
-			writeError(w, r, connectFailure(refused))
+			writeBatchError(w, r, refused)
 		}
 	case strings.HasSuffix(r.URL.Path, openAPIPath):
 		b.next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), batcherKey{}, true)))
 	default:
 		b.next.ServeHTTP(w, r)
 	}
+}
+
+// writeBatchError writes an error of the batcher itself. It is short, because Connect has no batches.
+func writeBatchError(w http.ResponseWriter, r *http.Request, e *failure.Error) {
+	writeError(w, withShortErrors(r), connectFailure(e))
 }
 
 // isBatch reports whether a request is a batch for a path that ends with /Kind/Method. A page of another origin
@@ -80,7 +85,7 @@ func (b *batcher) admit(w http.ResponseWriter, r *http.Request) *failure.Error {
 	}
 	return withMemory(w, r, b.memory, listen.Call, b.connBytes, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if refused := b.serve(w, r); refused != nil {
-			writeError(w, r, connectFailure(refused))
+			writeBatchError(w, r, refused)
 		}
 	}))
 }
@@ -131,14 +136,14 @@ func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *
 	}()
 	r := c.request(batch)
 	if wrong := c.check(); wrong != nil {
-		writeError(out, r, connectFailure(wrong))
+		writeBatchError(out, r, wrong)
 	} else {
 		b.next.ServeHTTP(out, r)
 	}
 	if out.dropped != nil {
 		lost := failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", out.dropped.Message)
 		out.reset()
-		writeError(out, c.request(batch), connectFailure(lost))
+		writeBatchError(out, c.request(batch), lost)
 	}
 	out.encode(index)
 	out.aborted = nil

@@ -25,9 +25,33 @@ type (
 // maxForwardedBytes limits the part of the header X-Forwarded-For that names a client.
 const maxForwardedBytes = 256
 
-// Closed rejects the requests that fail checkOrigin, and prepares the others for ClientOf.
-func Closed(next http.Handler) http.Handler {
+// OwnRoute is a program's own handler behind its rules.
+type OwnRoute struct {
+	Pattern string // as for http.ServeMux
+	// Serve either responds, or returns the reason why the rules have turned the request away.
+	Serve func(http.ResponseWriter, *http.Request) *failure.Error
+}
+
+// ServeHTTP implements http.Handler.
+func (o OwnRoute) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if refused := o.Serve(w, r); refused != nil {
+		writeRouteError(w, r, refused, false)
+	}
+}
+
+// Closed rejects the requests that fail checkOrigin, and prepares the others for ClientOf. It passes those
+// that match none of the program's own routes to next. Like http.ServeMux, it panics if a pattern is invalid.
+func Closed(next http.Handler, own []OwnRoute) http.Handler {
+	if len(own) > 0 {
+		mux := http.NewServeMux()
+		mux.Handle("/", next)
+		for _, route := range own {
+			mux.Handle(route.Pattern, route)
+		}
+		next = mux
+	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r = withShortErrors(r)
 		if refused := checkOrigin(r); refused != nil {
 			writeError(w, r, connectFailure(refused))
 			return

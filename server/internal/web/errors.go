@@ -15,22 +15,30 @@ var errorWriter = connect.NewErrorWriter()
 
 // writeError writes an error in the protocol of its request.
 func writeError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
-	_ = errorWriter.Write(&withReason{ResponseWriter: w}, r, err) // fails only if the client has gone
+	_ = errorWriter.Write(newWithReason(w, r), r, err) // fails only if the client has gone
 }
 
 // withReason completes the errors that Connect writes. It adds the reason header if Connect itself has
-// rejected a request, and repeats the reason at the top level of a JSON body.
+// rejected a request, gives a refusal its status, and repeats the reason at the top level of a JSON body.
 type withReason struct {
 	http.ResponseWriter
 
 	failed bool // the body is an error, and has not begun
 	wrote  bool // something may have been written, whatever the error's reason says
+	short  bool // see short.go
+}
+
+func newWithReason(w http.ResponseWriter, r *http.Request) *withReason {
+	return &withReason{ResponseWriter: w, short: wantsShortErrors(r.Context())}
 }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *withReason) WriteHeader(status int) {
 	if status == http.StatusBadRequest && w.Header()[httpReason] == nil {
 		w.Header()[httpReason] = []string{failure.InvalidField.String()}
+	}
+	if status == http.StatusBadRequest {
+		status = failure.Refusal(w.Header().Get(httpCode)).HTTP()
 	}
 	w.failed = status >= http.StatusBadRequest && w.Header().Get("Content-Type") == jsonType
 	w.ResponseWriter.WriteHeader(status)
@@ -43,16 +51,19 @@ func (w *withReason) Write(p []byte) (int, error) {
 	}
 	w.failed = false
 	reason, known := failure.ParseReason(w.Header().Get(httpReason))
-	members, isObject := bytes.CutPrefix(p, []byte("{"))
-	if !known || !isObject {
+	if !known || !bytes.HasPrefix(p, []byte("{")) {
 		return w.ResponseWriter.Write(p)
+	}
+	body := p
+	if w.short {
+		body = shorten(p, reason)
 	}
 	v := verdictOf(reason, failure.Refusal(w.Header().Get(httpCode)))
 	if w.wrote {
 		v.Outcome = failure.Unknown.String()
 	}
 	head, _ := json.Marshal(v) // has only strings
-	_, err := w.ResponseWriter.Write(slices.Concat(head[:len(head)-1], []byte(","), members))
+	_, err := w.ResponseWriter.Write(slices.Concat(head[:len(head)-1], []byte(","), body[1:]))
 	return len(p), err
 }
 

@@ -36,7 +36,7 @@ func typed(service http.Handler) http.Handler {
 			w.Header().Set("Accept-Post", jsonType)
 			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)
 		default:
-			service.ServeHTTP(&withReason{ResponseWriter: w}, r)
+			service.ServeHTTP(newWithReason(w, r), r)
 		}
 	})
 }
@@ -54,13 +54,18 @@ func served(h http.Header) bool {
 		return false
 	}
 	if kind != jsonType {
-		return kind == "application/proto" || strings.HasPrefix(kind, "application/connect+") || strings.HasPrefix(kind, "application/grpc")
+		return isRPCType(kind)
 	}
 	charset := strings.ToLower(parameters["charset"])
 	if charset != "utf-8" || len(parameters) > 1 {
 		h.Set("Content-Type", jsonType)
 	}
 	return charset == "" || charset == "us-ascii" || strings.HasPrefix(charset, "utf-")
+}
+
+// isRPCType reports whether a media type is one that only clients of Connect and gRPC send.
+func isRPCType(mediaType string) bool {
+	return mediaType == "application/proto" || strings.HasPrefix(mediaType, "application/connect+") || strings.HasPrefix(mediaType, "application/grpc")
 }
 
 // withStatus overrides the status code of a response.

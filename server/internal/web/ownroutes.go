@@ -12,12 +12,9 @@ import (
 	"reflect"
 	"regexp"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
-
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -36,9 +33,17 @@ const httpCookies = "Quern-Cookies"
 // and sends the reply or the error in the same form as a method's. The request's context should count the
 // route's writes; see callinfo.CountWrites. The request counts against the memory, which may be nil.
 func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run func() (any, error)) {
+	read := func(w http.ResponseWriter, r *http.Request) *failure.Error { return readRequest(w, r, in) }
+	serveRoute(w, r, memory, read, run)
+}
+
+// readFunc checks and decodes the request of a route.
+type readFunc = func(http.ResponseWriter, *http.Request) *failure.Error
+
+func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, read readFunc, run func() (any, error)) {
 	refused := admit.TooLarge(maxJSONBytes)
 	if r.ContentLength <= maxJSONBytes {
-		serve := func(w http.ResponseWriter, r *http.Request) { serveJSON(w, r, in, run) }
+		serve := func(w http.ResponseWriter, r *http.Request) { respond(w, r, read, run) }
 		refused = withMemory(w, r, memory, listen.Call, listen.ConnBytes, http.HandlerFunc(serve))
 	}
 	if refused != nil {
@@ -46,8 +51,8 @@ func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in
 	}
 }
 
-func serveJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) {
-	reply, err := runJSON(w, r, in, run)
+func respond(w http.ResponseWriter, r *http.Request, read readFunc, run func() (any, error)) {
+	reply, err := runRoute(w, r, read, run)
 	if w.Header().Get("Set-Cookie") != "" {
 		w.Header().Set(httpCookies, "changed")
 	}
@@ -78,42 +83,42 @@ func routeFailure(r *http.Request, err error) *failure.Error {
 // writeRouteError sends the error of a route. The error's own outcome describes only one call, so the
 // outcome of the request is unknown if the route may have written anything.
 func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, wrote bool) {
-	details := wire.Details(e)
-	for _, d := range details {
-		if info, ok := d.(*errdetails.ErrorInfo); ok && wrote {
-			info.Metadata["outcome"] = failure.Unknown.String()
-		}
-	}
-	response := withHeaders(connectErrorWith(e, details), e)
-	if e.Refusal() != "" {
-		response.Meta()[httpCode] = []string{string(e.Refusal())}
-	}
-	_ = errorWriter.Write(&withReason{ResponseWriter: w, wrote: wrote}, r, response) // fails only if the client has gone
+	response := withHeaders(connectError(e, ownDetails(e)), e)
+	_ = errorWriter.Write(&withReason{ResponseWriter: w, wrote: wrote, short: true}, r, response) // fails only if the client has gone
 }
 
-func runJSON(w http.ResponseWriter, r *http.Request, in any, run func() (any, error)) ([]byte, error) {
-	if refused := checkOrigin(r); refused != nil {
+// runRoute returns the reply of a route as JSON.
+func runRoute(w http.ResponseWriter, r *http.Request, read readFunc, run func() (any, error)) ([]byte, error) {
+	if refused := read(w, r); refused != nil {
 		return nil, refused
-	}
-	// A page of another origin can send this type only if the program has approved it with CORS.
-	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {
-		return nil, failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
-	}
-	body, refused := readBody(w, r, maxJSONBytes)
-	if refused != nil {
-		return nil, refused
-	}
-	if err := decodeStrictly(body, in); err != nil {
-		return nil, unreadable(err)
-	}
-	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
-		r.Header.Set("Idempotency-Key", rand.Text())
 	}
 	out, err := run()
 	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(out)
+}
+
+// readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in.
+func readRequest(w http.ResponseWriter, r *http.Request, in any) *failure.Error {
+	if refused := checkOrigin(r); refused != nil {
+		return refused
+	}
+	// A page of another origin can send this type only if the program has approved it with CORS.
+	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {
+		return failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
+	}
+	body, refused := readBody(w, r, maxJSONBytes)
+	if refused != nil {
+		return refused
+	}
+	if err := decodeStrictly(body, in); err != nil {
+		return unreadable(err)
+	}
+	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
+		r.Header.Set("Idempotency-Key", rand.Text())
+	}
+	return nil
 }
 
 // readBody reads the body of a request that withMemory has admitted.

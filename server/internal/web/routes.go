@@ -158,28 +158,31 @@ func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 			info.ResponseHeader()[httpCode] = []string{refusal}
 		}
 	}
-	if prepareBody(ctx, e) {
-		return connectErrorWith(e, nil)
+	if !wantsShortErrors(ctx) && prepareBody(ctx, e) {
+		return connectError(e, nil)
 	}
-	return connectError(e)
+	return connectError(e, detailsFor(ctx, e))
 }
 
 // connectFailure is like connectError, but also sets the reason header. connectFailure is used for
 // errors that occur outside a call.
-func connectFailure(e *failure.Error) *connect.Error { return withHeaders(connectError(e), e) }
+func connectFailure(e *failure.Error) *connect.Error {
+	return withHeaders(connectError(e, wire.Details(e)), e)
+}
 
 // withHeaders adds the headers that describe a failure to its Connect error.
 func withHeaders(c *connect.Error, e *failure.Error) *connect.Error {
 	c.Meta()[httpReason] = []string{e.Reason.String()}
 	setChallenge(c.Meta(), e)
+	if refusal := string(e.Refusal()); refusal != "" {
+		c.Meta()[httpCode] = []string{refusal}
+	}
 	return c
 }
 
 // connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and
 // maps the codes to the HTTP statuses that package failure documents.
-func connectError(e *failure.Error) *connect.Error { return connectErrorWith(e, wire.Details(e)) }
-
-func connectErrorWith(e *failure.Error, details []proto.Message) *connect.Error {
+func connectError(e *failure.Error, details []proto.Message) *connect.Error {
 	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(messageOf(e)))
 	for _, d := range details {
 		if detail, err := connect.NewErrorDetail(d); err == nil {

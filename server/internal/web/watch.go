@@ -99,7 +99,9 @@ func (s *lineSink) send(m any) error {
 
 func (s *lineSink) Answered(_ context.Context, o handles.Origin) { setOrigin(s.w.Header(), o) }
 
-func (*lineSink) Fail(_ context.Context, e *failure.Error) error { return connectFailure(e) }
+func (*lineSink) Fail(ctx context.Context, e *failure.Error) error {
+	return withHeaders(connectError(e, detailsFor(ctx, e)), e)
+}
 
 // end reports why the watch has ended: as an error response if no event has been sent, and
 // otherwise as the last line.

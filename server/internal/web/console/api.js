@@ -14,7 +14,7 @@ export function signIn(token) {
 // answered reports whether an error is the node's response, as opposed to a lost connection.
 export const answered = (error) => error instanceof QuernError && error.status !== 0;
 
-export const isDenied = (error) => answered(error) && [401, 403].includes(error.status);
+export const isDenied = (error) => answered(error) && error.reason !== "REFUSED" && [401, 403].includes(error.status);
 
 // exact parses a grain's JSON so that JSON.stringify preserves every digit of large numbers. It
 // throws if the browser cannot do that.

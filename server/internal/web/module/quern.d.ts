@@ -78,7 +78,9 @@ type Feed<Paths> = Having<Paths, { post?: never; get: object }>;
 type JSONOf<T> = T extends { content: { "application/json": infer Body } } ? Body : never;
 type RequestOf<P> = Typed<P, P extends { post: { requestBody: infer R } } ? JSONOf<R> : never, any>;
 type ReplyOf<P> = Typed<P, P extends { post: { responses: { 200: infer R } } } ? JSONOf<R> : never, any>;
-type RefusalOf<P> = Typed<P, P extends { post: { responses: { 400: infer R } } } ? (JSONOf<R> extends { refusal?: infer Name } ? Name : never) : string, string>;
+type RefusalOf<P> = Typed<P, P extends { post: { responses: infer R } } ? RefusalIn<R, Exclude<keyof R, 200 | "default">> : string, string>;
+type RefusalIn<R, Status extends keyof R> = [Status] extends [never] ? string : NameIn<JSONOf<R[Status]>>;
+type NameIn<Body> = Body extends { refusal?: infer Name } ? Name : never;
 type EntryOf<Components, F> = F extends `/${infer Kind}/${infer Name}`
   ? Typed<Components, Components extends { schemas: { [S in `${Kind}.${Name}.Entry`]: infer Entry } } ? Entry : unknown, any>
   : any;

@@ -1,0 +1,101 @@
+package grains
+
+import (
+	"context"
+	"strings"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+)
+
+// Rule admits callers from the web according to the state of a grain. Create one with [Ask].
+type Rule struct{ ask *kind.Ask }
+
+// Ask declares a rule that asks the grain of a tenant about the caller:
+//
+//	var RoleOf = grains.Read[struct{}, string]("Org", "RoleOf") // the role of v.Caller().User
+//	var Admin = grains.Ask(RoleOf, func(role string) bool { return role == "admin" })
+//
+// For each call to a key, the rule calls m on the grain [Tenant](key), as the same user and with an empty
+// request. It lets the call through if admits returns true for the reply. An anonymous caller is turned away
+// without that read, and so is a key that has no tenant. If m refuses, the caller is denied. If the read
+// fails, panics or takes more than 3 s, the call fails without running, and does not learn the cause.
+//
+// The function must be safe for concurrent use, and must not block. It must return false for the zero
+// reply, which anyone can get from a grain that does not exist; quern.Node.Web checks that.
+func Ask[Q, A any](m ReadMethod[Q, A], admits func(reply A) bool) Rule {
+	if m.to == nil || admits == nil {
+		return Rule{}
+	}
+	ask := &kind.Ask{Kind: string(m.to.kind), Method: m.to.name, Site: caller()}
+	ask.AdmitsZero = func() bool { return admits(load[A](m.to.reply, m.to.reply.empty())) }
+	ask.Admits = func(ctx context.Context, to handles.Invoker, tenant string) (bool, error) {
+		var empty Q
+		reply, err := m.Call(ctx, to, tenant, empty)
+		if err != nil {
+			return false, err
+		}
+		return admits(reply), nil
+	}
+	return Rule{ask}
+}
+
+// Tenant returns the tenant to which a key belongs: the text in the braces with which the key begins, or
+// else the text before the first slash, or else the whole key. So "acme", "acme/17" and "{acme}:17" belong
+// to "acme", but "acme-2" does not. The result is empty if that text is not a valid key, or contains a
+// brace or a slash. A name is therefore fit for a tenant if it is not empty and equals Tenant(name).
+func Tenant(key string) string {
+	name, _, _ := strings.Cut(key, "/")
+	if tagged, ok := strings.CutPrefix(key, "{"); ok && strings.Contains(tagged, "}") {
+		name, _, _ = strings.Cut(tagged, "}")
+	}
+	if strings.ContainsAny(name, "{}/") || keyspace.Check(name) != nil {
+		return ""
+	}
+	return name
+}
+
+// Routable is a [WriteMethod], a [ReadMethod], a [Feed] or a [Route].
+type Routable interface{ route() Route }
+
+// Allow returns one route that opens all the given methods and feeds to the callers that r admits. If an
+// argument is itself a route, its own rule applies too, as in Admin.Allow(Refund.Allow(isSmall)).
+func (r Rule) Allow(open ...Routable) Route {
+	group := Route{Site: caller(), Ask: r.ask}
+	if r.ask == nil {
+		return group
+	}
+	for _, one := range open {
+		var member Route
+		if one != nil {
+			member = one.route()
+		}
+		if member.Site == "" {
+			member.Site = group.Site
+		}
+		group.Members = append(group.Members, kind.Route(member))
+	}
+	return group
+}
+
+func (r Route) route() Route { return r }
+
+func (m WriteMethod[Q, A]) route() Route { return m.to.route() }
+
+func (m ReadMethod[Q, A]) route() Route { return m.to.route() }
+
+// route returns a route that has no rule yet. m may be nil.
+func (m *method) route() Route {
+	if m == nil {
+		return Route{}
+	}
+	return Route{Kind: string(m.kind), Method: m.name}
+}
+
+func (f Feed[V]) route() Route {
+	if f.of == nil {
+		return Route{}
+	}
+	return Route{Kind: string(f.of.of), Feed: f.of.Name}
+}

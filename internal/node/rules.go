@@ -1,0 +1,168 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/op"
+)
+
+const (
+	// askTimeout limits the read of one rule.
+	askTimeout = 3 * time.Second
+	// askAgainEvery is how often the rules of a program's own route run again while its handler is running.
+	askAgainEvery = 45 * time.Second
+	// ruleLogEvery limits the log lines about rules that have failed, which any user can cause.
+	ruleLogEvery = time.Second
+	// tenantWildcard is the name of the wildcard in the pattern of a program's own route.
+	tenantWildcard = "tenant"
+)
+
+// These errors are all that a caller learns from a rule. None has a reason that a shard stores, so no client
+// takes one for the result of an earlier try.
+var (
+	errAnonymous  = failure.New(failure.Unauthenticated, "log in first")
+	errRule       = failure.New(failure.Denied, "you may not make this call")
+	errRuleLater  = failure.New(failure.Overloaded, "your access cannot be checked now; try again").After(time.Second)
+	errRuleFailed = failure.New(failure.HandlerFailed, "your access cannot be checked; the cause is in the server's log")
+)
+
+var errNoAnswer = failure.New(failure.DeadlineExceeded, "the grain has not answered within %v", askTimeout)
+
+// asker runs the rules that ask grains. It keeps no answers, so a change of a grain applies to the next
+// call. Its methods may be called concurrently.
+type asker struct {
+	backend op.Submitter
+	log     *slog.Logger
+	idle    sync.Pool    // of *question
+	quietTo atomic.Int64 // the Unix time in nanoseconds before which no further failure is logged
+}
+
+// check returns nil if all the rules admit the user in ctx to a tenant. The tenant is empty if there is none.
+func (a *asker) check(ctx context.Context, rules []*kind.Ask, tenant string) *failure.Error {
+	info := callinfo.From(ctx)
+	switch {
+	case info.Err() != nil:
+		return info.Err()
+	case info.UserName() == "":
+		return errAnonymous
+	case tenant == "":
+		return errRule
+	}
+	for _, rule := range rules {
+		admitted, err := a.ask(ctx, rule, tenant)
+		if err != nil && !errors.Is(err, failure.Refused) {
+			return a.failed(ctx, rule, tenant, err)
+		}
+		if !admitted {
+			return errRule
+		}
+	}
+	return nil
+}
+
+func (a *asker) ask(ctx context.Context, rule *kind.Ask, tenant string) (admitted bool, err error) {
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = fmt.Errorf("panic: %v\n%s", reason, debug.Stack())
+		}
+	}()
+	return rule.Admits(ctx, a, tenant)
+}
+
+// failed logs why a rule has no answer, and returns the error for the caller.
+func (a *asker) failed(ctx context.Context, rule *kind.Ask, tenant string, err error) *failure.Error {
+	if ctx.Err() != nil {
+		return errRuleLater
+	}
+	now, quietTo := time.Now().UnixNano(), a.quietTo.Load()
+	if now >= quietTo && a.quietTo.CompareAndSwap(quietTo, now+int64(ruleLogEvery)) {
+		a.log.WarnContext(ctx, "a rule has failed", slog.String("rule", rule.Site), slog.String("kind", rule.Kind),
+			slog.String("key", tenant), slog.Any("err", err))
+	}
+	e, ok := errors.AsType[*failure.Error](err)
+	if ok && (e.Retryable() || e.Reason == failure.DeadlineExceeded || e.Reason == failure.OutcomeUnknown) {
+		return errRuleLater
+	}
+	return errRuleFailed
+}
+
+// Invoke implements handles.Invoker for the reads of rules. Unlike Node.Invoke, it never runs a handler on the
+// calling goroutine, so it returns in time even if the handler hangs.
+func (a *asker) Invoke(ctx context.Context, o *handles.Operation) error {
+	q, _ := a.idle.Get().(*question)
+	if q == nil {
+		q = &question{result: make(chan error, 1), timer: time.NewTimer(askTimeout)}
+	}
+	q.op = *o
+	q.op.Info = callinfo.From(ctx)
+	q.timer.Reset(askTimeout)
+	a.backend.Submit(&q.op, time.Now().Add(askTimeout), q)
+	select {
+	case err := <-q.result:
+		q.timer.Stop()
+		a.idle.Put(q)
+		return err
+	case <-q.timer.C:
+		return errNoAnswer
+	case <-ctx.Done():
+		return op.GaveUp(ctx)
+	}
+}
+
+// question is the read of a rule. It belongs to the engine until its result has been received.
+type question struct {
+	op     handles.Operation
+	result chan error
+	timer  *time.Timer
+}
+
+// Completed implements op.Completer.
+func (q *question) Completed(_ uint64, err error) { q.result <- err }
+
+// guard returns a function that passes a request to a program's own handler, or returns the reason why not.
+func (a *asker) guard(rules []*kind.Ask, next http.Handler) func(http.ResponseWriter, *http.Request) *failure.Error {
+	return func(w http.ResponseWriter, r *http.Request) *failure.Error {
+		tenant := r.PathValue(tenantWildcard)
+		if grains.Tenant(tenant) != tenant { // the handler must use the very name that the rules have checked
+			tenant = ""
+		}
+		if refused := a.check(r.Context(), rules, tenant); refused != nil {
+			return refused
+		}
+		ctx, cancel := context.WithCancelCause(r.Context())
+		defer cancel(nil)
+		later := time.AfterFunc(askAgainEvery, func() { cancel(a.awaitLoss(ctx, rules, tenant)) })
+		defer later.Stop()
+		next.ServeHTTP(w, r.WithContext(ctx))
+		return nil
+	}
+}
+
+// awaitLoss runs the rules now and then, until they no longer admit the user or ctx ends.
+func (a *asker) awaitLoss(ctx context.Context, rules []*kind.Ask, tenant string) error {
+	ticker := time.NewTicker(askAgainEvery)
+	defer ticker.Stop()
+	for {
+		if refused := a.check(ctx, rules, tenant); refused != nil {
+			return refused
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,373 @@
+package web
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/workflow"
+)
+
+type grant struct{ User, Role string }
+
+var (
+	roles   = grains.NewTable[string, string]("Org", "roles")
+	setRole = grains.Write[grant, none]("Org", "SetRole")
+	roleOf  = grains.Read[none, string]("Org", "RoleOf")
+
+	member = grains.Ask(roleOf, func(role string) bool { return role != "" })
+	admin  = grains.Ask(roleOf, func(role string) bool { return role == "admin" })
+)
+
+// orgs returns the kind of the tenants. Unless it is nil, the function "before" runs in each read of a role.
+func orgs(before func(user string) error) *grains.Kind {
+	return grains.New("Org",
+		grains.OnWrite(setRole, func(_ *none, t *grains.Turn, g grant) (none, error) {
+			roles.Put(t, g.User, g.Role)
+			return none{}, nil
+		}),
+		grains.OnRead(roleOf, func(_ *none, v *grains.View, _ none) (string, error) {
+			if before != nil {
+				if err := before(v.Caller().User); err != nil {
+					return "admin", err
+				}
+			}
+			role, _ := roles.Get(v, v.Caller().User)
+			return role, nil
+		})).Keeps(roles)
+}
+
+func give(tb testing.TB, to handles.Invoker, org, user, role string) {
+	tb.Helper()
+	if _, err := setRole.Call(tb.Context(), to, org, grant{user, role}); err != nil {
+		tb.Fatal(err)
+	}
+}
+
+// openTenants opens a node with organizations and boards, which share its only shard.
+func openTenants(tb testing.TB, log *slog.Logger, before func(user string) error) *quern.Node {
+	tb.Helper()
+	node, err := quern.Open(tb.Context(), quern.Config{Store: quern.StoreMemory, Shards: 1, Kinds: []*grains.Kind{orgs(before), boards()}, Logger: log})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(func() { _ = node.Close(context.WithoutCancel(tb.Context())) })
+	return node
+}
+
+var quiet = slog.New(slog.DiscardHandler)
+
+// post returns the status and the body of a response. The headers are pairs of a name and a value.
+func post(t *testing.T, h http.Handler, user, path, body string, headers ...string) string {
+	t.Helper()
+	r := protocol{http.MethodPost, path, "application/json", body}.request(t, user)
+	for i := 0; i < len(headers); i += 2 {
+		r.Header.Set(headers[i], headers[i+1])
+	}
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return fmt.Sprint(w.Code, " ", w.Body)
+}
+
+// ownRoute replies with its tenant.
+var ownRoute = quern.Route("/orgs/{tenant}/name", quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (string, error) {
+	return r.PathValue("tenant"), nil
+}))
+
+const denied = `403 {"reason":"DENIED","outcome":"not_done","retry":false,"code":"permission_denied","message":"you may not make this call"}`
+
+func TestOneRuleGuardsEverything(t *testing.T) {
+	t.Parallel()
+	flow := workflow.New[int, int]("Flow")
+	approve := workflow.NewSignal[bool]("Flow", "Approve")
+	jobs := workflow.NewQueue[int, int]("Jobs")
+	flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil }, workflow.OnSignal(approve))
+	w := grainstest.Strict(t, orgs(nil), boards(), flows, jobs.Kind(workflow.Limits{}, nil))
+	give(t, w, "acme", "ann", "admin")
+	give(t, w, "acme", "bob", "member")
+	give(t, w, "acme-2", "eve", "admin")
+	api := w.Web(admin.Allow(add, total, setRole, flow.Start, approve, jobs.Add, ownRoute))
+
+	for _, call := range []struct{ path, body, want string }{
+		{"/Board/Add?key=acme/1", `{"By":1}`, "200 1"},
+		{"/Tally/Total?key=acme/1", "{}", "200 1"},
+		{"/Org/SetRole?key=acme", `{"User":"dan","Role":"admin"}`, "200 {}"},
+		{"/Flow/Approve?key=acme/1", "true", `400 {"reason":"REFUSED","refusal":"NOT_FOUND"`},
+		{"/Flow/Start?key=acme/1", "1", "200"},
+		{"/Jobs/Add?key=acme", `{"Request":1}`, "200"},
+		{"/orgs/acme/name", "{}", `200 "acme"`},
+	} {
+		for _, user := range []string{"bob", "eve"} {
+			if got := post(t, api, user, call.path, call.body); got != denied {
+				t.Errorf("%s by %s: got %s", call.path, user, got)
+			}
+		}
+		if got := post(t, api, "", call.path, call.body); !strings.HasPrefix(got, `401 {"reason":"UNAUTHENTICATED"`) {
+			t.Errorf("%s without a user: got %s", call.path, got)
+		}
+		if got := post(t, api, "ann", call.path, call.body); !strings.HasPrefix(got, call.want) {
+			t.Errorf("%s by an admin: got %s, want %s", call.path, got, call.want)
+		}
+	}
+	if got := post(t, api, "ann", "/Board/Wipe?key=acme/1", "{}"); !strings.Contains(got, "not open to the web") {
+		t.Errorf("a method without a route: got %s", got)
+	}
+	if got := post(t, api, "ann", "/orgs/acme/name", "{}", "Cookie", "a=b", "Sec-Fetch-Site", "cross-site"); !strings.HasPrefix(got, "403") {
+		t.Errorf("from another origin: got %s", got)
+	}
+	const calls = `[{"key":"acme/2","request":{"By":1}},{"key":"acme-2/2","request":{"By":1}}]`
+	got := post(t, quern.Batches(api), "ann", "/Board/Add", calls, "Content-Type", batchType)
+	if !strings.Contains(got, `{"call":0,"status":200`) || !strings.Contains(got, `{"call":1,"status":403`) {
+		t.Errorf("a batch for two tenants: got %s", got)
+	}
+}
+
+func TestAKeyBelongsToOneTenant(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, orgs(nil), boards())
+	api := w.Web(admin.Allow(total, ownRoute))
+	for _, org := range []string{"acme", "evil}x", "{evil", "x{evil}", "{}evil", "{evil/x}"} {
+		give(t, w, org, "ann", "admin")
+	}
+	for key, tenant := range map[string]string{
+		"acme": "acme", "acme/": "acme", "acme/1/2": "acme", "{acme}": "acme", "{acme}:1": "acme", "{acme}evil/1": "acme", "acme/{evil}": "acme",
+		"acme-2": "acme-2", "acme2/1": "acme2", "acm": "acm", "Acme": "Acme", "acme ": "acme ", "acme:1": "acme:1",
+		"evil/{acme}": "evil", "{evil}acme/1": "evil", "evil/../acme": "evil",
+		"/acme": "", "x{acme}": "", "{acme": "", "{{acme}}": "", "{}acme": "", "{acme/1}": "", "\xff/1": "",
+		"evil}x": "", "{evil": "", "x{evil}": "", "{}evil": "", "{evil/x}": "",
+	} {
+		if got := grains.Tenant(key); got != tenant {
+			t.Errorf("Tenant(%q) = %q, want %q", key, got, tenant)
+		}
+		got := post(t, api, "ann", "/Board/Total?key="+url.QueryEscape(key), "{}")
+		if (tenant == "acme" && got != "200 0") || (tenant != "acme" && got != denied) {
+			t.Errorf("the key %q: got %s", key, got)
+		}
+		got = post(t, api, "ann", "/orgs/"+url.PathEscape(key)+"/name", "{}")
+		if (key == "acme" && got != `200 "acme"`) || (key != "acme" && got != denied) {
+			t.Errorf("%q in a path: got %s", key, got)
+		}
+	}
+}
+
+func TestAllRulesOfARouteApply(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, orgs(nil), boards())
+	notOwner := grains.Ask(roleOf, func(role string) bool { return role == "member" || role == "clerk" })
+	notMember := grains.Ask(roleOf, func(role string) bool { return role == "owner" || role == "clerk" })
+	api := w.Web(notOwner.Allow(notMember.Allow(add.Allow(func(_, _ string, in click) bool { return in.By == 1 }))))
+	for _, role := range []string{"owner", "member", "clerk"} {
+		give(t, w, "acme", role, role)
+		for by := 1; by <= 2; by++ {
+			got := post(t, api, role, "/Board/Add?key=acme", fmt.Sprintf(`{"By":%d}`, by))
+			if (got != denied) != (role == "clerk" && by == 1) {
+				t.Errorf("%s adds %d: got %s", role, by, got)
+			}
+		}
+	}
+}
+
+func TestARuleAsksAKindOfMessages(t *testing.T) {
+	t.Parallel()
+	type origin = quernv1.StreamOrigin
+	who := grains.Read[*origin, *origin]("test.v1.Org", "Who")
+	kind := grains.New("test.v1.Org", grains.OnRead(who, func(_ *origin, v *grains.View, _ *origin) (*origin, error) {
+		return &origin{Node: v.Caller().User}, nil
+	}))
+	isAnn := grains.Ask(who, func(o *origin) bool { return o.Node == "ann" })
+	api := grainstest.Strict(t, kind, boards()).Web(isAnn.Allow(total))
+	for user, want := range map[string]string{"ann": "200 0", "bob": denied} {
+		if got := post(t, api, user, "/Board/Total?key=acme", "{}"); got != want {
+			t.Errorf("%s: got %s", user, got)
+		}
+	}
+}
+
+func TestAFaultInARuleDeniesTheCall(t *testing.T) {
+	t.Parallel()
+	const (
+		broken = `409 {"reason":"HANDLER_FAILED","outcome":"not_done","retry":false,"code":"aborted",` +
+			`"message":"your access cannot be checked; the cause is in the server's log"}`
+		later = `429 {"reason":"OVERLOADED","outcome":"not_done","retry":true,"code":"resource_exhausted",` +
+			`"message":"your access cannot be checked now; try again"}`
+	)
+	for fault, c := range map[string]struct{ want, logged string }{
+		"refusal":   {denied, ""},
+		"error":     {broken, "private error"},
+		"panic":     {broken, "HANDLER_FAILED"},
+		"predicate": {broken, "private predicate"},
+		"hang":      {later, "has not answered within 3s"},
+	} {
+		for _, path := range []string{"/Board/Add?key=acme", "/orgs/acme/name"} {
+			synctest.Test(t, func(t *testing.T) {
+				log, released := new(stream), make(chan struct{})
+				node := openTenants(t, slog.New(slog.NewTextHandler(log, nil)), func(string) error {
+					switch fault {
+					case "refusal":
+						return noCredit.Refuse("private refusal")
+					case "error":
+						return errors.New("private error")
+					case "panic":
+						panic("private panic")
+					case "hang":
+						<-released
+					}
+					return nil
+				})
+				give(t, node, "acme", "ann", "admin")
+				rule := grains.Ask(roleOf, func(role string) bool {
+					if role != "" && fault == "predicate" {
+						panic("private predicate")
+					}
+					return role != ""
+				})
+				got := post(t, node.Web(rule.Allow(add, ownRoute)), "ann", path, `{"By":1}`)
+				close(released)
+				if got != c.want {
+					t.Errorf("%s at %s: got %s, want %s", fault, path, got, c.want)
+				}
+				_, line, failed := strings.Cut(log.String(), "a rule has failed")
+				if failed != (c.logged != "") || !strings.Contains(line, c.logged) {
+					t.Errorf("%s at %s: the log is %s", fault, path, log)
+				}
+				if n, err := total.Call(t.Context(), node, "acme", none{}); n != 0 || err != nil {
+					t.Errorf("%s at %s: the total is %d, %v", fault, path, n, err)
+				}
+			})
+		}
+	}
+}
+
+func TestStrangersLeaveNothingBehind(t *testing.T) {
+	t.Parallel()
+	var reads atomic.Int32
+	node := openTenants(t, quiet, func(string) error {
+		reads.Add(1)
+		return nil
+	})
+	api := node.Web(member.Allow(add))
+	for _, user := range []string{"", "eve"} {
+		for i := range 20 {
+			if got := post(t, api, user, fmt.Sprint("/Board/Add?key=org", i), `{"By":1}`, "Idempotency-Key", "k"); strings.HasPrefix(got, "200") {
+				t.Errorf("%q got %s", user, got)
+			}
+		}
+		if (reads.Load() > 0) != (user != "") {
+			t.Errorf("after the calls of %q, the rule has made %d reads", user, reads.Load())
+		}
+	}
+	for _, kind := range []string{"Org", "Board"} {
+		if page, err := node.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Kind: kind}); len(page.GetKeys()) > 0 || err != nil {
+			t.Errorf("%s has the keys %v, %v", kind, page, err)
+		}
+	}
+}
+
+func TestARepeatedCallNeedsAccess(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, orgs(nil), boards())
+	api := w.Web(member.Allow(add))
+	for _, step := range []struct{ role, want string }{{"member", "200 7"}, {"", denied}, {"member", "200 7"}} {
+		give(t, w, "acme", "ann", step.role)
+		if got := post(t, api, "ann", "/Board/Add?key=acme", `{"By":7}`, "Idempotency-Key", "once"); got != step.want {
+			t.Errorf("with the role %q: got %s, want %s", step.role, got, step.want)
+		}
+	}
+}
+
+func TestAStreamLosesAccess(t *testing.T) {
+	t.Parallel()
+	inEachProtocol(t, func(t *testing.T, p protocol) {
+		node := openTenants(t, quiet, nil)
+		api := node.Web(member.Allow(total, clicks))
+		for name, revoked := range map[string]func(){
+			"within a minute": func() { pass(time.Minute) },
+			"at EndStreams":   func() { endStreams(t, node, "bob") },
+		} {
+			pass(time.Minute)
+			give(t, node, "ann", "bob", "member")
+			s := serveStream(api, p.request(t, "bob"))
+			if s.ended.Load() {
+				t.Fatalf("a member got %s", s)
+			}
+			give(t, node, "ann", "bob", "")
+			revoked()
+			if !s.ended.Load() {
+				t.Errorf("the stream has not ended %s", name)
+			}
+			if again := serveStream(api, p.request(t, "bob")); !again.ended.Load() || !strings.Contains(again.String()+fmt.Sprint(again.header), "you may not") {
+				t.Errorf("the stream has resumed: %s", again)
+			}
+		}
+	})
+}
+
+func TestARouteLosesAccess(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		give(t, node, "acme", "ann", "member")
+		endless := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			<-r.Context().Done()
+			fmt.Fprint(w, context.Cause(r.Context()))
+		})
+		api := node.Web(member.Allow(quern.Route("GET /orgs/{tenant}/export", endless)))
+		s := serveStream(api, protocol{method: http.MethodGet, path: "/orgs/acme/export"}.request(t, "ann"))
+		pass(4*45*time.Second + time.Second)
+		if s.ended.Load() {
+			t.Fatalf("a member got %s", s)
+		}
+		give(t, node, "acme", "ann", "")
+		pass(time.Minute)
+		if !strings.Contains(s.String(), failure.Denied.String()) {
+			t.Errorf("after a minute without access: got %q", s)
+		}
+	})
+}
+
+func TestInvalidRules(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, orgs(nil), boards())
+	isSet := func(role string) bool { return role != "" }
+	for _, c := range []struct {
+		want  string
+		route grains.Route
+	}{
+		{"its rule is nil", grains.Rule{}.Allow(total)},
+		{"its rule is nil", grains.Ask(roleOf, nil).Allow(total)},
+		{"its rule is nil", admin.Allow(nil)},
+		{"its rule is nil", admin.Allow(total.Allow(nil))},
+		{"uninitialized", admin.Allow(grains.ReadMethod[none, int]{})},
+		{"uninitialized", admin.Allow(quern.Route("/{tenant}", nil))},
+		{"it has no rule", ownRoute},
+		{"lacks the wildcard {tenant}", admin.Allow(quern.Route("/orgs/{org}", http.NotFoundHandler()))},
+		{"already has a route", admin.Allow(total, member.Allow(total))},
+		{"admits the zero reply of Org/RoleOf", grains.Ask(roleOf, func(role string) bool { return role != "banned" }).Allow(total)},
+		{"does not serve the kind Team", grains.Ask(grains.Read[none, string]("Team", "RoleOf"), isSet).Allow(total)},
+		{"no handler for Rank", grains.Ask(grains.Read[none, string]("Org", "Rank"), isSet).Allow(total)},
+	} {
+		func() {
+			defer func() {
+				if got := fmt.Sprint(recover()); !strings.Contains(got, c.want) || !strings.Contains(got, "rules_test.go:") {
+					t.Errorf("got %s, want %s", got, c.want)
+				}
+			}()
+			w.Web(c.route)
+		}()
+	}
+}
