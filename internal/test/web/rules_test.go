@@ -93,109 +93,117 @@ const denied = `403 {"reason":"DENIED","outcome":"not_done","retry":false,"code"
 
 func TestOneRuleGuardsEverything(t *testing.T) {
 	t.Parallel()
-	flow := workflow.New[int, int]("Flow")
-	approve := workflow.NewSignal[bool]("Flow", "Approve")
-	jobs := workflow.NewQueue[int, int]("Jobs")
-	flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil }, workflow.OnSignal(approve))
-	w := grainstest.Strict(t, orgs(nil), boards(), flows, jobs.Kind(workflow.Limits{}, nil))
-	give(t, w, "acme", "ann", "admin")
-	give(t, w, "acme", "bob", "member")
-	give(t, w, "acme-2", "eve", "admin")
-	api := w.Web(admin.Allow(add, total, setRole, flow.Start, approve, jobs.Add, ownRoute))
+	synctest.Test(t, func(t *testing.T) {
+		flow := workflow.New[int, int]("Flow")
+		approve := workflow.NewSignal[bool]("Flow", "Approve")
+		jobs := workflow.NewQueue[int, int]("Jobs")
+		flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil }, workflow.OnSignal(approve))
+		w := grainstest.Strict(t, orgs(nil), boards(), flows, jobs.Kind(workflow.Limits{}, nil))
+		give(t, w, "acme", "ann", "admin")
+		give(t, w, "acme", "bob", "member")
+		give(t, w, "acme-2", "eve", "admin")
+		api := w.Web(admin.Allow(add, total, setRole, flow.Start, approve, jobs.Add, ownRoute))
 
-	for _, call := range []struct{ path, body, want string }{
-		{"/Board/Add?key=acme/1", `{"By":1}`, "200 1"},
-		{"/Tally/Total?key=acme/1", "{}", "200 1"},
-		{"/Org/SetRole?key=acme", `{"User":"dan","Role":"admin"}`, "200 {}"},
-		{"/Flow/Approve?key=acme/1", "true", `400 {"reason":"REFUSED","refusal":"NOT_FOUND"`},
-		{"/Flow/Start?key=acme/1", "1", "200"},
-		{"/Jobs/Add?key=acme", `{"Request":1}`, "200"},
-		{"/orgs/acme/name", "{}", `200 "acme"`},
-	} {
-		for _, user := range []string{"bob", "eve"} {
-			if got := post(t, api, user, call.path, call.body); got != denied {
-				t.Errorf("%s by %s: got %s", call.path, user, got)
+		for _, call := range []struct{ path, body, want string }{
+			{"/Board/Add?key=acme/1", `{"By":1}`, "200 1"},
+			{"/Tally/Total?key=acme/1", "{}", "200 1"},
+			{"/Org/SetRole?key=acme", `{"User":"dan","Role":"admin"}`, "200 {}"},
+			{"/Flow/Approve?key=acme/1", "true", `400 {"reason":"REFUSED","refusal":"NOT_FOUND"`},
+			{"/Flow/Start?key=acme/1", "1", "200"},
+			{"/Jobs/Add?key=acme", `{"Request":1}`, "200"},
+			{"/orgs/acme/name", "{}", `200 "acme"`},
+		} {
+			for _, user := range []string{"bob", "eve"} {
+				if got := post(t, api, user, call.path, call.body); got != denied {
+					t.Errorf("%s by %s: got %s", call.path, user, got)
+				}
+			}
+			if got := post(t, api, "", call.path, call.body); !strings.HasPrefix(got, `401 {"reason":"UNAUTHENTICATED"`) {
+				t.Errorf("%s without a user: got %s", call.path, got)
+			}
+			if got := post(t, api, "ann", call.path, call.body); !strings.HasPrefix(got, call.want) {
+				t.Errorf("%s by an admin: got %s, want %s", call.path, got, call.want)
 			}
 		}
-		if got := post(t, api, "", call.path, call.body); !strings.HasPrefix(got, `401 {"reason":"UNAUTHENTICATED"`) {
-			t.Errorf("%s without a user: got %s", call.path, got)
+		if got := post(t, api, "ann", "/Board/Wipe?key=acme/1", "{}"); !strings.Contains(got, "not open to the web") {
+			t.Errorf("a method without a route: got %s", got)
 		}
-		if got := post(t, api, "ann", call.path, call.body); !strings.HasPrefix(got, call.want) {
-			t.Errorf("%s by an admin: got %s, want %s", call.path, got, call.want)
+		if got := post(t, api, "ann", "/orgs/acme/name", "{}", "Cookie", "a=b", "Sec-Fetch-Site", "cross-site"); !strings.HasPrefix(got, "403") {
+			t.Errorf("from another origin: got %s", got)
 		}
-	}
-	if got := post(t, api, "ann", "/Board/Wipe?key=acme/1", "{}"); !strings.Contains(got, "not open to the web") {
-		t.Errorf("a method without a route: got %s", got)
-	}
-	if got := post(t, api, "ann", "/orgs/acme/name", "{}", "Cookie", "a=b", "Sec-Fetch-Site", "cross-site"); !strings.HasPrefix(got, "403") {
-		t.Errorf("from another origin: got %s", got)
-	}
-	const calls = `[{"key":"acme/2","request":{"By":1}},{"key":"acme-2/2","request":{"By":1}}]`
-	got := post(t, quern.Batches(api), "ann", "/Board/Add", calls, "Content-Type", batchType)
-	if !strings.Contains(got, `{"call":0,"status":200`) || !strings.Contains(got, `{"call":1,"status":403`) {
-		t.Errorf("a batch for two tenants: got %s", got)
-	}
+		const calls = `[{"key":"acme/2","request":{"By":1}},{"key":"acme-2/2","request":{"By":1}}]`
+		got := post(t, quern.Batches(api), "ann", "/Board/Add", calls, "Content-Type", batchType)
+		if !strings.Contains(got, `{"call":0,"status":200`) || !strings.Contains(got, `{"call":1,"status":403`) {
+			t.Errorf("a batch for two tenants: got %s", got)
+		}
+	})
 }
 
 func TestAKeyBelongsToOneTenant(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, orgs(nil), boards())
-	api := w.Web(admin.Allow(total, ownRoute))
-	for _, org := range []string{"acme", "evil}x", "{evil", "x{evil}", "{}evil", "{evil/x}"} {
-		give(t, w, org, "ann", "admin")
-	}
-	for key, tenant := range map[string]string{
-		"acme": "acme", "acme/": "acme", "acme/1/2": "acme", "{acme}": "acme", "{acme}:1": "acme", "{acme}evil/1": "acme", "acme/{evil}": "acme",
-		"acme-2": "acme-2", "acme2/1": "acme2", "acm": "acm", "Acme": "Acme", "acme ": "acme ", "acme:1": "acme:1",
-		"evil/{acme}": "evil", "{evil}acme/1": "evil", "evil/../acme": "evil",
-		"/acme": "", "x{acme}": "", "{acme": "", "{{acme}}": "", "{}acme": "", "{acme/1}": "", "\xff/1": "",
-		"evil}x": "", "{evil": "", "x{evil}": "", "{}evil": "", "{evil/x}": "",
-	} {
-		if got := grains.Tenant(key); got != tenant {
-			t.Errorf("Tenant(%q) = %q, want %q", key, got, tenant)
+	synctest.Test(t, func(t *testing.T) {
+		w := grainstest.Strict(t, orgs(nil), boards())
+		api := w.Web(admin.Allow(total, ownRoute))
+		for _, org := range []string{"acme", "evil}x", "{evil", "x{evil}", "{}evil", "{evil/x}"} {
+			give(t, w, org, "ann", "admin")
 		}
-		got := post(t, api, "ann", "/Board/Total?key="+url.QueryEscape(key), "{}")
-		if (tenant == "acme" && got != "200 0") || (tenant != "acme" && got != denied) {
-			t.Errorf("the key %q: got %s", key, got)
+		for key, tenant := range map[string]string{
+			"acme": "acme", "acme/": "acme", "acme/1/2": "acme", "{acme}": "acme", "{acme}:1": "acme", "{acme}evil/1": "acme", "acme/{evil}": "acme",
+			"acme-2": "acme-2", "acme2/1": "acme2", "acm": "acm", "Acme": "Acme", "acme ": "acme ", "acme:1": "acme:1",
+			"evil/{acme}": "evil", "{evil}acme/1": "evil", "evil/../acme": "evil",
+			"/acme": "", "x{acme}": "", "{acme": "", "{{acme}}": "", "{}acme": "", "{acme/1}": "", "\xff/1": "",
+			"evil}x": "", "{evil": "", "x{evil}": "", "{}evil": "", "{evil/x}": "",
+		} {
+			if got := grains.Tenant(key); got != tenant {
+				t.Errorf("Tenant(%q) = %q, want %q", key, got, tenant)
+			}
+			got := post(t, api, "ann", "/Board/Total?key="+url.QueryEscape(key), "{}")
+			if (tenant == "acme" && got != "200 0") || (tenant != "acme" && got != denied) {
+				t.Errorf("the key %q: got %s", key, got)
+			}
+			got = post(t, api, "ann", "/orgs/"+url.PathEscape(key)+"/name", "{}")
+			if (key == "acme" && got != `200 "acme"`) || (key != "acme" && got != denied) {
+				t.Errorf("%q in a path: got %s", key, got)
+			}
 		}
-		got = post(t, api, "ann", "/orgs/"+url.PathEscape(key)+"/name", "{}")
-		if (key == "acme" && got != `200 "acme"`) || (key != "acme" && got != denied) {
-			t.Errorf("%q in a path: got %s", key, got)
-		}
-	}
+	})
 }
 
 func TestAllRulesOfARouteApply(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, orgs(nil), boards())
-	notOwner := grains.Ask(roleOf, func(role string) bool { return role == "member" || role == "clerk" })
-	notMember := grains.Ask(roleOf, func(role string) bool { return role == "owner" || role == "clerk" })
-	api := w.Web(notOwner.Allow(notMember.Allow(add.Allow(func(_, _ string, in click) bool { return in.By == 1 }))))
-	for _, role := range []string{"owner", "member", "clerk"} {
-		give(t, w, "acme", role, role)
-		for by := 1; by <= 2; by++ {
-			got := post(t, api, role, "/Board/Add?key=acme", fmt.Sprintf(`{"By":%d}`, by))
-			if (got != denied) != (role == "clerk" && by == 1) {
-				t.Errorf("%s adds %d: got %s", role, by, got)
+	synctest.Test(t, func(t *testing.T) {
+		w := grainstest.Strict(t, orgs(nil), boards())
+		notOwner := grains.Ask(roleOf, func(role string) bool { return role == "member" || role == "clerk" })
+		notMember := grains.Ask(roleOf, func(role string) bool { return role == "owner" || role == "clerk" })
+		api := w.Web(notOwner.Allow(notMember.Allow(add.Allow(func(_, _ string, in click) bool { return in.By == 1 }))))
+		for _, role := range []string{"owner", "member", "clerk"} {
+			give(t, w, "acme", role, role)
+			for by := 1; by <= 2; by++ {
+				got := post(t, api, role, "/Board/Add?key=acme", fmt.Sprintf(`{"By":%d}`, by))
+				if (got != denied) != (role == "clerk" && by == 1) {
+					t.Errorf("%s adds %d: got %s", role, by, got)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestARuleAsksAKindOfMessages(t *testing.T) {
 	t.Parallel()
-	type origin = quernv1.StreamOrigin
-	who := grains.Read[*origin, *origin]("test.v1.Org", "Who")
-	kind := grains.New("test.v1.Org", grains.OnRead(who, func(_ *origin, v *grains.View, _ *origin) (*origin, error) {
-		return &origin{Node: v.Caller().User}, nil
-	}))
-	isAnn := grains.Ask(who, func(o *origin) bool { return o.Node == "ann" })
-	api := grainstest.Strict(t, kind, boards()).Web(isAnn.Allow(total))
-	for user, want := range map[string]string{"ann": "200 0", "bob": denied} {
-		if got := post(t, api, user, "/Board/Total?key=acme", "{}"); got != want {
-			t.Errorf("%s: got %s", user, got)
+	synctest.Test(t, func(t *testing.T) {
+		type origin = quernv1.StreamOrigin
+		who := grains.Read[*origin, *origin]("test.v1.Org", "Who")
+		kind := grains.New("test.v1.Org", grains.OnRead(who, func(_ *origin, v *grains.View, _ *origin) (*origin, error) {
+			return &origin{Node: v.Caller().User}, nil
+		}))
+		isAnn := grains.Ask(who, func(o *origin) bool { return o.Node == "ann" })
+		api := grainstest.Strict(t, kind, boards()).Web(isAnn.Allow(total))
+		for user, want := range map[string]string{"ann": "200 0", "bob": denied} {
+			if got := post(t, api, user, "/Board/Total?key=acme", "{}"); got != want {
+				t.Errorf("%s: got %s", user, got)
+			}
 		}
-	}
+	})
 }
 
 func TestAFaultInARuleDeniesTheCall(t *testing.T) {
@@ -255,39 +263,44 @@ func TestAFaultInARuleDeniesTheCall(t *testing.T) {
 
 func TestStrangersLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
-	var reads atomic.Int32
-	node := openTenants(t, quiet, func(string) error {
-		reads.Add(1)
-		return nil
-	})
-	api := node.Web(member.Allow(add))
-	for _, user := range []string{"", "eve"} {
-		for i := range 20 {
-			if got := post(t, api, user, fmt.Sprint("/Board/Add?key=org", i), `{"By":1}`, "Idempotency-Key", "k"); strings.HasPrefix(got, "200") {
-				t.Errorf("%q got %s", user, got)
+	synctest.Test(t, func(t *testing.T) {
+		var reads atomic.Int32
+		node := openTenants(t, quiet, func(string) error {
+			reads.Add(1)
+			return nil
+		})
+		api := node.Web(member.Allow(add))
+		for _, user := range []string{"", "eve"} {
+			for i := range 20 {
+				if got := post(t, api, user, fmt.Sprint("/Board/Add?key=org", i), `{"By":1}`, "Idempotency-Key", "k"); strings.HasPrefix(got, "200") {
+					t.Errorf("%q got %s", user, got)
+				}
+			}
+			if (reads.Load() > 0) != (user != "") {
+				t.Errorf("after the calls of %q, the rule has made %d reads", user, reads.Load())
 			}
 		}
-		if (reads.Load() > 0) != (user != "") {
-			t.Errorf("after the calls of %q, the rule has made %d reads", user, reads.Load())
+		for _, kind := range []string{"Org", "Board"} {
+			if page, err := node.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Kind: kind}); len(page.GetKeys()) > 0 || err != nil {
+				t.Errorf("%s has the keys %v, %v", kind, page, err)
+			}
 		}
-	}
-	for _, kind := range []string{"Org", "Board"} {
-		if page, err := node.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Kind: kind}); len(page.GetKeys()) > 0 || err != nil {
-			t.Errorf("%s has the keys %v, %v", kind, page, err)
-		}
-	}
+	})
 }
 
 func TestARepeatedCallNeedsAccess(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, orgs(nil), boards())
-	api := w.Web(member.Allow(add))
-	for _, step := range []struct{ role, want string }{{"member", "200 7"}, {"", denied}, {"member", "200 7"}} {
-		give(t, w, "acme", "ann", step.role)
-		if got := post(t, api, "ann", "/Board/Add?key=acme", `{"By":7}`, "Idempotency-Key", "once"); got != step.want {
-			t.Errorf("with the role %q: got %s, want %s", step.role, got, step.want)
+	synctest.Test(t, func(t *testing.T) {
+		w := grainstest.Strict(t, orgs(nil), boards())
+		api := w.Web(member.Allow(add))
+		for _, step := range []struct{ role, want string }{{"member", "200 7"}, {"", denied}, {"member", "200 7"}} {
+			give(t, w, "acme", "ann", step.role)
+			w.Advance(time.Hour)
+			if got := post(t, api, "ann", "/Board/Add?key=acme", `{"By":7}`, "Idempotency-Key", "once"); got != step.want {
+				t.Errorf("with the role %q: got %s, want %s", step.role, got, step.want)
+			}
 		}
-	}
+	})
 }
 
 func TestAStreamLosesAccess(t *testing.T) {
