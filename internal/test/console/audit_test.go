@@ -77,7 +77,8 @@ func (b *page) auditWork(view string) {
 func (b *page) auditTabs(view string) {
 	b.Helper()
 	b.Run(`() => {
-		const controls = () => [...document.querySelectorAll("a, button:enabled, input, select, textarea, pre")];
+		const controls = () => [...document.querySelectorAll("a, button:enabled, input, select, textarea, pre, summary")]
+			.filter((control) => control.checkVisibility({ visibilityProperty: true }));
 		controls()[0].focus();
 		window.onkeydown = () => (window.expected = controls()[controls().indexOf(document.activeElement) + 1]);
 	}`)

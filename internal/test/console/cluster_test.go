@@ -3,6 +3,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func openNodes(t *testing.T, configs ...quern.Config) []*quern.Node {
 	var all sync.WaitGroup
 	for i, c := range configs {
 		c.Node = fmt.Sprint("n", i+1)
-		c.DataDir = t.TempDir()
+		c.DataDir = cmp.Or(c.DataDir, t.TempDir())
 		c.Listen = "127.0.0.1:0"
 		c.HTTP = "127.0.0.1:0"
 		all.Go(func() { nodes[i], errs[i] = quern.Open(ctx, c) })

@@ -91,7 +91,9 @@ func TestKeyPages(t *testing.T) {
 	b.choose("method", "Deposit")
 	b.Fill("[name=request]", "9007199254740995") // a float64 cannot represent this number
 	b.Use("Call")
-	b.Shows("main", `Deposit returned 9007199254740993.*\{\n  "Cents": 9007199254740993\n\}`)
+	b.Shows("main", `Deposit returned 9007199254740993.*Cents\s+9007199254740993`)
+	b.Run(`() => document.querySelector("summary").click()`)
+	b.Shows("pre", `\{\n  "Cents": 9007199254740993\n\}`)
 
 	b.openKey("counter", odd)
 	b.audit("counter")
@@ -143,6 +145,14 @@ func TestCollectionPages(t *testing.T) {
 	b.Shows("#entries tbody", `^1\s`)
 }
 
+func (b *page) signIn(token string) {
+	b.Helper()
+	b.Shows("#sign", "Sign in")
+	b.Use("Sign in")
+	b.Fill("dialog input", token)
+	b.Press(browser.EnterKey)
+}
+
 // TestRights checks that the page shows and changes only the data that the signed-in user has
 // rights to, and that a page from another site cannot change anything.
 func TestRights(t *testing.T) {
@@ -156,21 +166,15 @@ users:
   ops: {secrets: ["sha256:%x"], rights: [operate]}
 `, sha256.Sum256([]byte("of-the-shop")), sha256.Sum256([]byte("of-the-operator"))), 0o600))
 	nodes := openNodes(t, quern.Config{Shards: 8, Access: access}, quern.Config{Shards: 8})
-	signIn := func(token string) {
-		b.Shows("#sign", "Sign in")
-		b.Use("Sign in")
-		b.Fill("dialog input", token)
-		b.Press(browser.EnterKey)
-	}
 	b.Open("http://" + nodes[0].HTTPAddr())
 	b.Shows("h1", "Sign in to see this")
 	b.audit("signed out")
-	signIn("of-the-operator")
+	b.signIn("of-the-operator")
 	b.Shows("main", "1 node serves")
 	b.openKey("counter", "page:1")
 	b.Shows("main .bad", "read counter page:1")
 	b.Use("Sign out")
-	signIn("of-the-shop")
+	b.signIn("of-the-shop")
 	b.Shows(".value", "^0$")
 	b.Fill("[name=delta]", "1")
 	b.Use("Add")
@@ -189,52 +193,40 @@ users:
 	}
 }
 
-// TestIndexPage finds grains by a value and by a range, and turns a page.
-func TestIndexPage(t *testing.T) {
+// TestKeyLists leads from the kinds and from the keys to the list of a kind whose state is not a struct.
+func TestKeyLists(t *testing.T) {
 	t.Parallel()
-	type guest struct{ Town string }
 	move := grains.Write[string, int]("Guest", "Move")
 	b := newPage(t)
 	n := openNodes(t, quern.Config{Shards: 4, Kinds: []*grains.Kind{grains.New("Guest",
-		grains.OnWrite(move, func(g *guest, _ *grains.Turn, town string) (int, error) {
-			g.Town = town
+		grains.OnWrite(move, func(g *string, _ *grains.Turn, town string) (int, error) {
+			*g = town
 			return 0, nil
 		}),
-		grains.OnIndex(grains.NewIndex[guest, string]("Guest", "byTown"), func(g *guest) []string { return []string{g.Town} }),
-		grains.OnIndex(grains.NewIndex[guest, int]("Guest", "byLength"), func(g *guest) []int { return []int{len(g.Town)} }),
 	)}})[0]
-	_, err := move.Call(t.Context(), n, odd, odd)
-	must(t, err)
-	for i := range 60 {
+	for i := range 61 {
 		_, err := move.Call(t.Context(), n, fmt.Sprint(i), "Oslo")
+		must(t, err)
+		_, err = n.Counter(fmt.Sprint(i)).Add(t.Context(), 1)
 		must(t, err)
 	}
 
-	b.Open("http://" + n.HTTPAddr() + "/console/#/keys")
-	b.Shows("main", "Find grains by value")
-	b.Fill("[name=value]", odd)
-	b.Use("Find grains")
-	b.Shows("#matches tbody", `^`+oddText+`\s+"x<img src=x>`)
-	b.audit("grains by value")
-	b.Run(`() => { location.hash = "#/index?index=Guest/byLength&from=3&to=4"; }`)
+	b.Open("http://" + n.HTTPAddr() + "/console/#/kinds")
+	b.Shows("#kinds tbody", `^Guest\s+61\s+61\s+0\s+0`)
+	b.Use("Guest")
+	b.Shows("#grains", `Key\s+Value\s+Past states\s+0\s+Oslo`)
+	b.Use("Keys")
+	b.Shows("main", "20 keys on this page")
+	b.Use("All keys of Guest")
 	b.Shows("main", "50 grains on this page")
 	b.Use("Next page")
-	b.Shows("main", "10 grains on this page")
+	b.Shows("main", "11 grains on this page")
 
-	b.Use("Kinds")
-	b.Shows("#kinds tbody", `^Guest\s+61\s+61\s+0\s+0`)
 	b.Use("Keys")
-	b.Shows("main", "10 keys on this page")
-	b.Use("All keys of Guest")
+	b.Shows("main", "20 keys on this page")
+	b.Use("All keys of counter")
 	b.Shows("main", "50 keys on this page")
 	b.audit("keys of one kind")
 	b.Use("Next page")
 	b.Shows("main", "11 keys on this page")
-
-	b.Run(`() => { location.hash = "#/index?index=Guest/byLength"; }`)
-	b.Shows("main", "50 grains on this page")
-	b.Refusals = true
-	b.Fill("[name=value]", "<b>")
-	b.Use("Find grains")
-	b.Shows("main", "<b> is not a valid int")
 }

@@ -128,7 +128,7 @@ func TestKindsPage(t *testing.T) {
 		t.Errorf("the sample request is %q, want %q", got, want)
 	}
 	b.Use("Call")
-	b.Shows("main", `Add returned 0.*"Cents": 100`)
+	b.Shows("main", `Add returned 0.*Cents\s+100`)
 	b.choose("method", "Total")
 	b.Use("Call")
 	b.Shows(".said", "Total returned 100")
@@ -268,7 +268,7 @@ func TestBackgroundPages(t *testing.T) {
 	poll.Within(t, patience, "the task is canceled", canceled.Load)
 	b.Shows("#messages tbody", `^reminder`)
 	dropFirst("The periodic reminder is canceled")
-	b.Shows("main", `Collections[^M]*$`)
+	b.Shows("main", `Collections[^M]*Call a method`)
 	b.Use("posts.subscribers")
 	b.Shows("#entries tbody", `Deliver`)
 	b.audit("subscribers")

@@ -39,6 +39,18 @@ export async function activity() {
 // call calls an API method, such as KeyService/List, which must be safe to repeat. patience replaces the timeout.
 export const call = (method, request, patience) => node(patience).post(`./quern.v1.${method}`, request);
 
+// query is like call for a request that the user waits for and can cancel. It has no timeout and is not repeated, so
+// a long request can finish, and the user learns at once if an index is not ready.
+export async function query(method, request, signal) {
+  const response = await fetch(`../quern.v1.${method}`, {
+    method: "POST", headers: { ...headers(), "Content-Type": "application/json" }, body: JSON.stringify(request), signal,
+  });
+  const text = await response.text();
+  if (response.ok) return JSON.parse(text);
+  const isNode = response.headers.get("Content-Type")?.startsWith("application/json"); // a proxy may have responded
+  throw new QuernError({ message: `the response has the status ${response.status}`, ...(isNode && JSON.parse(text)) }, response.status);
+}
+
 // change calls a write method of a built-in kind, which takes its idempotency key in the request.
 export const change = (method, request) =>
   node().post(`./quern.v1.${method}`, { ...request, idempotencyKey: `console-${crypto.getRandomValues(new Uint32Array(4)).join("-")}` });

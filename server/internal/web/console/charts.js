@@ -1,5 +1,5 @@
 // Charts of the last hour, drawn with uPlot.
-import { count, took } from "./format.js";
+import { clock, count, took } from "./format.js";
 
 /* global uPlot */
 
@@ -11,13 +11,19 @@ function axis(values, size) {
   return { stroke: color("--dim"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false }, font: "12px system-ui", values, size };
 }
 
+// legend returns the function that describes a series in the legend: by the point under the cursor, or else by the latest.
+const legend = (format) => (chart, value, series, point) => {
+  const shown = point === null || point === undefined ? chart.data?.[series]?.at(-1) : value;
+  return shown === null || shown === undefined ? "no calls" : format(shown);
+};
+
 function make(element, series, format) {
   const chart = new uPlot({
     width: element.clientWidth, height: 165, cursor: { y: false, drag: { x: false, y: false } },
     scales: { x: { range: (_, low, high) => { const now = Date.now() / 1000; return [Math.min(low ?? now, now - 300), Math.max(high ?? now, now)]; } }, y: { range: (_, low, high) => [0, Math.max(high || 0, series[0].least) * 1.1] } },
     axes: [axis(undefined, 44), axis((_, ticks) => ticks.map((tick) => (tick ? format(tick) : "0")), 60)],
-    series: [{ label: "Time", value: "{HH}:{mm}:{ss}" }, ...series.map(({ label, stroke, width }) => ({
-      label, stroke: color(stroke), width: width ?? 2, points: { show: false }, value: (_, value) => (value === null ? "–" : format(value)),
+    series: [{ label: "Time", value: legend((seconds) => clock(1000 * seconds)) }, ...series.map(({ label, stroke, width }) => ({
+      label, stroke: color(stroke), width: width ?? 2, points: { show: false }, value: legend(format),
     }))],
   }, [[], ...series.map(() => [])], element);
   new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height: 165 })).observe(element);
@@ -49,10 +55,6 @@ export function draw(points) {
     if (!charts.has(element)) charts.set(element, make(element, series, format));
     const times = points.map((point) => Number(point.atMs) / 1000);
     const values = points.map(of);
-    if (!points.length) {
-      times.push(Date.now() / 1000);
-      values.push(series.map(() => null));
-    }
     charts.get(element).setData([times, ...series.map((_, i) => values.map((value) => value[i]))]);
   }
 }

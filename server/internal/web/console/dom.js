@@ -81,6 +81,10 @@ export function table(id, caption, columns, rows) {
       h("td", { role: "cell", class: columns[i].number && "number", "data-name": columns[i].title }, cell))))));
 }
 
+// noCard stands in for a card that has nothing to show. It keeps the positions of the following cards, so that patch
+// leaves their focus and their text alone.
+export const noCard = () => h("section", { hidden: true });
+
 // submitted returns a handler that passes a form's data and the form itself to action.
 export const submitted = (action) => async (event) => {
   event.preventDefault();

@@ -67,3 +67,7 @@ export function name(text) {
 }
 
 export const keyLink = (kind, key) => h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, name(key));
+
+export const listHash = (query) => `#/grains?${new URLSearchParams(query)}`;
+
+export const listLink = (query, ...text) => h("a", { href: listHash(query) }, text);

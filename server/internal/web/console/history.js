@@ -1,10 +1,11 @@
 // The view of a key's past states.
 import { answered, call } from "./api.js";
 import { h, table } from "./dom.js";
+import { changeList, fieldList, parse, source } from "./fields.js";
 import { keyLink, name, plural } from "./format.js";
 
 const hour = 3600000; // milliseconds
-const periods = [["Last hour", 1], ["Last day", 24], ["Last week", 168]];
+const periods = [["Last hour", 1], ["Last day", 24], ["Last week", 168], ["Last 30 days", 720]];
 
 // The node reads its backups for this call, which can take minutes.
 const timeout = 600000;
@@ -12,6 +13,9 @@ const timeout = 600000;
 export const historyLink = (fields, ...text) => h("a", { href: `#/history?${new URLSearchParams(fields)}` }, text);
 
 let reading;
+
+// forget keeps the next user from joining a request of the previous one.
+export const forget = () => (reading = undefined);
 
 // read returns the states that the query selects. A second call for the same query joins the first.
 export function read(of) {
@@ -49,15 +53,22 @@ export function history(of, page, reload) {
       page.error ? h("p", { role: "status", class: "bad" }, name(page.error)) : states({ kind, key, hours }, page));
 }
 
+// change renders the fields in which a state differs from the previous one, or all fields if there is none.
+function change(previous, state) {
+  if (!state) return previous ? "Deleted" : "None";
+  const fields = previous ? changeList(parse(previous), parse(state)) : fieldList(parse(state));
+  return h("div", {}, fields || "No field has changed.", source(state));
+}
+
 function states(of, { states, omitted, sinceMs, gap, purgedAtMs }) {
   const sizes = (collections) => collections.map((one) => `${one.name}: ${one.len}`).join(", ");
-  const rows = states.toReversed().map(({ atMs, initial, state, version, collections }) =>
-    [[exactTime(atMs), initial && " (at the start)"], state ? name(state) : "None", version || "–", name(sizes(collections))]);
+  const rows = states.map(({ atMs, initial, state, version, collections }, i) =>
+    [[exactTime(atMs), initial && " (at the start)"], change(states[i - 1]?.state, state), version || "–", name(sizes(collections))]).reverse();
   return [
     h("p", { role: "status" }, `${plural(states.length, "state")} on this page.`),
     gap && h("p", { class: "bad" }, `The history begins at ${exactTime(sinceMs)}, because ${gap}.`),
     Number(purgedAtMs) > 0 && h("p", {}, `The grain was purged at ${exactTime(purgedAtMs)}, so its earlier states are not shown.`),
-    rows.length > 0 && table("history", "Stored states, newest first", ["Time", "State", "Version", "Entries"], rows),
+    rows.length > 0 && table("history", "Stored states, newest first, with the fields that have changed", ["Time", "State", "Version", "Entries"], rows),
     Number(omitted) > 0 && h("p", {}, historyLink({ ...of, until: Number(states[0].atMs) - 1 }, "Earlier states")),
     h("p", { class: "dim" }, "To get a state back, pass its time to ", h("code", {}, "quern grain put-back --to"), "."),
   ];

@@ -1,13 +1,15 @@
 // The views for finding a key, showing its state and owner, and changing it.
 import { answered, call, change, exact, grain } from "./api.js";
-import { ask, h, submitted, table } from "./dom.js";
-import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
+import { ask, h, noCard, submitted, table } from "./dom.js";
+import { cell, fieldList, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
+import { keyLink, lasted, listHash, listLink, moment, name, plural, seconds } from "./format.js";
 import { historyLink } from "./history.js";
 import * as runs from "./timeline.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
 const shownOfEach = 10;
+const mostColumns = 8; // of the values of a collection
 
 export const kindsOf = (activity, declared) =>
   [...new Set([...builtIn, ...declared.map(({ name }) => name), ...(activity?.status.nodes.flatMap((node) => node.kinds) ?? [])])];
@@ -38,11 +40,12 @@ const keysHash = (fields) => `#/keys?${new URLSearchParams(Object.entries(fields
 
 export const keysLink = (fields, ...text) => h("a", { href: keysHash(fields) }, text);
 
-export function search(of, results, kinds) {
+export function search(of, results, kinds, declared) {
   const [text, only] = [of.get("text") ?? "", of.get("kind") ?? ""];
   const found = results?.flatMap(({ kind, keys }) => keys.map(({ key }) => [keyLink(kind, key), name(kind)])) ?? [];
+  const hashOf = (kind) => (declared.some((one) => one.name === kind) ? listHash({ kind, prefix: text }) : keysHash({ text, kind }));
   const toggle = (kind) => h("button", { type: "button", "aria-pressed": String(only === kind), onclick: () => {
-    location.hash = keysHash({ text, kind: only === kind ? "" : kind });
+    location.hash = only === kind ? keysHash({ text }) : hashOf(kind);
   } }, name(kind));
   return h("section", {},
     h("h1", {}, text ? ["Keys that begin with ", name(text)] : "Keys"),
@@ -50,7 +53,7 @@ export function search(of, results, kinds) {
     h("p", { role: "status" }, !results ? "Searching …" : found.length ? `${plural(found.length, "key")} on this page` : "No keys found."),
     found.length > 0 && table("found", "Open a key to see its state.", ["Key", "Kind"], found),
     results?.filter(({ next }) => next).map(({ kind, next }) =>
-      h("p", {}, only ? keysLink({ text, kind, after: next }, "Next page") : keysLink({ text, kind }, "All keys of ", name(kind)))),
+      h("p", {}, only ? keysLink({ text, kind, after: next }, "Next page") : h("a", { href: hashOf(kind) }, "All keys of ", name(kind)))),
     results?.filter(({ refused }) => refused).map(({ kind, refused }) => h("p", { class: "dim" }, name(kind), ": ", refused)));
 }
 
@@ -73,16 +76,17 @@ let draft;
 export const forgetDraft = () => (draft = undefined);
 
 export function key({ kind, key, state, owner, messages, page, entries, run }, kinds, act, before) {
+  const declared = kinds.find(({ name }) => name === kind);
   return [
     h("section", {}, h("h1", {}, name(key)),
-      h("p", {}, "Kind ", name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
+      h("p", {}, "Kind ", declared ? listLink({ kind }, name(kind)) : name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
     run && runs.timeline({ kind, key }, run, messages, before),
     h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act),
       kind !== "lock" && h("p", {}, historyLink({ kind, key }, "History"))),
-    state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, kinds.find(({ name }) => name === kind)?.methods, act),
-    state?.collections?.length > 0 && collections({ kind, key }, state.collections),
+    state?.collections?.length > 0 ? collections({ kind, key }, state.collections) : noCard(),
     entries && entryPage({ kind, key }, page, entries),
-    messages?.length > 0 && pendingMessages({ kind, key, messages }, act),
+    messages?.length > 0 ? pendingMessages({ kind, key, messages }, act) : noCard(),
+    state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, declared?.methods, act),
   ];
 }
 
@@ -91,7 +95,7 @@ function stateOf(of, act) {
   if (counter) return counterState(of, counter, act);
   if (map) return mapState(of, map, act);
   if (lock) return lockState(of, lock, act);
-  return h("pre", { tabindex: 0 }, pretty(grain ?? "").split("\n").map((line) => [name(line), "\n"]));
+  return grain ? [fieldList(parse(grain)), source(pretty(grain))] : h("p", {}, "The grain has no state.");
 }
 
 const expiry = (ttl) => ttl && h("p", {}, `Expires in ${lasted(seconds(ttl))}.`);
@@ -147,17 +151,10 @@ function lockState({ key }, { held, permits, holds, waiters, holders, queue }, a
   ];
 }
 
-function pretty(json) {
-  try {
-    return JSON.stringify(exact(json), null, 2);
-  } catch {
-    return json;
-  }
-}
-
 // callForm returns the form that calls a method. Choosing a method fills in a sample of its request.
 // methods is undefined if this node does not have the kind, and the user then types the method's name.
 function callForm({ kind, key }, methods, act) {
+  if (methods?.every(({ internal }) => internal)) return noCard();
   const named = (method) => methods?.find(({ name }) => name === method);
   const group = (label, write) => {
     const options = methods.filter((method) => method.write === write && !method.internal).map(({ name }) => h("option", {}, name));
@@ -192,12 +189,21 @@ function collections(of, all) {
       [pageLink(of, { collection: one.name, backward: !one.keyType }, name(one.name)), collectionType(one), one.len])));
 }
 
+// entryTable has a column for each field of the values, if they are records with few fields.
+function entryTable(entries, backward) {
+  const timed = entries.some(({ atMs }) => Number(atMs) > 0);
+  const values = entries.map(({ value }) => parse(value));
+  const names = namesOf(values);
+  const paths = values.every(isRecord) && names.length <= mostColumns ? names.map((field) => [field]) : [[]];
+  return table("entries", `Entries in ${backward ? "descending" : "ascending"} order`,
+    ["Key", ...(timed ? ["Time"] : []), ...paths.map(([field]) => field ?? "Value")],
+    entries.map(({ key, atMs }, i) =>
+      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => cell(member(values[i], path), Infinity))]));
+}
+
 function entryPage(of, { collection, after, backward }, { error, entries, next }) {
-  const timed = entries?.some(({ atMs }) => Number(atMs) > 0);
-  return h("section", {}, h("h2", {}, "Entries of ", name(collection)),
-    error ? h("p", { class: "bad" }, error) : entries.length === 0 ? h("p", {}, "There are no entries on this page.") :
-      table("entries", `Entries in ${backward ? "descending" : "ascending"} order`, ["Key", ...(timed ? ["Time"] : []), "Value"], entries.map(({ key, value, atMs }) =>
-        [name(key), ...(timed ? [moment(Number(atMs))] : []), name(value)])),
+  return h("section", { tabindex: -1, "data-start": true }, h("h2", {}, "Entries of ", name(collection)),
+    error ? h("p", { class: "bad" }, error) : entries.length === 0 ? h("p", {}, "There are no entries on this page.") : entryTable(entries, backward),
     h("p", {},
       next && [pageLink(of, { collection, backward, after: next }, "Next page"), " · "],
       after && [pageLink(of, { collection, backward }, "First page"), " · "],

@@ -1,7 +1,7 @@
 // The view of the user-defined kinds: their sizes, and the runs, errors and latency of each method.
 import { call } from "./api.js";
 import { h, steady, submitted, table } from "./dom.js";
-import { bytes, count, name, plural, rate, took } from "./format.js";
+import { bytes, count, listLink, name, plural, rate, took } from "./format.js";
 import { keysLink } from "./keys.js";
 
 const shown = 100; // maximum number of rows
@@ -48,9 +48,10 @@ function summary(kind, methods, declared, sizes) {
   const own = methods.filter((m) => m.kind === kind);
   const sum = (field) => own.reduce((total, m) => total + Number(m[field]), 0);
   const unused = declared.find((one) => one.name === kind)?.methods.filter((method) => !own.some((m) => m.method === method.name)) ?? [];
+  const link = declared.some((one) => one.name === kind) ? listLink : keysLink; // another node may have the kind
   const size = Number(own[0]?.stateBytes ?? 0);
   return [
-    keysLink({ kind }, name(kind)), sizes?.get(kind) ?? "–", count(sum("runs")), tally(sum("failed"), 0, 0, "bad"), count(sum("refused")),
+    link({ kind }, name(kind)), sizes?.get(kind) ?? "–", count(sum("runs")), tally(sum("failed"), 0, 0, "bad"), count(sum("refused")),
     size ? bytes(Math.round(size)) : "", name(unused.map((method) => method.name).join(", ")),
   ];
 }

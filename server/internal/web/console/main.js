@@ -3,13 +3,14 @@ import { activity, call, isDenied, signIn, signedIn } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
 import { clock, name } from "./format.js";
+import { directory, grains, successor } from "./grains.js";
 import * as past from "./history.js";
-import * as indexes from "./indexes.js";
 import * as keys from "./keys.js";
 import { countGrains, kinds } from "./kinds.js";
 import * as messages from "./messages.js";
 import * as nodes from "./nodes.js";
 import { overview } from "./overview.js";
+import * as search from "./search.js";
 
 const every = 2000; // milliseconds
 const view = document.getElementById("view");
@@ -18,17 +19,23 @@ const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
 // methods, denied an authorization error, read the key being viewed, found the latest search results,
-// page a page of stuck messages, of past states or of grains found by an index, sizes the number of grains of each kind,
+// page a page of stuck messages or of past states, sizes the number of grains of each kind,
 // and said the result of the latest action.
 const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined, said: undefined };
 const known = { ...unknown };
 
+// visits counts the changes of the address and of the user. A response to an earlier visit is ignored.
+let visits = 0;
+
 // These views read their page once, instead of polling.
-const paged = { "/index": indexes, "/messages": messages, "/history": past };
+const paged = { "/messages": messages, "/history": past };
 
 const route = () => {
-  const [path, query] = (location.hash.slice(1) || "/").split("?");
-  return { path, of: new URLSearchParams(query) };
+  const [path, ...query] = (location.hash.slice(1) || "/").split("?");
+  const of = new URLSearchParams(query.join("?"));
+  if (path !== "/index") return { path, of };
+  history.replaceState(null, "", successor(of));
+  return route();
 };
 
 function show() {
@@ -40,16 +47,20 @@ function show() {
     const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
     parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act, Number(of.get("before"))));
   } else if (path === "/keys") {
-    parts.push(keys.search(of, found?.query === String(of) ? found.results : undefined, keys.kindsOf(answer, declared)), indexes.search(declared));
-  } else if (path === "/index") {
-    parts.push(indexes.matches(of, loaded, declared, reload));
+    const results = found?.query === String(of) ? found.results : undefined;
+    parts.push(directory(of.size > 0 ? [] : declared), keys.search(of, results, keys.kindsOf(answer, declared), declared));
+  } else if (path === "/grains") {
+    parts.push(known.declared ? grains(of, declared, show) : h("p", {}, "Loading …"));
   } else if (path === "/history") {
     parts.push(past.history(of, loaded, reload));
   } else if (path === "/messages") {
     parts.push(messages.messages(of, loaded, declared, { act, reload, show }));
+  } else if (denied && path === "/" && declared.length > 0) {
+    parts.push(directory(declared, "h1"), h("p", { class: "dim" }, "The status of the nodes needs the right ", h("code", {}, "operate"), "."));
   } else if (denied) {
     parts.push(h("section", {}, h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
-      h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")));
+      h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")),
+    directory(declared));
   } else if (answer) {
     parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : path === "/kinds" ? kinds(answer, declared, known.sizes, show) : overview(answer, show));
   } else {
@@ -63,7 +74,7 @@ function show() {
 // frame updates the header and the title of the page.
 function frame(path) {
   for (const link of document.querySelectorAll("nav a")) {
-    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/index", "/history"].includes(path));
+    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/grains", "/history"].includes(path));
     if (here) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -90,28 +101,15 @@ async function act(change, done) {
 
 // refresh fetches the data for the current view and redraws it.
 async function refresh() {
-  const { path, of } = route();
+  const began = visits;
+  const learn = (facts) => began === visits && Object.assign(known, facts);
   try {
-    if (["/key", "/keys", "/index", "/kinds", "/messages"].includes(path)) known.declared ??= await declaredKinds();
-    if (path === "/key") {
-      known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of), known.declared);
-    } else if (path === "/keys") {
-      known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
-      if (known.found?.query !== String(of)) known.found = await keys.find(of, keys.kindsOf(known.answer, known.declared ?? []));
-    } else if (path in paged) {
-      if (known.page?.query !== String(of)) {
-        const page = await paged[path].read(of);
-        if (page.query === String(route().of)) known.page = page; // a slow response must not replace the results of a later search
-      }
-    } else {
-      known.answer = { ...(await activity()), asked: Date.now() };
-      if (path === "/kinds") known.sizes ??= await countGrains(known.declared);
-    }
-    known.denied = undefined;
+    await fetchView(route(), learn);
+    learn({ denied: undefined });
     away.textContent = "";
   } catch (error) {
     if (isDenied(error)) {
-      known.denied = error.message;
+      learn({ denied: error.message, declared: known.declared ?? (await declaredKinds().catch(() => undefined)) });
       away.textContent = "";
     } else if (!away.textContent) {
       known.declared = undefined; // the node may come back with another program
@@ -120,6 +118,26 @@ async function refresh() {
     }
   }
   show();
+}
+
+// fetchView passes the data that a view lacks to learn. The list of grains sends its own requests.
+async function fetchView({ path, of }, learn) {
+  let { declared } = known;
+  if (!declared && ["/key", "/keys", "/grains", "/kinds", "/messages"].includes(path)) {
+    declared = await declaredKinds();
+    learn({ declared });
+  }
+  if (path === "/key") {
+    learn({ read: await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of), declared) });
+  } else if (path === "/keys") {
+    if (!known.answer) learn({ answer: await activity().catch(() => undefined) }); // for the kinds that only other nodes serve
+    if (known.found?.query !== String(of)) learn({ found: await keys.find(of, keys.kindsOf(known.answer, declared)) });
+  } else if (path in paged) {
+    if (known.page?.query !== String(of)) learn({ page: await paged[path].read(of) });
+  } else if (path !== "/grains") {
+    learn({ answer: { ...(await activity()), asked: Date.now() } });
+    if (path === "/kinds" && !known.sizes) learn({ sizes: await countGrains(declared) });
+  }
 }
 
 // declaredKinds returns the kinds and methods that the user may see.
@@ -132,7 +150,7 @@ async function declaredKinds() {
   }
 }
 
-// reload reads the page of messages, states or grains again.
+// reload reads the page of messages or states again.
 function reload() {
   known.page = undefined;
   show();
@@ -147,13 +165,17 @@ async function follow() {
   }
 }
 
-addEventListener("hashchange", () => {
+// A view may have an element with the attribute data-start, which has what the link was about, and gets the focus.
+addEventListener("hashchange", async () => {
+  visits++;
+  if (route().path !== "/grains") search.forget();
   Object.assign(known, { said: undefined, page: undefined, sizes: undefined });
   keys.forgetDraft();
   show();
   view.focus();
   scrollTo(0, 0);
-  refresh();
+  await refresh();
+  if (document.activeElement === view) view.querySelector("[data-start]")?.focus();
 });
 
 document.getElementById("search").addEventListener("submit", (event) => {
@@ -177,7 +199,11 @@ sign.addEventListener("click", async () => {
     if (!fields) return;
     signIn(fields[0]);
   }
+  visits++;
   Object.assign(known, unknown);
+  search.forget();
+  past.forget();
+  show();
   refresh();
 });
 

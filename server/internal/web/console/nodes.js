@@ -1,6 +1,6 @@
 // The view of the nodes: which shards each one owns, and which shards are moving and why.
 import { call } from "./api.js";
-import { ask, h, steady, table } from "./dom.js";
+import { ask, h, noCard, steady, table } from "./dom.js";
 import { bytes, count, moment, name, plural, took } from "./format.js";
 
 const used = new Map(); // each node's CPU seconds at the previous refresh
@@ -37,7 +37,7 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
         }))),
     moves(status.nodes),
     status.cluster && arrivals(status, show),
-    owners(listed.map(({ node }) => doing.get(node))),
+    status.cluster && owners(listed.map(({ node }) => doing.get(node))),
   ];
 }
 
@@ -83,6 +83,7 @@ function actions({ node, state }, act) {
 function moves(nodes) {
   const list = nodes.flatMap(({ node, state, moves }) => moves.map((move) => ({ ...move, from: node, why: state === "draining" ? "drain" : "balance", setback: move.why })));
   const received = nodes.filter((node) => node.movesReceived > 0);
+  if (!list.length && !received.length) return noCard();
   return h("section", {}, h("h2", {}, "Moves"),
     h("p", {}, list.length ? `${plural(list.length, "shard")} moving to another node.` : "No shards are moving."),
     list.length > 0 && table("moves", "A drain moves all shards off a node; balancing evens out the shards across the nodes.", ["Shard", "From", "To", "Reason", "Rolled back"],
@@ -94,6 +95,7 @@ function moves(nodes) {
 const causes = { balance: " had more than its share", drain: " was drained or stopped", lost: " was lost: it crashed, hung or was cut off" };
 
 function arrivals({ nodes, shardsTotal }, show) {
+  if (!nodes.some((node) => node.arrivals.length > 0)) return noCard();
   const one = sought.shard !== "";
   const list = nodes.flatMap(({ node, arrivals }) => arrivals.map((arrival) => ({ ...arrival, to: node })))
     .filter(({ shards }) => !one || shards.includes(Number(sought.shard))).sort((a, b) => b.atMs - a.atMs);

@@ -1,5 +1,5 @@
 // The overview: the cluster's health, its problems with their remedies, and its load.
-import { h, steady, table } from "./dom.js";
+import { h, noCard, steady, table } from "./dom.js";
 import { clock, count, keyLink, lasted, name, plural, seconds, took } from "./format.js";
 
 const total = (nodes, field) => nodes.reduce((sum, node) => sum + Number(node[field]), 0);
@@ -11,9 +11,7 @@ export function overview({ findings, status, nodes, hot, written, waits, trouble
       h("ul", { class: "findings" }, findings.map(finding)),
       h("p", {}, summary(status, nodes, points)),
       backups(status.nodes)),
-    h("section", { class: "charts" },
-      chart("rate", "Operations per second, last hour"),
-      chart("time", "Latency, last hour")),
+    charts(points),
     hotKeys(chosen.writes ? written : hot, [...new Set([...hot, ...written].map(({ kind }) => kind))], nodes, show),
     waitedFor(waits),
     messages(troubles, Number(troubledGrains), nodes),
@@ -65,11 +63,17 @@ function backups(nodes) {
 
 const chart = (own, title) => h("figure", {}, h("figcaption", {}, title), h("div", { "data-own": own }));
 
+function charts(points) {
+  if (!points.some(({ operations, failed }) => Number(operations) > 0 || Object.keys(failed).length > 0)) return noCard();
+  return h("section", { class: "charts" }, chart("rate", "Operations per second, last hour"), chart("time", "Latency, last hour"));
+}
+
 // chosen holds the user's filters for the hot keys.
 const chosen = { writes: false, kind: "" };
 
 function hotKeys(listed, kinds, nodes, show) {
   const hot = listed.filter(({ kind, operations }) => operations >= 1 && (!chosen.kind || kind === chosen.kind));
+  if (!hot.length && !chosen.writes && !chosen.kind) return noCard(); // a filter stays within reach
   const all = total(nodes, "operations");
   const toggle = (title, field, on, off) => h("button", { type: "button", "aria-pressed": String(chosen[field] === on), onclick: () => {
     chosen[field] = chosen[field] === on ? off : on;
@@ -86,7 +90,7 @@ function hotKeys(listed, kinds, nodes, show) {
 }
 
 function waitedFor(waits) {
-  if (!waits.length) return h("section", {}, h("h2", {}, "Locks"), h("p", {}, "No lock has waiters."));
+  if (!waits.length) return noCard();
   return h("section", {}, h("h2", {}, "Locks"),
     table("waits", "Locks with waiters, longest wait first.",
       ["Lock", "Held by", "Held for", "Waiting", "Longest wait"],
@@ -106,8 +110,9 @@ function waitedFor(waits) {
 function messages(troubles, troubled, nodes) {
   const listed = troubles.slice(0, 10);
   const sent = total(nodes, "messages");
-  const way = sent ? `${plural(sent, "message")} between grains ${sent === 1 ? "is" : "are"} in flight.` : "No messages between grains are waiting to be sent.";
-  return h("section", {}, h("h2", {}, "Messages"), h("p", {}, way),
+  if (!sent && !troubles.length) return noCard();
+  return h("section", {}, h("h2", {}, "Messages"),
+    h("p", { hidden: !sent }, `${plural(sent, "message")} between grains ${sent === 1 ? "is" : "are"} in flight.`),
     troubles.length > 0 && table("troubles", "Grains whose messages failed or were refused.", ["Grain", "Kind", "Status", "Reason", "Last failure"],
       steady("troubles", listed, ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, refused, why, atMs }) =>
         [keyLink(kind, key), name(kind), refused ? "needs attention" : "retrying", name(why), clock(atMs)])),

@@ -1,6 +1,6 @@
 // The timeline of a workflow's run.
 import { exact, grain } from "./api.js";
-import { h, table } from "./dom.js";
+import { h, noCard, table } from "./dom.js";
 import { keyLink, moment, name, plural, took } from "./format.js";
 
 const shown = 50; // operations on a page
@@ -65,7 +65,7 @@ export function timeline(of, run, messages, before) {
         fact(round ? `Began again, after ${plural(round, "round")} without records` : "Started", first && [
           moment(first.began), requester?.User && [" for ", name(requester.User)], parent && [` by ${parent.Kind} `, keyLink(parent.Kind, parent.Key)], " with ", value(first.result),
         ]))),
-    h("section", {}, h("h2", {}, "Timeline"),
+    records.length === 0 ? noCard() : h("section", {}, h("h2", {}, "Timeline"),
       earlier.length > shown && h("p", {}, h("a", { href: `#/key?${new URLSearchParams({ ...of, before: page[0].Seq })}` }, "Earlier operations")),
       table("timeline", `${pending.length + page.length} of ${plural(records.length, "operation")}, in the order in which they began`, ["Began", "Operation", "Took", "Outcome"],
         [...pending, ...page].map((one) =>

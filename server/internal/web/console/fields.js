@@ -1,0 +1,96 @@
+// The fields of states and entries, shown so that a reader needs no knowledge of JSON.
+import { exact } from "./api.js";
+import { h } from "./dom.js";
+import { name, plural } from "./format.js";
+
+const shown = 100; // maximum number of fields of one value
+const longest = 200; // characters of a value in a table
+const longestField = 2000; // characters of a value that has a line of its own
+
+// parse returns the value of a JSON text. It returns the text itself if the browser would round a number in it.
+export function parse(json) {
+  try {
+    return exact(json);
+  } catch {
+    return json;
+  }
+}
+
+export const isNumber = (value) => typeof value === "number" || Boolean(JSON.isRawJSON?.(value));
+
+export const isScalar = (value) => value === null || typeof value !== "object" || isNumber(value);
+
+export const isRecord = (value) => !isScalar(value) && !Array.isArray(value);
+
+// member returns the value at a path of names, or undefined.
+export const member = (value, path) =>
+  path.reduce((outer, field) => (isRecord(outer) && Object.hasOwn(outer, field) ? outer[field] : undefined), value);
+
+// namesOf returns the names of the fields that any of the values has.
+export const namesOf = (values) => [...new Set(values.filter(isRecord).flatMap(Object.keys))];
+
+const zeroTime = "0001-01-01T00:00:00Z";
+const time = /^(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-]\d\d:\d\d)$/;
+
+// words returns a value as one line of text. A time keeps its zone.
+function words(value) {
+  if (value === undefined || value === null || value === zeroTime) return "";
+  if (typeof value === "boolean") return value ? "yes" : "no";
+  if (isNumber(value)) return JSON.stringify(value);
+  if (typeof value === "string") return value.replace(time, (_, day, clock, zone) => `${day} ${clock} ${zone === "Z" ? "UTC" : zone}`);
+  const inner = (part) => (isScalar(part) ? words(part) || "–" : `(${words(part)})`);
+  if (Array.isArray(value)) return value.map(inner).join(", ");
+  return Object.entries(value).map(([field, part]) => `${field}: ${inner(part)}`).join(", ");
+}
+
+// cell renders a value with at most the given number of characters. The tooltip of a time has all its digits.
+export function cell(value, most = longest) {
+  const text = words(value);
+  if (!text) return h("span", { class: "dim" }, "–");
+  const title = typeof value === "string" && time.test(value) && value;
+  return h("span", { title }, name(text.length > most ? `${text.slice(0, most).toWellFormed()}…` : text));
+}
+
+// leaves returns the pairs of a path and a value that make up a value. The items of a list of records are numbered.
+function leaves(value, path = []) {
+  const parts = isRecord(value) ? Object.entries(value) : [];
+  if (parts.length > 0) return parts.flatMap(([field, part]) => leaves(part, [...path, field]));
+  if (Array.isArray(value) && !value.every(isScalar)) return value.map((item, i) => [[...path, String(i + 1)], item]);
+  return [[path, value]];
+}
+
+export const titleOf = (path) => (path.length > 0 ? path.join(" › ") : "Value");
+
+// definitions renders pairs of a path and of something that describe turns into content.
+function definitions(pairs, describe) {
+  return h("div", {},
+    h("dl", { class: "fields" }, pairs.slice(0, shown).map(([path, ...values]) =>
+      [h("dt", {}, name(titleOf(path))), h("dd", {}, describe(...values))])),
+    pairs.length > shown && h("p", { class: "dim" }, `The JSON has ${plural(pairs.length - shown, "more field")}.`));
+}
+
+// fieldList renders each field of a value.
+export const fieldList = (value) => definitions(leaves(value), (part) => cell(part, longestField));
+
+// changeList renders the fields that differ between two values, or returns false if there are none.
+export function changeList(before, after) {
+  const byPath = (value) => new Map(leaves(value).map(([path, part]) => [JSON.stringify(path), part]));
+  const [old, fresh] = [byPath(before), byPath(after)];
+  const changes = [...new Set([...fresh.keys(), ...old.keys()])]
+    .map((path) => [JSON.parse(path), old.get(path), fresh.get(path)])
+    .filter(([, from, to]) => JSON.stringify(from) !== JSON.stringify(to) && (words(from) || words(to)));
+  return changes.length > 0 && definitions(changes, (from, to) => [cell(from, longestField), " → ", cell(to, longestField)]);
+}
+
+// pretty returns a JSON text with indentation.
+export function pretty(json) {
+  try {
+    return JSON.stringify(exact(json), null, 2);
+  } catch {
+    return json;
+  }
+}
+
+// source renders a JSON text, which is hidden until the user asks for it.
+export const source = (json) => h("details", {}, h("summary", {}, "JSON"),
+  h("pre", { tabindex: 0 }, json.split("\n").map((line) => [name(line), "\n"])));
