@@ -79,8 +79,11 @@ func randomCondition(random *rand.Rand, types []string) (*quernv1.IndexCondition
 func TestConditionsAgreeWithTheirMeaning(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeds.One(t), 1))
 	indexes := []kind.Index{
-		{Type: "string"}, {Name: "x", Type: "string"}, {Name: "x", Type: "int"},
-		{Name: "x", Type: "string,int,string"}, {Name: "x", Type: "int,string,int"},
+		{Type: "string"},
+		{Name: "x", Type: "string"},
+		{Name: "x", Type: "int"},
+		{Name: "x", Type: "string,int,string"},
+		{Name: "x", Type: "int,string,int"},
 	}
 	const prefix = "index"
 	for i := range 2000 {

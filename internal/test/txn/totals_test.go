@@ -51,7 +51,7 @@ func TestTotalsOfAHeldGrain(t *testing.T) {
 }
 
 func TestTotalsIncludeAcknowledgedTransactions(t *testing.T) {
-	inEachWay(t, func(t *testing.T, r *rig) {
+	inEachWay(t, func(_ *testing.T, r *rig) {
 		r.add(ann, 10)
 		for i := 1; i < 4; i++ {
 			r.commit(r.transfer(ann, bob, 1)) // the first one creates bob
