@@ -83,11 +83,14 @@ func keepingResult(statement string) string {
 	return `WITH changed AS (` + statement + `) INSERT INTO results SELECT $3, cents FROM changed`
 }
 
+// defaultBuffers restores PostgreSQL's default, which is more than the servers of other tests get.
+const defaultBuffers = "shared_buffers=128MB"
+
 // startPostgres starts a server with default settings, and returns its name and a function that returns the URL of
 // a new schema with the bank's tables.
 func startPostgres(t *testing.T) (name string, newSchema func(name string) string) {
 	t.Helper()
-	server := testservice.Postgres(t, "shared_buffers=128MB")
+	server := testservice.Postgres(t, defaultBuffers)
 	conn, err := pgx.Connect(t.Context(), server.URL())
 	must(t, err)
 	t.Cleanup(func() { _ = conn.Close(context.WithoutCancel(t.Context())) })

@@ -54,12 +54,11 @@ type auditedBank struct {
 	name     string
 	accounts []string
 	want     [bankAccounts]atomic.Int64
-	// depositsOnly is set for a bank that has neither transfers nor idempotency keys.
-	depositsOnly bool
+	// depositsOnly is set for a bank without transfers, and ignoresIDs for one that would apply a retry again.
+	depositsOnly, ignoresIDs bool
 }
 
-// open funds the accounts of a bank, and compares their balances when the test ends. Banks that share a server need
-// different prefixes.
+// open funds the accounts of a bank. Banks that share a server need different prefixes.
 func (b *auditedBank) open(t *testing.T, prefix string) {
 	t.Helper()
 	b.accounts = Keys(prefix, bankAccounts)
@@ -67,17 +66,20 @@ func (b *auditedBank) open(t *testing.T, prefix string) {
 		b.want[i].Store(openingCents)
 		return b.deposit(t.Context(), "open-"+account, account, openingCents)
 	})
-	if !b.depositsOnly { // a retry may fail, but the balances show that it is not applied
+	if !b.ignoresIDs { // a retry may fail, but the balances show that it is not applied
 		_ = b.deposit(t.Context(), "open-"+b.accounts[0], b.accounts[0], openingCents)
 	}
-	t.Cleanup(func() {
-		b.eachAccount(t, func(i int, account string) error {
-			got, err := b.balance(context.WithoutCancel(t.Context()), account)
-			if want := b.want[i].Load(); err == nil && got != want {
-				return fmt.Errorf("it has %d cents, want %d", got, want)
-			}
-			return err
-		})
+}
+
+// audit checks all balances.
+func (b *auditedBank) audit(t *testing.T) {
+	t.Helper()
+	b.eachAccount(t, func(i int, account string) error {
+		got, err := b.balance(t.Context(), account)
+		if want := b.want[i].Load(); err == nil && got != want {
+			return fmt.Errorf("it has %d cents, want %d", got, want)
+		}
+		return err
 	})
 }
 
@@ -141,20 +143,31 @@ type quernBank struct {
 	nodes  []*nodeproc.Process
 }
 
-// startQuernBank starts one node, or three for the replicated store.
-func startQuernBank(t *testing.T, store string) (b quernBank) {
+// startBankNode starts a single node.
+func startBankNode(t *testing.T, store string) quernBank {
 	t.Helper()
 	self, err := os.Executable()
 	must(t, err)
-	if store == quern.StoreReplicated {
-		b.client, b.nodes = threeNodes(t, self, testservice.Consul(t, consulproc.Options{}).Addr(), "a", store)
-		return b
-	}
 	node := serve(t, self, t.TempDir(), "--store", store)
 	return quernBank{connect(t, addrOf(t, node), client.Options{}), []*nodeproc.Process{node}}
 }
 
-func (b quernBank) overHTTP(t *testing.T) bank {
+// startBankCluster starts three nodes, under a name of their own in Consul.
+func startBankCluster(t *testing.T, consul, store, placement string) (b quernBank) {
+	t.Helper()
+	self, err := os.Executable()
+	must(t, err)
+	owners := uint32(3)
+	if placement == quern.PlacementLeader {
+		owners = 1
+	}
+	cluster := fmt.Sprintf("bank-%d", rand.Uint32())
+	b.client, b.nodes = startCluster(t, self, owners, "--store", store, "--placement", placement, "--consul", consul, "--cluster", cluster)
+	return b
+}
+
+// overHTTP spreads the connections over all nodes, as a load balancer would.
+func (b quernBank) overHTTP(t *testing.T) httpBank {
 	t.Helper()
 	var addrs []string
 	for _, node := range b.nodes {
@@ -174,19 +187,27 @@ func startBanks(t *testing.T) []*auditedBank {
 	direct, err := openSQLBank(t.Context(), newSchema("direct"), true)
 	must(t, err)
 	t.Cleanup(direct.pool.Close)
-	one, three := startQuernBank(t, quern.StoreEmbedded), startQuernBank(t, quern.StoreReplicated)
+	consul := testservice.Consul(t, consulproc.Options{}).Addr()
+	one := startBankNode(t, quern.StoreEmbedded)
+	three := startBankCluster(t, consul, quern.StoreReplicated, quern.PlacementSpread)
+	onLeader := startBankCluster(t, consul, quern.StoreReplicated, quern.PlacementLeader)
+	onPostgres := startBankCluster(t, consul, testservice.Postgres(t, defaultBuffers).URL(), quern.PlacementSpread)
 	banks := []*auditedBank{
 		{name: postgres + ", tuned", bank: startBank(t, tunedSQL, newSchema("tuned"))},
 		{name: postgres + ", plain", bank: startBank(t, plainSQL, newSchema("plain"))},
 		{name: workerdName, bank: workerd},
 		{name: restateName, bank: restate},
 		{name: "Quern, one node", bank: one.overHTTP(t)},
+		{name: "Quern, one node, in batches", bank: inBatches(t, one.overHTTP(t)), depositsOnly: true},
 		{name: "Quern, three replicated nodes", bank: three.overHTTP(t)},
+		{name: "Quern, three replicated nodes, all shards on the leader", bank: onLeader.overHTTP(t)},
+		{name: "Quern, three nodes on " + postgres, bank: onPostgres.overHTTP(t)},
 		{name: "Go client: " + postgres + ", tuned", bank: direct},
 		{name: "Go client: Quern, one node", bank: grainBank{one.client}},
 		{name: "Go client: Quern, three replicated nodes", bank: grainBank{three.client}},
-		{name: "not durable: Proto.Actor's cluster", bank: startBank(t, protoActor, ""), depositsOnly: true},
-		{name: "not durable: Quern, memory store", bank: startQuernBank(t, quern.StoreMemory).overHTTP(t)},
+		{name: "Go client: Quern, three replicated nodes, all shards on the leader", bank: grainBank{onLeader.client}},
+		{name: "not durable: Proto.Actor's cluster", bank: startBank(t, protoActor, ""), depositsOnly: true, ignoresIDs: true},
+		{name: "not durable: Quern, memory store", bank: startBankNode(t, quern.StoreMemory).overHTTP(t)},
 	}
 	for i, b := range banks {
 		b.open(t, fmt.Sprintf("bank%d-", i))
@@ -222,6 +243,7 @@ func TestCompareBank(t *testing.T) {
 		})
 	}
 	for _, b := range all {
+		b.audit(t)
 		figures.set(b.name, "", "syncs per write", strings.Join(flushesOf[b.name], ", "))
 	}
 	figures.publish(t)
@@ -231,7 +253,15 @@ func TestCompareBank(t *testing.T) {
 func TestCompareTransactions(t *testing.T) {
 	const accounts = 10_000
 	rounds, d := comparison(t)
-	one, three := startQuernBank(t, quern.StoreEmbedded).client, startQuernBank(t, quern.StoreReplicated).client
+	consul := testservice.Consul(t, consulproc.Options{}).Addr()
+	systems := []struct {
+		name string
+		to   *client.Client
+	}{
+		{"one node", startBankNode(t, quern.StoreEmbedded).client},
+		{"three replicated nodes", startBankCluster(t, consul, quern.StoreReplicated, quern.PlacementSpread).client},
+		{"the same, all shards on the leader", startBankCluster(t, consul, quern.StoreReplicated, quern.PlacementLeader).client},
+	}
 	anyKey := func(chance *rand.Rand) string { return strconv.Itoa(chance.IntN(accounts)) }
 	rows := []struct {
 		name string
@@ -253,10 +283,7 @@ func TestCompareTransactions(t *testing.T) {
 		}},
 	}
 	var figures table
-	for _, on := range []struct {
-		name string
-		to   *client.Client
-	}{{"one node", one}, {"three replicated nodes", three}} {
+	for _, on := range systems {
 		var contenders []Contender
 		for _, row := range rows {
 			contenders = append(contenders, Contender{row.name, func(ctx context.Context, d time.Duration) (float64, error) {

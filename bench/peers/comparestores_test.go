@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -16,7 +15,6 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // TestCompareStores measures durable adds on three nodes with the replicated store. The test
@@ -97,29 +95,36 @@ func TestCompareEtcd(t *testing.T) {
 	figures.publish(t)
 }
 
-// threeNodes starts a cluster of three nodes, and returns a client and the nodes' processes.
-func threeNodes(t *testing.T, binary, consul, cluster, store string) (to *client.Client, nodes []*nodeproc.Process) {
+// threeNodes starts a cluster of three nodes with the shards spread evenly. It returns a client and the nodes' processes.
+func threeNodes(t *testing.T, binary, consul, cluster, store string) (*client.Client, []*nodeproc.Process) {
 	t.Helper()
-	for _, node := range []string{"n1", "n2", "n3"} {
-		nodes = append(nodes, serve(t, binary, t.TempDir(), "--store", store, "--consul", consul, "--cluster", cluster, "--node", node))
-	}
-	return settled(t, connect(t, addrOf(t, nodes[0])+","+addrOf(t, nodes[1])+","+addrOf(t, nodes[2]), client.Options{})), nodes
+	return startCluster(t, binary, 3, "--store", store, "--consul", consul, "--cluster", cluster)
 }
 
-// This helper waits until the shards are spread evenly over three nodes.
-func settled(t *testing.T, c *client.Client) *client.Client {
+// startCluster starts three nodes with the same flags, and waits until the given number of them have equal
+// shares of all shards.
+func startCluster(t *testing.T, binary string, owners uint32, flags ...string) (*client.Client, []*nodeproc.Process) {
 	t.Helper()
+	var nodes []*nodeproc.Process
+	for _, node := range []string{"n1", "n2", "n3"} {
+		nodes = append(nodes, serve(t, binary, t.TempDir(), append([]string{"--node", node}, flags...)...))
+	}
+	c := connect(t, addrOf(t, nodes[0])+","+addrOf(t, nodes[1])+","+addrOf(t, nodes[2]), client.Options{})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
 	for ; ; <-again.C {
 		s, err := c.Status(ctx)
-		if err != nil {
-			t.Fatal(err)
+		must(t, err)
+		var full uint32
+		for _, n := range s.GetNodes() {
+			if n.GetShards() >= s.GetShardsTotal()/owners {
+				full++
+			}
 		}
-		if len(s.GetNodes()) == 3 && !slices.ContainsFunc(s.GetNodes(), func(n *quernv1.ClusterNode) bool { return n.GetShards() < s.GetShardsTotal()/3 }) {
-			return c
+		if len(s.GetNodes()) == len(nodes) && full == owners {
+			return c, nodes
 		}
 	}
 }

@@ -87,13 +87,19 @@ func (b httpBank) balance(ctx context.Context, account string) (int64, error) {
 }
 
 func (b httpBank) post(ctx context.Context, path, id, body string) ([]byte, error) {
+	headers := "Content-Type: application/json\r\n"
+	if id != "" {
+		headers += "Idempotency-Key: " + id + "\r\n"
+	}
+	return b.postWith(ctx, path, headers, body)
+}
+
+// postWith is like post, but takes the lines of the headers.
+func (b httpBank) postWith(ctx context.Context, path, headers, body string) ([]byte, error) {
 	c := <-b.idle
 	defer func() { b.idle <- c }()
-	if id != "" {
-		id = "Idempotency-Key: " + id + "\r\n"
-	}
-	const format = "POST %s HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n%s\r\n%s"
-	return c.exchange(ctx, fmt.Appendf(nil, format, path, len(body), id, body))
+	const format = "POST %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n%s\r\n%s"
+	return c.exchange(ctx, fmt.Appendf(nil, format, path, len(body), headers, body))
 }
 
 // httpConn is a connection that is opened on demand.
