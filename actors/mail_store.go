@@ -25,6 +25,9 @@ type restingInbox struct {
 	since int64
 }
 
+// grain returns nil if the grain has been evicted.
+func (r restingInbox) grain() *grain { return r.kind.grains.Get(r.key) }
+
 // rest is called when a grain has been committed. If the grain's inbox has messages, rest adds the
 // inbox to the list that forgetResting checks later.
 func (ml *mail) rest(g *grain) {
@@ -56,7 +59,7 @@ func (ml *mail) forgetResting() {
 	s := ml.shard
 	now, n := s.now(), 0
 	for ; n < len(ml.resting) && ml.resting[n].since+inboxIdleTime <= now; n++ {
-		g := ml.resting[n].kind.grains.Get(ml.resting[n].key)
+		g := ml.resting[n].grain()
 		if g == nil || g.inbox() == nil || !g.inbox().resting {
 			continue
 		}
