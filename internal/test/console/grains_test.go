@@ -222,7 +222,7 @@ func TestConditions(t *testing.T) {
 	b.set("Comparison of byTown", "^=")
 	b.set("byTown", "Os")
 	b.search(`^120 matches`)
-	b.set("byTown", "Bergen")
+	b.set("byTown", `"Oslo"`) // the quotes are a part of the text
 	b.search(`^0 matches\. No grains found\.$`)
 	b.Use("Key")
 	b.Shows("#query", "Key starts with")
