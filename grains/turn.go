@@ -219,6 +219,7 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 		a.kept = m.collections
 	}
 	seen.turn = t
+	seen.call = 0 // a handler that has panicked has not left its call
 	seen.key = t.Key()
 	seen.info = t.Info
 	if t.Message {

@@ -138,3 +138,19 @@ func TestAPeriodReachesAHeldEntry(t *testing.T) {
 		t.Errorf("%v\n\n%v", p, err)
 	}
 }
+
+// TestExpiryFollowsAPanic lets a turn without a handler miss an entry, right after a handler of its shard has panicked.
+func TestExpiryFollowsAPanic(t *testing.T) {
+	p := &program{setup: setup{nodes: 1, shards: 1, cramped: true, periods: [2]int{2, 2}}, commands: []*command{
+		sendTo("c", spec.Write, spec.Action{Op: spec.Append, Value: 5}),
+		{
+			verb:   hold,
+			calls:  []*spec.Call{callOf(stepOn("d", spec.Write, spec.Action{Op: spec.Panic, N: 4}))},
+			gate:   refuseEnds,
+			during: []*command{{verb: wait, hours: 3}},
+		},
+	}}
+	if _, err := run(t, p, silent); err != nil {
+		t.Errorf("%v\n\n%v", p, err)
+	}
+}
