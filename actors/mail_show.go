@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -54,6 +55,9 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	if msg := ib.find(id); msg != nil {
 		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
 			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
+		}
+		if command.GetMethod() == handles.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.standsIn() {
+			return false, failure.New(failure.ConditionFailed, "message %s expires a feed and cannot be dropped; to keep the entries, remove KeepFor", id)
 		}
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)

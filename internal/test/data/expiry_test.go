@@ -1,6 +1,7 @@
 package data_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/keyfile"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -114,6 +116,28 @@ func TestExpiredEntriesLeaveTheStore(t *testing.T) {
 		pass(5 * time.Second)
 		r.wantOnlyHeads()
 		r.wantEvents("many", "0 of 5000")
+	})
+}
+
+func TestExpiryCannotBeDropped(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(eventfulOrders(nil))
+		r.must(addEvents.Call(t.Context(), r, "a", 1))
+		reply := new(quernv1.GrainReply)
+		run := func(m *handles.Method, method, request string) error {
+			in := &quernv1.GrainCommand{Kind: "Order", Key: "a", Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON}
+			return r.Invoke(t.Context(), &handles.Operation{Method: m, Key: "a", Request: in, Reply: reply})
+		}
+		r.must(nil, run(handles.GrainRead, handles.GrainMessages, ""))
+		var waiting []struct{ ID string }
+		if err := json.Unmarshal(reply.GetReply(), &waiting); err != nil || len(waiting) != 1 {
+			t.Fatalf("got the messages %s, %v", reply.GetReply(), err)
+		}
+		err := run(handles.GrainWrite, handles.GrainDrop, `"`+waiting[0].ID+`"`)
+		wantError(t, err, failure.ConditionFailed, "expires a feed")
+		pass(eventPeriod + time.Second)
+		r.wantEvents("a", "0 of 1")
 	})
 }
 
