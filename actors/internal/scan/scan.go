@@ -45,6 +45,7 @@ type Scanner struct {
 
 	pages sync.Pool // holds *page
 	memos sync.Map  // holds a *memo for the name of each kind
+	lanes lanes
 }
 
 // remoteReaders is the number of shards that are read concurrently over the network.

@@ -55,12 +55,7 @@ func (s *Scanner) total(
 		return building, err
 	}
 	for part := range slices.Chunk(shards, max(1, s.Shards/totalParts)) {
-		if owners, ok := s.Records.(tallier); ok {
-			err = owners.Tally(ctx, t, part)
-		} else {
-			err = t.Scan(ctx, s.Records, part)
-		}
-		if err != nil {
+		if err := s.tallyPart(ctx, t, part); err != nil {
 			return false, err
 		}
 		if err := s.addHeld(ctx, name, t); err != nil {

@@ -41,6 +41,7 @@ func (t *Tally) Merge(part *quernv1.PartialTotal) error {
 			return err
 		}
 		t.last.add(g.GetCount(), g.GetSumHigh(), g.GetSumLow())
+		t.examined += g.GetCount()
 	}
 	return nil
 }

@@ -51,6 +51,8 @@ type Tally struct {
 	value []byte // a buffer
 	// held has the keys of the grains that have been left out.
 	held map[string]bool
+	// examined counts the entries that have been scanned or merged.
+	examined int64
 }
 
 // group is the total of the entries that agree in the fields to group by. Its sum has 128 bits, so that only the
@@ -149,8 +151,12 @@ func (t *Tally) Scan(ctx context.Context, store storage.Reader, shards []uint32)
 	return err
 }
 
+// Examined returns the number of entries that the tally has read so far. Of a merged part, only the matches count.
+func (t *Tally) Examined() int64 { return t.examined }
+
 // add adds the entry at a position in the range.
 func (t *Tally) add(position []byte) error {
+	t.examined++
 	matches, err := t.criteria.Match(position)
 	if !matches || (len(t.held) > 0 && t.held[string(t.criteria.Key())]) {
 		return err
