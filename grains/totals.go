@@ -39,8 +39,9 @@ func (ix Index[S, K]) Sum(ctx context.Context, to handles.Invoker, field string)
 	return total.GetSum(), err
 }
 
-// CountBy is like [Index.Count], for each group of entries that agree in the given fields, or in all fields if none
-// are given. The groups are ordered by those fields. CountBy fails with LIMIT if there are more than 100,000.
+// CountBy is like [Index.Count], for each group of entries that agree in the given fields, which are named as in
+// [Index.Where]. The groups are ordered by those fields. Without fields, there is exactly one group. CountBy fails with
+// LIMIT if there are more than 100,000.
 func (ix Index[S, K]) CountBy(ctx context.Context, to handles.Invoker, by ...string) ([]Total[K], error) {
 	return ix.groups(ctx, to, nil, by)
 }
@@ -51,7 +52,7 @@ func (ix Index[S, K]) SumBy(ctx context.Context, to handles.Invoker, field strin
 }
 
 func (ix Index[S, K]) groups(ctx context.Context, to handles.Invoker, sum *string, by []string) ([]Total[K], error) {
-	var totals []Total[K]
+	totals := []Total[K]{} // is not null in JSON
 	err := ix.query().eachGroup(ctx, to, sum, by, func(count, sum int64) unsafe.Pointer {
 		totals = append(totals, Total[K]{Count: count, Sum: sum})
 		return unsafe.Pointer(&totals[len(totals)-1].Value)
@@ -107,12 +108,6 @@ func (q *query) eachGroup(
 		return err
 	}
 	ix := q.index
-	if len(by) == 0 {
-		by = ix.FieldNames()
-	}
-	if len(by) == 0 { // the values are not structs
-		by = []string{""}
-	}
 	var form keyForm
 	for _, name := range by {
 		i, err := ix.field(name)

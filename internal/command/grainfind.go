@@ -29,7 +29,7 @@ type grainFindCommand struct {
 	After   string  `type:"name" placeholder:"CURSOR" help:"Continue after the grain that was printed with this cursor."`
 	Limit   int     `placeholder:"N" help:"Print at most N grains, or all grains if N is 0 (default: all)."`
 
-	Prefix   *string  `placeholder:"FIELDS" help:"Find only the values that have these leading fields, such as acme,unpaid."`
+	Prefix   *string  `placeholder:"FIELDS" help:"Find only the values that have these leading fields, such as acme,unpaid. Each field must be equal; for the beginning of a string, use --where."`
 	Where    []string `sep:"none" placeholder:"CONDITION" help:"Find only the values that meet a condition, such as Cents>=100. The operators are =, !=, <, <=, >, >=, and ^= for the beginning of a string. Omit the field if the values are not structs. May be repeated."`
 	KeysOnly bool     `help:"Print no states."`
 	Count    bool     `help:"Print the number of values instead of the grains."`

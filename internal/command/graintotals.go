@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"regexp"
-	"strings"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
@@ -17,6 +16,9 @@ import (
 // conditionPattern matches a field, an operator and a constant.
 var conditionPattern = regexp.MustCompile(`(?s)^\s*([^=!<>^\s]*)\s*([!<>^]=|[=<>])\s*(.*)$`)
 
+// mistakePattern matches a constant that probably has the rest of an unknown operator, or a second condition.
+var mistakePattern = regexp.MustCompile(`^[=!<>~]|^[^"].*(,|&&|\s(?i:and|or)\s)\s*\w+\s*([!^]=|[=<>])`)
+
 func (k *grainFindCommand) totals() bool { return k.Count || k.Sum != "" }
 
 // conditions returns the conditions of --prefix and --where.
@@ -26,8 +28,9 @@ func (k *grainFindCommand) conditions() (where []*quernv1.IndexCondition, _ erro
 	}
 	for _, text := range k.Where {
 		parts := conditionPattern.FindStringSubmatch(text)
-		if parts == nil || strings.HasPrefix(parts[3], "=") {
-			return nil, cli.Usagef("--where %q: write a field, an operator and a value, such as Status=paid", text)
+		if parts == nil || mistakePattern.MatchString(parts[3]) {
+			return nil, cli.Usagef("--where %q: write one field, one operator and one value, such as Status=paid or Status!=paid; "+
+				"repeat --where for each condition, and put a value that has operators in double quotes", text)
 		}
 		where = append(where, &quernv1.IndexCondition{Field: parts[1], Operator: parts[2], Value: parts[3]})
 	}

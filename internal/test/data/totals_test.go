@@ -93,10 +93,14 @@ func TestGroups(t *testing.T) {
 		if fmt.Sprint(sums) != fmt.Sprint(want) || err != nil {
 			t.Errorf("got %v, %v", sums, err)
 		}
-		if counts, err := byLabel.CountBy(ctx, r); fmt.Sprint(counts) != "[{x 1 0} {y 2 0}]" || err != nil {
+		sums, err = byRow.Where("City", "^=", "O").SumBy(ctx, r, "Cents")
+		if fmt.Sprint(sums) != fmt.Sprint([]grains.Total[row]{{Count: 4, Sum: 4321}}) || err != nil {
+			t.Errorf("got %v, %v without fields", sums, err)
+		}
+		if counts, err := byLabel.CountBy(ctx, r, ""); fmt.Sprint(counts) != "[{x 1 0} {y 2 0}]" || err != nil {
 			t.Errorf("got %v, %v", counts, err)
 		}
-		if counts, err := byRow.Where("Cents", "=", 7).CountBy(ctx, r, "Placed"); len(counts) > 0 || err != nil {
+		if counts, err := byRow.Where("Cents", "=", 7).CountBy(ctx, r, "Placed"); counts == nil || len(counts) > 0 || err != nil {
 			t.Errorf("got %v, %v for no entries", counts, err)
 		}
 	})

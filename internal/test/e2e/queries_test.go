@@ -175,7 +175,7 @@ func TestQueriesOnEachStore(t *testing.T) {
 				if got, err := countNeighbors.Call(ctx, to, want[0], struct{}{}); got != len(want) || err != nil {
 					t.Fatalf("round %d: a slow handler found %d of %d, %v", round, got, len(want), err)
 				}
-				totals, err := byCity.CountBy(ctx, to)
+				totals, err := byCity.CountBy(ctx, to, "")
 				if fmt.Sprint(totals) != fmt.Sprintf("[{Oslo %d 0} {Rome %d 0}]", len(want), len(cities)-len(want)) || err != nil {
 					t.Fatalf("round %d: counted %v among %d, %v", round, totals, len(cities), err)
 				}

@@ -154,7 +154,7 @@ func (r *release[S, V]) collect(matches iter.Seq2[grains.Match[S, int], error]) 
 func (r *release[S, V]) countEach(ctx context.Context, to handles.Invoker) (listing, error) {
 	found := listing{}
 	for _, key := range keys {
-		totals, err := r.index.WithTag(key).CountBy(ctx, to)
+		totals, err := r.index.WithTag(key).CountBy(ctx, to, "")
 		if err != nil {
 			return nil, err
 		}
@@ -186,7 +186,7 @@ func (r *release[S, V]) scanAndAddUp(ctx context.Context, to handles.Invoker) (l
 		return nil, err
 	}
 	want = slices.DeleteFunc(want, func(total grains.Total[int]) bool { return total.Count == 0 })
-	totals, err := r.index.SumBy(ctx, to, "")
+	totals, err := r.index.SumBy(ctx, to, "", "")
 	if err == nil && !slices.Equal(totals, want) {
 		found[keys[0]] = spec.Reply(fmt.Sprint("the totals ", totals, " instead of ", want))
 	}

@@ -16,7 +16,7 @@ func indexedAccounts() *grains.Kind {
 
 func (r *rig) wantTotals(part grains.Index[account, int], want string) {
 	r.t.Helper()
-	if got, err := part.SumBy(r.t.Context(), r, ""); fmt.Sprint(got) != want || err != nil {
+	if got, err := part.SumBy(r.t.Context(), r, "", ""); fmt.Sprint(got) != want || err != nil {
 		r.t.Errorf("got the totals %v, %v; want %s", got, err, want)
 	}
 }
