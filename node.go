@@ -87,7 +87,7 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 // Your login names the user by calling [grains.WithUser] on the request's context. The handler also serves
 // the JavaScript module at /quern.js, and the OpenAPI document of its routes at /openapi.json. It refuses
 // a call that has cookies and comes from a page of another origin; see [TrustOrigins]. It takes batches of calls
-// only behind [Batches].
+// only behind [Batches]. If a handler fails, the node logs the cause, and the client does not learn it.
 //
 // Its requests pass through Config.Interceptors before the rules see them. Each response with watches or
 // follows ends within a minute, so that your login and the rules run again when the client resumes; see

@@ -22,7 +22,7 @@ import (
 // number. An empty body is the zero value. The function may set headers, but must not write a body. The request
 // counts against the node's memory for clients, and fails with OVERLOADED if that is used up.
 //
-// A refusal and any error from Quern reach the client as they would from a method. Another error is logged
+// A refusal and any error from Quern reach the client as they would through Web. Another error is logged
 // with the default logger of package slog, and the client gets INTERNAL without the error's text. If f has
 // written anything with the request's context before it fails, the client is told that the outcome is
 // unknown, even after a refusal. Quern cannot see other writes, so fail with an error of your own after those.
@@ -59,8 +59,9 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 //	api := node.Web(Admin.Allow(Invite, quern.Route("/orgs/{tenant}/report", quern.JSON(report))))
 //
 // The handler reads the name with r.PathValue("tenant"), and must touch only that tenant's data. While it
-// runs, the rule runs again, and the request's context ends within a minute of a loss of access. Interceptors
-// do not see the request. Web panics if the route has not been passed to [grains.Rule.Allow].
+// runs, the rule runs again, and the request's context ends within a minute of a loss of access. [Node.EndStreams]
+// ends that context at once, unless the handler is a result of [JSON]. Interceptors do not see the request, and
+// the OpenAPI document does not list the route. Web panics if the route has not been passed to [grains.Rule.Allow].
 func Route(pattern string, handler http.Handler) grains.Route {
 	_, file, line, _ := runtime.Caller(1)
 	return grains.Route{Site: fmt.Sprintf("%s:%d", path.Base(file), line), Pattern: pattern, Handler: handler}

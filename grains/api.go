@@ -15,7 +15,7 @@ func (m *machine) API() kind.API {
 	for _, h := range m.handlers {
 		api.Methods = append(api.Methods, kind.Signature{
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
-			Refusals: h.refusals,
+			Refusals: h.refusals, Reaches: h.reaches,
 		})
 	}
 	for _, c := range m.collections {

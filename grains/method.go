@@ -92,6 +92,8 @@ type method struct {
 	problems          []string // validation errors for the request and reply types
 	refusals          []string // see WriteMethod.Refuses
 	calls             pool
+
+	reaches func(*command) (string, error) // see WriteMethod.Reaches; may be nil
 }
 
 func newMethod[Q, A any](kind Name, name string, write bool, site string) *method {

@@ -19,8 +19,9 @@ type Rule struct{ ask *kind.Ask }
 //
 // For each call to a key, the rule calls m on the grain [Tenant](key), as the same user and with an empty
 // request. It lets the call through if admits returns true for the reply. An anonymous caller is turned away
-// without that read, and so is a key that has no tenant. If m refuses, the caller is denied. If the read
-// fails, panics or takes more than 3 s, the call fails without running, and does not learn the cause.
+// without that read. So is a key that has no tenant, and a key of m's own kind that is more than a tenant's name.
+// If m refuses, the caller is denied. If the read fails, panics or takes more than 3 s, the call fails without
+// running, and does not learn the cause.
 //
 // The function must be safe for concurrent use, and must not block. It must return false for the zero
 // reply, which anyone can get from a grain that does not exist; quern.Node.Web checks that.
@@ -54,6 +55,24 @@ func Tenant(key string) string {
 		return ""
 	}
 	return name
+}
+
+// Reaches declares that a request of m names another grain. The function returns that grain's key, or "" for
+// none. A [Rule] then denies a call whose two keys have different tenants. Like [WriteMethod.Refuses], Reaches
+// changes the declaration for all copies of m, and returns m.
+func (m WriteMethod[Q, A]) Reaches(key func(in Q) string) WriteMethod[Q, A] {
+	if key == nil {
+		m.to.problems = append(m.to.problems, "the function of Reaches is nil")
+		return m
+	}
+	m.to.reaches = func(q *command) (string, error) {
+		at, _, err := m.to.decode(q, nil) // exactly as the handler will
+		if err != nil {
+			return "", err
+		}
+		return key(load[Q](m.to.request, at)), nil
+	}
+	return m
 }
 
 // Routable is a [WriteMethod], a [ReadMethod], a [Feed] or a [Route].

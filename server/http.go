@@ -119,7 +119,7 @@ func (h *Handlers) New(cfg Config) http.Handler {
 	c.control.Logins = &h.logins
 	if cfg.Closed {
 		c.control.ClientOf = web.ClientOf
-		return web.Closed(c.newRoutes().Mounted(), cfg.OwnRoutes)
+		return web.Closed(c.newRoutes().Mounted(), cfg.OwnRoutes, &h.logins)
 	}
 	c.control.Intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
 		switch {
@@ -147,6 +147,11 @@ func (h *Handlers) New(cfg Config) http.Handler {
 
 // OwnRoute is a program's own handler behind its rules.
 type OwnRoute = web.OwnRoute
+
+// Conceal returns an error of the engine as the whole web may see it, and logs a cause that it has left out.
+func Conceal(ctx context.Context, log *slog.Logger, source string, e *failure.Error) *failure.Error {
+	return web.Conceal(ctx, log, source, e)
+}
 
 // TrustOrigins implements quern.TrustOrigins. The origins are a result of [ParseOrigins].
 func TrustOrigins(next http.Handler, origins []string) http.Handler {

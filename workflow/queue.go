@@ -36,7 +36,7 @@ type Queue[Q, A any] struct {
 // NewQueue declares a queue.
 func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 	return Queue[Q, A]{
-		Add:       grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge),
+		Add:       declareAdd[Q](kind),
 		Take:      grains.Write[Take, []Lease[Q]](kind, "Take").Refuses(Invalid).Waits(),
 		Extend:    grains.Write[string, time.Time](kind, "Extend").Refuses(Lost),
 		Finish:    grains.Write[Outcome[A], none](kind, "Finish").Refuses(Lost),
@@ -51,6 +51,10 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		SetLimit:  grains.Write[Override, none](kind, "SetLimit").Refuses(Invalid),
 		name:      kind,
 	}
+}
+
+func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
+	return grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge)
 }
 
 // Go adds a job on behalf of a run, and ignores j.ID, j.Reply and j.Tag. The operation's name is the queue's kind.

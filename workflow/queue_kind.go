@@ -20,9 +20,10 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 }
 
 // KindFor serves each job with one run of a workflow, whose key is the job's ID. The limits then apply to
-// whole runs. l.Retries is ignored.
+// whole runs. l.Retries is ignored. Behind a [grains.Rule], an ID must have the tenant of the queue's key.
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	l.Retries = Retries{}
+	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
 	return q.bind(&queueKind{limits: l, workflow: f.name})
 }
 

@@ -59,6 +59,8 @@ type Signature struct {
 	Request, Reply reflect.Type
 	// Refusals is empty if the method does not declare its refusals.
 	Refusals []string
+	// Reaches decodes a request, and returns the other key that it names, or "". It is nil if no request names one.
+	Reaches func(*quernv1.GrainCommand) (key string, err error)
 }
 
 // PublicFeed describes a feed that clients may follow.

@@ -60,6 +60,10 @@ type routeName struct{ kind, method, feed string }
 type route struct {
 	bind func(*quernv1.GrainCommand) (kind.Rule, error) // may be nil
 	asks []*kind.Ask
+	// ofTenant is set if a rule asks the route's own kind, whose only keys are then the names of tenants.
+	ofTenant bool
+	// reaches is as in kind.Signature. It is nil unless the route has asks.
+	reaches func(*quernv1.GrainCommand) (string, error)
 }
 
 // add opens a route. The argument asks holds the rules of the routes of which it is a member.
@@ -116,8 +120,25 @@ func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
 	if _, again := w.routes[name]; again {
 		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
 	}
-	w.routes[name] = route{bind: r.Bind, asks: asks}
+	added := route{bind: r.Bind, asks: asks}
+	if len(asks) > 0 {
+		added.ofTenant = slices.ContainsFunc(asks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
+		added.reaches = w.signature(name).Reaches
+	}
+	w.routes[name] = added
 	return nil
+}
+
+// signature returns the signature of a method, or the zero value for a feed.
+func (w *web) signature(name routeName) kind.Signature {
+	for _, api := range w.apis {
+		for _, m := range api.Methods {
+			if api.Name == name.kind && m.Name == name.method {
+				return m
+			}
+		}
+	}
+	return kind.Signature{}
 }
 
 // checkServed returns an error unless the node offers its clients a method or a feed. The other name is empty.
@@ -160,36 +181,69 @@ var errNoRoute = failure.New(failure.Denied, "this method or feed is not open to
 
 // intercept implements server.Interceptor. The rules run after the program's interceptors, because those may
 // name the user.
-func (w *web) intercept(ctx context.Context, to server.Target, next func(context.Context) error) (err error) {
+func (w *web) intercept(ctx context.Context, to server.Target, next func(context.Context) error) error {
 	r, ok := w.routes[routeName{w.node.currentName(to.Kind), to.Method, to.Feed}]
 	if !ok {
 		return errNoRoute
 	}
-	var allows kind.Rule
-	if r.bind != nil {
-		allows, err = r.bind(&quernv1.GrainCommand{Request: to.Request, Encoding: to.Encoding, Strict: to.Strict})
-		if err != nil {
-			return err
-		}
+	checks, err := r.decode(to)
+	if err != nil {
+		return err
 	}
+	var failed error // the error of the call itself, which the interceptors see whole
 	rules := func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
-		if err := w.admit(ctx, call, r.asks, allows); err != nil {
+		if err := w.admit(ctx, call, r, checks); err != nil {
 			return err
 		}
 		return next(ctx)
 	}
-	return w.node.interceptor(append(slices.Clip(w.chain), rules))(ctx, to, next)
+	err = w.node.interceptor(append(slices.Clip(w.chain), rules))(ctx, to, func(ctx context.Context) error {
+		failed = next(ctx)
+		return failed
+	})
+	if e, ok := errors.AsType[*failure.Error](err); ok && errors.Is(err, failed) {
+		return server.Conceal(ctx, w.node.cfg.Logger, to.Kind+"/"+cmp.Or(to.Feed, to.Method), e)
+	}
+	return err
 }
 
-// admit returns nil if all rules admit a call. The rule "allows" may be nil.
-func (w *web) admit(ctx context.Context, call grains.Call, asks []*kind.Ask, allows kind.Rule) error {
-	if len(asks) > 0 {
-		if refused := w.asker.check(ctx, asks, grains.Tenant(call.Key)); refused != nil {
+// requestChecks holds the checks of a call that depend on its request.
+type requestChecks struct {
+	allows  kind.Rule // may be nil
+	reached string    // another key that the request names, or ""
+}
+
+func (r route) decode(to server.Target) (checks requestChecks, err error) {
+	if r.bind == nil && r.reaches == nil {
+		return checks, nil
+	}
+	q := &quernv1.GrainCommand{Request: to.Request, Encoding: to.Encoding, Strict: to.Strict}
+	if r.bind != nil {
+		checks.allows, err = r.bind(q)
+	}
+	if r.reaches != nil && err == nil {
+		checks.reached, err = r.reaches(q)
+	}
+	return checks, err
+}
+
+// admit returns nil if all rules of a route admit a call.
+func (w *web) admit(ctx context.Context, call grains.Call, r route, checks requestChecks) error {
+	if len(r.asks) > 0 {
+		tenant := grains.Tenant(call.Key)
+		if r.ofTenant && tenant != call.Key {
+			tenant = ""
+		}
+		if refused := w.asker.check(ctx, r.asks, tenant); refused != nil {
 			return cmp.Or[error](ctx.Err(), refused) // a stream must end for the reason that has canceled it
+		}
+		if checks.reached != "" && grains.Tenant(checks.reached) != tenant {
+			return failure.New(failure.Denied, "the request names the key %.200q, which does not belong to %q; begin it with %q",
+				checks.reached, tenant, tenant+"/")
 		}
 	}
 	switch {
-	case allows == nil || allows(call.Caller.User, call.Key):
+	case checks.allows == nil || checks.allows(call.Caller.User, call.Key):
 		return nil
 	case call.Caller.User == "":
 		return errAnonymous

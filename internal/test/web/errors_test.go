@@ -2,13 +2,16 @@ package web
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
@@ -101,6 +104,48 @@ func TestWhichErrorsAreShort(t *testing.T) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}
+}
+
+func TestTheWebDoesNotLearnWhyAHandlerFailed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		log := new(stream)
+		node := openTenants(t, slog.New(slog.NewTextHandler(log, nil)), func(string) error { return errors.New("private text") })
+		api := node.Web(roleOf.Allow(grains.Anyone))
+		const watch = `{"kind":"Org","method":"RoleOf","key":"a","encoding":"ENCODING_JSON"}`
+		own := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (string, error) {
+			return roleOf.Call(r.Context(), node, "a", none{})
+		})
+		for way, got := range map[string]string{
+			"a call":    post(t, api, "ann", "/Org/RoleOf?key=a", "{}"),
+			"Connect":   post(t, api, "ann", "/Org/RoleOf?key=a", "{}", "Connect-Protocol-Version", "1"),
+			"a batch":   post(t, quern.Batches(api), "ann", "/Org/RoleOf", `[{"key":"a","request":{}}]`, "Content-Type", batchType),
+			"a watch":   post(t, api, "ann", "/quern.v1.GrainService/Watch", watch),
+			"events":    serveStream(api, protocol{method: http.MethodGet, path: "/Org/RoleOf?key=a"}.request(t, "ann")).String(),
+			"own route": post(t, own, "ann", "/", "{}"),
+		} {
+			if strings.Contains(got, "private") || !strings.Contains(got, "HANDLER_FAILED") {
+				t.Errorf("%s: got %s", way, got)
+			}
+		}
+		if !strings.Contains(log.String(), "private text") {
+			t.Errorf("the log lacks the cause: %s", log)
+		}
+	})
+}
+
+func TestTheWebGetsNoAdviceForOperators(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		if err := node.SetReadOnly(t.Context(), true); err != nil {
+			t.Fatal(err)
+		}
+		got := post(t, node.Web(add.Allow(grains.Anyone)), "ann", "/Board/Add?key=a", `{"By":1}`)
+		if !strings.Contains(got, `"READ_ONLY"`) || strings.Contains(got, "quern cluster") {
+			t.Errorf("got %s", got)
+		}
+	})
 }
 
 func TestOpenAPIHasTheStatusesOfRefusals(t *testing.T) {

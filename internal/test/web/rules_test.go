@@ -169,6 +169,45 @@ func TestAKeyBelongsToOneTenant(t *testing.T) {
 	})
 }
 
+func TestATenantHasOneGrainOfItsOwnKind(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := grainstest.Strict(t, orgs(nil))
+		give(t, w, "acme", "ann", "admin")
+		api := w.Web(admin.Allow(setRole))
+		for _, key := range []string{"acme", "acme/", "acme/x", "{acme}", "{acme}:1"} {
+			got := post(t, api, "ann", "/Org/SetRole?key="+url.QueryEscape(key), `{"User":"bob"}`)
+			if (got == denied) != (key != "acme") {
+				t.Errorf("the key %q: got %s", key, got)
+			}
+		}
+	})
+}
+
+func TestAJobCannotNameTheRunOfAnotherTenant(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		flow := workflow.New[int, int]("Flow")
+		jobs := workflow.NewQueue[int, int]("Jobs")
+		flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil })
+		w := grainstest.Strict(t, orgs(nil), flows, jobs.KindFor(workflow.Limits{}, flow))
+		give(t, w, "acme", "ann", "admin")
+		for _, route := range []grains.Route{admin.Allow(jobs.Add), admin.Allow(jobs.Add.Allow(grains.LoggedIn))} {
+			api := w.Web(route)
+			for id, want := range map[string]string{"": "200", "acme/1": "200", "{acme}:1": "200", "evil/1": "403", "evil": "403", "/1": "403"} {
+				got := post(t, api, "ann", "/Jobs/Add?key=acme/main", fmt.Sprintf(`{"Request":1,"ID":%q}`, id))
+				if !strings.HasPrefix(got, want) {
+					t.Errorf("the ID %q: got %s, want %s", id, got, want)
+				}
+			}
+		}
+		got := post(t, w.Web(jobs.Add.Allow(grains.LoggedIn)), "ann", "/Jobs/Add?key=main", `{"Request":1,"ID":"7"}`)
+		if got != `200 "7"` {
+			t.Errorf("without tenants: got %s", got)
+		}
+	})
+}
+
 func TestAllRulesOfARouteApply(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -349,6 +388,35 @@ func TestARouteLosesAccess(t *testing.T) {
 		pass(time.Minute)
 		if !strings.Contains(s.String(), failure.Denied.String()) {
 			t.Errorf("after a minute without access: got %q", s)
+		}
+	})
+}
+
+func TestEndStreamsEndsTheStreamOfARoute(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		endless := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		leave := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (none, error) {
+			if err := node.EndStreams(r.Context(), "ann"); err != nil {
+				return none{}, err
+			}
+			return setRole.Call(r.Context(), node, "acme", grant{User: "ann"})
+		})
+		api := node.Web(member.Allow(quern.Route("/orgs/{tenant}/export", endless), quern.Route("/orgs/{tenant}/leave", leave)))
+		streams := make(map[string]*stream)
+		for _, user := range []string{"ann", "bob"} {
+			give(t, node, "acme", user, "member")
+			streams[user] = serveStream(api, protocol{method: http.MethodGet, path: "/orgs/acme/export"}.request(t, user))
+		}
+		if got := post(t, api, "ann", "/orgs/acme/leave", "{}"); got != "200 {}" {
+			t.Errorf("a route that is no stream: got %s", got)
+		}
+		synctest.Wait()
+		for user, s := range streams {
+			if ended := s.ended.Load(); ended != (user == "ann") {
+				t.Errorf("the stream of %s has ended: %v", user, ended)
+			}
 		}
 	})
 }

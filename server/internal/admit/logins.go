@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -45,8 +46,22 @@ type login struct {
 	of      *Logins
 	arrived time.Time
 	expires bool
-	end     func()
-	users   []string // an interceptor may name another user than the middleware
+	cancel  context.CancelCauseFunc
+	users   []string    // an interceptor may name another user than the middleware
+	exempt  atomic.Bool // see NoStream
+}
+
+func (l *login) end() {
+	if !l.exempt.Load() {
+		l.cancel(ErrLoginDue)
+	}
+}
+
+// NoStream reports that the response to which ctx belongs is a single reply, so that its work runs to its end.
+func NoStream(ctx context.Context) {
+	if l, ok := ctx.Value(loginKey{}).(*login); ok {
+		l.exempt.Store(true)
+	}
 }
 
 type loginKey struct{}
@@ -55,7 +70,7 @@ type loginKey struct{}
 // that also happens within a minute. The caller must call done when the response has ended.
 func (t *Logins) Begin(ctx context.Context, expires bool) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	l := &login{of: t, arrived: time.Now(), expires: expires, end: func() { cancel(ErrLoginDue) }}
+	l := &login{of: t, arrived: time.Now(), expires: expires, cancel: cancel}
 	l.name(callinfo.From(ctx).UserName())
 	timer := time.AfterFunc(trustPeriod(), l.end)
 	if !expires {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/server/internal/admit"
 )
 
 // This file has the further checks of a handler that a program opens to the whole web.
@@ -32,21 +33,25 @@ type OwnRoute struct {
 	Serve func(http.ResponseWriter, *http.Request) *failure.Error
 }
 
-// ServeHTTP implements http.Handler.
-func (o OwnRoute) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if refused := o.Serve(w, r); refused != nil {
-		writeRouteError(w, r, refused, false)
+// handler returns the route's handler. Its response may be a stream, so it is one of the logins.
+func (o OwnRoute) handler(logins *admit.Logins) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, done := logins.Begin(r.Context(), false)
+		defer done()
+		if refused := o.Serve(w, r.WithContext(ctx)); refused != nil {
+			writeRouteError(w, r, refused, false)
+		}
 	}
 }
 
 // Closed rejects the requests that fail checkOrigin, and prepares the others for ClientOf. It passes those
 // that match none of the program's own routes to next. Like http.ServeMux, it panics if a pattern is invalid.
-func Closed(next http.Handler, own []OwnRoute) http.Handler {
+func Closed(next http.Handler, own []OwnRoute, logins *admit.Logins) http.Handler {
 	if len(own) > 0 {
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
 		for _, route := range own {
-			mux.Handle(route.Pattern, route)
+			mux.Handle(route.Pattern, route.handler(logins))
 		}
 		next = mux
 	}

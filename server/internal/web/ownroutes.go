@@ -41,6 +41,7 @@ func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in
 type readFunc = func(http.ResponseWriter, *http.Request) *failure.Error
 
 func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, read readFunc, run func() (any, error)) {
+	admit.NoStream(r.Context())
 	refused := admit.TooLarge(maxJSONBytes)
 	if r.ContentLength <= maxJSONBytes {
 		serve := func(w http.ResponseWriter, r *http.Request) { respond(w, r, read, run) }
@@ -71,13 +72,13 @@ func routeFailure(r *http.Request, err error) *failure.Error {
 		if e.Refusal() != "" { // pages show the message to people, who know nothing of a transaction's calls
 			shown.Message = position.ReplaceAllString(e.Message, "")
 		}
-		return &shown
+		return Conceal(r.Context(), slog.Default(), r.Pattern, &shown)
 	}
 	if refusal, ok := errors.AsType[failure.Refusal](err); ok {
 		return refusal.Refuse("")
 	}
 	slog.ErrorContext(r.Context(), "a route has failed", slog.String("route", r.Pattern), slog.Any("err", err)) //nolint:sloglint // a route has no node
-	return failure.New(failure.Internal, "the request has failed; the cause is in the server's log")
+	return failure.New(failure.Internal, textFailed)
 }
 
 // writeRouteError sends the error of a route. The error's own outcome describes only one call, so the
