@@ -14,12 +14,13 @@ import (
 //
 // An unknown member stays with the struct in which it was found. A struct in a map is identified
 // by its key. A struct in a slice or array has no identity, so such a struct keeps its unknown
-// members only while the struct is unchanged.
+// members only while the struct is unchanged; see inherit.
 type Unknown struct {
 	members []pair
-	// children is indexed by the name of a member, or by the encoding of an array element. Equal
-	// elements share one map entry, which lists the elements in order.
-	children map[string][]*Unknown
+	// children is indexed by the name of a member.
+	children map[string]*Unknown
+	// elements has all elements of an array, unless none of them has unknown members.
+	elements []element
 	// checkNames is true if the value has a marshaler, which may later write a member with the
 	// same name as an unknown member.
 	checkNames bool
@@ -56,12 +57,7 @@ func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
 			u.addChild(m.name, p.unknown(n.elem, m.value, depth+1))
 		}
 	case kindSlice, kindArray:
-		for _, element := range splitArray(b) {
-			if child := p.unknown(n.elem, element, depth+1); child != nil {
-				hideUnknown(n.elem, element, depth+1) // b is a private copy
-				u.addChild(string(p.recode(n.elem, element)), child)
-			}
-		}
+		u.elements = p.unknownElements(n.elem, splitArray(b), depth+1)
 	case kindMarshaler:
 		u.checkNames = true
 		for _, m := range p.ignoredMembers(n, b) {
@@ -70,6 +66,20 @@ func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
 	default:
 	}
 	return u.orNil()
+}
+
+// unknownElements returns the field elements for an array. It overwrites the texts.
+func (p *Plan) unknownElements(n *node, texts [][]byte, depth int) []element {
+	all := make([]element, len(texts))
+	for i, text := range texts {
+		all[i].unknown = p.unknown(n, text, depth)
+	}
+	all = ifAnyUnknown(all)
+	for i := range all {
+		hideUnknown(n, texts[i], depth)
+		all[i].value = string(p.recode(n, texts[i]))
+	}
+	return all
 }
 
 func (u *Unknown) keep(m pair) {
@@ -81,13 +91,13 @@ func (u *Unknown) addChild(id string, child *Unknown) {
 		return
 	}
 	if u.children == nil {
-		u.children = make(map[string][]*Unknown)
+		u.children = make(map[string]*Unknown)
 	}
-	u.children[id] = append(u.children[id], child)
+	u.children[id] = child
 }
 
 func (u *Unknown) orNil() *Unknown {
-	if len(u.members) == 0 && len(u.children) == 0 {
+	if len(u.members) == 0 && !u.Nested() {
 		return nil
 	}
 	return u
@@ -149,7 +159,7 @@ func (p *Plan) ignoredMembers(n *node, b []byte) (ignored []pair) {
 
 // Nested reports whether some unknown members are below the top level. [Unknown.Merge] may drop
 // such nested members.
-func (u *Unknown) Nested() bool { return u != nil && len(u.children) > 0 }
+func (u *Unknown) Nested() bool { return u != nil && len(u.children)+len(u.elements) > 0 }
 
 // Names returns the distinct names of the members, sorted.
 func (u *Unknown) Names() []string {
@@ -159,9 +169,12 @@ func (u *Unknown) Names() []string {
 		for _, m := range u.members {
 			names[m.name] = true
 		}
-		for _, children := range u.children {
-			for _, child := range children {
-				collect(child)
+		for _, child := range u.children {
+			collect(child)
+		}
+		for _, e := range u.elements {
+			if e.unknown != nil {
+				collect(e.unknown)
 			}
 		}
 	}
@@ -186,31 +199,34 @@ func (u *Unknown) Merge(b []byte, start int) ([]byte, *Unknown) {
 }
 
 func (u *Unknown) appendMerged(b, value []byte) ([]byte, *Unknown) {
-	left, used := &Unknown{checkNames: u.checkNames}, make(map[string]int)
-	appendChild := func(id string, value []byte) {
-		if children := u.children[id]; used[id] < len(children) {
-			var child *Unknown
-			b, child = children[used[id]].appendMerged(b, value)
-			left.addChild(id, child)
-			used[id]++
-		} else {
-			b = append(b, value...)
-		}
-		b = append(b, ',')
+	if u == nil {
+		return append(b, value...), nil
 	}
+	left := &Unknown{checkNames: u.checkNames}
 	switch value[0] {
 	case '[':
-		b = append(b, '[')
-		for _, element := range splitArray(value) {
-			appendChild(string(element), element)
+		texts := splitArray(value)
+		all := make([]element, len(texts))
+		for i, text := range texts {
+			all[i].value = string(text)
 		}
+		inherit(u.elements, all)
+		b = append(b, '[')
+		for i, text := range texts {
+			b, all[i].unknown = all[i].unknown.appendMerged(b, text)
+			b = append(b, ',')
+		}
+		left.elements = ifAnyUnknown(all)
 		return closeWith(b, ']'), left.orNil()
 	case '{':
 		b = append(b, '{')
 		written := splitObject(value)
 		for _, m := range written {
 			b = append(append(b, m.quoted...), ':')
-			appendChild(m.name, m.value)
+			var child *Unknown
+			b, child = u.children[m.name].appendMerged(b, m.value)
+			b = append(b, ',')
+			left.addChild(m.name, child)
 		}
 		for _, m := range u.members {
 			if !slices.ContainsFunc(written, func(w pair) bool { return w.name == m.name }) {
@@ -245,8 +261,8 @@ func (p *Plan) renamed(n *node, b []byte, depth int) (unknown, missing string) {
 	case kindPointer:
 		look(n.elem, b)
 	case kindSlice, kindArray:
-		for _, element := range splitArray(b) {
-			look(n.elem, element)
+		for _, text := range splitArray(b) {
+			look(n.elem, text)
 		}
 	case kindMap:
 		for _, m := range splitObject(b) {
