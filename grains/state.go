@@ -237,7 +237,7 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 	case m.internal && !t.FromGrain():
 		return m.errInternal()
 	case m.write && t.ReadOnly:
-		return failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write (only a read method can be watched)", m)
+		return failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write, and neither watch it nor call it with readOnly", m)
 	case t.Message && t.Ended == nil:
 		if err := m.checkMembers(q); err != nil {
 			return err

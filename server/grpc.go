@@ -101,6 +101,11 @@ func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call
 			if err != nil {
 				return nil, err
 			}
+			if values := metadata.ValueFromIncomingContext(ctx, wire.HeaderIdempotencyKey); len(values) > 0 {
+				if refused := wire.AdoptIdempotencyKey(PQ(in), values); refused != nil {
+					return nil, e.Refuse(ctx, refused)
+				}
+			}
 			return call(ctx, c, e, in)
 		},
 	}

@@ -81,6 +81,8 @@ func TestTextIsTheValue(t *testing.T) {
 		},
 		{"both", putPath, `{"key":"k","value":"ZGFyaw==","text":"dark"}`, nil, "either value"},
 		{"both, inside", commitPath, `{"key":"k","operations":[{"mapPut":{"key":"k","text":"","value":""}}]}`, nil, "either value"},
+		{"an object for JSON text", commitPath, `{"key":"k","operations":[{"call":{"json":{"Cents":5}}}]}`, nil, "JSON text in a string"},
+		{"a number for JSON text", commitPath, `{"key":"k","operations":[{"call":{"json":5}}]}`, nil, "JSON text in a string"},
 		{"text twice", putPath, `{"key":"k","text":"a","text":"a"}`, nil, "more than once"},
 		{"a number", putPath, `{"key":"k","text":7}`, nil, "the field text"},
 		{"half a character", putPath, `{"key":"k","text":"\ud800"}`, nil, "the field text"},

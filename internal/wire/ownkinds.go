@@ -17,7 +17,8 @@ func OwnKind(procedure string) (kind, method string, ok bool) {
 	return kind, method, ok
 }
 
-var errNoGrain = failure.New(failure.InvalidKey, "missing grain key: set the header or gRPC metadata %s, or add ?key= to the URL", HeaderKey)
+var errNoGrain = failure.New(failure.InvalidKey,
+	"missing grain key: set the header or gRPC metadata %s, or add ?key= to the URL; a batch over HTTP needs the content type %s", HeaderKey, BatchType)
 
 // OnlyKey returns the single grain key in the given lists. It fails if the client has sent no
 // key or several keys.

@@ -277,12 +277,9 @@ func TestAPanicLosesOnlyItsOwnResult(t *testing.T) {
 		}
 		api.ServeHTTP(w, r)
 	})))
-	response := s.sendBatch("/api/Board/Total", []element{{Key: "bomb"}, {Key: "ann"}})
-	if got, err := response.next(); err != nil || got.Call != 1 || got.String() != "200 0" {
-		t.Errorf("the first result is %#v, %v", got, err)
-	}
-	if got, err := response.next(); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("the response goes on with %#v, %v", got, err)
+	got := s.batch("/api/Board/Total", []element{{Key: "bomb"}, {Key: "ann"}})
+	if !strings.Contains(got[0].String(), `"outcome":"unknown"`) || got[1].String() != "200 0" {
+		t.Errorf("the results are %v", got)
 	}
 }
 
@@ -314,6 +311,9 @@ func TestInvalidBatches(t *testing.T) {
 		if !strings.Contains(l.String(), "printable ASCII") {
 			t.Errorf("the idempotency key of call %d gets %v", l.Call, l)
 		}
+	}
+	if got := s.answer("/api/Board/Add", `[`+one+`]`, "User", "ann"); !strings.Contains(got, batchType) {
+		t.Errorf("a batch that is sent as plain JSON gets %s", got)
 	}
 	if got := s.answer("/api/Board/Total", `[{"key":"\ud83d"}]`, "Content-Type", batchType); !strings.Contains(got, "INVALID_KEY") {
 		t.Errorf("half of a character gets %s", got)

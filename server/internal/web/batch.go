@@ -2,7 +2,7 @@ package web
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"net/http"
 	"runtime/debug"
 	"slices"
@@ -110,9 +110,7 @@ func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
 			b.run(r, index, &calls[index], finished)
 		}()
 	}
-	if aborted := sendResults(w, finished, len(calls)); aborted != nil {
-		panic(aborted) //nolint:forbidigo // net/http must handle it like the panic of a single request
-	}
+	sendResults(w, finished, len(calls))
 	return nil
 }
 
@@ -125,13 +123,22 @@ func bytesOfCall(batch *http.Request) int64 {
 	return int64(size)
 }
 
+var errNoResponse = failure.New(failure.OutcomeUnknown, "the server's handler has ended without a response to this call")
+
 // run serves one call, and always sends a result to finished.
 func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *result) {
-	out := &result{header: http.Header{}, memory: b.memory, aborted: http.ErrAbortHandler}
+	out := &result{header: http.Header{}, memory: b.memory}
+	lost := errNoResponse // nil once the call has a response
 	defer func() {
 		if p := recover(); p != nil && p != http.ErrAbortHandler { //nolint:errorlint // net/http compares in the same way
-			out.aborted = fmt.Sprintf("%v\n%s", p, debug.Stack())
+			slog.ErrorContext(batch.Context(), "the handler of a call in a batch has panicked", //nolint:sloglint // a batcher has no node
+				slog.String("path", batch.URL.Path), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
 		}
+		if lost != nil {
+			out.reset()
+			writeBatchError(out, c.request(batch), lost)
+		}
+		out.encode(index)
 		finished <- out
 	}()
 	r := c.request(batch)
@@ -140,18 +147,14 @@ func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *
 	} else {
 		b.next.ServeHTTP(out, r)
 	}
+	lost = nil
 	if out.dropped != nil {
-		lost := failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", out.dropped.Message)
-		out.reset()
-		writeBatchError(out, c.request(batch), lost)
+		lost = failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", out.dropped.Message)
 	}
-	out.encode(index)
-	out.aborted = nil
 }
 
-// sendResults writes n results as they finish. It waits for all of them, even if the client has gone. If a
-// handler has not returned, sendResults returns the value with which to panic.
-func sendResults(w http.ResponseWriter, finished <-chan *result, n int) (aborted any) {
+// sendResults writes n results as they finish. It waits for all of them, even if the client has gone.
+func sendResults(w http.ResponseWriter, finished <-chan *result, n int) {
 	for remaining := n; remaining > 0; {
 		together := gather(finished, remaining)
 		if remaining == n {
@@ -159,17 +162,13 @@ func sendResults(w http.ResponseWriter, finished <-chan *result, n int) (aborted
 		}
 		remaining -= len(together)
 		for _, one := range together {
-			if one.aborted != nil {
-				aborted = one.aborted
-			}
 			_, _ = w.Write(one.line) // fails only if the client has gone
 			one.reset()
 		}
-		if remaining > 0 || aborted != nil {
+		if remaining > 0 {
 			_ = http.NewResponseController(w).Flush() // if a middleware hides Flush, the results arrive at the end
 		}
 	}
-	return aborted
 }
 
 // gather waits for one result, and then collects those that finish within gatherFor, up to n in all.

@@ -138,9 +138,7 @@ type result struct {
 	// dropped is set if there was no memory for the body.
 	dropped *failure.Error
 
-	// Once the call has finished, exactly one of these is set. aborted is the value with which to panic.
-	line    []byte
-	aborted any
+	line []byte // set once the call has finished
 }
 
 // Header implements http.ResponseWriter.
@@ -173,7 +171,7 @@ func (res *result) Write(p []byte) (int, error) {
 // reset discards the response, and frees its memory. It keeps the headers.
 func (res *result) reset() {
 	res.memory.Release(res.taken)
-	*res = result{header: res.header, memory: res.memory, aborted: res.aborted}
+	*res = result{header: res.header, memory: res.memory}
 }
 
 // encode replaces the body by the line for the call with the given index. A body that is JSON comes last, so

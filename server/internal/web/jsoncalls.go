@@ -55,6 +55,10 @@ func readCall(in *plainJSON, q *quernv1.TransactionServiceCommitRequest) bool {
 				return in.text(&m.call.Method)
 			case "json":
 				return in.text(&m.call.Json)
+			case "strict":
+				in.skipSpace()
+				in.rest, m.call.Strict = bytes.CutPrefix(in.rest, []byte("true"))
+				return m.call.Strict
 			default:
 				return false
 			}

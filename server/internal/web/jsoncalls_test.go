@@ -12,12 +12,14 @@ import (
 
 // usualCommits must not need protojson.
 var usualCommits = []string{
+	`{"operations":[{"call":{"strict": true,"key":"a"}}]}`,
 	`{"key":"a","idempotencyKey":"1","operations":[{"call":{"kind":"K","method":"M","key":"a","json":"-1"}},{"call":{"key":"b"}}]}`,
 	"\t{ \"operations\" : [ { \"call\" : { \"json\" : \"{\\\"é\\\":\\\"\\\\n\\\"}\" } } ] ,\r\n\"key\":\"\" }\n",
 	`{"key":"\"","idempotencyKey":"\\\\"}`,
 }
 
 var otherCommits = []string{
+	`{"operations":[{"call":{"strict":false}}]}`, `{"operations":[{"call":{"strict":truer}}]}`,
 	``, `{}`, `null`, `{"key":null}`, `{"key":"a"} x`, `{"key":"a",}`, `{"key":"a"`, `{"key":"a`, `{"key":"a\`, `{"key" "a"}`,
 	`{"key":"a" "idempotencyKey":"1"}`, `{"key":"","key":"b"}`, `{"Key":"a"}`, `{"key":"\n"}`, `{"key":"\u0041"}`,
 	"{\"key\":\"\n\"}", "{\"key\":\"\xff\"}", "\v{\"key\":\"a\"}", `{"idempotencyKey":"1","idempotency_key":"2"}`,

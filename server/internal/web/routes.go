@@ -31,6 +31,8 @@ var (
 	httpEpoch  = http.CanonicalHeaderKey(wire.HeaderEpoch)
 	httpReason = http.CanonicalHeaderKey(wire.HeaderReason)
 	httpCode   = http.CanonicalHeaderKey(wire.HeaderCode)
+
+	httpIdempotencyKey = http.CanonicalHeaderKey(wire.HeaderIdempotencyKey)
 )
 
 // compressFrom is the minimum size of a reply that is compressed for clients that accept
@@ -84,8 +86,26 @@ func (rt *Routes) endpoint(m *handles.Method) *admit.Endpoint {
 // Unary adds a method with one request and one reply. call must run it through the given endpoint.
 func Unary[Q, R any](rt *Routes, m *handles.Method, call func(context.Context, *admit.Endpoint, *Q) (*R, error)) {
 	e := rt.endpoint(m)
-	serve := func(ctx context.Context, in *Q) (*R, error) { return call(ctx, e, in) }
+	serve := func(ctx context.Context, in *Q) (*R, error) {
+		if refused := adoptIdempotencyKey(ctx, in); refused != nil {
+			return nil, e.Refuse(ctx, refused)
+		}
+		return call(ctx, e, in)
+	}
 	rt.mux.Handle(m.Procedure, typed(connect.NewUnaryHandlerSimple(m.Procedure, serve, rt.options...)))
+}
+
+// adoptIdempotencyKey copies the header Idempotency-Key of a call into its request.
+func adoptIdempotencyKey(ctx context.Context, request any) *failure.Error {
+	info, ok := connect.CallInfoForHandlerContext(ctx)
+	if !ok {
+		return nil
+	}
+	values := info.RequestHeader()[httpIdempotencyKey]
+	if m, ok := request.(proto.Message); ok && len(values) > 0 {
+		return wire.AdoptIdempotencyKey(m, values)
+	}
+	return nil
 }
 
 // Mounted returns the handler for a program's own server. The handler takes the user from a request's
@@ -192,8 +212,15 @@ func connectError(e *failure.Error, details []proto.Message) *connect.Error {
 	return c
 }
 
-// messageOf returns the text that a page shows for a failure. A bare refusal has only its name.
-func messageOf(e *failure.Error) string { return cmp.Or(e.Message, string(e.Refusal())) }
+// messageOf returns the text that a page shows for a failure. A bare refusal has only its name, and its position
+// in a transaction.
+func messageOf(e *failure.Error) string {
+	refusal := string(e.Refusal())
+	if refusal != "" && e.Message != "" && position.FindString(e.Message) == e.Message {
+		return e.Message + ": " + refusal
+	}
+	return cmp.Or(e.Message, refusal)
+}
 
 // setChallenge adds the WWW-Authenticate header that HTTP requires in a 401 response.
 func setChallenge(h http.Header, e *failure.Error) {

@@ -11,7 +11,7 @@ const headers = {};
 const api = connect("/api", { headers });
 const lost = () => Promise.reject(new TypeError("the reply was lost"));
 const text = (body, status = 200) => () => new Response(body, { status });
-const redirected = (url, body) => () => Object.defineProperties(new Response(body), { redirected: { value: true }, url: { value: url } });
+const redirected = (url, body, status = 200) => () => Object.defineProperties(new Response(body, { status }), { redirected: { value: true }, url: { value: url } });
 const refusal = (outcome) => text(JSON.stringify({ reason: "REFUSED", refusal: "NO", message: "", outcome, retry: false }), 400);
 const set = (request, options) => api.call("/Item/Set", "a", request, options);
 
@@ -49,6 +49,7 @@ const checks = [
   [() => set(1), [text("<h1>Welcome to the hotel</h1>")], "unknown 1"],
   [() => set(1), [text("")], "unknown 1"],
   ...["<form>", "{}", ""].map((body) => [() => api.post("/buy"), [redirected("https://login.example/in?next=/buy", body)], "unknown 1"]),
+  [() => set(1), [redirected("https://login.example/in", "not found", 404)], "unknown 1"],
   [() => api.post("/buy"), [redirected("https://www.example/buy/", "2")], "2 1"],
   [() => api.post("/buy"), [text("")], "undefined 1"],
 

@@ -72,6 +72,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
       if (!problem && response.headers.has("Quern-Cookies")) views.reconnect();
       if (!problem && response.ok) return replyOf(url, response, text, isMethod);
       problem ??= problemOf(response, text);
+      if (response && isDiverted(url, response)) mayHaveRun = true; // the other page's error says nothing about the call
       // Only the refusal of a method, which the grain stores under the key, also answers for the earlier attempts.
       if (isMethod && problem.reason === "REFUSED") mayHaveRun = false;
       if (problem.outcome === "unknown") mayHaveRun = true;
@@ -83,7 +84,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   // replyOf decodes a response that claims success. A login page or a captive portal makes the same claim.
   function replyOf(url, response, text, isMethod) {
     const foreign = (message) => new QuernError({ message, outcome: "unknown" }, response.status);
-    if (response.redirected && lastSegment(response.url) !== lastSegment(url)) {
+    if (isDiverted(url, response)) {
       throw foreign(`the request was redirected to ${response.url}; the user may have to log in again`);
     }
     if (text === "" && !isMethod) return undefined;
@@ -248,6 +249,7 @@ function pathOf(name, key, parameters) {
 }
 
 const lastSegment = (url) => new URL(url).pathname.split("/").filter(Boolean).pop();
+const isDiverted = (url, response) => response.redirected && lastSegment(response.url) !== lastSegment(url);
 
 // nameOf returns a key as a string. It accepts an object only if its class defines a text, as that of an ID does.
 function nameOf(key, what) {
