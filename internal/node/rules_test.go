@@ -19,22 +19,22 @@ func TestRulesAskOtherNodes(t *testing.T) {
 	unpaid := failure.Refusal("CLUB_UNPAID").Status(http.StatusPaymentRequired)
 	lead := grains.Write[string, string]("Club", "Lead")
 	leads := grains.Read[struct{}, bool]("Club", "Leads")
-	book := grains.Write[struct{}, string]("Club", "Book")
+	book := grains.Write[struct{}, string]("Court", "Book")
 	clubs := grains.New("Club",
 		grains.OnWrite(lead, func(leader *string, _ *grains.Turn, user string) (string, error) {
 			*leader = user
 			return user, nil
 		}),
-		grains.OnRead(leads, func(leader *string, v *grains.View, _ struct{}) (bool, error) { return *leader == v.Caller().User, nil }),
-		grains.OnWrite(book, func(*string, *grains.Turn, struct{}) (string, error) { return "", unpaid }))
+		grains.OnRead(leads, func(leader *string, v *grains.View, _ struct{}) (bool, error) { return *leader == v.Caller().User, nil }))
+	courts := grains.New("Court", grains.OnWrite(book, func(*string, *grains.Turn, struct{}) (string, error) { return "", unpaid }))
 	routes := []grains.Route{grains.Ask(leads, func(yes bool) bool { return yes }).Allow(book)}
 
 	inMembers(t, node.StoreReplicated, func(w *members) {
-		w.kinds = []*grains.Kind{clubs}
+		w.kinds = []*grains.Kind{clubs, courts}
 		all := w.openAll("", "", "")
 		w.pass(time.Minute)
 		post := func(through *process, user string) string {
-			r := httptest.NewRequestWithContext(grains.WithUser(w.Context(), user), http.MethodPost, "/Club/Book?key=chess/1", strings.NewReader("{}"))
+			r := httptest.NewRequestWithContext(grains.WithUser(w.Context(), user), http.MethodPost, "/Court/Book?key=chess/1", strings.NewReader("{}"))
 			r.Header.Set("Content-Type", "application/json")
 			r.Header.Set("Idempotency-Key", user)
 			response := httptest.NewRecorder()
