@@ -102,9 +102,7 @@ func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call
 				return nil, err
 			}
 			if values := metadata.ValueFromIncomingContext(ctx, wire.HeaderIdempotencyKey); len(values) > 0 {
-				if refused := wire.AdoptIdempotencyKey(PQ(in), values); refused != nil {
-					return nil, e.Refuse(ctx, refused)
-				}
+				wire.AdoptIdempotencyKey(PQ(in), values)
 			}
 			return call(ctx, c, e, in)
 		},

@@ -1,7 +1,6 @@
 package server_test
 
 import (
-	"strings"
 	"testing"
 
 	"google.golang.org/grpc/metadata"
@@ -27,15 +26,11 @@ func TestBuiltInServicesTakeTheIdempotencyKeyFromTheHeader(t *testing.T) {
 			{`{"key":"k"}`, "a"},
 			{keyed, "a"},
 			{keyed, ""},
-			{keyed, strings.Repeat("0f", 16)}, // from the JavaScript module
+			{keyed, "b"}, // the JavaScript module adds a random header to every request
 		} {
 			if r := post(t, s, path, test.body, "Idempotency-Key", test.header); r.code != 200 || b.idempotencyKey() != "a" {
 				t.Errorf("%s, %v: got %d %s after %v", path, test, r.code, r.body, b.request)
 			}
-		}
-		b.request = nil
-		if r := post(t, s, path, keyed, "Idempotency-Key", "b"); !strings.Contains(r.body, "set only one") || b.request != nil {
-			t.Errorf("%s with two keys: got %d %s after %v", path, r.code, r.body, b.request)
 		}
 	}
 	if r := post(t, s, "/quern.v1.CounterService/Get", `{"key":"k"}`, "Idempotency-Key", "a"); r.code != 200 {

@@ -87,25 +87,22 @@ func (rt *Routes) endpoint(m *handles.Method) *admit.Endpoint {
 func Unary[Q, R any](rt *Routes, m *handles.Method, call func(context.Context, *admit.Endpoint, *Q) (*R, error)) {
 	e := rt.endpoint(m)
 	serve := func(ctx context.Context, in *Q) (*R, error) {
-		if refused := adoptIdempotencyKey(ctx, in); refused != nil {
-			return nil, e.Refuse(ctx, refused)
-		}
+		adoptIdempotencyKey(ctx, in)
 		return call(ctx, e, in)
 	}
 	rt.mux.Handle(m.Procedure, typed(connect.NewUnaryHandlerSimple(m.Procedure, serve, rt.options...)))
 }
 
 // adoptIdempotencyKey copies the header Idempotency-Key of a call into its request.
-func adoptIdempotencyKey(ctx context.Context, request any) *failure.Error {
+func adoptIdempotencyKey(ctx context.Context, request any) {
 	info, ok := connect.CallInfoForHandlerContext(ctx)
 	if !ok {
-		return nil
+		return
 	}
 	values := info.RequestHeader()[httpIdempotencyKey]
 	if m, ok := request.(proto.Message); ok && len(values) > 0 {
-		return wire.AdoptIdempotencyKey(m, values)
+		wire.AdoptIdempotencyKey(m, values)
 	}
-	return nil
 }
 
 // Mounted returns the handler for a program's own server. The handler takes the user from a request's
