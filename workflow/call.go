@@ -191,6 +191,9 @@ func describeResults(result json.RawMessage) json.RawMessage {
 		}
 		replies = append(replies, reply)
 	}
-	described, _ := json.Marshal(replies) // they are all valid
+	described, err := grains.Marshal(replies) // json.Marshal would escape HTML, which can overfill a page
+	if err != nil {
+		return result
+	}
 	return described
 }

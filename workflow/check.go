@@ -110,7 +110,7 @@ func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
 	if err := s.checkID(q.Run); err != nil {
 		return page{}, err
 	}
-	rows, err := e.rows(t, q.After, pageRecords, func(*record) bool { return true })
+	rows, err := readPage(t, e.records, q.After, pageRecords, func(path string, r record) (row, bool) { return row{path, r}, true })
 	p := page{Phase: s.Phase, Round: s.Round, Retries: s.Retries, Seq: s.Seq, Canceled: s.Cancel != nil, Rows: rows}
 	p.More = len(rows) > 0 && (q.After != "" || len(rows) < e.records.Len(t))
 	return p, err

@@ -310,7 +310,7 @@ func isUndo(path string) bool { return strings.HasPrefix(path, undoPrefix) }
 
 // discard ends the goroutines of the execution, which may be nil.
 func (x *execution) discard() {
-	if x != nil && x.mode == parking && x.top != nil {
+	if x != nil && x.mode == parking {
 		x.top.discard()
 	}
 }

@@ -11,7 +11,6 @@ import (
 // it is canceled and awaited. But if that function has succeeded, its steps, jobs and children run to their
 // end, unless it has passed them to [First].
 type Future[A any] struct {
-	_      [0]func() A // prevents comparison, so that fields can be added later
 	op     *operation
 	decode func(json.RawMessage) (A, error) // nil for grains.Unmarshal
 	result *branchResult[A]                 // nil unless op is a branch

@@ -151,45 +151,47 @@ func statusOf[A any](s *state, _ *grains.View, _ none) (Status[A], error) {
 }
 
 func (e *engine) history(s *state, t *grains.View, after string) ([]Record, error) {
-	const pageRecords = 100
-	rows, err := e.rows(t, after, pageRecords, (*record).isOperation)
-	page := make([]Record, len(rows))
-	for i, one := range rows {
-		r := one.Record
-		page[i] = Record{
-			Name: one.Path, Type: r.Type, Seq: r.Start, Result: r.Result, Fault: r.Fault,
+	return readPage(t, e.records, after, pageItems, func(path string, r record) (Record, bool) {
+		one := Record{
+			Name: path, Type: r.Type, Seq: r.Start, Result: r.Result, Fault: r.Fault,
 			Began: timeOf(r.Began), Due: timeOf(r.Due), Ended: timeOf(r.Ended),
 		}
 		if r.Key != "" {
-			page[i].Target = string(r.Kind) + "/" + r.Key
+			one.Target = string(r.Kind) + "/" + r.Key
 		}
 		if r.Type == typeJob {
-			page[i].Job = s.idOf(one.Path)
+			one.Job = s.idOf(path)
 		}
 		if r.Type == typeCall && r.Kind == handles.KindTransaction {
-			page[i].Result = describeResults(r.Result)
+			one.Result = describeResults(r.Result)
 		}
-	}
-	return page, err
+		return one, r.isOperation()
+	})
 }
 
-// rows returns as many of the wanted records after a path as fit into a reply, but at most limit.
-func (e *engine) rows(t *grains.View, after string, limit int, wanted func(*record) bool) (rows []row, _ error) {
-	const pageBytes = 512 << 10
-	size := 0
-	for path, r := range e.records.From(t, after+"\x00") {
-		if !wanted(&r) {
+const (
+	pageItems = 100       // in a page of records, jobs or overrides
+	pageBytes = 512 << 10 // a page ends with the item that exceeds this size
+)
+
+// readPage describes the entries that follow a key. It returns as many of the wanted ones as fit into a reply, but
+// at most limit.
+func readPage[V, T any](t *grains.View, table grains.Table[string, V], after string, limit int, describe func(string, V) (item T, wanted bool)) ([]T, error) {
+	page, size := []T{}, 0
+	for key, value := range table.From(t, after+"\x00") {
+		item, wanted := describe(key, value)
+		if !wanted {
 			continue
 		}
-		encoded, err := grains.Marshal(row{path, r})
+		encoded, err := grains.Marshal(item)
 		if err != nil {
 			return nil, err
 		}
-		rows = append(rows, row{path, r})
+		page = append(page, item)
 		size += len(encoded)
-		if len(rows) == limit || size > pageBytes {
+		if len(page) == limit || size > pageBytes {
 			break
 		}
 	}
-	return rows, nil
+	return page, nil
 }

@@ -61,6 +61,35 @@ func TestLargeValues(t *testing.T) {
 	}
 }
 
+// TestHistoryOfLargeTransactions uses a character that package json would replace with six.
+func TestHistoryOfLargeTransactions(t *testing.T) {
+	t.Parallel()
+	const transactions, calls = 5, 3
+	markup := strings.Repeat("<", 60<<10)
+	render := grains.Write[none, string]("Page", "Render")
+	w := grainstest.Strict(t,
+		grains.New("Page", grains.OnWrite(render, func(*int, *grains.Turn, none) (string, error) { return markup, nil })),
+		newBank().orders(func(w *workflow.Run, _ int) (_ string, err error) {
+			for i := range transactions {
+				err = errors.Join(err, workflow.Transact(w.Scope(i), "render", "p", func(txn *handles.Txn) {
+					for range calls {
+						render.In(txn, "p", none{})
+					}
+				}))
+			}
+			return "", err
+		}))
+	do(t, w, order.Start, "o", 0)
+	wantRun(t, w, workflow.Succeeded, "")
+	shown := 0
+	for _, r := range history(t, w, order, "o") {
+		shown += strings.Count(string(r.Result), markup)
+	}
+	if shown != transactions*calls {
+		t.Errorf("the history has %d replies, want %d", shown, transactions*calls)
+	}
+}
+
 func TestUnreadSignalsAreLimited(t *testing.T) {
 	t.Parallel()
 	w := begun(t, lines(sleeping(time.Hour)))

@@ -12,11 +12,6 @@ import (
 
 // This file has the methods for operators.
 
-const (
-	queuePage      = 100
-	queuePageBytes = 512 << 10 // a page ends with the job that exceeds this size
-)
-
 func (q *queueTurn) errNoJob(condition, id string) error {
 	return NotFound.Refuse("%s/%s has no %s job %.256q", q.name, q.t.Key(), condition, id)
 }
@@ -115,7 +110,7 @@ func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueI
 	}
 	groups := 0
 	for group, limit := range k.overrides.From(t, from) {
-		if groups == queuePage {
+		if groups == pageItems {
 			info.Next = group
 			break
 		}
@@ -128,7 +123,7 @@ func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueI
 func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]PendingJob, error) {
 	page := []PendingJob{}
 	for _, table := range []grains.Table[string, jobState]{k.running, k.waiting} {
-		full := len(page) + queuePage
+		full := len(page) + pageItems
 		for id, j := range table.From(t, from) {
 			page = append(page, PendingJob{ID: id, Group: j.Group, Running: j.Token != "", Attempts: j.Attempt, Fault: j.Fault})
 			if len(page) == full {
@@ -137,12 +132,11 @@ func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]Pendi
 		}
 	}
 	slices.SortFunc(page, func(a, b PendingJob) int { return strings.Compare(a.ID, b.ID) })
-	return page[:min(len(page), queuePage)], nil
+	return page[:min(len(page), pageItems)], nil
 }
 
 func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], error) {
-	page, size := []DeadJob[Q]{}, 0
-	for id, j := range k.dead.From(t, after+"\x00") {
+	return readPage(t, k.dead, after, pageItems, func(id string, j jobState) (DeadJob[Q], bool) {
 		one := DeadJob[Q]{ID: id, Group: j.Group, Fault: j.Fault}
 		body, _ := k.bodies.Get(t, id)
 		if j.Returned {
@@ -152,15 +146,6 @@ func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], 
 		} else {
 			one.Request = request
 		}
-		encoded, err := grains.Marshal(one)
-		if err != nil {
-			return nil, err
-		}
-		page = append(page, one)
-		size += len(encoded)
-		if len(page) == queuePage || size > queuePageBytes {
-			break
-		}
-	}
-	return page, nil
+		return one, true
+	})
 }
