@@ -24,7 +24,7 @@ type Queue[Q, A any] struct {
 	Drop      grains.WriteMethod[string, struct{}]     // takes the ID of a dead or waiting job
 	Interrupt grains.WriteMethod[string, struct{}]     // takes the ID of a running job, and fails its attempt
 	Stats     grains.ReadMethod[struct{}, Stats]
-	Describe  grains.ReadMethod[string, QueueInfo]    // takes "", or QueueInfo.Next
+	Describe  grains.ReadMethod[struct{}, QueueInfo]
 	Dead      grains.ReadMethod[string, []DeadJob[Q]] // up to 100 jobs whose IDs follow the given ID
 	Pending   grains.ReadMethod[string, []PendingJob] // up to 100 waiting or running jobs, from the given ID on
 	Pause     grains.WriteMethod[bool, struct{}]      // while true, no attempt starts
@@ -44,7 +44,7 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		Drop:      grains.Write[string, none](kind, "Drop").Refuses(NotFound),
 		Interrupt: grains.Write[string, none](kind, "Interrupt").Refuses(NotFound),
 		Stats:     grains.Read[none, Stats](kind, "Stats"),
-		Describe:  grains.Read[string, QueueInfo](kind, "Describe"),
+		Describe:  grains.Read[none, QueueInfo](kind, "Describe"),
 		Dead:      grains.Read[string, []DeadJob[Q]](kind, "Dead"),
 		Pending:   grains.Read[string, []PendingJob](kind, "Pending"),
 		Pause:     grains.Write[bool, none](kind, "Pause"),
@@ -137,6 +137,5 @@ type QueueInfo struct {
 	Oldest    time.Time  `json:",omitzero"` // the second since which a job that is due has been waiting
 	Performer string     // function, workflow or workers
 	Limits    Limits     // the program's
-	Overrides []Override `json:",omitempty"` // for the whole queue, and for up to 100 groups
-	Next      string     `json:",omitempty"` // the first group whose override is left out
+	Overrides []Override `json:",omitempty"` // the first 100, beginning with that of the whole queue
 }

@@ -90,7 +90,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 			return deadJobs[Q](k, t, after)
 		}),
 
-		grains.OnIndex(grains.NewIndex[queueState, queueListing](q.name, "workflow_queue"), (*queueState).listing),
+		grains.OnIndex(grains.NewIndex[queueState, int64](q.name, "workflow_queue"), (*queueState).listing),
 		grains.Stores[queueState, Q]("request"),
 	).Keeps(k.all()...).Invalid(wrong)
 }

@@ -95,7 +95,7 @@ func (q *queueTurn) setLimit(o Override) error {
 	return nil
 }
 
-func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueInfo, error) {
+func (k *queueKind) describe(s *queueState, t *grains.View, _ none) (QueueInfo, error) {
 	info := QueueInfo{Stats: s.Stats, Exists: *s != queueState{}, Paused: s.Paused, Performer: "workers", Limits: k.limits}
 	if k.function != nil {
 		info.Performer = "function"
@@ -105,16 +105,13 @@ func (k *queueKind) describe(s *queueState, t *grains.View, from string) (QueueI
 	if s.Oldest != 0 {
 		info.Oldest = time.Unix(s.Oldest, 0).UTC()
 	}
-	if s.Limit != nil && from == "" {
+	if s.Limit != nil {
 		info.Overrides = []Override{{Limit: new(*s.Limit)}}
 	}
-	groups := 0
-	for group, limit := range k.overrides.From(t, from) {
-		if groups == pageItems {
-			info.Next = group
+	for group, limit := range k.overrides.All(t) {
+		if len(info.Overrides) == pageItems {
 			break
 		}
-		groups++
 		info.Overrides = append(info.Overrides, Override{Group: &group, Limit: &limit})
 	}
 	return info, nil

@@ -29,15 +29,12 @@ func TestQueueDescribesItself(t *testing.T) {
 	queueDo(r, chores.Finish, textOutcome{Token: r.take("a1")[0].Token, Fault: &workflow.Fault{Refusal: "NO"}})
 	queueDo(r, chores.Pause, true)
 
-	info := queueRead(r, chores.Describe, "")
+	info := queueRead(r, chores.Describe, struct{}{})
 	got := fmt.Sprint(info.Stats, info.Paused, info.Performer, info.Limits.Total, info.Limits.Retries.Timeout, len(info.Overrides))
-	if want := "{2 0 1} trueworkers{7 0 0s} 1m0s 101"; got != want || info.Oldest.Unix() != r.Now().Unix() {
+	if want := "{2 0 1} trueworkers{7 0 0s} 1m0s 100"; got != want || info.Oldest.Unix() != r.Now().Unix() {
 		t.Errorf("the queue is %s since %v, want %s since %v", got, info.Oldest, want, r.Now())
 	}
-	if rest := queueRead(r, chores.Describe, info.Next); len(rest.Overrides) != 1 || *rest.Overrides[0].Group != "100" || rest.Next != "" {
-		t.Errorf("the second page is %+v", rest)
-	}
-	if got := r.listed(); !slices.Equal(got, []queueListing{{r.Now().Unix(), 1, true}}) {
+	if got := r.listed(); !slices.Equal(got, []int64{r.Now().Unix()}) {
 		t.Errorf("the index has %v", got)
 	}
 }

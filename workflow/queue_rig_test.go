@@ -165,17 +165,11 @@ func (r *queueRig) boss() boss {
 	return queueRead(r, bossSays, struct{}{})
 }
 
-// queueListing is the value in the index of queues.
-type queueListing struct {
-	Oldest, Dead int64
-	Paused       bool
-}
-
 // listed returns the index values of the queues that exist.
-func (r *queueRig) listed() (all []queueListing) {
+func (r *queueRig) listed() (all []int64) {
 	r.t.Helper()
-	index := grains.NewIndex[workflow.Stats, queueListing]("Chores", "workflow_queue")
-	for m, err := range index.Scan(r.t.Context(), r, grains.Range[queueListing]{}) {
+	index := grains.NewIndex[workflow.Stats, int64]("Chores", "workflow_queue")
+	for m, err := range index.Scan(r.t.Context(), r, grains.Range[int64]{}) {
 		if err != nil {
 			r.t.Fatal(err)
 		}

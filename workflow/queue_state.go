@@ -130,14 +130,8 @@ const (
 	timerResend = "resend"
 )
 
-// queueListing is the value of a queue in the index of its kind, from which nodes compute metrics.
-type queueListing struct {
-	Oldest int64
-	Dead   int
-	Paused bool
-}
-
-func (s *queueState) listing() []queueListing { return []queueListing{{s.Oldest, s.Dead, s.Paused}} }
+// listing returns the value of a queue in the index of its kind, in which nodes find the oldest job.
+func (s *queueState) listing() []int64 { return []int64{s.Oldest} }
 
 // jobIn returns the job with the given ID, if the table has it.
 func jobIn(t grains.Reader, table grains.Table[string, jobState], id string) (*jobState, bool) {

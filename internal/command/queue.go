@@ -46,7 +46,7 @@ type queueShowCommand struct{ queueTarget }
 // Run prints the queue.
 func (k *queueShowCommand) Run(ctx context.Context, a *app) error {
 	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) error {
-		q, unread := k.methods().Describe.Call(ctx, c, k.Key, "")
+		q, unread := k.methods().Describe.Call(ctx, c, k.Key, struct{}{})
 		dead, err := k.methods().Dead.Call(ctx, c, k.Key, "")
 		pending, unlisted := k.methods().Pending.Call(ctx, c, k.Key, "")
 		if err := cmp.Or(unread, unlisted, err); err != nil {
@@ -99,7 +99,7 @@ type queuePauseCommand struct {
 func (k *queuePauseCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
 	return k.withKind(ctx, a, queues, k.Kind, func(c handles.Invoker, _ []string) error {
 		verb := parsed.Selected().Name
-		q, err := k.methods().Describe.Call(ctx, c, k.Key, "")
+		q, err := k.methods().Describe.Call(ctx, c, k.Key, struct{}{})
 		if err != nil || (!q.Exists && !k.Idle) {
 			return cmp.Or(err, error(workflow.NotFound.Refuse("%s/%s has no jobs; check the key, or add --idle", k.Kind, k.Key)))
 		}

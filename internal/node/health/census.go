@@ -140,7 +140,7 @@ func (c *Census) findOldest(ctx context.Context, t *tally) {
 		Paused                   bool
 	}
 	t.metric = "quern_queue_oldest_job_seconds"
-	if c.scan(ctx, t, &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "1,0,false"}, 1, &q) > 0 {
+	if c.scan(ctx, t, &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "1"}, 1, &q) > 0 {
 		t.value = max(0, c.Now().Unix()-q.Oldest)
 	}
 	age := time.Duration(t.value) * time.Second
