@@ -124,7 +124,7 @@ func TestTheWebDoesNotLearnWhyAHandlerFailed(t *testing.T) {
 			"events":    serveStream(api, protocol{method: http.MethodGet, path: "/Org/RoleOf?key=a"}.request(t, "ann")).String(),
 			"own route": post(t, own, "ann", "/", "{}"),
 		} {
-			if strings.Contains(got, "private") || !strings.Contains(got, "HANDLER_FAILED") {
+			if strings.Contains(got, "private") || strings.Count(got, `"retry":`) != 1 || !strings.Contains(got, "HANDLER_FAILED") {
 				t.Errorf("%s: got %s", way, got)
 			}
 		}

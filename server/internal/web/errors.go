@@ -51,7 +51,8 @@ func (w *withReason) Write(p []byte) (int, error) {
 	}
 	w.failed = false
 	reason, known := failure.ParseReason(w.Header().Get(httpReason))
-	if !known || !bytes.HasPrefix(p, []byte("{")) {
+	completed := bytes.HasPrefix(p, []byte(`{"reason":`)) // by a withReason that wraps this one
+	if !known || completed || !bytes.HasPrefix(p, []byte("{")) {
 		return w.ResponseWriter.Write(p)
 	}
 	body := p
