@@ -137,6 +137,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		return
 	}
 	if g.is(held | busy) {
+		s.suspects.expect(g, c, hc.steps)
 		switch {
 		case !in.GetAlone() || hs.isHolder(g, in.GetAttempt()):
 			hc.response.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT

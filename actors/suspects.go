@@ -26,6 +26,9 @@ func (sp *suspects) audit(a *audit) { a.waiting += sp.waiting.len() }
 
 func (sp *suspects) reset() { sp.shard.ownership.deferAll(&sp.waiting) }
 
+// await gives a call another turn when the ledger wakes its runs.
+func (sp *suspects) await(c *call) { sp.waiting.add(&sp.shard.waiting, c) }
+
 // watch updates the flag doubted of a grain, and returns it.
 func (sp *suspects) watch(g *grain) bool {
 	g.clear(doubted)
@@ -51,23 +54,29 @@ func (sp *suspects) admit(g *grain, c *call, steps []Step) bool {
 	if !sp.doubts(g, c) {
 		return true
 	}
-	hash := func() (kind.Hash, error) {
-		if steps != nil {
-			return s.rt.kinds.hashSteps(steps)
-		}
-		return s.rt.hash(&Operation{Method: c.method, Command: c.command}, c.kindIndex, nil)
-	}
-	_, polled := c.work.(*polledRead)
-	verdict, err := s.crashes.BeginCall(crashes.Call{
-		Grain: g.storedAddress(), Method: methodName(c.method, c.command), Command: c.command, Steps: steps,
-		Resent: c.info.IsResent(), Polled: polled, Hash: hash,
-	})
+	verdict, err := s.crashes.BeginCall(sp.describe(g, c, steps))
 	if err != nil {
 		c.complete(err)
 	} else if verdict == crashes.Wait {
 		sp.waiting.add(&s.waiting, c)
 	}
 	return verdict == crashes.Proceed
+}
+
+// describe returns the run of a call at g, or of its steps if there are any.
+func (sp *suspects) describe(g *grain, c *call, steps []Step) crashes.Call {
+	rt := sp.shard.rt
+	hash := func() (kind.Hash, error) {
+		if steps != nil {
+			return rt.kinds.hashSteps(steps)
+		}
+		return rt.hash(&Operation{Method: c.method, Command: c.command}, c.kindIndex, nil)
+	}
+	_, polled := c.work.(*polledRead)
+	return crashes.Call{
+		Grain: g.storedAddress(), Method: methodName(c.method, c.command), Command: c.command, Steps: steps,
+		Resent: c.info.IsResent(), Polled: polled, Hash: hash,
+	}
 }
 
 // admitMessage is like admit. If the result is Wait, it has arranged for another turn, and c must not be
@@ -96,4 +105,12 @@ func (sp *suspects) admitAttempt(g *grain, msg *message, c *call) crashes.Verdic
 		sp.waiting.add(&s.waiting, c)
 	}
 	return verdict
+}
+
+// expect asks early for the mark of some steps that must wait for other things first. A transaction would otherwise
+// keep its grains held while it waits for one mark after another.
+func (sp *suspects) expect(g *grain, c *call, steps []Step) {
+	if sp.doubts(g, c) {
+		sp.shard.crashes.Expect(sp.describe(g, c, steps))
+	}
 }

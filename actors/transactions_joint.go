@@ -80,7 +80,7 @@ func (tx *transactions) borrow(c *call) bool {
 	case awaited != nil:
 		tx.awaitGrain(c, awaited)
 	default:
-		return tx.join(c)
+		return !tx.awaitsMarks(c) && tx.join(c)
 	}
 	return false
 }
@@ -126,7 +126,7 @@ func (tx *transactions) findBorrowed(c *call) (awaited *party, suitable bool) {
 		switch {
 		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full():
 			awaited = p
-		case g.is(busy) || o.suspects.doubts(g, c): // a mark belongs in the shard of its grain
+		case g.is(busy):
 			return nil, false
 		}
 	}

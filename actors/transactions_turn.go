@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -47,16 +46,21 @@ func (tx *transactions) turn(own *grain, c *call) {
 			if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
 				parties = parties[:1]
 			}
+			if g := c.calledInHome(); g != nil {
+				s.suspects.expect(g, c, c.steps)
+			}
 			tx.prepare(c, parties)
 			return
 		}
 	}
-	called := slices.IndexFunc(c.steps, func(st Step) bool { return st.Call != nil && st.Grain != nil }) // in the home
 	t.lending(s, func() {
-		if t.borrows() && !tx.borrow(c) {
+		if t.borrows() {
+			if tx.borrow(c) {
+				tx.markedTurn(own, c)
+			}
 			return
 		}
-		if called < 0 || s.suspects.admit(grainOf(&c.steps[called]), c, c.steps) {
+		if g := c.calledInHome(); g == nil || s.suspects.admit(g, c, c.steps) {
 			tx.decidingTurn(own, c)
 			s.crashes.End()
 		}

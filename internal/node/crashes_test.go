@@ -97,6 +97,15 @@ func (m *minefield) open() {
 	}
 }
 
+// offerJoints replaces the node by one whose store writes joints, or does not.
+func (m *minefield) offerJoints(offer bool) {
+	if err := m.n.Close(m.t.Context()); err != nil {
+		m.t.Fatal(err)
+	}
+	m.store.OfferJoints(offer)
+	m.open()
+}
+
 // restart waits, and replaces the node if it has crashed by then.
 func (m *minefield) restart(after time.Duration) bool {
 	for end := time.Now().Add(after); time.Now().Before(end) && !m.crashed.Load(); {
@@ -164,6 +173,15 @@ func TestCallThatCrashesTheNodeIsRefused(t *testing.T) {
 			return txn.Commit(ctx)
 		}
 	}
+	besideOthers := func(home string) func(context.Context, *node.Node) error {
+		return func(ctx context.Context, n *node.Node) error {
+			txn := handles.NewTxn(n, home)
+			detonate.In(txn, "culprit", true)
+			detonate.In(txn, "{culprit}neighbor", false)
+			detonate.In(txn, elsewhere, false)
+			return txn.Commit(ctx)
+		}
+	}
 	for name, try := range map[string]func(context.Context, *node.Node) error{
 		"ordinary": func(ctx context.Context, n *node.Node) error {
 			_, err := detonate.Call(ctx, n, "culprit", true)
@@ -179,8 +197,16 @@ func TestCallThatCrashesTheNodeIsRefused(t *testing.T) {
 		},
 		"in the home": inTxn("culprit"),
 		"in a hold":   inTxn(elsewhere),
+
+		"in a joint":                inTxn(elsewhere),
+		"in a joint, beside others": besideOthers(elsewhere),
+		"in a joint, in the home":   besideOthers("culprit"),
+		"in a joint, retried by the program": func(_ context.Context, n *node.Node) error {
+			return besideOthers(elsewhere)(context.Background(), n)
+		},
 	} {
 		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			m.offerJoints(strings.HasPrefix(name, "in a joint"))
 			err := m.call(try)
 			if !errors.Is(err, failure.HandlerFailed) || m.crashes != 3 || !strings.Contains(err.Error(), "has crashed nodes") {
 				t.Fatalf("after %d crashes, the call returned %v", m.crashes, err)

@@ -30,6 +30,8 @@
 //
 // A read for watchers or followers counts as a call that is never resent, and so does the visit of a pass.
 //
+// A turn that runs a transaction in several shards needs a mark in each of them; see marks.go.
+//
 // The attempts of tasks need no such marks, because a task's own record says whether one was lost.
 //
 // # Suspects

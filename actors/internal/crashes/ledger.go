@@ -89,6 +89,9 @@ type entry struct {
 	spared    bool // see storedEntry.witness
 	isAttempt bool // the run is an attempt of a task
 	yielded   int  // see Ledger.yields
+	// awaited counts the transactions that have asked for the mark and not run yet; see [Ledger.Arm]. It is an
+	// estimate, because they may give up.
+	awaited int
 	// running counts the handlers that have not returned, and slow those of them that run outside the shard.
 	running, slow int
 }
@@ -192,24 +195,9 @@ func (l *Ledger) inherits() bool {
 // Begin decides whether a handler may run now. If the node is stopping, no Wake follows the result Wait.
 func (l *Ledger) Begin(r Run) Verdict {
 	l.current = nil
-	if l.loading {
-		return Wait
-	}
-	if l.awaitsName && l.mayMark() {
-		l.inUse = true
-		l.sign()
-		return Wait
-	}
-	e := l.entries[r.ID]
+	e, verdict := l.find(r)
 	if e == nil {
-		doubt := l.doubtAbout(r)
-		if doubt == Trusted {
-			return Proceed
-		}
-		if l.stored.arming >= maxArming {
-			return Wait
-		}
-		e = l.add(r, int(doubt-Unproven))
+		return verdict
 	}
 	switch e.state {
 	case convicted:
@@ -223,10 +211,7 @@ func (l *Ledger) Begin(r Run) Verdict {
 			return Wait
 		}
 		l.stored.othersRan = l.stored.othersRan || !r.Polled
-		e.enter(armed)
-		e.yielded = 0
-		e.running++
-		l.current = e
+		l.begin(e)
 		return Proceed
 	case idle:
 		if e.inherited && !e.spared && !r.Message && r.Doubt == Trusted { // it may have come unannounced before, too
@@ -236,6 +221,38 @@ func (l *Ledger) Begin(r Run) Verdict {
 	default:
 		return Wait
 	}
+}
+
+// find returns the entry of a run, which may be new. If it returns nil, the verdict does not depend on an entry.
+func (l *Ledger) find(r Run) (*entry, Verdict) {
+	if l.loading {
+		return nil, Wait
+	}
+	if l.awaitsName && l.mayMark() {
+		l.inUse = true
+		l.sign()
+		return nil, Wait
+	}
+	if e := l.entries[r.ID]; e != nil {
+		return e, Wait
+	}
+	doubt := l.doubtAbout(r)
+	if doubt == Trusted {
+		return nil, Proceed
+	}
+	if l.stored.arming >= maxArming {
+		return nil, Wait
+	}
+	return l.add(r, int(doubt-Unproven)), Wait
+}
+
+// begin starts a run whose mark is durable.
+func (l *Ledger) begin(e *entry) {
+	e.enter(armed)
+	e.yielded = 0
+	e.awaited = max(e.awaited-1, 0)
+	e.running++
+	l.current = e
 }
 
 // yields reports whether a polled read must wait for one more commit, although its mark is durable. Such a read
@@ -340,10 +357,13 @@ func (x *Extension) Abandon() {
 
 func (e *entry) end() {
 	e.running--
-	if e.running == 0 && e.state == armed {
+	if e.running > 0 || e.state != armed {
+		return
+	}
+	e.ledger.node.hasReturned(e.run.Method).Store(true)
+	if e.awaited == 0 { // otherwise equal transactions would keep removing each other's marks
 		e.enter(returned)
 		e.alone = false
-		e.ledger.node.hasReturned(e.run.Method).Store(true)
 		e.ledger.change()
 	}
 }

@@ -35,15 +35,10 @@ func (l *Ledger) BeginCall(c Call) (Verdict, error) {
 	if l.entries == nil {
 		return Proceed, nil
 	}
-	hash, mayCrash := c.hash()
+	run, mayCrash := c.run()
 	if !mayCrash {
 		return Proceed, nil
 	}
-	run := Run{Kind: c.Grain.Kind, Key: c.Grain.Key, Method: c.name(), Polled: c.Polled}
-	if c.Resent {
-		run.Doubt = LostOnce
-	}
-	run.Identify(hash.Released, hash.Exact)
 	switch verdict := l.Begin(run); {
 	case verdict == Refuse:
 		return Refuse, failure.New(failure.HandlerFailed, "this call of %s on %q is refused because it has crashed nodes. %s", run.Method, run.Key, run.Remedy())
@@ -52,6 +47,20 @@ func (l *Ledger) BeginCall(c Call) (Verdict, error) {
 	default:
 		return verdict, nil
 	}
+}
+
+// run describes the call. It returns false if the call runs none of the user's code.
+func (c *Call) run() (_ Run, mayCrash bool) {
+	hash, mayCrash := c.hash()
+	if !mayCrash {
+		return Run{}, false
+	}
+	run := Run{Kind: c.Grain.Kind, Key: c.Grain.Key, Method: c.name(), Polled: c.Polled}
+	if c.Resent {
+		run.Doubt = LostOnce
+	}
+	run.Identify(hash.Released, hash.Exact)
+	return run, true
 }
 
 // name returns what reports call the code that runs.

@@ -156,9 +156,12 @@ func (l *Ledger) sweep() {
 }
 
 func (l *Ledger) expire(e *entry) {
-	age := time.Since(e.since)
+	age, unused := time.Since(e.since), unusedFor
+	if e.awaited > 0 {
+		unused = awaitedFor
+	}
 	switch {
-	case e.state == armed && e.running == 0 && age >= unusedFor:
+	case e.state == armed && e.running == 0 && age >= unused:
 		l.withdraw(e)
 	case age >= rememberFor && (e.state == idle || e.state == armed || (e.state == convicted && e.run.Message)):
 		l.remove(e)

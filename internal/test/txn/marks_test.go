@@ -1,0 +1,128 @@
+package txn_test
+
+import (
+	"bytes"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/storage"
+)
+
+// kill replaces the node by one whose shards are cautious.
+func (r *rig) kill() {
+	r.t.Helper()
+	r.env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
+	r.deploy()
+	for shard := range uint32(shards) {
+		r.want(balance, map[string]int{keyIn(shard, 0): 0})
+	}
+	pass(time.Second)
+	r.store.OnCommit(faultstore.Refuse)
+	r.deploy()
+	pass(time.Second)
+	if got := r.metric("quern_shard_cautious"); got != shards {
+		r.t.Fatalf("%v shards are cautious", got)
+	}
+}
+
+func TestAllMarksOfATransactionAreStoredBeforeItsOneCommit(t *testing.T) {
+	for _, resent := range []bool{false, true} {
+		withJoints(t, func(r *rig) {
+			r.kill()
+			r.want(balance, map[string]int{ann: 0, bob: 0, cat: 0})
+			pass(time.Second)
+			var marked []int // before each joint
+			count := func() (n int) {
+				for shard := range uint32(shards) {
+					n += r.marks(shard)
+				}
+				return n
+			}
+			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				if c.Batches[0].Joint != 0 {
+					marked = append(marked, count())
+				}
+				return c.Do()
+			})
+			txn := handles.NewTxn(r, ann)
+			for _, key := range []string{ann, amy, bob, keyIn(1, 1), cat} {
+				add.In(txn, key, 1)
+			}
+			if err := txn.Commit(callinfo.With(r.t.Context(), &callinfo.Info{Resent: resent})); err != nil {
+				r.t.Fatal(err)
+			}
+			if fmt.Sprint(marked) != "[4]" || count() != 0 {
+				r.t.Errorf("the joints have found %v marks, and %d are left", marked, count())
+			}
+			r.wantHolds(0)
+		})
+	}
+}
+
+// marks returns the number of crash marks that a shard has stored.
+func (r *rig) marks(shard uint32) int {
+	return bytes.Count(r.stored(shard, []byte{'u'}), []byte(`"marked":true`))
+}
+
+func TestATransactionAsksForItsMarksWhileItWaitsForAHold(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r.kill()
+		hold := r.prepare(bob, attempt(1, 1))
+		txn := r.startCommit(r.transfer(ann, bob, 0))
+		if home, away := r.marks(0), r.marks(1); home != 1 || away != 1 {
+			t.Errorf("the home has %d marks, and the other shard has %d", home, away)
+		}
+		if err := r.finish(bob, hold.GetNumber(), false); err != nil {
+			t.Fatal(err)
+		}
+		r.wantDone(txn)
+		pass(time.Second)
+		if left := r.marks(0) + r.marks(1); left != 0 {
+			t.Errorf("%d marks are left", left)
+		}
+	})
+}
+
+func TestARushDrainsAfterACrash(t *testing.T) {
+	for name, amount := range map[string]func(int) int{
+		"equal steps, which share their marks": func(int) int { return 1 },
+		"different steps":                      func(i int) int { return i },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withJoints(t, func(r *rig) {
+				n := tier.Size(300, 3000)
+				r.kill()
+				r.slowCommits()
+				want, began := make(map[string]int), time.Now()
+				var callers sync.WaitGroup
+				for i := range n {
+					home, keys := threeOf(20)(i)
+					txn := handles.NewTxn(r, home)
+					for _, key := range keys {
+						add.In(txn, key, amount(i))
+						want[key] += amount(i)
+					}
+					callers.Go(func() {
+						if err := txn.Commit(r.t.Context()); err != nil {
+							r.t.Error(err)
+						}
+					})
+				}
+				callers.Wait()
+				took, held := time.Since(began), r.metric("quern_shard_transactions_with_holds_total")
+				r.t.Logf("%d transactions have taken %v, and %v have used holds", n, took, held)
+				if held > float64(n/2) {
+					r.t.Error("most transactions have used holds")
+				}
+				r.want(balance, want)
+			})
+		})
+	}
+}
