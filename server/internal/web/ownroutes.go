@@ -72,7 +72,7 @@ func routeFailure(r *http.Request, err error) *failure.Error {
 		if e.Refusal() != "" { // pages show the message to people, who know nothing of a transaction's calls
 			shown.Message = position.ReplaceAllString(e.Message, "")
 		}
-		return Conceal(r.Context(), slog.Default(), r.Pattern, &shown)
+		return Conceal(r.Context(), slog.Default(), r.Pattern, &shown) //nolint:forbidigo // a route has no node
 	}
 	if refusal, ok := errors.AsType[failure.Refusal](err); ok {
 		return refusal.Refuse("")
