@@ -111,6 +111,7 @@ type indexedKind struct{ kind.Indexer }
 func (indexedKind) Name() string          { return "Indexed" }
 func (indexedKind) New() State            { return Stateless{} }
 func (indexedKind) Indexes() []kind.Index { return []kind.Index{{Name: "any"}} }
+func (indexedKind) Periods() string       { return "" }
 
 // encodeMarker makes the shard's passes encode a marker, although no commit starts.
 func encodeMarker(s *shard) {
