@@ -90,7 +90,6 @@ type fieldSearch struct {
 	fields  map[reflect.Type][]namedField
 	path    []string
 	found   *quernv1.UnknownField
-	wary    bool // any missing field makes an unknown member a likely mistake
 }
 
 // namedField is a struct field with its JSON name.
@@ -173,8 +172,6 @@ func (s *fieldSearch) report(name string, missing []namedField, allMissing bool)
 		hint = fmt.Sprintf("; did you mean %q?", missing[at].name)
 	} else if allMissing && len(missing) > 0 {
 		hint = fmt.Sprintf(", and none of its known fields, such as %q, is present", missing[0].name)
-	} else if s.wary && len(missing) > 0 {
-		hint = fmt.Sprintf(", and lacks %q", missing[0].name)
 	}
 	if s.found == nil || hint != "" {
 		path := strings.Join(append(slices.Clip(s.path), name), ".")

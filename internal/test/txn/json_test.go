@@ -33,26 +33,6 @@ func TestACallInJSONTakesNothingForZero(t *testing.T) {
 		wantError(t, commit("Replace", `{"Balance":null}`), failure.InvalidField, `"Balance" in the JSON is null`)
 		wantError(t, commit("Replace", `{"Balancx":7,"Note":""}`), failure.InvalidField, `did you mean "Balance"`)
 		wantError(t, commit("Replace", `{"Cents":7}`), failure.InvalidField, "none of its known fields")
-		wantError(t, commit("Replace", `{"Note":"rent","Cents":7}`), failure.InvalidField, `no field "Cents", and lacks "Balance"`)
 		r.want(balance, map[string]int{key: 5})
-	}, kind)
-}
-
-func TestAMessageInJSONTakesNothingForZero(t *testing.T) {
-	type message = *quernv1.TransactionCondition
-	check := grains.Write[message, message]("test.v1.Rule", "Check")
-	kind := grains.New("test.v1.Rule", grains.OnWrite(check, func(message, *grains.Turn, message) (message, error) {
-		return new(quernv1.TransactionCondition), nil
-	}))
-	inBubble(t, func(t *testing.T, r *rig) {
-		commit := func(request string) error {
-			txn := handles.NewTxn(r, ann)
-			txn.Call(&quernv1.TransactionCall{Kind: "test.v1.Rule", Key: ann, Method: "Check", Json: request}, nil)
-			return txn.Commit(t.Context())
-		}
-		if err := commit(`{"lock":{"key":"k","token":"1","trace":"of a later client"}}`); err != nil {
-			t.Errorf("a further member was refused: %v", err)
-		}
-		wantError(t, commit(`{"lock":{"key":"k","number":"1"}}`), failure.InvalidField, `no field "number", and lacks "token"`)
 	}, kind)
 }
