@@ -1,9 +1,9 @@
-// Command leader uses a lock to elect a leader among several processes. Run each of these lines in
+// Command lock uses a lock to elect a leader among several processes. Run each of these lines in
 // its own terminal, then press Ctrl-C in the leader's terminal:
 //
 //	bin/quern serve --store memory
-//	go run ./examples/leader -name ann
-//	go run ./examples/leader -name bob
+//	go run ./examples/lock -name ann
+//	go run ./examples/lock -name bob
 package main
 
 import (
