@@ -9,13 +9,14 @@ import (
 // API implements kind.Declarer.
 func (m *machine) API() kind.API {
 	api := kind.API{Name: string(m.name), State: m.form.goType, Indexes: m.declared, PublicQueries: m.publicQueries}
+	api.Description, api.Types = m.description, m.types
 	if m.form.message {
 		api.State = reflect.PointerTo(api.State)
 	}
 	for _, h := range m.handlers {
 		api.Methods = append(api.Methods, kind.Signature{
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
-			Refusals: h.refusals, Reaches: h.reaches,
+			Refusals: h.refusals, Reaches: h.reaches, Description: h.description,
 		})
 	}
 	for _, c := range m.collections {

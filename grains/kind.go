@@ -21,6 +21,7 @@ import (
 type Kind struct {
 	name, stored  Name
 	site          string
+	description   string
 	kept          []kept
 	dropped       []string
 	tracked       bool
@@ -32,7 +33,8 @@ type Kind struct {
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
-// [OnWrite], [OnRead], [OnRefusal], [OnAnyRefusal], [OnTask], [Resumable], [OnIndex], [Stores] and [Upgrade].
+// [OnWrite], [OnRead], [OnRefusal], [OnAnyRefusal], [OnTask], [Resumable], [OnIndex], [Stores], [Upgrade]
+// and [DescribeType].
 type Part[S any] struct {
 	_    [0]func(*S) // prevents comparison, so that fields can be added later; see also erase.go
 	part part
@@ -40,15 +42,16 @@ type Part[S any] struct {
 
 // part is a Part with its state type erased.
 type part struct {
-	handler    *handler
-	refusal    *refusal
-	task       *boundTask
-	index      *boundIndex
-	upgrade    *stateUpgrade
-	resumption *resumption
-	value      *storedValue
-	site       string
-	internal   bool
+	handler     *handler
+	refusal     *refusal
+	task        *boundTask
+	index       *boundIndex
+	upgrade     *stateUpgrade
+	resumption  *resumption
+	value       *storedValue
+	description *kind.TypeDescription
+	site        string
+	internal    bool
 	// keepsIndexes is set by Part.KeepsIndexes.
 	keepsIndexes bool
 }
@@ -169,6 +172,9 @@ type machine struct {
 	// tested and strict are the results of Turn.Testing.
 	tested, strict bool
 	audits         []audit
+	// description and types are only for OpenAPI.
+	description string
+	types       []kind.TypeDescription
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
 }
@@ -177,6 +183,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 	m := &machine{name: k.name, stored: k.stored, dropped: k.dropped, tracked: k.tracked, publicQueries: k.publicQueries, program: slices.Clone(program), form: newStateForm(of)}
 	m.states = newVersions(m.form.newCoder(), stateTerms)
 	m.audits = k.audits
+	m.description = k.description
 	var wrong []error
 	report := func(site, format string, args ...any) {
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
@@ -210,6 +217,8 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 			m.addUpgrade(*p.upgrade, p.site, report)
 		case p.value != nil:
 			m.addValue(p.value, p.site, report)
+		case p.description != nil:
+			m.addDescription(*p.description, p.site, report)
 		case p.resumption == nil:
 			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask, OnIndex or Upgrade", k.name)
 		}

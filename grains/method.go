@@ -91,6 +91,7 @@ type method struct {
 	requests, replies versions // for stored values; see upgrade.go
 	problems          []string // validation errors for the request and reply types
 	refusals          []string // see WriteMethod.Refuses
+	description       string   // see WriteMethod.Describe
 	calls             pool
 
 	reaches func(*command) (string, error) // see WriteMethod.Reaches; may be nil

@@ -49,11 +49,21 @@ type API struct {
 	Indexes []Index
 	// PublicQueries is true if a program's own HTTP handler may serve the kind's queries.
 	PublicQueries bool
+	// Description and Types are text for OpenAPI. Types may include types that only hidden methods use.
+	Description string
+	Types       []TypeDescription
+}
+
+// TypeDescription holds the descriptions of a struct type and of its fields.
+type TypeDescription struct {
+	Type   reflect.Type
+	Text   string
+	Fields map[string]string // by the Go names of fields that Type declares
 }
 
 // Signature describes a method.
 type Signature struct {
-	Name                  string
+	Name, Description     string
 	Write, Slow, Internal bool
 	// Request and Reply are either plain Go types or pointers to protobuf messages.
 	Request, Reply reflect.Type

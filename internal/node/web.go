@@ -159,7 +159,7 @@ func (w *web) checkServed(kindName, method, feed string) error {
 // exposed returns the methods and feeds that have routes.
 func (w *web) exposed() (exposed []kind.API) {
 	for _, api := range w.apis {
-		open := kind.API{Name: api.Name}
+		open := kind.API{Name: api.Name, Description: api.Description, Types: api.Types}
 		for _, m := range api.Methods {
 			if _, ok := w.routes[routeName{kind: api.Name, method: m.Name}]; ok {
 				open.Methods = append(open.Methods, m)

@@ -3,10 +3,12 @@
 package openapi
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"reflect"
 	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -29,10 +31,12 @@ type Site struct {
 // Document returns the document for the methods and public feeds of the given kinds, without their
 // internal methods.
 func Document(apis []kind.API, site Site) ([]byte, error) {
-	b := builder{paths: object{}}
+	b := builder{paths: object{}, set: schema.Set{Descriptions: descriptions(apis)}}
 	anyError := b.set.Define("quern.Error", "quern.Error", schema.Reply, func() *schema.Schema { return errorBody(nil) })
 	components := object{"responses": object{"Error": errorResponse("The call was refused or has failed.", anyError)}}
+	var tags []object
 	for _, api := range apis {
+		before := len(b.paths)
 		for _, m := range api.Methods {
 			if !m.Internal {
 				b.addMethod(api.Name, m)
@@ -40,6 +44,9 @@ func Document(apis []kind.API, site Site) ([]byte, error) {
 		}
 		for _, f := range api.Feeds {
 			b.addFeed(api.Name, f)
+		}
+		if api.Description != "" && len(b.paths) > before {
+			tags = append(tags, object{"name": api.Name, "description": api.Description})
 		}
 	}
 	if site.Batches && len(b.paths) > 0 {
@@ -52,6 +59,9 @@ func Document(apis []kind.API, site Site) ([]byte, error) {
 		"info":       object{"title": "Quern grains", "version": "1"},
 		"paths":      b.paths,
 		"components": components,
+	}
+	if len(tags) > 0 {
+		document["tags"] = tags
 	}
 	if site.Prefix != "" { // clients append each path to the URL, so "/" or "." would give them two slashes
 		document["servers"] = []object{{"url": site.Prefix}}
@@ -93,6 +103,34 @@ func schemaOf(set *schema.Set, t reflect.Type, d schema.Direction) *schema.Schem
 	return plan.Of(t).Schema(set, d)
 }
 
+// descriptions returns the kinds' descriptions of types, as schema.Set holds them.
+func descriptions(apis []kind.API) map[any]schema.Description {
+	all := make(map[any]schema.Description)
+	for _, api := range apis {
+		for _, d := range api.Types {
+			if m, ok := messageOf(reflect.PointerTo(d.Type)); ok && len(plan.EmbeddedMessage(d.Type)) == 0 {
+				all[proto.MessageName(m)] = schema.Description{Text: d.Text, Fields: byProtobufName(d)}
+			} else {
+				all[d.Type] = schema.Description{Text: d.Text, Fields: d.Fields}
+			}
+		}
+	}
+	return all
+}
+
+// byProtobufName returns the descriptions of a message's fields under the names in their struct tags.
+func byProtobufName(d kind.TypeDescription) map[string]string {
+	fields := make(map[string]string)
+	for f := range d.Type.Fields() {
+		for option := range strings.SplitSeq(f.Tag.Get("protobuf"), ",") {
+			if name, ok := strings.CutPrefix(option, "name="); ok {
+				fields[name] = d.Fields[f.Name]
+			}
+		}
+	}
+	return fields
+}
+
 // builder collects the paths and the schemas of one document.
 type builder struct {
 	paths object
@@ -106,11 +144,16 @@ func (b *builder) addMethod(kindName string, m kind.Signature) {
 	var call object
 	item := object{}
 	if m.Write {
-		call = operation(kindName, m.Name, "", "Calls a method that may change the grain, and replies once the change is durable.", answered,
+		description := cmp.Or(m.Description, "Calls a method that may change the grain, and replies once the change is durable.")
+		call = operation(kindName, m.Name, "", description, answered,
 			parameter("Idempotency-Key", "header", "A call that is repeated with the same value, of 1 to 128 bytes, is applied only once."))
 	} else {
-		call = operation(kindName, m.Name, "", "Calls a method that only reads the grain.", answered)
-		item["get"] = operation(kindName, m.Name, ".watch", "Sends the method's reply, and then each new reply.", events(reply),
+		call = operation(kindName, m.Name, "", cmp.Or(m.Description, "Calls a method that only reads the grain."), answered)
+		watching := "Sends the method's reply, and then each new reply."
+		if m.Description != "" {
+			watching += "\n\n" + m.Description
+		}
+		item["get"] = operation(kindName, m.Name, ".watch", watching, events(reply),
 			parameter("request", "query", "The method's request as JSON."))
 	}
 	responses, _ := call["responses"].(object)

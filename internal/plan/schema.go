@@ -43,7 +43,10 @@ func (d describer) nonNil(n *node) *schema.Schema {
 	case kindTime:
 		return schema.Time()
 	case kindMarshaler:
-		return d.marshaler(n)
+		if n.marshaler.regular != nil && n.typ != numberType {
+			return d.value(n.marshaler.regular)
+		}
+		return d.marshaler(n).Prepend(d.set.Descriptions[n.typ].Text)
 	case kindPointer:
 		if pointsToItself(n) {
 			return schema.Null()
@@ -119,7 +122,7 @@ func (d describer) composite(n *node) *schema.Schema {
 	case n.kind == kindMap:
 		return schema.Map(keySchema(n), d.value(n.elem))
 	default:
-		s := schema.Object(d.direction)
+		s := schema.Object(d.direction).Prepend(d.set.Descriptions[n.typ].Text)
 		d.members(s, n, d.direction == schema.Reply)
 		return s
 	}
@@ -150,6 +153,7 @@ func (d describer) members(to *schema.Schema, n *node, required bool) {
 			} else {
 				p.Schema = d.value(f.node)
 			}
+			p.Schema.Prepend(d.set.Descriptions[n.typ].Fields[f.name])
 			to.Properties = append(to.Properties, p)
 			if required && f.omit == nil {
 				to.Required = append(to.Required, p.Name)
@@ -171,8 +175,6 @@ func (d describer) marshaler(n *node) *schema.Schema {
 		return quotedSchema(kindFloat)
 	case t == numberType:
 		return &schema.Schema{Type: schema.Types{"number"}, Placeholder: "0"}
-	case n.marshaler.regular != nil:
-		return d.value(n.marshaler.regular)
 	case !reflect.PointerTo(t).Implements(jsonMarshaler):
 		return &schema.Schema{Type: schema.Types{"string"}, Description: "The text of the Go type " + t.String() + ".", Placeholder: d.zero(n)}
 	case t.PkgPath() == "math/big" && t.Name() == "Int":

@@ -9,7 +9,8 @@ func (set *Set) Message(m protoreflect.MessageDescriptor, d Direction) *Schema {
 		return s
 	}
 	return set.Define(m.FullName(), string(m.FullName()), d, func() *Schema {
-		s := Object(d)
+		described := set.Descriptions[m.FullName()]
+		s := Object(d).Prepend(described.Text)
 		for i := range m.Fields().Len() {
 			f := m.Fields().Get(i)
 			p := Property{Name: f.JSONName(), Schema: set.field(f, d)}
@@ -17,6 +18,7 @@ func (set *Set) Message(m protoreflect.MessageDescriptor, d Direction) *Schema {
 				p.Oneof = string(oneof.Name())
 				p.Schema.With("This field belongs to the oneof %s, of which at most one field is set.", p.Oneof)
 			}
+			p.Schema.Prepend(described.Fields[string(f.Name())])
 			if f.Cardinality() == protoreflect.Required || (d == Reply && !f.HasPresence()) {
 				s.Required = append(s.Required, p.Name)
 			}

@@ -207,11 +207,30 @@ func (s *Schema) With(format string, args ...any) *Schema {
 	return s
 }
 
+// Prepend puts a paragraph before the description of s, and returns s. The text may be empty.
+func (s *Schema) Prepend(text string) *Schema {
+	if text != "" && s.Description != "" {
+		text += "\n\n"
+	}
+	s.Description = text + s.Description
+	return s
+}
+
+// Description is a program's own text about a type.
+type Description struct {
+	Text string
+	// Fields has the Go names of a struct's fields as its keys, or the protobuf names of a message's fields.
+	Fields map[string]string
+}
+
 // Set holds the schemas of named types, to which other schemas refer. The zero value is an empty
 // set. A Set is not safe for concurrent use.
 type Set struct {
 	// Named holds the components of an OpenAPI document.
 	Named map[string]*Schema
+	// Descriptions has a reflect.Type or the full name of a protobuf message as its key. It may be nil.
+	Descriptions map[any]Description
+
 	names map[use]string
 }
 
