@@ -41,4 +41,4 @@ export QUERN_BENCH_PEERS=1 QUERN_BENCH_PEERS_PAGE=$PWD/$page
 	"${isolate[@]}" go test -tags=long -count=1 -v -timeout=40m -run="${1:-^TestCompare}" ./bench/peers 2>&1
 	echo "load after: $(cut -d' ' -f1-3 /proc/loadavg)"
 } | tee "$out"
-echo "bench-peers: raw output is in $out; to publish the figures, copy $page to docs/"
+echo "bench-peers: raw output is in $out; to publish the figures, copy $page to docs/reference/"

@@ -14,8 +14,8 @@
 // etcd, and Quern's locks are compared with locks in Redis, etcd and Consul. This package has small
 // clients for those systems.
 //
-// Each comparison produces tables of docs/reference/benchmarks.md. "make bench-peers" writes a copy of
-// that page with all new tables to bench/results.
+// Each comparison logs a table, of which docs/reference/benchmarks.md may show some rows and columns.
+// "make bench-peers" writes the log, and a copy of that page with the new figures, to bench/results.
 //
 // The package needs the build tag long, because the other systems are costly to compile and to run.
 package peers

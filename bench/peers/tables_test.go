@@ -13,13 +13,16 @@ import (
 	"testing"
 )
 
-// pageEnv names a copy of docs/reference/benchmarks.md into which this run writes its tables.
+// manualPage shows some rows and columns of some tables.
+const manualPage = "../../docs/reference/benchmarks.md"
+
+// pageEnv names a copy of manualPage into which this run writes its figures.
 const pageEnv = "QUERN_BENCH_PEERS_PAGE"
 
 // ratioColumn is the column heading if a table has only one column of ratios.
 const ratioColumn = "throughput ratio"
 
-// table represents a table in docs/reference/benchmarks.md. The table has a row for each combination of
+// table holds the results of a comparison. The table has a row for each combination of
 // load and peer, and a column for each setting.
 type table struct {
 	subject  string // the heading of the first column; the default is "load"
@@ -76,29 +79,65 @@ func (f *table) String() string {
 	return b.String()
 }
 
-// Unless the test has failed, this method logs the table and writes it into the page that pageEnv
-// names.
+// excerpt returns the rows and the columns that the given Markdown table has too.
+func (f *table) excerpt(shown string) *table {
+	head, body, _ := strings.Cut(shown, "\n")
+	part := &table{subject: f.subject}
+	for _, row := range f.rows {
+		start := "\n| " + row[0] + " |"
+		if row[1] != "" {
+			start += " " + row[1] + " |"
+		}
+		for _, setting := range f.settings {
+			if strings.Contains(body, start) && strings.Contains(head, "| "+setting+" |") {
+				part.set(row[0], row[1], setting, f.cells[[3]string{row[0], row[1], setting}])
+			}
+		}
+	}
+	return part
+}
+
+// publish logs the table, unless the test has failed. If the manual shows a part of the table, publish
+// also writes that part into the page that pageEnv names.
 func (f *table) publish(t *testing.T) {
 	t.Helper()
 	if t.Failed() || len(f.rows) == 0 {
 		return
 	}
-	t.Logf("for docs/reference/benchmarks.md:\n%s", f)
+	t.Logf("results:\n%s", f)
 	name := os.Getenv(pageEnv)
 	if name == "" {
+		return
+	}
+	shown, ok := shownTables(t)[t.Name()]
+	if !ok {
 		return
 	}
 	page, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	filled, ok := fill(string(page), t.Name(), f.String())
+	filled, ok := fill(string(page), t.Name(), f.excerpt(shown).String())
 	if !ok {
 		t.Fatalf("%s has no place for the table of %s", name, t.Name())
 	}
 	if err := os.WriteFile(name, []byte(filled), 0o600); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// shownTables returns the tables of manualPage by the names of their tests.
+func shownTables(t *testing.T) map[string]string {
+	t.Helper()
+	page, err := os.ReadFile(manualPage)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tables := make(map[string]string)
+	for _, m := range regexp.MustCompile(`(?s)<!-- measured: (Test\w+) -->\n(.*?)<!-- end -->`).FindAllStringSubmatch(string(page), -1) {
+		tables[m[1]] = m[2]
+	}
+	return tables
 }
 
 // fill replaces the text between the page's markers for the named table.
@@ -155,6 +194,10 @@ func TestTable(t *testing.T) {
 	if got := all.String(); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
+	const shown = "| load | compared with | embedded store |\n|---|---|---|\n| 1 caller | Redis | old |\n"
+	if got := all.excerpt(shown).String(); got != strings.Replace(shown, "old", "**40.0** (40.0 to 40.0), 4.00 M/s", 1) {
+		t.Errorf("the excerpt is\n%s", got)
+	}
 	var alone table
 	alone.set("8 callers", "", "hand-overs", perSecond(456))
 	if got := alone.String(); got != "| load | hand-overs |\n|---|---|\n| 8 callers | 456/s |\n" {
@@ -162,12 +205,12 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// TestPlacesOfTables checks that docs/reference/benchmarks.md has markers for the table of each comparison.
-func TestPlacesOfTables(t *testing.T) {
+// TestShownTables checks that a comparison measures each table of the manual.
+func TestShownTables(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/reference/benchmarks.md")
-	if err != nil {
-		t.Fatal(err)
+	tables := shownTables(t)
+	if len(tables) == 0 {
+		t.Fatal("the manual has no tables")
 	}
 	files, err := filepath.Glob("*_test.go")
 	if err != nil {
@@ -179,10 +222,10 @@ func TestPlacesOfTables(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, test := range regexp.MustCompile(`(?m)^func (TestCompare\w+)\(`).FindAllStringSubmatch(string(source), -1) {
-			filled, ok := fill(string(page), test[1], "new\n")
-			if !ok || !strings.Contains(filled, "<!-- measured: "+test[1]+" -->\nnew\n<!-- end -->") {
-				t.Errorf("docs/reference/benchmarks.md has no place for the table of %s", test[1])
-			}
+			delete(tables, test[1])
 		}
+	}
+	for name := range tables {
+		t.Errorf("%s has a table of %s, but there is no such test", manualPage, name)
 	}
 }

@@ -99,7 +99,7 @@ func migrateInvoices(t *testing.T, c *client.Client) (took time.Duration, growth
 }
 
 // TestMigrationOfAMillionGrains checks that a migration ends in bounded memory, on an idle node and on a
-// saturated one. It logs the figures for docs/reference/benchmarks.md.
+// saturated one. It logs the times and the throughput.
 func TestMigrationOfAMillionGrains(t *testing.T) {
 	const batchSize, callers, maxGrowth = 1000, 64, 256 << 20
 	ctx, dir := t.Context(), t.TempDir()

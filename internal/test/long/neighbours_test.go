@@ -159,7 +159,7 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 }
 
 // The well-behaved clients count as starved if their p99 latency is above this value. The slowdown
-// that each misbehaving client causes is only logged, for docs/reference/benchmarks.md. The test sets no
+// that each misbehaving client causes is only logged. The test sets no
 // limit on the slowdown, because the node and all clients share a few CPUs, so the slowdown mostly
 // reflects the operating system's scheduling.
 const starved = 50 * time.Millisecond
