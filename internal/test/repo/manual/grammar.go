@@ -59,23 +59,6 @@ func shapeOf(t types.Type) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// commandTable returns a table of all commands and their help texts.
-func commandTable(s *source) (string, error) {
-	root, err := s.grammar()
-	if err != nil {
-		return "", err
-	}
-	rows := [][]string{{"command", ""}}
-	for _, command := range root.Leaves(true) {
-		words := []string{command.FullPath()}
-		for _, argument := range command.Positional {
-			words = append(words, argument.Summary())
-		}
-		rows = append(rows, []string{code(strings.TrimPrefix(strings.Join(words, " "), "quern ")), command.Help})
-	}
-	return table(rows...), nil
-}
-
 // settingTable returns a table of the flags of the command serve, with their environment variables
 // and defaults. The flags are also the keys of the configuration file.
 func settingTable(s *source) (string, error) {

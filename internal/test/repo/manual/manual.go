@@ -8,7 +8,6 @@ import (
 
 // This variable maps the name of each table to its generator.
 var tables = map[string]func(*source) (string, error){
-	"commands":        commandTable,
 	"decisions":       decisionTable,
 	"errors":          errorTable,
 	"exit-codes":      exitTable("exitCodes"),

@@ -33,15 +33,14 @@ func TestTables(t *testing.T) {
 	t.Parallel()
 	s := newSource(root)
 	for name, rows := range map[string][]string{
-		"commands":        {"| `counter add <key> [<delta>]` | ", "| `serve` | "},
 		"settings":        {"| `--node NAME` | `QUERN_NODE` | the host name | "},
 		"decisions":       {"| [0001](adr/0001-turns-on-callers.md) | Turns run on the callers' goroutines |"},
 		"packages":        {"| `internal/test/repo/manual` | generates the manual's tables from the code |", "| `examples/bank/bankv1` | is generated |"},
-		"methods":         {"| `CounterService/Get` | `key` | reads the counter |"},
+		"methods":         {"| `MapService` | `Put`, `Get`, "},
 		"exit-codes":      {"| 2 | usage error |"},
 		"lock-exit-codes": {"| 125 (123) | the lock was lost, and CMD was terminated |"},
 		"errors":          {"| `OUTCOME_UNKNOWN` | unknown |", "| `LIMIT` | no |"},
-		"metrics":         {"| `quern_store_open` | | 1 while"},
+		"metrics":         {"| `quern_store_open` | 1 while", "| `quern_lease_renewals_total{result}` | ", "; deprecated alias: `quern_routing_held` |"},
 		"limits":          {"| key | 512 bytes | `INVALID_KEY` |", "| request | 1 MiB |", "| lease or wait time of a lock | 24 hours |"},
 	} {
 		text, err := tables[name](s)

@@ -1,5 +1,7 @@
 package manual
 
+import "strings"
+
 // former is the prefix of the description of a deprecated metric name. A renamed metric is
 // still exported under its old name too.
 const former = "deprecated alias of "
@@ -156,11 +158,25 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_client_connects_total", "", "Go client: streams opened"},
 }
 
-// metricTable returns the manual's table of metrics.
+// metricTable returns the manual's table of metrics. Labels follow a name in braces, as in a query. A
+// deprecated name appears in the row of the metric that has replaced it.
 func metricTable(*source) (string, error) { //nolint:unparam // all generators have this signature
-	rows := [][]string{{"metric", "labels", "meaning"}}
+	aliases := make(map[string]string)
 	for _, m := range Metrics {
-		rows = append(rows, []string{code(m.Name), m.Labels, m.Meaning})
+		if current, ok := strings.CutPrefix(m.Meaning, former); ok {
+			aliases[current] = "; deprecated alias: " + code(m.Name)
+		}
+	}
+	rows := [][]string{{"metric", "meaning"}}
+	for _, m := range Metrics {
+		if strings.HasPrefix(m.Meaning, former) {
+			continue
+		}
+		series := m.Name
+		if m.Labels != "" {
+			series += "{" + m.Labels + "}"
+		}
+		rows = append(rows, []string{code(series), m.Meaning + aliases[code(m.Name)]})
 	}
 	return table(rows...), nil
 }
