@@ -127,6 +127,7 @@ released: buf consul postgres seaweedfs ## Record a release for `make breaking` 
 
 .PHONY: check-generated
 check-generated: buf plugins ## Check that the generated Go code is up to date
+	go run ./cmd/quern-generate -check ./...
 	rm -rf .tools/gen && mkdir -p .tools/gen/proto
 	$(BUF) generate -o $(ROOT)/.tools/gen/proto
 	diff -ru messages .tools/gen/messages
@@ -216,7 +217,8 @@ grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
 ##@ Change
 
 .PHONY: generate
-generate: buf plugins ## Generate Go code from the protobuf files
+generate: buf plugins ## Generate Go code from the protobuf files and from the structs of kinds
+	go run ./cmd/quern-generate ./...
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate

@@ -61,12 +61,14 @@ package grainstest
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/generate"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node"
 )
@@ -90,15 +92,22 @@ type deployed struct {
 }
 
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
-// declaration fails the test. Log output from handlers goes to the test's log, and so do the
-// messages that are stuck at the end. Most tests should use [Strict].
+// declaration fails the test, and so does stale generated code in the test's package. Log output from
+// handlers goes to the test's log, and so do the messages that are stuck at the end. Most tests should
+// use [Strict].
 func New(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
 	return open(tb, nil, kinds)
 }
 
+// staleCode checks the generated file of the package under test, in whose directory go test runs.
+var staleCode = sync.OnceValue(func() error { return generate.Stale(".") })
+
 func open(tb testing.TB, strict *strictness, kinds []*grains.Kind) *World {
 	tb.Helper()
+	if err := staleCode(); err != nil {
+		tb.Fatal(err)
+	}
 	w := &World{tb: tb, node: new(atomic.Pointer[deployed]), strict: strict}
 	config := w.configure(kinds)
 	n, err := node.OpenSimulated(tb.Context(), config)

@@ -54,7 +54,7 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 		}
 		before := files.fingerprint() // before the build, so that a change during it is noticed
 		binary := filepath.Join(dir, "program")
-		switch version, err := k.build(ctx, a, binary); {
+		switch version, err := k.build(ctx, a, files, binary); {
 		case ctx.Err() != nil:
 		case err != nil:
 			fmt.Fprintln(a.stderr, "quern dev: the build has failed; waiting for a change")
@@ -84,8 +84,12 @@ func awaitChange(ctx context.Context, files *sources, before string) bool {
 	return ctx.Err() == nil
 }
 
-// build returns the hash of the binary.
-func (k *devCommand) build(ctx context.Context, a *app, binary string) (version [sha256.Size]byte, err error) {
+// build updates the generated code, builds the program, and returns the hash of the binary.
+func (k *devCommand) build(ctx context.Context, a *app, files *sources, binary string) (version [sha256.Size]byte, err error) {
+	if err := files.generate(); err != nil {
+		fmt.Fprintln(a.stderr, err)
+		return version, err
+	}
 	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-o", binary, "--", k.Package)
 	cmd.Stderr = a.stderr
 	if err := cmd.Run(); err != nil {

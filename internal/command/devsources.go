@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -12,6 +13,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/quern-io/quern/internal/generate"
 )
 
 // sources holds the places from which a program is built, except those in downloaded modules. It names
@@ -82,6 +85,17 @@ func (s *sources) expect(path string) {
 			s.packages = append(s.packages, listedPackage{Dir: filepath.Join(m.Dir, rest)})
 		}
 	}
+}
+
+// generate updates the generated code of the packages in the program's own modules.
+func (s *sources) generate() error {
+	var problems []error
+	for _, p := range s.packages {
+		if p.Module != nil && p.Module.Main {
+			problems = append(problems, generate.Refresh(p.Dir))
+		}
+	}
+	return errors.Join(problems...)
 }
 
 // compiledExtensions are the extensions of the files that the go command compiles.

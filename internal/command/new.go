@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/generate"
 	"github.com/quern-io/quern/internal/machine"
 )
 
@@ -64,6 +65,9 @@ func (k *newCommand) create(ctx context.Context, dir string) error {
 		return os.WriteFile(to, content, 0o644) //nolint:gosec // as above
 	})
 	if err != nil {
+		return err
+	}
+	if err := generate.Write(dir); err != nil {
 		return err
 	}
 	name := cmp.Or(strings.Trim(notInModulePath.ReplaceAllString(filepath.Base(dir), "-"), "-."), "app")

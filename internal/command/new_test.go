@@ -39,7 +39,7 @@ func TestANewProject(t *testing.T) {
 		}
 	}
 	// The copy has the last commit. The checkout has the code under test, and its packages are compiled already.
-	for _, args := range [][]string{{"go", "mod", "edit", "-replace=github.com/quern-io/quern=" + checkout}, {"go", "test", "-vet=off", "."}, {"go", "build", "-o", "polls"}} {
+	for _, args := range [][]string{{"go", "mod", "edit", "-replace=github.com/quern-io/quern=" + checkout}, {"go", "generate"}, {"go", "test", "-vet=off", "."}, {"go", "build", "-o", "polls"}} {
 		if err := runTool(t.Context(), dir, args...); err != nil {
 			t.Fatal(err)
 		}
@@ -86,6 +86,15 @@ func TestANewProject(t *testing.T) {
 	write("broken.go", "package main")
 	awaitPage("dinner")
 	vote("3\n")
+	write("more.go", "package main\nimport \"github.com/quern-io/quern/grains\"\nfunc (p *Poll) Answers(*grains.View) int { return len(p.Votes) }")
+	poll.Within(t, 5*time.Minute, "the new method is served", func() bool {
+		out, _ := exec.CommandContext(t.Context(), cmd.Path, "grain", "call", "Poll/Answers", "lunch", "{}", "--addr", addrs[1]).Output()
+		return string(out) == "1\n"
+	})
+	write("more.go", "package main")
+	if err := dev.Until(t.Context(), func() bool { return strings.Contains(dev.Stderr(), "Poll/Answers is gone") }); err != nil {
+		t.Fatal(err)
+	}
 	if script := pageAt(t, addrs[0]+"/_app.js"); script != "bundled" {
 		t.Errorf("a file whose name starts with an underscore is served as %q", script)
 	}

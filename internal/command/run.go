@@ -26,7 +26,8 @@ import (
 type commands struct {
 	Serve    serving.Command   `cmd:"" help:"Run a node."`
 	New      newCommand        `cmd:"" help:"Create a project with a kind, a test and a web page."`
-	Dev      devCommand        `cmd:"" help:"Run your program, and build and restart it whenever its sources change."`
+	Generate generateCommand   `cmd:"" help:"Write the declarations and the handles of the kinds in Go packages."`
+	Dev      devCommand        `cmd:"" help:"Run your program, and generate, build and restart it whenever its sources change."`
 	Counter  counterCommands   `cmd:"" help:"Read and change counters."`
 	Lock     lockCommands      `cmd:"" help:"Acquire locks, and run programs while holding them."`
 	Map      mapCommands       `cmd:"" help:"Read, write and delete map entries."`

@@ -58,6 +58,7 @@ var layers = map[string][]string{
 	"internal/transfer":      {"messages", "handles"},
 	"internal/keyfile":       {"messages", "handles"},
 
+	"internal/test/declared":       {"grains", "handles"},
 	"internal/test/rig/adds":       {"client", "handles"},
 	"internal/test/rig/faultstore": {"storage"},
 }

@@ -1,0 +1,57 @@
+// Package generated supports the code that "quern generate" writes. It is part of Quern's engine;
+// programs do not import it.
+package generated
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/quern-io/quern/grains"
+)
+
+var (
+	writeTurns = []reflect.Type{reflect.TypeFor[*grains.Turn](), reflect.TypeFor[*grains.SlowTurn]()}
+	otherTurns = []reflect.Type{reflect.TypeFor[*grains.View](), reflect.TypeFor[*grains.TaskTurn]()}
+)
+
+// Check finds the signs of a stale generated file that the compiler accepts. It returns an error if the
+// struct S has an exported method that takes a turn and is not among the bound ones, or that writes to
+// a copy of the state.
+func Check[S any](bound ...string) error {
+	state := reflect.TypeFor[S]()
+	var problems []error
+	for method := range reflect.TypeFor[*S]().Methods() {
+		writes := takes(method, writeTurns)
+		_, onValue := state.MethodByName(method.Name)
+		switch isBound := slices.Contains(bound, method.Name); {
+		case !isBound && (writes || takes(method, otherTurns)) && !embeds(state, method.Name):
+			problems = append(problems, fmt.Errorf("the generated code lacks the method %s; run quern generate", method.Name))
+		case isBound && writes && onValue:
+			problems = append(problems, fmt.Errorf("%s has a value receiver, so its changes would be lost; declare it on *%s", method.Name, state.Name()))
+		}
+	}
+	return errors.Join(problems...)
+}
+
+func takes(method reflect.Method, turns []reflect.Type) bool {
+	for parameter := range method.Type.Ins() {
+		if slices.Contains(turns, parameter) {
+			return true
+		}
+	}
+	return false
+}
+
+// embeds reports whether an embedded field has a method with the given name. Such a method is not a handler.
+func embeds(state reflect.Type, name string) bool {
+	for field := range state.Fields() {
+		_, onValue := field.Type.MethodByName(name)
+		_, onPointer := reflect.PointerTo(field.Type).MethodByName(name)
+		if field.Anonymous && (onValue || onPointer) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,120 @@
+package generate
+
+import (
+	"bytes"
+	"fmt"
+	"go/format"
+	"strings"
+)
+
+// emitter prints the generated file of one package.
+type emitter struct {
+	imports
+
+	body bytes.Buffer
+	// The names of the packages that every generated file imports.
+	grains, handles, context string
+}
+
+func emit(s *source, kinds []*kind) ([]byte, error) {
+	e := &emitter{imports: imports{s: s, names: make(map[string]string)}}
+	e.grains = e.use(grainsPath, "grains")
+	e.handles = e.use(handlesPath, "handles")
+	e.context = e.use("context", "context")
+	// The first pass finds all imports, so that the second gives none of their names to a parameter.
+	for range 2 {
+		e.body.Reset()
+		for _, k := range kinds {
+			e.declarations(k)
+			e.constructor(k)
+			e.handle(k)
+			e.sender(k)
+			e.transaction(k)
+		}
+	}
+	e.line("// The generator reports a name that disappears from this list, and tests compare the sum with the sources.\n//")
+	for _, name := range served(kinds) {
+		e.line("%s%s", servesPrefix, name)
+	}
+	e.body.WriteString(sumLine(kinds))
+	if err := s.err(); err != nil {
+		return nil, err
+	}
+	file := fmt.Sprintf("%s\n// If the compiler reports an error in this file, run quern generate again.\n\npackage %s\n\n%s\n%s", header, s.name, e.declaration(), &e.body)
+	formatted, err := format.Source([]byte(file))
+	if err != nil {
+		return nil, fmt.Errorf("the generated code for %s is invalid, which is a defect of Quern: %w", s.dir, err)
+	}
+	return formatted, nil
+}
+
+func (e *emitter) line(format string, args ...any) { fmt.Fprintf(&e.body, format+"\n", args...) }
+
+func (e *emitter) comment(about string) {
+	for line := range strings.Lines(about) {
+		e.line("// %s", strings.TrimSuffix(line, "\n"))
+	}
+}
+
+// declarations prints the kind's name, and the variables that hold its methods, tasks and indexes.
+func (e *emitter) declarations(k *kind) {
+	e.line("// %sKind is the kind's name.", k.goName)
+	e.line("const %sKind %s.Name = %q\n", k.goName, e.grains, k.name)
+	e.variable(k, "Methods", k.with(roleWrite, roleSlow, roleRead))
+	e.variable(k, "Tasks", k.with(roleTask))
+	e.variable(k, "Indexes", k.with(roleIndex))
+}
+
+// declarers has the type and the function of package grains that declare a method with each role.
+var declarers = map[role]struct{ typ, function string }{
+	roleWrite: {"WriteMethod", "Write"},
+	roleSlow:  {"WriteMethod", "Write"},
+	roleRead:  {"ReadMethod", "Read"},
+	roleTask:  {"Task", "NewTask"},
+	roleIndex: {"Index", "NewIndex"},
+}
+
+func (e *emitter) variable(k *kind, suffix string, methods []*method) {
+	if len(methods) == 0 {
+		return
+	}
+	e.line("// %s%s are the %s of %s.", k.goName, suffix, strings.ToLower(suffix), k.goName)
+	e.line("var %s%s = struct {", k.goName, suffix)
+	for _, m := range methods {
+		e.comment(m.about)
+		e.line("%s %s.%s[%s]", m.goName, e.grains, declarers[m.role].typ, e.typeArguments(k, m))
+	}
+	e.line("}{")
+	for _, m := range methods {
+		e.line("%s.%s[%s](%sKind, %q)%s,", e.grains, declarers[m.role].function, e.typeArguments(k, m), k.goName, m.name, e.modifiers(m))
+	}
+	e.line("}\n")
+}
+
+func (e *emitter) typeArguments(k *kind, m *method) string {
+	if m.role == roleIndex {
+		return k.goName + ", " + e.typ(m.reply)
+	}
+	return e.typ(m.request.typ) + ", " + e.typ(m.reply)
+}
+
+// modifiers returns the calls that follow the declaration of a method.
+func (e *emitter) modifiers(m *method) string {
+	calls := ""
+	if mark, ok := m.marks["refuses"]; ok {
+		var refusals []string
+		for _, argument := range mark.arguments {
+			refusals = append(refusals, e.expression(mark, argument))
+		}
+		calls += ".\nRefuses(" + strings.Join(refusals, ", ") + ")"
+	}
+	if m.about != "" && m.isPublic() {
+		calls += fmt.Sprintf(".\nDescribe(%q)", m.about)
+	}
+	return calls
+}
+
+// isPublic reports whether callers other than grains can use a method.
+func (m *method) isPublic() bool {
+	return (m.role == roleWrite || m.role == roleSlow || m.role == roleRead) && !m.marks.has("internal")
+}

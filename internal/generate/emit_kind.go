@@ -1,0 +1,159 @@
+package generate
+
+import (
+	"fmt"
+	"go/token"
+	"strconv"
+	"strings"
+)
+
+// constructor prints the function that binds a kind's methods.
+func (e *emitter) constructor(k *kind) {
+	name := prefixed("New", k.goName) + "Kind"
+	parameters := ""
+	for _, d := range k.dependencies {
+		parameters += e.free(d.name) + " " + e.typ(d.typ) + ", "
+	}
+	e.line("// %s returns the kind, with the methods of %s as its handlers.", name, k.goName)
+	e.line("func %s(%smore ...%s.Part[%s]) *%[3]s.Kind {", name, parameters, e.grains, k.goName)
+	e.line("parts := []%s.Part[%s]{", e.grains, k.goName)
+	for _, m := range k.methods {
+		if m.role != roleResult {
+			e.line("%s.%s,", e.grains, e.binding(k, m))
+		}
+	}
+	e.describeTypes(k)
+	e.line("}")
+	e.line("k := %s.New(%sKind, append(parts, more...)...)", e.grains, k.goName)
+	for _, c := range k.collections {
+		e.line("k.Keeps(%s)", c.variable)
+	}
+	if k.about != "" {
+		e.line("k.Describe(%q)", k.about)
+	}
+	var exported []string
+	for _, m := range k.methods {
+		if token.IsExported(m.goName) {
+			exported = append(exported, strconv.Quote(m.goName))
+		}
+	}
+	e.line("return k.Invalid(%s.Check[%s](%s))", e.use(generatedPath, "generated"), k.goName, strings.Join(exported, ", "))
+	e.line("}\n")
+	e.assertNoResults(k)
+}
+
+// binding returns the call of a function in package grains that makes a method a part of its kind.
+func (e *emitter) binding(k *kind, m *method) string {
+	switch m.role {
+	case roleTask:
+		return fmt.Sprintf("OnTask(%sTasks.%s, %s, %s)", k.goName, m.goName, e.adapter(k, m), e.receiverOfResult(k, m))
+	case roleIndex:
+		return fmt.Sprintf("OnIndex(%sIndexes.%s, %s)", k.goName, m.goName, e.indexFunction(k, m))
+	case roleUpgrade:
+		call := fmt.Sprintf("Upgrade(%d, func(in %s, state *%s) error {\n%s\n})", m.from, e.typ(m.request.typ), k.goName, e.callAndReturn(m, "state", false))
+		if len(m.marks["upgrade"].arguments) > 1 {
+			call += ".KeepsIndexes()"
+		}
+		return call
+	case roleRefusal:
+		switch mark := m.marks["refused"]; {
+		case m.anyRefusal:
+			return fmt.Sprintf("OnAnyRefusal(%s)", e.adapter(k, m))
+		case m.refused != nil:
+			return fmt.Sprintf("OnRefusal(%sMethods.%s, %s)", k.goName, m.refused.goName, e.adapter(k, m))
+		default:
+			return fmt.Sprintf("OnRefusal(%s, %s)", e.expression(mark, mark.arguments[0]), e.adapter(k, m))
+		}
+	default:
+		call := fmt.Sprintf("On%s(%sMethods.%s, %s)", declarers[m.role].function, k.goName, m.goName, e.adapter(k, m))
+		if m.marks.has("internal") {
+			call += ".Internal()"
+		}
+		return call
+	}
+}
+
+// adapter returns a function that has the full signature for a method's role, and calls the method.
+func (e *emitter) adapter(k *kind, m *method) string {
+	parameters := fmt.Sprintf("t *%s.%s, in %s", e.grains, m.turn, e.typ(m.request.typ))
+	results := fmt.Sprintf("(%s, error)", e.typ(m.reply))
+	switch m.role {
+	case roleTask:
+		return fmt.Sprintf("func(%s) %s {\n%s\n}", parameters, results, e.callAndReturn(m, "new("+k.goName+")", true))
+	case roleResult, roleRefusal:
+		return fmt.Sprintf("func(state *%s, %s) error {\n%s\n}", k.goName, parameters, e.callAndReturn(m, "state", false))
+	default:
+		return fmt.Sprintf("func(state *%s, %s) %s {\n%s\n}", k.goName, parameters, results, e.callAndReturn(m, "state", true))
+	}
+}
+
+// callAndReturn returns the body of an adapter, which returns an error, and before that a reply if replies is true.
+func (e *emitter) callAndReturn(m *method, receiver string, replies bool) string {
+	var arguments []string
+	for _, d := range m.dependencies {
+		arguments = append(arguments, e.free(d.name))
+	}
+	if m.turn != "" {
+		arguments = append(arguments, "t")
+	}
+	if m.request.typ != nil {
+		arguments = append(arguments, "in")
+	}
+	call := fmt.Sprintf("%s.%s(%s)", receiver, m.goName, strings.Join(arguments, ", "))
+	empty := ""
+	if replies {
+		empty = "struct{}{}, "
+	}
+	switch {
+	case m.reply != nil && m.fails:
+		return "return " + call
+	case m.reply != nil:
+		return "return " + call + ", nil"
+	case m.fails:
+		return "return " + empty + call
+	default:
+		return call + "\nreturn " + empty + "nil"
+	}
+}
+
+// receiverOfResult returns the function that receives a task's result. If the kind has none, the result of
+// a failed task stays as a stuck message, as a refused message does.
+func (e *emitter) receiverOfResult(k *kind, task *method) string {
+	if task.done != nil {
+		return e.adapter(k, task.done)
+	}
+	return fmt.Sprintf("func(_ *%s, _ *%s.Turn, in %[2]s.Result[%s]) error {\nreturn in.Err\n}", k.goName, e.grains, e.typeArguments(k, task))
+}
+
+func (e *emitter) indexFunction(k *kind, m *method) string {
+	if m.many {
+		return fmt.Sprintf("(*%s).%s", k.goName, m.goName)
+	}
+	value := e.typ(m.reply)
+	body := fmt.Sprintf("return []%s{state.%s()}", value, m.goName)
+	if m.optional {
+		body = fmt.Sprintf("if value, ok := state.%s(); ok {\nreturn []%s{value}\n}\nreturn nil", m.goName, value)
+	}
+	return fmt.Sprintf("func(state *%s) []%s {\n%s\n}", k.goName, value, body)
+}
+
+// assertNoResults makes the compiler notice a method that has gained a result, which its adapter would discard.
+func (e *emitter) assertNoResults(k *kind) {
+	for _, m := range k.methods {
+		if m.reply != nil || m.fails {
+			continue
+		}
+		types := []string{"*" + k.goName}
+		for _, d := range m.dependencies {
+			types = append(types, e.typ(d.typ))
+		}
+		if m.turn != "" {
+			types = append(types, "*"+e.grains+"."+m.turn)
+		}
+		if m.request.typ != nil {
+			types = append(types, e.typ(m.request.typ))
+		}
+		e.line("var _ func(%s) = (*%s).%s", strings.Join(types, ", "), k.goName, m.goName)
+	}
+	e.line("")
+}

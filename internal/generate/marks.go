@@ -1,0 +1,123 @@
+package generate
+
+import (
+	"go/ast"
+	"go/token"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A mark is a comment such as "//quern:name Pay", which tells the generator about the declaration below it.
+type mark struct {
+	at        token.Pos
+	word      string
+	arguments []string
+}
+
+// markForms has the usage of each mark, and the range of the number of its arguments.
+var markForms = map[string]struct {
+	usage       string
+	least, most int
+}{
+	"kind":     {"//quern:kind", 0, 0},
+	"name":     {"//quern:name NAME", 1, 1},
+	"internal": {"//quern:internal", 0, 0},
+	"refuses":  {"//quern:refuses REFUSAL...", 1, 1000},
+	"refused":  {"//quern:refused METHOD", 1, 1},
+	"index":    {"//quern:index", 0, 0},
+	"upgrade":  {"//quern:upgrade VERSION, which keeps-indexes may follow", 1, 2},
+}
+
+// markPattern also matches the ways in which people mistype a mark, because a mark that was taken for
+// prose could leave an internal method public.
+var markPattern = regexp.MustCompile(`^(?://|/\*)\s*(?i:quern) ?:(\s*)(\w[\w-]*)(.*?)(?:\*/)?$`)
+
+func parseMark(comment string) (m mark, ok bool) {
+	found := markPattern.FindStringSubmatch(comment)
+	if found == nil {
+		return m, false
+	}
+	m.word = strings.ToLower(found[2])
+	if _, known := markForms[m.word]; found[1] != "" && !known {
+		return m, false // a sentence, or the text of an error
+	}
+	arguments, _, _ := strings.Cut(found[3], "//")
+	m.arguments = strings.Fields(strings.ReplaceAll(arguments, ",", " "))
+	return m, true
+}
+
+func (s *source) collectMarks(file *ast.File) {
+	for _, group := range file.Comments {
+		for _, c := range group.List {
+			if _, ok := parseMark(c.Text); ok {
+				s.unread[c] = true
+			}
+		}
+	}
+}
+
+// marks are the valid marks of one declaration, by their words.
+type marks map[string]mark
+
+// takeMarks returns the marks in a doc comment, and the rest of its text.
+func (s *source) takeMarks(doc *ast.CommentGroup) (marks, string) {
+	all := make(marks)
+	if doc == nil {
+		return all, ""
+	}
+	for _, c := range doc.List {
+		m, ok := parseMark(c.Text)
+		if !ok {
+			continue
+		}
+		delete(s.unread, c)
+		m.at = c.Pos()
+		form, known := markForms[m.word]
+		earlier, repeated := all[m.word]
+		switch {
+		case !known:
+			s.report(m.at, "//quern:%s is not a mark; use kind, name, internal, refuses, refused, index or upgrade", m.word)
+		case len(m.arguments) < form.least || len(m.arguments) > form.most:
+			s.report(m.at, "this mark has the wrong number of arguments; write %s", form.usage)
+		case repeated && m.word != "refuses":
+			s.report(m.at, "the declaration already has //quern:%s; remove one of the two", m.word)
+		default:
+			m.arguments = append(earlier.arguments, m.arguments...)
+			all[m.word] = m
+		}
+	}
+	return all, prose(doc)
+}
+
+// prose returns the text of a comment without its marks.
+func prose(doc *ast.CommentGroup) string {
+	if doc == nil {
+		return ""
+	}
+	rest := slices.DeleteFunc(slices.Clone(doc.List), func(c *ast.Comment) bool {
+		_, ok := parseMark(c.Text)
+		return ok
+	})
+	return strings.TrimSpace((&ast.CommentGroup{List: rest}).Text())
+}
+
+func (all marks) has(word string) bool {
+	_, ok := all[word]
+	return ok
+}
+
+// allowMarks reports the marks that have no meaning for a declaration, which what describes.
+func (s *source) allowMarks(all marks, what string, words ...string) {
+	for word, m := range all {
+		if !slices.Contains(words, word) {
+			s.report(m.at, "//quern:%s does not apply to %s; remove it", word, what)
+		}
+	}
+}
+
+func (s *source) reportUnreadMarks() {
+	for c := range s.unread {
+		s.report(c.Pos(), "this mark belongs to no kind; put it on a line of its own directly above a struct that has //quern:kind, or above a method of that struct")
+	}
+}

@@ -1,0 +1,188 @@
+package generate
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"go/token"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+func upperFirst(name string) string {
+	first, size := utf8.DecodeRuneInString(name)
+	return string(unicode.ToUpper(first)) + name[size:]
+}
+
+// prefixed forms a name like NewAccount, which is exported only if name is.
+func prefixed(prefix, name string) string {
+	if !token.IsExported(name) {
+		prefix = strings.ToLower(prefix[:1]) + prefix[1:]
+	}
+	return prefix + upperFirst(name)
+}
+
+var predeclared = strings.Fields(`any bool byte complex64 complex128 error float32 float64 int int8 int16 int32 int64 rune string
+	uint uint8 uint16 uint32 uint64 uintptr append new nil`)
+
+func isPredeclared(name string) bool { return slices.Contains(predeclared, name) }
+
+// declares returns the package-level names of a kind's generated code.
+func (k *kind) declares() []string {
+	n := k.goName
+	names := []string{n + "Kind", n + "Methods", prefixed("New", n) + "Kind", n + "Handle", n + "At", n + "Sender", prefixed("SendTo", n), n + "Txn", n + "In"}
+	if len(k.with(roleTask)) > 0 {
+		names = append(names, n+"Tasks")
+	}
+	if len(k.with(roleIndex)) > 0 {
+		names = append(names, n+"Indexes")
+	}
+	return names
+}
+
+var (
+	validKindName   = regexp.MustCompile(`^\w+(\.\w+)*$`)
+	validMethodName = regexp.MustCompile(`^\w+$`)
+)
+
+// checkNames reports the names that are invalid or taken. It never falls back to other names, because
+// those would change whenever a declaration is added.
+func (s *source) checkNames(kinds []*kind) {
+	owners, stored := make(map[string]*kind), make(map[string]*kind)
+	for _, k := range kinds {
+		if !validKindName.MatchString(k.name) {
+			s.report(k.Pos(), "%q cannot be the name of a kind; use //quern:name with ASCII letters, digits, dots and underscores", k.name)
+		}
+		if other := stored[k.name]; other != nil {
+			s.report(k.Pos(), "%s and %s both have the name %s; change one of them", other.goName, k.goName, k.name)
+		}
+		stored[k.name] = k
+		for _, name := range k.declares() {
+			if at, taken := s.declared[name]; taken {
+				s.report(at, "%s is also generated for the kind %s; rename or remove this declaration", name, k.goName)
+			} else if other := owners[name]; other != nil {
+				s.report(k.Pos(), "%s is generated for both %s and %s; rename one of them", name, other.goName, k.goName)
+			}
+			owners[name] = k
+		}
+		s.checkMethodNames(k)
+	}
+	for name, k := range owners {
+		s.declared[name] = k.Pos()
+	}
+}
+
+// handleMembers are the fields and methods that the generated handles have for every kind.
+var handleMembers = []string{"Once", "IdempotencyKey", "Guarded", "to", "key", "once", "guard", "turn", "txn"}
+
+func (s *source) checkMethodNames(k *kind) {
+	taken := slices.Clone(handleMembers)
+	for _, m := range k.with(roleRead) {
+		taken = append(taken, prefixed("Watch", m.goName))
+	}
+	for _, m := range k.with(roleWrite, roleSlow, roleRead) {
+		if slices.Contains(taken, m.goName) {
+			s.report(m.at, "the handles of %s need the name %s; rename the method, and put //quern:name %s above it if callers use that name", k.goName, m.goName, m.name)
+		}
+	}
+	s.checkStoredNames(k.with(roleWrite, roleSlow, roleRead, roleTask))
+	s.checkStoredNames(k.with(roleIndex))
+	versions := make(map[int]*method)
+	for _, m := range k.with(roleUpgrade) {
+		if other := versions[m.from]; other != nil {
+			s.report(m.at, "%s already upgrades from version %d; give each old type its own version", other.goName, m.from)
+		}
+		versions[m.from] = m
+	}
+}
+
+func (s *source) checkStoredNames(methods []*method) {
+	seen := make(map[string]*method)
+	for _, m := range methods {
+		if !validMethodName.MatchString(m.name) {
+			s.report(m.at, "%q cannot be the name of %s; use //quern:name with ASCII letters, digits and underscores", m.name, m.role)
+		}
+		if other := seen[m.name]; other != nil {
+			s.report(m.at, "%s and %s both have the name %s for callers; rename one of them", other.goName, m.goName, m.name)
+		}
+		seen[m.name] = m
+	}
+}
+
+// The end of a generated file records what the next run needs to know about this one.
+const (
+	servesPrefix = "//quern:serves "
+	sumPrefix    = "//quern:sum "
+)
+
+// served returns the names on which callers and stored messages rely, such as Account/Deposit. Indexes
+// are not among them, because a new name is the way to change an index.
+func served(kinds []*kind) []string {
+	var names []string
+	for _, k := range kinds {
+		for _, m := range k.with(roleWrite, roleSlow, roleRead, roleTask) {
+			names = append(names, k.name+"/"+m.name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// checkLost reports the names that the previous generated file has served, and that the kinds no longer have.
+func (s *source) checkLost(kinds []*kind, previous []byte) error {
+	var before []string
+	for line := range strings.Lines(string(previous)) {
+		if name, ok := strings.CutPrefix(line, servesPrefix); ok {
+			before = append(before, strings.TrimSpace(name))
+		}
+	}
+	now := served(kinds)
+	const otherwise = "If it is gone on purpose, delete " + File + ", and generate again"
+	for _, name := range before {
+		if slices.Contains(now, name) {
+			continue
+		}
+		kindName, methodName, _ := strings.Cut(name, "/")
+		i := slices.IndexFunc(kinds, func(k *kind) bool { return k.name == kindName })
+		if i < 0 {
+			s.report(token.NoPos, "the kind %s is gone, so its grains would be out of reach. If you have renamed its struct, put //quern:name %[1]s above it. %s", kindName, otherwise)
+			continue
+		}
+		at := kinds[i].Pos()
+		for _, m := range kinds[i].with(roleWrite, roleSlow, roleRead, roleTask) {
+			if !slices.Contains(before, kindName+"/"+m.name) {
+				at = m.at // probably the renamed method
+				break
+			}
+		}
+		s.report(at, "%s is gone, so its callers and its waiting messages would fail. If you have renamed the method, put //quern:name %s above it. %s", name, methodName, otherwise)
+	}
+	return s.err()
+}
+
+// sumLine returns a hash of everything that decides how the generated code behaves. Tests compare it with
+// the line that an earlier release has written, so it must not change for the same input.
+func sumLine(kinds []*kind) string {
+	var lines []string
+	for _, k := range kinds {
+		lines = append(lines, fmt.Sprintln(k.goName, k.name))
+		for _, c := range k.collections {
+			lines = append(lines, fmt.Sprintln(k.goName, "keeps", c.variable))
+		}
+		for _, m := range k.methods {
+			parts := []string{k.goName, m.goName, m.turn, text(m.request.typ), text(m.reply), fmt.Sprint(m.fails, m.many, m.optional)}
+			for _, d := range m.dependencies {
+				parts = append(parts, d.name, text(d.typ))
+			}
+			for _, word := range slices.Sorted(maps.Keys(m.marks)) {
+				parts = append(parts, word, strings.Join(m.marks[word].arguments, " "))
+			}
+			lines = append(lines, fmt.Sprintln(parts))
+		}
+	}
+	slices.Sort(lines)
+	return fmt.Sprintf("%s%.8x\n", sumPrefix, sha256.Sum256([]byte(strings.Join(lines, ""))))
+}
