@@ -31,6 +31,8 @@ func generate(gen *protogen.Plugin, file *protogen.File, grains []grain) {
 	for _, k := range grains {
 		generateKind(g, k)
 		generateHandle(g, k)
+		generateSender(g, k)
+		generateTxn(g, k)
 	}
 }
 
@@ -65,7 +67,7 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 	g.P("}{")
 	for _, m := range k.Methods {
 		g.P(grainsPackage.Ident(pick(m, "Read", "Write")), "[*", m.Input.GoIdent, ", *", m.Output.GoIdent, "](",
-			name, "Kind, ", strconv.Quote(string(m.Desc.Name())), "),")
+			name, "Kind, ", strconv.Quote(string(m.Desc.Name())), ")", describe(unmarked(m)), ",")
 	}
 	g.P("}")
 
@@ -81,8 +83,21 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 		}
 		g.P(grainsPackage.Ident(pick(m, "OnRead", "OnWrite")), "(", name, "Methods.", m.GoName, ", g.", m.GoName, end)
 	}
-	g.P("}, more...)...)")
+	g.P("}, more...)...)", describe(k.Comments.Leading))
 	g.P("}")
+}
+
+// describe returns the call that makes a comment a description in OpenAPI, or "" if the comment is empty.
+func describe(c protogen.Comments) string {
+	var text strings.Builder
+	for line := range strings.Lines(string(c)) {
+		text.WriteString(strings.TrimPrefix(line, " "))
+	}
+	description := strings.TrimSpace(text.String())
+	if description == "" {
+		return ""
+	}
+	return ".Describe(" + strconv.Quote(description) + ")"
 }
 
 // generateHandle writes the handle through which clients call a kind.
@@ -184,23 +199,25 @@ const (
 	internalMark = "quern:internal" // only grains may call the rpc
 )
 
-// comment returns the comment of an rpc without its marks, and the marks.
-func comment(m *protogen.Method) (text string, marks []string) {
-	var lines []string
+// unmarked returns the comment of an rpc without its marks.
+func unmarked(m *protogen.Method) protogen.Comments {
+	var text strings.Builder
 	for line := range strings.Lines(string(m.Comments.Leading)) {
-		if word := strings.TrimSpace(line); word == slowMark || word == internalMark {
-			marks = append(marks, word)
-		} else {
-			lines = append(lines, line)
+		if word := strings.TrimSpace(line); word != slowMark && word != internalMark {
+			text.WriteString(line)
 		}
 	}
-	return strings.TrimSpace(protogen.Comments(strings.Join(lines, "")).String()), marks
+	return protogen.Comments(text.String())
 }
 
 // marked reports whether the comment of an rpc has the given mark.
 func marked(m *protogen.Method, mark string) bool {
-	_, marks := comment(m)
-	return slices.Contains(marks, mark)
+	for line := range strings.Lines(string(m.Comments.Leading)) {
+		if strings.TrimSpace(line) == mark {
+			return true
+		}
+	}
+	return false
 }
 
 // turn returns the name of the turn type that the handler of an rpc receives.
@@ -239,7 +256,7 @@ func (k grain) deprecate(g *protogen.GeneratedFile) {
 }
 
 func documentMethod(g *protogen.GeneratedFile, m *protogen.Method) {
-	text, _ := comment(m)
+	text := strings.TrimSpace(unmarked(m).String())
 	if text != "" {
 		g.P(text)
 	}

@@ -13,7 +13,8 @@ import (
 // A grain is a service together with its state message.
 type grain struct {
 	*protogen.Service
-	state protogen.GoIdent
+	state  protogen.GoIdent
+	owners map[string]protoreflect.FullName // see source.owners
 }
 
 // source holds the input from protoc and the list of services to skip.
@@ -32,7 +33,7 @@ func (s *source) grains(file *protogen.File) ([]grain, error) {
 		if err != nil {
 			wrong = append(wrong, err)
 		}
-		all = append(all, grain{service, state})
+		all = append(all, grain{service, state, owners})
 		wrong = append(wrong, checkNames(service, owners)...)
 		wrong = append(wrong, checkMethods(service)...)
 	}
@@ -76,7 +77,7 @@ func checkMethods(service *protogen.Service) []error {
 			wrong = append(wrong, refuse(m.Desc, "%s.%s has %s and NO_SIDE_EFFECTS, but only a write can have a slow handler: remove one of the two",
 				service.Desc.Name(), m.Desc.Name(), slowMark))
 		}
-		if text, _ := comment(m); !marked(m, internalMark) && strings.Contains(text+string(m.Comments.Trailing), internalMark) {
+		if !marked(m, internalMark) && strings.Contains(string(m.Comments.Leading+m.Comments.Trailing), internalMark) {
 			wrong = append(wrong, refuse(m.Desc, "%s.%s would be public, because %s is not on a line of its own in the comment above the rpc: move it there",
 				service.Desc.Name(), m.Desc.Name(), internalMark))
 		}
@@ -115,17 +116,26 @@ func (s *source) owners(file *protogen.File) map[string]protoreflect.FullName {
 			services = append(services, s.services(f)...)
 		}
 	}
-	for _, service := range services {
-		for _, name := range declared(service) {
+	claim := func(service *protogen.Service, names ...string) {
+		for _, name := range names {
 			if owners[name] == "" {
 				owners[name] = service.Desc.FullName()
 			}
 		}
 	}
+	for _, service := range services {
+		claim(service, declared(service)...)
+	}
+	// These handles can be left out, so they get only the names that remain.
+	for _, service := range services {
+		sendTo, sender := senderNames(service)
+		in, txn := txnNames(service)
+		claim(service, sendTo, sender, in, txn)
+	}
 	return owners
 }
 
-// declared returns the Go names that are generated for a grain.
+// declared returns the Go names that are always generated for a grain.
 func declared(service *protogen.Service) []string {
 	n := service.GoName
 	return []string{n + "Kind", n + "Grain", n + "Methods", "New" + n + "Kind", n + "Handle", n + "At"}

@@ -3,7 +3,11 @@ package main
 import (
 	"context"
 	"errors"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -14,6 +18,7 @@ import (
 	"github.com/quern-io/quern/cmd/protoc-gen-quern/testdata/shopv1"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 )
 
@@ -151,5 +156,57 @@ func useMeter(t *testing.T, meter meterv1.MeterHandle) {
 	read, err := meter.Read(t.Context(), &meterv1.Reading{Value: new(int64(0))})
 	if err != nil || read.GetValue() != 105 {
 		t.Errorf("the meter has %v, %v", read, err)
+	}
+}
+
+// forwarders count a reading on the meter "total" an hour later.
+type forwarders struct{ meters }
+
+func (f forwarders) Count(s *meterv1.MeterState, t *grains.Turn, in *meterv1.Reading) (*meterv1.Reading, error) {
+	if t.Key() != "total" {
+		meterv1.SendToMeter(t, "total").Count(in, grains.After(time.Hour))
+	}
+	return f.meters.Count(s, t, in)
+}
+
+func TestMessagesAndTransactions(t *testing.T) {
+	t.Parallel()
+
+	w := grainstest.Strict(t, meterv1.NewMeterKind(forwarders{}))
+	five := &meterv1.Reading{Value: new(int64(5))}
+	txn := handles.NewTxn(w, "a")
+	counted := meterv1.MeterIn(txn, "a").Count(five)
+	other := meterv1.MeterIn(txn, "b").Read(five)
+	if err := txn.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if a, err := counted.Value(); err != nil || a.GetValue() != 105 {
+		t.Errorf("the write returned %v, %v", a, err)
+	}
+	if b, err := other.Value(); err != nil || b.GetValue() != 100 {
+		t.Errorf("the read returned %v, %v", b, err)
+	}
+	for _, want := range []int64{100, 105} {
+		w.Advance(40 * time.Minute)
+		if total, err := meterv1.MeterAt(w, "total").Read(t.Context(), five); err != nil || total.GetValue() != want {
+			t.Errorf("the total is %v, %v; want %d", total, err, want)
+		}
+	}
+}
+
+func TestCommentsReachOpenAPI(t *testing.T) {
+	t.Parallel()
+
+	kind := shopv1.NewCartKind(carts{})
+	response := httptest.NewRecorder()
+	grainstest.Strict(t, kind).Handler(kind).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/openapi.json", nil))
+	for _, want := range []string{
+		`"A Cart holds what a customer is about to buy.\n\nIts key is the customer's name."`,
+		`"Get returns all items."`,
+		`"Pay buys all items, and returns them."`,
+	} {
+		if !strings.Contains(response.Body.String(), `"description": `+want) {
+			t.Errorf("the document lacks the description %s", want)
+		}
 	}
 }

@@ -19,9 +19,14 @@
 //	NewAccountKind  creates the kind from its handlers, for use in a node
 //	AccountMethods  a typed method for each rpc
 //	AccountAt       returns a handle for one account, with a method for each rpc
+//	SendToAccount   returns a handle through which a turn sends messages to one account
+//	AccountIn       returns a handle that adds calls of one account to a transaction
 //
-// The handle has its own methods Once and Guarded, so an rpc with one of these names gets a
-// trailing underscore in the handle.
+// The first handle has its own methods Once and Guarded, so an rpc with one of these names gets a
+// trailing underscore in all handles. The other two handles have the types AccountSender and
+// AccountTxn. Each of them is left out if the .proto files already use one of its names.
+//
+// The comments of services and rpcs become their descriptions in OpenAPI.
 //
 // # Services that are not grains
 //
@@ -32,7 +37,7 @@
 //
 //	--quern_opt=skip=bank.v1.Reports,skip=google
 //
-// Streaming rpcs are also errors, as are generated names that already exist in the Go package.
+// Streaming rpcs are also errors, as are other generated names that already exist in the Go package.
 // Each error includes the file, line and column.
 package main
 

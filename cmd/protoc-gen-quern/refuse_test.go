@@ -81,6 +81,27 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
+// TestTakenNames checks that a handle gives way to any other owner of its names.
+func TestTakenNames(t *testing.T) {
+	t.Parallel()
+
+	const service = "service Account { rpc Put(Q) returns (Q); }\n"
+	for _, c := range []struct{ other, omitted, kept, owner string }{
+		{"message AccountSender {}", "SendToAccount", "AccountIn", "AccountSender"},
+		{"message SendToAccount {}", "SendToAccount", "AccountIn", "SendToAccount"},
+		{"enum AccountIn { ZERO = 0; }", "AccountIn", "SendToAccount", "AccountIn"},
+		{"message AccountTxn {}", "AccountIn", "SendToAccount", "AccountTxn"},
+		{"service XKind {} message XKindState {} service SendToX {} message SendToXState {}", "SendToXKind", "XKindIn", "SendToX"},
+	} {
+		files := generated(t, compile(t, "paths=source_relative", sources(map[string]string{"bank.proto": head + service + c.other}), "bank.proto"))
+		code := files["bank_quern.pb.go"]
+		note := "// The handle " + c.omitted + " is left out, because the code for bank.v1." + c.owner + " declares"
+		if !strings.Contains(code, note) || strings.Contains(code, "func "+c.omitted+"(t") || !strings.Contains(code, "func "+c.kept+"(") {
+			t.Errorf("%s: want %s and a note instead of %s, got\n%s", c.other, c.kept, c.omitted, code)
+		}
+	}
+}
+
 // TestSkip checks that a skipped service is not validated and reserves no names.
 func TestSkip(t *testing.T) {
 	t.Parallel()

@@ -38,7 +38,7 @@ func (accounts) Withdraw(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.With
 // Transfer debits the account and sends a deposit to the recipient. The debit and the message are
 // committed together, so neither is ever stored alone.
 func (accounts) Transfer(a *bankv1.AccountState, t *grains.Turn, in *bankv1.TransferRequest) (*bankv1.Balance, error) {
-	bankv1.AccountMethods.Deposit.Send(t, in.GetTo(), &bankv1.DepositRequest{Cents: in.GetCents()})
+	bankv1.SendToAccount(t, in.GetTo()).Deposit(&bankv1.DepositRequest{Cents: in.GetCents()})
 	return change(a, -int64(in.GetCents()))
 }
 

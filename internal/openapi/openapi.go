@@ -91,9 +91,12 @@ func TypeName(t reflect.Type) string {
 	return t.String()
 }
 
-// messageOf returns a nil message of type t, if t is the type of a protobuf message.
+// messageOf returns an empty message of type t, if t is the type of a protobuf message.
 func messageOf(t reflect.Type) (proto.Message, bool) {
-	return reflect.TypeAssert[proto.Message](reflect.Zero(t))
+	if t.Kind() != reflect.Pointer {
+		return nil, false
+	}
+	return reflect.TypeAssert[proto.Message](reflect.New(t.Elem())) // a struct that embeds a message must not be nil
 }
 
 func schemaOf(set *schema.Set, t reflect.Type, d schema.Direction) *schema.Schema {

@@ -48,12 +48,12 @@ var AccountMethods = struct {
 	// Close stops the account from accepting deposits.
 	Close grains.WriteMethod[*CloseRequest, *Balance]
 }{
-	grains.Write[*DepositRequest, *Balance](AccountKind, "Deposit"),
-	grains.Write[*WithdrawRequest, *Balance](AccountKind, "Withdraw"),
+	grains.Write[*DepositRequest, *Balance](AccountKind, "Deposit").Describe("Deposit adds money. It is refused with CLOSED if the account is closed."),
+	grains.Write[*WithdrawRequest, *Balance](AccountKind, "Withdraw").Describe("Withdraw takes money out. It is refused with NO_FUNDS if the balance is too low."),
 	grains.Read[*GetRequest, *Balance](AccountKind, "Get"),
-	grains.Write[*TransferRequest, *Balance](AccountKind, "Transfer"),
-	grains.Write[*TopUpRequest, *Balance](AccountKind, "TopUp"),
-	grains.Write[*CloseRequest, *Balance](AccountKind, "Close"),
+	grains.Write[*TransferRequest, *Balance](AccountKind, "Transfer").Describe("Transfer sends money to another account as a Deposit, and refunds it if that account\nrefuses. Like Withdraw, it is refused with NO_FUNDS if the balance is too low."),
+	grains.Write[*TopUpRequest, *Balance](AccountKind, "TopUp").Describe("TopUp charges the customer's card. It is refused with DECLINED if the payment provider\ndeclines the charge."),
+	grains.Write[*CloseRequest, *Balance](AccountKind, "Close").Describe("Close stops the account from accepting deposits."),
 }
 
 // NewAccountKind returns the kind, with the methods of g as its handlers.
@@ -65,7 +65,7 @@ func NewAccountKind(g AccountGrain, more ...grains.Part[AccountState]) *grains.K
 		grains.OnWrite(AccountMethods.Transfer, g.Transfer),
 		grains.OnWrite(AccountMethods.TopUp, g.TopUp),
 		grains.OnWrite(AccountMethods.Close, g.Close),
-	}, more...)...)
+	}, more...)...).Describe("An Account holds the money of one customer. Its key is the customer's name.")
 }
 
 // AccountHandle calls one grain of bank.v1.Account.
@@ -143,4 +143,74 @@ func (h AccountHandle) Close(ctx context.Context, in *CloseRequest) (*Balance, e
 		m = m.Guarded(*h.guard)
 	}
 	return m.Call(ctx, h.to, h.key, in)
+}
+
+// AccountSender sends messages to one grain of bank.v1.Account.
+type AccountSender struct {
+	t   grains.AnyTurn
+	key string
+}
+
+// SendToAccount returns a handle through which the turn t sends messages to the grain with the given key.
+func SendToAccount(t grains.AnyTurn, key string) AccountSender { return AccountSender{t: t, key: key} }
+
+// Deposit adds money. It is refused with CLOSED if the account is closed.
+func (h AccountSender) Deposit(in *DepositRequest, options ...grains.SendOption) {
+	AccountMethods.Deposit.Send(h.t, h.key, in, options...)
+}
+
+// Withdraw takes money out. It is refused with NO_FUNDS if the balance is too low.
+func (h AccountSender) Withdraw(in *WithdrawRequest, options ...grains.SendOption) {
+	AccountMethods.Withdraw.Send(h.t, h.key, in, options...)
+}
+
+// Transfer sends money to another account as a Deposit, and refunds it if that account
+// refuses. Like Withdraw, it is refused with NO_FUNDS if the balance is too low.
+func (h AccountSender) Transfer(in *TransferRequest, options ...grains.SendOption) {
+	AccountMethods.Transfer.Send(h.t, h.key, in, options...)
+}
+
+// TopUp charges the customer's card. It is refused with DECLINED if the payment provider
+// declines the charge.
+func (h AccountSender) TopUp(in *TopUpRequest, options ...grains.SendOption) {
+	AccountMethods.TopUp.Send(h.t, h.key, in, options...)
+}
+
+// Close stops the account from accepting deposits.
+func (h AccountSender) Close(in *CloseRequest, options ...grains.SendOption) {
+	AccountMethods.Close.Send(h.t, h.key, in, options...)
+}
+
+// AccountTxn adds calls of one grain of bank.v1.Account to a transaction.
+type AccountTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// AccountIn returns a handle that adds calls of the grain with the given key to txn.
+func AccountIn(txn *handles.Txn, key string) AccountTxn { return AccountTxn{txn: txn, key: key} }
+
+// Deposit adds money. It is refused with CLOSED if the account is closed.
+func (h AccountTxn) Deposit(in *DepositRequest) grains.Reply[*Balance] {
+	return AccountMethods.Deposit.In(h.txn, h.key, in)
+}
+
+// Withdraw takes money out. It is refused with NO_FUNDS if the balance is too low.
+func (h AccountTxn) Withdraw(in *WithdrawRequest) grains.Reply[*Balance] {
+	return AccountMethods.Withdraw.In(h.txn, h.key, in)
+}
+
+func (h AccountTxn) Get(in *GetRequest) grains.Reply[*Balance] {
+	return AccountMethods.Get.In(h.txn, h.key, in)
+}
+
+// Transfer sends money to another account as a Deposit, and refunds it if that account
+// refuses. Like Withdraw, it is refused with NO_FUNDS if the balance is too low.
+func (h AccountTxn) Transfer(in *TransferRequest) grains.Reply[*Balance] {
+	return AccountMethods.Transfer.In(h.txn, h.key, in)
+}
+
+// Close stops the account from accepting deposits.
+func (h AccountTxn) Close(in *CloseRequest) grains.Reply[*Balance] {
+	return AccountMethods.Close.In(h.txn, h.key, in)
 }

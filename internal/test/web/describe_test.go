@@ -128,13 +128,13 @@ func TestDescriptionsReachOpenAPI(t *testing.T) {
 func TestDescriptionsOfMessages(t *testing.T) {
 	t.Parallel()
 	type message = quernv1.ListedMethod
-	// This state has the methods of its message, but is another type.
+	// This state has the methods of its message, but is another type. The queries put it into the document.
 	type state struct{ quernv1.ListedMethod }
 	echo := grains.Read[*message, *message]("Echo", "Echo")
 	k := grains.New("Echo",
 		grains.OnRead(echo, func(_ *state, _ *grains.View, in *message) (*message, error) { return in, nil }),
 		grains.DescribeType[state, message]("A method.", map[string]string{"RequestType": "Its request."}),
-		grains.DescribeType[state, state]("The state.", nil)).TrackChanges()
+		grains.DescribeType[state, state]("The state.", nil)).TrackChanges().PublicQueries()
 	checkDescriptions(t, documentOf(t, grainstest.Strict(t, k).Handler(k)), map[string]string{
 		"components schemas quern.v1.ListedMethod":                        "A method.",
 		"components schemas quern.v1.ListedMethod properties requestType": "Its request.",

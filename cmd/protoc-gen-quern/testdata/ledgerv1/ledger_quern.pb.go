@@ -36,7 +36,7 @@ func NewLedgerKind(g LedgerGrain, more ...grains.Part[LedgerState]) *grains.Kind
 	return grains.New(LedgerKind, append([]grains.Part[LedgerState]{
 		grains.OnWrite(LedgerMethods.Book, g.Book),
 		grains.OnRead(LedgerMethods.Last, g.Last),
-	}, more...)...)
+	}, more...)...).Describe("Ledger has messages of the opaque API, and one of another package.")
 }
 
 // LedgerHandle calls one grain of ledger.v1.Ledger.
@@ -75,4 +75,34 @@ func (h LedgerHandle) Last(ctx context.Context, in *Entry) (*Entry, error) {
 // WatchLast yields the reply of Last, and then a new reply after each change that alters it.
 func (h LedgerHandle) WatchLast(ctx context.Context, in *Entry) iter.Seq2[*Entry, error] {
 	return LedgerMethods.Last.Watch(ctx, h.to, h.key, in)
+}
+
+// LedgerSender sends messages to one grain of ledger.v1.Ledger.
+type LedgerSender struct {
+	t   grains.AnyTurn
+	key string
+}
+
+// SendToLedger returns a handle through which the turn t sends messages to the grain with the given key.
+func SendToLedger(t grains.AnyTurn, key string) LedgerSender { return LedgerSender{t: t, key: key} }
+
+func (h LedgerSender) Book(in *shopv1.Item, options ...grains.SendOption) {
+	LedgerMethods.Book.Send(h.t, h.key, in, options...)
+}
+
+// LedgerTxn adds calls of one grain of ledger.v1.Ledger to a transaction.
+type LedgerTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// LedgerIn returns a handle that adds calls of the grain with the given key to txn.
+func LedgerIn(txn *handles.Txn, key string) LedgerTxn { return LedgerTxn{txn: txn, key: key} }
+
+func (h LedgerTxn) Book(in *shopv1.Item) grains.Reply[*Entry] {
+	return LedgerMethods.Book.In(h.txn, h.key, in)
+}
+
+func (h LedgerTxn) Last(in *Entry) grains.Reply[*Entry] {
+	return LedgerMethods.Last.In(h.txn, h.key, in)
 }

@@ -35,7 +35,7 @@ func NewMeterKind(g MeterGrain, more ...grains.Part[MeterState]) *grains.Kind {
 	return grains.New(MeterKind, append([]grains.Part[MeterState]{
 		grains.OnWrite(MeterMethods.Count, g.Count),
 		grains.OnRead(MeterMethods.Read, g.Read),
-	}, more...)...)
+	}, more...)...).Describe("Meter has messages of proto2.")
 }
 
 // MeterHandle calls one grain of meter.v1.Meter.
@@ -74,4 +74,34 @@ func (h MeterHandle) Read(ctx context.Context, in *Reading) (*Reading, error) {
 // WatchRead yields the reply of Read, and then a new reply after each change that alters it.
 func (h MeterHandle) WatchRead(ctx context.Context, in *Reading) iter.Seq2[*Reading, error] {
 	return MeterMethods.Read.Watch(ctx, h.to, h.key, in)
+}
+
+// MeterSender sends messages to one grain of meter.v1.Meter.
+type MeterSender struct {
+	t   grains.AnyTurn
+	key string
+}
+
+// SendToMeter returns a handle through which the turn t sends messages to the grain with the given key.
+func SendToMeter(t grains.AnyTurn, key string) MeterSender { return MeterSender{t: t, key: key} }
+
+func (h MeterSender) Count(in *Reading, options ...grains.SendOption) {
+	MeterMethods.Count.Send(h.t, h.key, in, options...)
+}
+
+// MeterTxn adds calls of one grain of meter.v1.Meter to a transaction.
+type MeterTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// MeterIn returns a handle that adds calls of the grain with the given key to txn.
+func MeterIn(txn *handles.Txn, key string) MeterTxn { return MeterTxn{txn: txn, key: key} }
+
+func (h MeterTxn) Count(in *Reading) grains.Reply[*Reading] {
+	return MeterMethods.Count.In(h.txn, h.key, in)
+}
+
+func (h MeterTxn) Read(in *Reading) grains.Reply[*Reading] {
+	return MeterMethods.Read.In(h.txn, h.key, in)
 }

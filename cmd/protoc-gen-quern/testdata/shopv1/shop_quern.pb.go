@@ -49,11 +49,11 @@ var CartMethods = struct {
 	// Deprecated: Do not use.
 	Empty grains.WriteMethod[*emptypb.Empty, *emptypb.Empty]
 }{
-	grains.Write[*Item, *CartState](CartKind, "Put"),
-	grains.Read[*emptypb.Empty, *CartState](CartKind, "Get"),
-	grains.Write[*emptypb.Empty, *emptypb.Empty](CartKind, "Clear"),
-	grains.Write[*Item, *CartState](CartKind, "Pay"),
-	grains.Write[*emptypb.Empty, *emptypb.Empty](CartKind, "Empty"),
+	grains.Write[*Item, *CartState](CartKind, "Put").Describe("Put adds an item."),
+	grains.Read[*emptypb.Empty, *CartState](CartKind, "Get").Describe("Get returns all items."),
+	grains.Write[*emptypb.Empty, *emptypb.Empty](CartKind, "Clear").Describe("Clear removes all items."),
+	grains.Write[*Item, *CartState](CartKind, "Pay").Describe("Pay buys all items, and returns them."),
+	grains.Write[*emptypb.Empty, *emptypb.Empty](CartKind, "Empty").Describe("Empty is what Clear was called."),
 }
 
 // NewCartKind returns the kind, with the methods of g as its handlers.
@@ -64,7 +64,7 @@ func NewCartKind(g CartGrain, more ...grains.Part[CartState]) *grains.Kind {
 		grains.OnWrite(CartMethods.Clear, g.Clear),
 		grains.OnWrite(CartMethods.Pay, g.Pay),
 		grains.OnWrite(CartMethods.Empty, g.Empty),
-	}, more...)...)
+	}, more...)...).Describe("A Cart holds what a customer is about to buy.\n\nIts key is the customer's name.")
 }
 
 // CartHandle calls one grain of shop.v1.Cart.
@@ -136,6 +136,68 @@ func (h CartHandle) Empty(ctx context.Context, in *emptypb.Empty) (*emptypb.Empt
 		m = m.Guarded(*h.guard)
 	}
 	return m.Call(ctx, h.to, h.key, in)
+}
+
+// CartSender sends messages to one grain of shop.v1.Cart.
+type CartSender struct {
+	t   grains.AnyTurn
+	key string
+}
+
+// SendToCart returns a handle through which the turn t sends messages to the grain with the given key.
+func SendToCart(t grains.AnyTurn, key string) CartSender { return CartSender{t: t, key: key} }
+
+// Put adds an item.
+func (h CartSender) Put(in *Item, options ...grains.SendOption) {
+	CartMethods.Put.Send(h.t, h.key, in, options...)
+}
+
+// Clear removes all items.
+func (h CartSender) Clear(in *emptypb.Empty, options ...grains.SendOption) {
+	CartMethods.Clear.Send(h.t, h.key, in, options...)
+}
+
+// Pay buys all items, and returns them.
+func (h CartSender) Pay(in *Item, options ...grains.SendOption) {
+	CartMethods.Pay.Send(h.t, h.key, in, options...)
+}
+
+// Empty is what Clear was called.
+//
+// Deprecated: Do not use.
+func (h CartSender) Empty(in *emptypb.Empty, options ...grains.SendOption) {
+	CartMethods.Empty.Send(h.t, h.key, in, options...)
+}
+
+// CartTxn adds calls of one grain of shop.v1.Cart to a transaction.
+type CartTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// CartIn returns a handle that adds calls of the grain with the given key to txn.
+func CartIn(txn *handles.Txn, key string) CartTxn { return CartTxn{txn: txn, key: key} }
+
+// Put adds an item.
+func (h CartTxn) Put(in *Item) grains.Reply[*CartState] {
+	return CartMethods.Put.In(h.txn, h.key, in)
+}
+
+// Get returns all items.
+func (h CartTxn) Get(in *emptypb.Empty) grains.Reply[*CartState] {
+	return CartMethods.Get.In(h.txn, h.key, in)
+}
+
+// Clear removes all items.
+func (h CartTxn) Clear(in *emptypb.Empty) grains.Reply[*emptypb.Empty] {
+	return CartMethods.Clear.In(h.txn, h.key, in)
+}
+
+// Empty is what Clear was called.
+//
+// Deprecated: Do not use.
+func (h CartTxn) Empty(in *emptypb.Empty) grains.Reply[*emptypb.Empty] {
+	return CartMethods.Empty.In(h.txn, h.key, in)
 }
 
 // StockRoomKind is the kind's name.
@@ -237,4 +299,61 @@ func (h StockRoomHandle) Range(ctx context.Context, in *Item) (*Item, error) {
 // Deprecated: Do not use.
 func (h StockRoomHandle) WatchRange(ctx context.Context, in *Item) iter.Seq2[*Item, error] {
 	return StockRoomMethods.Range.Watch(ctx, h.to, h.key, in)
+}
+
+// StockRoomSender sends messages to one grain of shop.v1.stock_room.
+//
+// Deprecated: Do not use.
+type StockRoomSender struct {
+	t   grains.AnyTurn
+	key string
+}
+
+// SendToStockRoom returns a handle through which the turn t sends messages to the grain with the given key.
+//
+// Deprecated: Do not use.
+func SendToStockRoom(t grains.AnyTurn, key string) StockRoomSender {
+	return StockRoomSender{t: t, key: key}
+}
+
+func (h StockRoomSender) Once_(in *Item, options ...grains.SendOption) {
+	StockRoomMethods.Once.Send(h.t, h.key, in, options...)
+}
+
+func (h StockRoomSender) Guarded_(in *Item, options ...grains.SendOption) {
+	StockRoomMethods.Guarded.Send(h.t, h.key, in, options...)
+}
+
+func (h StockRoomSender) Type(in *Item, options ...grains.SendOption) {
+	StockRoomMethods.Type.Send(h.t, h.key, in, options...)
+}
+
+// StockRoomTxn adds calls of one grain of shop.v1.stock_room to a transaction.
+//
+// Deprecated: Do not use.
+type StockRoomTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// StockRoomIn returns a handle that adds calls of the grain with the given key to txn.
+//
+// Deprecated: Do not use.
+func StockRoomIn(txn *handles.Txn, key string) StockRoomTxn { return StockRoomTxn{txn: txn, key: key} }
+
+func (h StockRoomTxn) Once_(in *Item) grains.Reply[*Item] {
+	return StockRoomMethods.Once.In(h.txn, h.key, in)
+}
+
+func (h StockRoomTxn) Guarded_(in *Item) grains.Reply[*Item] {
+	return StockRoomMethods.Guarded.In(h.txn, h.key, in)
+}
+
+func (h StockRoomTxn) Type(in *Item) grains.Reply[*Item] {
+	return StockRoomMethods.Type.In(h.txn, h.key, in)
+}
+
+// Deprecated: Do not use.
+func (h StockRoomTxn) Range(in *Item) grains.Reply[*Item] {
+	return StockRoomMethods.Range.In(h.txn, h.key, in)
 }
