@@ -40,11 +40,11 @@ var (
 )
 
 func kinds(m Model) []*grains.Kind {
-	return []*grains.Kind{conversations, Answer.Kind(answer, workflow.OnStep(Think, m.think), workflow.Keep(time.Hour))}
+	return []*grains.Kind{NewConversationKind(), Answer.Kind(answer, workflow.OnStep(Think, m.think), workflow.Keep(time.Hour))}
 }
 
 // answer is the agent's loop. It asks the model, and uses the tool, until the model has finished.
-func answer(w *workflow.Run, q Question) (none struct{}, err error) {
+func answer(w *workflow.Run, q Question) (struct{}, error) {
 	result := Result{Number: q.Number}
 	for ; ; q.Waits++ {
 		turn := w.Scope(q.Waits)
@@ -59,11 +59,11 @@ func answer(w *workflow.Run, q Question) (none struct{}, err error) {
 			break
 		}
 		if err := turn.Sleep("wait", d); err != nil {
-			return none, err
+			return struct{}{}, err
 		}
 		q.Messages = append(q.Messages, Message{"assistant", text}, Message{"user", timeIsUp})
 	}
-	return workflow.Call(w, Finish, q.Conversation, result)
+	return workflow.Call(w, ConversationMethods.Finish, q.Conversation, result)
 }
 
 func wantedWait(text string) (d time.Duration, wanted bool) {
@@ -79,8 +79,7 @@ func wantedWait(text string) (d time.Duration, wanted bool) {
 func (m Model) think(a *workflow.Attempt, q Question) (string, error) {
 	emit := func(e Event) error {
 		// Each attempt writes different text, so none may get a replay of an earlier one's writes.
-		_, err := Emit.Call(a, a.Afresh(), q.Conversation, Piece{Writer{q.Number, q.Waits, a.Number()}, e})
-		return err
+		return ConversationAt(a.Afresh(), q.Conversation).Emit(a, Piece{Writer{q.Number, q.Waits, a.Number()}, e})
 	}
 	if err := emit(Event{Type: began}); err != nil {
 		return "", err

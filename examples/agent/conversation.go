@@ -22,6 +22,8 @@ const (
 )
 
 // Conversation is the state of one conversation. The grain's key is the conversation's name.
+//
+//quern:kind
 type Conversation struct {
 	Answering bool
 	Latest    Writer // names the latest question, and the latest attempt that has written to its answer
@@ -67,33 +69,19 @@ type Progress struct {
 }
 
 var (
-	Events  = grains.NewFeed[Event]("Conversation", "events").Public()
-	History = grains.NewFeed[Message]("Conversation", "history")
-
-	Ask    = grains.Write[string, struct{}]("Conversation", "Ask")
-	Stop   = grains.Write[struct{}, struct{}]("Conversation", "Stop")
-	Status = grains.Read[struct{}, Progress]("Conversation", "Status")
-	Emit   = grains.Write[Piece, struct{}]("Conversation", "Emit")    // called by the step
-	Finish = grains.Write[Result, struct{}]("Conversation", "Finish") // called by the workflow
+	Events  = grains.NewFeed[Event](ConversationKind, "events").Public()
+	History = grains.NewFeed[Message](ConversationKind, "history")
 )
 
-var conversations = grains.New("Conversation",
-	grains.OnWrite(Ask, (*Conversation).Ask),
-	grains.OnWrite(Stop, (*Conversation).Stop),
-	grains.OnRead(Status, (*Conversation).Status),
-	grains.OnWrite(Emit, (*Conversation).Emit).Internal(),
-	grains.OnWrite(Finish, (*Conversation).Finish).Internal(),
-).Keeps(Events, History)
-
 // Ask records a question, and starts the run that answers it.
-func (c *Conversation) Ask(t *grains.Turn, question string) (none struct{}, err error) {
+func (c *Conversation) Ask(t *grains.Turn, question string) error {
 	switch {
 	case strings.TrimSpace(question) == "":
-		return none, BadQuestion.Refuse("the question is empty")
+		return BadQuestion.Refuse("the question is empty")
 	case len(question) > maxQuestionBytes:
-		return none, BadQuestion.Refuse("the question is too long: %d bytes, limit %d", len(question), maxQuestionBytes)
+		return BadQuestion.Refuse("the question is too long: %d bytes, limit %d", len(question), maxQuestionBytes)
 	case c.Answering:
-		return none, Busy.Refuse("the previous question is still being answered")
+		return Busy.Refuse("the previous question is still being answered")
 	}
 	c.Answering = true
 	c.Latest = Writer{Question: c.Latest.Question + 1}
@@ -102,7 +90,7 @@ func (c *Conversation) Ask(t *grains.Turn, question string) (none struct{}, err 
 	History.Append(t, Message{"user", question})
 	History.Trim(t, keptMessages)
 	Answer.Start.Send(t, c.runKey(t), Question{Conversation: t.Key(), Number: c.Latest.Question, Messages: prompt(t)})
-	return none, nil
+	return nil
 }
 
 // runKey returns the key of the run that answers the latest question.
@@ -126,23 +114,27 @@ func prompt(t *grains.Turn) (messages []Message) {
 
 // Emit appends an event on behalf of an attempt. Attempts can overlap after a shard has moved, so it
 // refuses an attempt that was canceled or replaced.
-func (c *Conversation) Emit(t *grains.Turn, p Piece) (none struct{}, err error) {
+//
+//quern:internal
+func (c *Conversation) Emit(t *grains.Turn, p Piece) error {
 	age := cmp.Or(c.Latest.Question-p.From.Question, c.Latest.Waits-p.From.Waits, c.Latest.Attempt-p.From.Attempt)
 	if !c.Answering || age > 0 {
-		return none, Superseded
+		return Superseded
 	}
 	if p.From.Waits > c.Latest.Waits {
 		Events.Append(t, Event{Type: resumed})
 	}
 	c.Latest = p.From
 	Events.Append(t, p.Event)
-	return none, nil
+	return nil
 }
 
 // Finish receives the result of a run, exactly once.
-func (c *Conversation) Finish(t *grains.Turn, r Result) (none struct{}, err error) {
+//
+//quern:internal
+func (c *Conversation) Finish(t *grains.Turn, r Result) {
 	if !c.Answering || r.Number != c.Latest.Question { // the user has stopped that answer
-		return none, nil
+		return
 	}
 	c.Answering = false
 	if r.Problem != "" {
@@ -151,19 +143,17 @@ func (c *Conversation) Finish(t *grains.Turn, r Result) (none struct{}, err erro
 		History.Append(t, Message{"assistant", r.Text})
 		Events.Append(t, Event{Type: answered})
 	}
-	return none, nil
 }
 
 // Stop cancels the run, which ends its request to the model or its wait.
-func (c *Conversation) Stop(t *grains.Turn, _ struct{}) (none struct{}, err error) {
+func (c *Conversation) Stop(t *grains.Turn) {
 	if c.Answering {
 		Answer.Cancel.Send(t, c.runKey(t), "stopped by the user")
 		c.Answering = false
 		Events.Append(t, Event{Type: stopped})
 	}
-	return none, nil
 }
 
-func (c *Conversation) Status(t *grains.View, _ struct{}) (Progress, error) {
-	return Progress{c.Answering, Events.Last(t)}, nil
+func (c *Conversation) Status(t *grains.View) Progress {
+	return Progress{c.Answering, Events.Last(t)}
 }

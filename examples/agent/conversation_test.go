@@ -27,7 +27,7 @@ func newWorld(t *testing.T, handler http.HandlerFunc) *grainstest.World {
 
 func ask(t *testing.T, w *grainstest.World, question string) {
 	t.Helper()
-	_, err := Ask.Call(t.Context(), w, "c", question)
+	err := ConversationAt(w, "c").Ask(t.Context(), question)
 	must(t, err)
 }
 
@@ -67,11 +67,11 @@ func TestAnswerContinuesAfterAWait(t *testing.T) {
 	w.Settle()
 	w.Crash()
 	w.Advance(19 * time.Second)
-	if _, err := Ask.Call(t.Context(), w, "c", "Is it time?"); !errors.Is(err, Busy) {
+	if err := ConversationAt(w, "c").Ask(t.Context(), "Is it time?"); !errors.Is(err, Busy) {
 		t.Errorf("a question during the wait got %v, want %v", err, Busy)
 	}
 	step := w.As(grains.Caller{Kind: "Answer", Key: "c#1"})
-	if _, err := Emit.Call(t.Context(), step, "c", Piece{Writer{1, 0, 1}, Event{wrote, "late"}}); !errors.Is(err, Superseded) {
+	if err := ConversationAt(step, "c").Emit(t.Context(), Piece{Writer{1, 0, 1}, Event{wrote, "late"}}); !errors.Is(err, Superseded) {
 		t.Errorf("a replaced attempt got %v, want %v", err, Superseded)
 	}
 	w.Advance(time.Second)
@@ -96,7 +96,7 @@ func TestStopEndsTheRequest(t *testing.T) {
 			break
 		}
 	}
-	if _, err := Ask.Call(t.Context(), w, "c", "Are you there?"); !errors.Is(err, Busy) {
+	if err := ConversationAt(w, "c").Ask(t.Context(), "Are you there?"); !errors.Is(err, Busy) {
 		t.Errorf("a second question got %v, want %v", err, Busy)
 	}
 	must(t, submit(t.Context(), w, "c", "/stop"))
@@ -145,7 +145,7 @@ func TestBadQuestions(t *testing.T) {
 	t.Parallel()
 	w := grainstest.Strict(t, kinds(Model{})...)
 	for _, question := range []string{" ", strings.Repeat("?", maxQuestionBytes+1)} {
-		if _, err := Ask.Call(t.Context(), w, "c", question); !errors.Is(err, BadQuestion) {
+		if err := ConversationAt(w, "c").Ask(t.Context(), question); !errors.Is(err, BadQuestion) {
 			t.Errorf("a question of %d bytes got %v, want %v", len(question), err, BadQuestion)
 		}
 	}
@@ -166,7 +166,7 @@ func TestTerminalErasesOnlyForANewAttempt(t *testing.T) {
 func TestClientsCannotSpeakForTheModel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, http.NotFound)
-	if _, err := Emit.Call(t.Context(), w, "c", Piece{Event: Event{wrote, "forged"}}); !errors.Is(err, failure.Denied) {
+	if err := ConversationAt(w, "c").Emit(t.Context(), Piece{Event: Event{wrote, "forged"}}); !errors.Is(err, failure.Denied) {
 		t.Errorf("got %v, want DENIED", err)
 	}
 }

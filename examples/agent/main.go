@@ -34,6 +34,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
 const timeout = 10 * time.Second
 
 func main() {
@@ -121,7 +123,7 @@ func converse(ctx context.Context, to handles.Invoker, name string, input io.Rea
 		case <-ctx.Done():
 		}
 		if typed == nil && ctx.Err() == nil {
-			if p, err := Status.Call(ctx, to, name, struct{}{}); err != nil || !p.Answering && p.LastEvent == shown {
+			if p, err := ConversationAt(to, name).Status(ctx); err != nil || !p.Answering && p.LastEvent == shown {
 				return err
 			}
 		}
@@ -130,15 +132,15 @@ func converse(ctx context.Context, to handles.Invoker, name string, input io.Rea
 }
 
 // submit handles one line of the input.
-func submit(ctx context.Context, to handles.Invoker, name, line string) (err error) {
+func submit(ctx context.Context, to handles.Invoker, name, line string) error {
 	switch line {
 	case "":
+		return nil
 	case "/stop":
-		_, err = Stop.Call(ctx, to, name, struct{}{})
+		return ConversationAt(to, name).Stop(ctx)
 	default:
-		_, err = Ask.Call(ctx, to, name, printable(line))
+		return ConversationAt(to, name).Ask(ctx, printable(line))
 	}
-	return err
 }
 
 func send[T any](ctx context.Context, to chan<- T, value T) {

@@ -25,7 +25,7 @@ func showLines(ctx context.Context, to handles.Invoker, lastSeen uint64, show fu
 
 // showMembers shows the members of the lobby whenever they change.
 func showMembers(ctx context.Context, to handles.Invoker, show func([]string)) error {
-	for names, err := range Who.Watch(ctx, to, "lobby", struct{}{}) {
+	for names, err := range RoomAt(to, "lobby").WatchWho(ctx) {
 		if err != nil {
 			return err
 		}
@@ -35,7 +35,7 @@ func showMembers(ctx context.Context, to handles.Invoker, show func([]string)) e
 }
 
 func TestFollowAndWatchInGo(t *testing.T) {
-	w := grainstest.Strict(t, rooms)
+	w := grainstest.Strict(t, NewRoomKind())
 	waiting, joined := []string{"alice", "bob", "carol"}, []string{}
 	ctx, stop := context.WithCancel(t.Context())
 	err := showMembers(ctx, w, func(names []string) {
@@ -47,8 +47,7 @@ func TestFollowAndWatchInGo(t *testing.T) {
 			return
 		}
 		joined = waiting[:len(joined)+1]
-		_, err := Join.Call(grains.WithUser(ctx, joined[len(joined)-1]), w, "lobby", struct{}{})
-		must(t, err)
+		must(t, RoomAt(w, "lobby").Join(grains.WithUser(ctx, joined[len(joined)-1])))
 	})
 	if !errors.Is(err, failure.Canceled) {
 		t.Errorf("the watch ended with %v", err)

@@ -31,17 +31,13 @@ var hashRounds = 600_000
 
 // User is the state of a user's account. The grain's key is the user's name. Only the code in this
 // file calls the grain: it has no route.
+//
+//quern:kind
 type User struct {
 	Salt     string
 	Password []byte   // a hash of the password
 	Sessions []string // hashes of the tokens in the user's cookies
 }
-
-var (
-	LogIn    = grains.Write[string, string]("User", "LogIn")
-	LogOut   = grains.Write[string, struct{}]("User", "LogOut")
-	LoggedIn = grains.Read[string, bool]("User", "LoggedIn")
-)
 
 // LogIn checks a password and returns the token of a new session. The first login under a name sets
 // the password. The handler is slow, so that hashing does not delay other grains.
@@ -65,23 +61,16 @@ func (u *User) LogIn(_ *grains.SlowTurn, password string) (token string, _ error
 }
 
 // LogOut ends a session.
-func (u *User) LogOut(_ *grains.Turn, token string) (struct{}, error) {
+func (u *User) LogOut(_ *grains.Turn, token string) {
 	u.Sessions = slices.DeleteFunc(u.Sessions, func(s string) bool { return s == digest(token) })
-	return struct{}{}, nil
 }
 
 // LoggedIn reports whether a token belongs to one of the user's sessions.
-func (u *User) LoggedIn(_ *grains.View, token string) (bool, error) {
-	return slices.Contains(u.Sessions, digest(token)), nil
+func (u *User) LoggedIn(_ *grains.View, token string) bool {
+	return slices.Contains(u.Sessions, digest(token))
 }
 
 func digest(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
-
-var users = grains.New("User",
-	grains.OnWrite(LogIn, (*User).LogIn),
-	grains.OnWrite(LogOut, (*User).LogOut),
-	grains.OnRead(LoggedIn, (*User).LoggedIn),
-)
 
 // sessions handles the login of browsers. A browser's cookie holds a token and the user's name.
 type sessions struct{ node handles.Invoker }
@@ -105,7 +94,7 @@ func (s sessions) user(r *http.Request) (string, error) {
 	if name == "" {
 		return "", nil
 	}
-	if valid, err := LoggedIn.Call(r.Context(), s.node, name, token); !valid {
+	if valid, err := UserAt(s.node, name).LoggedIn(r.Context(), token); !valid {
 		return "", err
 	}
 	return name, nil
@@ -122,7 +111,7 @@ func (s sessions) logIn(w http.ResponseWriter, r *http.Request, in struct{ Name,
 	if err := checkText("name", name, maxName); err != nil {
 		return "", err
 	}
-	token, err := LogIn.Call(r.Context(), s.node, name, in.Password)
+	token, err := UserAt(s.node, name).LogIn(r.Context(), in.Password)
 	if err != nil {
 		return "", err
 	}
@@ -133,7 +122,7 @@ func (s sessions) logIn(w http.ResponseWriter, r *http.Request, in struct{ Name,
 // logOut ends the request's session.
 func (s sessions) logOut(w http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
 	if token, name := readCookie(r); name != "" {
-		if _, err := LogOut.Call(r.Context(), s.node, name, token); err != nil {
+		if err := UserAt(s.node, name).LogOut(r.Context(), token); err != nil {
 			return "", err
 		}
 	}

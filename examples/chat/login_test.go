@@ -10,7 +10,7 @@ import (
 )
 
 func TestNobodyPostsUnderAnotherName(t *testing.T) {
-	w := grainstest.Strict(t, rooms, users)
+	w := grainstest.Strict(t, NewRoomKind(), NewUserKind())
 	site := routes(w, w.Web(open...))
 	post := func(path, cookie, body string, want int) (newCookie string) {
 		t.Helper()
@@ -38,7 +38,7 @@ func TestNobodyPostsUnderAnotherName(t *testing.T) {
 	post("/logout", alice, "", http.StatusOK)
 	post(say, alice, `"too late"`, http.StatusUnauthorized)
 
-	page, err := History.Call(t.Context(), w, "lobby", 0)
+	page, err := RoomAt(w, "lobby").History(t.Context(), 0)
 	if len(page) != 2 || page[1].Value != (Line{From: "alice", Text: "hello"}) || err != nil {
 		t.Errorf("got the lines %v, %v; want only alice's joining and her greeting", page, err)
 	}

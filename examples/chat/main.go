@@ -20,10 +20,14 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
 //go:embed page
 var files embed.FS
 
-func main() { serve.Program{Kinds: []*grains.Kind{rooms, users}, Start: start}.Main() }
+func main() {
+	serve.Program{Kinds: []*grains.Kind{NewRoomKind(), NewUserKind()}, Start: start}.Main()
+}
 
 func start(_ context.Context, node *quern.Node) (http.Handler, error) {
 	return routes(node, node.Web(open...)), nil

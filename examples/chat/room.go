@@ -22,6 +22,8 @@ const (
 
 // Room is the state of a chat room. It is empty, because the room's data is in its collections.
 // The grain's key is the room's name.
+//
+//quern:kind
 type Room struct{}
 
 // Line is something that a member has written or done.
@@ -32,40 +34,37 @@ type Line struct {
 }
 
 var (
-	Members = grains.NewTable[string, struct{}]("Room", "members")
-	Lines   = grains.NewFeed[Line]("Room", "lines").Public()
-
-	Join    = grains.Write[struct{}, struct{}]("Room", "Join").Refuses(RoomFull)
-	Leave   = grains.Write[struct{}, struct{}]("Room", "Leave")
-	Post    = grains.Write[string, uint64]("Room", "Post").Refuses(BadText, NotAMember)
-	Who     = grains.Read[struct{}, []string]("Room", "Who")
-	History = grains.Read[uint64, []grains.Entry[Line]]("Room", "History")
+	Members = grains.NewTable[string, struct{}](RoomKind, "members")
+	Lines   = grains.NewFeed[Line](RoomKind, "lines").Public()
 )
 
 // Join makes the caller a member of the room. It does nothing if the caller is already a member.
-func (*Room) Join(t *grains.Turn, _ struct{}) (none struct{}, _ error) {
+//
+//quern:refuses RoomFull
+func (*Room) Join(t *grains.Turn) error {
 	name := t.Caller().User
 	if Members.Has(t, name) {
-		return none, nil
+		return nil
 	}
 	if Members.Len(t) >= maxMembers {
-		return none, RoomFull.Refuse("the room already has %d members", maxMembers)
+		return RoomFull.Refuse("the room already has %d members", maxMembers)
 	}
-	Members.Put(t, name, none)
+	Members.Put(t, name, struct{}{})
 	add(t, Line{From: name, Event: "joined"})
-	return none, nil
+	return nil
 }
 
 // Leave removes the caller from the room.
-func (*Room) Leave(t *grains.Turn, _ struct{}) (none struct{}, _ error) {
+func (*Room) Leave(t *grains.Turn) {
 	if name := t.Caller().User; Members.Has(t, name) {
 		Members.Delete(t, name)
 		add(t, Line{From: name, Event: "left"})
 	}
-	return none, nil
 }
 
 // Post adds a member's text to the room, and returns the line's sequence number.
+//
+//quern:refuses BadText NotAMember
 func (*Room) Post(t *grains.Turn, text string) (uint64, error) {
 	if err := checkText("text", text, maxText); err != nil {
 		return 0, err
@@ -78,17 +77,17 @@ func (*Room) Post(t *grains.Turn, text string) (uint64, error) {
 }
 
 // Who returns the names of the members in order.
-func (*Room) Who(v *grains.View, _ struct{}) ([]string, error) {
+func (*Room) Who(v *grains.View) []string {
 	names := []string{}
 	for name := range Members.All(v) {
 		names = append(names, name)
 	}
-	return names, nil
+	return names
 }
 
 // History returns the page of lines that precedes the given sequence number, oldest first. If the
 // number is 0, History returns the latest lines.
-func (*Room) History(v *grains.View, before uint64) ([]grains.Entry[Line], error) {
+func (*Room) History(v *grains.View, before uint64) []grains.Entry[Line] {
 	if before == 0 {
 		before = Lines.Last(v) + 1
 	}
@@ -99,7 +98,7 @@ func (*Room) History(v *grains.View, before uint64) ([]grains.Entry[Line], error
 		}
 	}
 	slices.Reverse(page)
-	return page, nil
+	return page
 }
 
 // add appends a line, which every follower of the room receives once the turn is durable.
@@ -119,16 +118,12 @@ func checkText(what, text string, limit int) error {
 	return nil
 }
 
-var rooms = grains.New("Room",
-	grains.OnWrite(Join, (*Room).Join),
-	grains.OnWrite(Leave, (*Room).Leave),
-	grains.OnWrite(Post, (*Room).Post),
-	grains.OnRead(Who, (*Room).Who),
-	grains.OnRead(History, (*Room).History),
-).Keeps(Members, Lines)
-
 // open lets anyone read the rooms, and lets users who have logged in write to them.
 var open = []grains.Route{
-	Join.Allow(grains.LoggedIn), Leave.Allow(grains.LoggedIn), Post.Allow(grains.LoggedIn),
-	Who.Allow(grains.Anyone), History.Allow(grains.Anyone), Lines.Allow(grains.Anyone),
+	RoomMethods.Join.Allow(grains.LoggedIn),
+	RoomMethods.Leave.Allow(grains.LoggedIn),
+	RoomMethods.Post.Allow(grains.LoggedIn),
+	RoomMethods.Who.Allow(grains.Anyone),
+	RoomMethods.History.Allow(grains.Anyone),
+	Lines.Allow(grains.Anyone),
 }

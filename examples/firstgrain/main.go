@@ -6,15 +6,14 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
+//quern:kind
 type Account struct{ Balance int64 }
 
-var Deposit = grains.Write[int64, int64]("Account", "Deposit") // takes cents, returns the balance
-
-func (a *Account) Deposit(_ *grains.Turn, cents int64) (int64, error) {
+func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
 	a.Balance += cents
-	return a.Balance, nil
+	return a.Balance
 }
 
-var accounts = grains.New("Account", grains.OnWrite(Deposit, (*Account).Deposit))
-
-func main() { serve.Main(accounts) }
+func main() { serve.Main(NewAccountKind()) }

@@ -11,6 +11,8 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
 // Notice tells a seller about a label.
 type Notice struct{ Seller, Label string }
 
@@ -28,37 +30,31 @@ func notify(a *workflow.Attempt, n Notice) (struct{}, error) {
 	return struct{}{}, nil
 }
 
-// Parcel is the state of a grain.
+// Labels takes an address, and returns a label.
+var Labels = workflow.NewQueue[string, string]("Labels")
+
+// Parcel is the state of one parcel.
+//
+//quern:kind
 type Parcel struct{ Seller, Address, Label, Problem string }
 
-var (
-	Labels = workflow.NewQueue[string, string]("Labels") // takes an address, returns a label
-
-	Ship    = grains.Write[Parcel, struct{}]("Parcel", "Ship")
-	Labeled = grains.Write[workflow.Done[string], struct{}]("Parcel", "Labeled")
-	Show    = grains.Read[struct{}, Parcel]("Parcel", "Show")
-)
-
-func (p *Parcel) Ship(t *grains.Turn, in Parcel) (struct{}, error) {
+func (p *Parcel) Ship(t *grains.Turn, in Parcel) {
 	p.Seller, p.Address = in.Seller, in.Address
 	Labels.Add.Send(t, "main", workflow.Job[string]{Request: p.Address, Group: p.Seller, Reply: "Labeled"})
-	return struct{}{}, nil
 }
 
 // Labeled receives the result of the job, exactly once.
-func (p *Parcel) Labeled(t *grains.Turn, done workflow.Done[string]) (struct{}, error) {
+//
+//quern:internal
+func (p *Parcel) Labeled(t *grains.Turn, done workflow.Done[string]) {
 	if done.Fault != nil {
 		p.Problem = done.Fault.Message
-		return struct{}{}, nil
+		return
 	}
 	p.Label = done.Reply
 	Notices.Add.Send(t, "main", workflow.Job[Notice]{Request: Notice{p.Seller, p.Label}, Group: p.Seller})
-	return struct{}{}, nil
 }
 
-var parcels = grains.New("Parcel",
-	grains.OnWrite(Ship, (*Parcel).Ship),
-	grains.OnWrite(Labeled, (*Parcel).Labeled).Internal(),
-	grains.OnRead(Show, func(p *Parcel, _ *grains.View, _ struct{}) (Parcel, error) { return *p, nil }))
+func (p *Parcel) Show(*grains.View) Parcel { return *p }
 
-func main() { serve.Main(parcels, notices, Labels.Kind(workflow.Limits{}, nil)) }
+func main() { serve.Main(NewParcelKind(), notices, Labels.Kind(workflow.Limits{}, nil)) }

@@ -10,8 +10,8 @@ import (
 func TestShip(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	w := grainstest.Strict(t, parcels, notices, Labels.Kind(workflow.Limits{}, nil))
-	if _, err := Ship.Call(ctx, w, "p1", Parcel{Seller: "ann", Address: "1 Mill Lane"}); err != nil {
+	w := grainstest.Strict(t, NewParcelKind(), notices, Labels.Kind(workflow.Limits{}, nil))
+	if err := ParcelAt(w, "p1").Ship(ctx, Parcel{Seller: "ann", Address: "1 Mill Lane"}); err != nil {
 		t.Fatal(err)
 	}
 	w.Settle()
@@ -23,7 +23,7 @@ func TestShip(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.Settle()
-	if p, err := Show.Call(ctx, w, "p1", struct{}{}); err != nil || p.Label != "a label" {
+	if p, err := ParcelAt(w, "p1").Show(ctx); err != nil || p.Label != "a label" {
 		t.Error(p, err)
 	}
 	if left, err := Notices.Stats.Call(ctx, w, "main", struct{}{}); err != nil || left != (workflow.Stats{}) {

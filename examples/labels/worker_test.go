@@ -60,7 +60,7 @@ func testWorker(t *testing.T, worker *exec.Cmd) {
 	limits := workflow.Limits{Retries: workflow.Retries{Timeout: time.Hour, Attempts: 2, First: time.Millisecond}}
 	config := quern.Config{
 		DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
-		Kinds: []*grains.Kind{parcels, notices, Labels.Kind(limits, nil)},
+		Kinds: []*grains.Kind{NewParcelKind(), notices, Labels.Kind(limits, nil)},
 	}
 	var node atomic.Pointer[quern.Node]
 	open := func() {
@@ -125,10 +125,10 @@ func testWorker(t *testing.T, worker *exec.Cmd) {
 // ship returns a parcel once its job has ended.
 func ship(ctx context.Context, t *testing.T, node *quern.Node, key, address string) Parcel {
 	t.Helper()
-	if _, err := Ship.Call(ctx, node, key, Parcel{Address: address}); err != nil {
+	if err := ParcelAt(node, key).Ship(ctx, Parcel{Address: address}); err != nil {
 		t.Fatal(err)
 	}
-	for p, err := range Show.Watch(ctx, node, key, struct{}{}) {
+	for p, err := range ParcelAt(node, key).WatchShow(ctx) {
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,37 +9,30 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
+// badRelease stands in for the deployment of other code.
+var badRelease = os.Getenv("RELEASE") == "bad"
+
 // Account is the state of one account.
+//
+//quern:kind
 type Account struct{ Cents int64 }
 
-// The methods of an account. Each returns the new balance.
-var (
-	Deposit  = grains.Write[int64, int64]("Account", "Deposit")
-	Withdraw = grains.Write[int64, int64]("Account", "Withdraw")
-)
-
-func (a *Account) Deposit(_ *grains.Turn, cents int64) (int64, error) {
+// Deposit returns the new balance.
+func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
 	a.Cents += cents
-	return a.Cents, nil
+	return a.Cents
 }
 
-func (a *Account) Withdraw(_ *grains.Turn, cents int64) (int64, error) {
-	a.Cents -= cents
-	return a.Cents, nil
-}
-
-// badWithdraw is Withdraw with two characters swapped.
-func (a *Account) badWithdraw(_ *grains.Turn, cents int64) (int64, error) {
-	a.Cents = -cents
-	return a.Cents, nil
-}
-
-func accounts(release string) *grains.Kind {
-	withdraw := (*Account).Withdraw
-	if release == "bad" {
-		withdraw = (*Account).badWithdraw
+// Withdraw returns the new balance. The bad release has swapped two characters.
+func (a *Account) Withdraw(_ *grains.Turn, cents int64) int64 {
+	if badRelease {
+		a.Cents = -cents
+	} else {
+		a.Cents -= cents
 	}
-	return grains.New("Account", grains.OnWrite(Deposit, (*Account).Deposit), grains.OnWrite(Withdraw, withdraw))
+	return a.Cents
 }
 
-func main() { serve.Main(accounts(os.Getenv("RELEASE"))) }
+func main() { serve.Main(NewAccountKind()) }

@@ -10,6 +10,8 @@ import (
 const day = 24 * time.Hour
 
 // Login is the state of one browser's login. The grain's key is a random token.
+//
+//quern:kind
 type Login struct {
 	User  string
 	Until time.Time
@@ -18,40 +20,27 @@ type Login struct {
 // LoggedOut refuses a login that has expired, or that has never existed.
 const LoggedOut = failure.Refusal("LOGGED_OUT")
 
-var (
-	Extend = grains.Write[string, struct{}]("Login", "Extend")
-	Expire = grains.Write[struct{}, struct{}]("Login", "Expire")
-	Who    = grains.Read[struct{}, string]("Login", "Who")
-)
-
 // Extend makes the login last for another day. The new reminder replaces the old one.
-func (l *Login) Extend(t *grains.Turn, user string) (none struct{}, _ error) {
+func (l *Login) Extend(t *grains.Turn, user string) {
 	l.User = user
 	l.Until = t.Now().Add(day)
-	Expire.Send(t, t.Key(), none, grains.At(l.Until), grains.Named("expire"))
-	return none, nil
+	SendToLogin(t, t.Key()).expire(grains.At(l.Until), grains.Named("expire"))
 }
 
-// Expire deletes the grain with its collections.
-func (*Login) Expire(t *grains.Turn, none struct{}) (struct{}, error) {
-	t.Delete()
-	return none, nil
-}
+//quern:internal
+func (*Login) expire(t *grains.Turn) { t.Delete() }
 
 // Who checks the time itself, because a reminder can be late.
-func (l *Login) Who(t *grains.View, _ struct{}) (string, error) {
+func (l *Login) Who(t *grains.View) (string, error) {
 	if !t.Now().Before(l.Until) {
 		return "", LoggedOut
 	}
 	return l.User, nil
 }
 
-var logins = grains.New("Login",
-	grains.OnWrite(Extend, (*Login).Extend),
-	grains.OnWrite(Expire, (*Login).Expire).Internal(),
-	grains.OnRead(Who, (*Login).Who))
-
 // Meter is the state of one sensor, whose data is in its collections.
+//
+//quern:kind
 type Meter struct{}
 
 // Reading is a value that a sensor has measured. Readings may arrive in any order.
@@ -61,29 +50,28 @@ type Reading struct {
 }
 
 var (
-	Record = grains.Write[Reading, struct{}]("Meter", "Record")
-	Sizes  = grains.Read[struct{}, [2]int]("Meter", "Sizes")
+	Events   = grains.NewFeed[Reading](MeterKind, "events").KeepFor(90 * day)
+	Readings = grains.NewTable[time.Time, int](MeterKind, "readings")
 )
 
-var (
-	Events   = grains.NewFeed[Reading]("Meter", "events").KeepFor(90 * day)
-	Readings = grains.NewTable[time.Time, int]("Meter", "readings")
-)
-
-// Record also removes some of the readings that are older than a week.
-func (*Meter) Record(t *grains.Turn, r Reading) (none struct{}, _ error) {
+// Record also removes up to 100 of the readings that are older than a week.
+func (*Meter) Record(t *grains.Turn, r Reading) {
 	Events.Append(t, r)
 	Readings.Put(t, r.At, r.Watts)
 	Readings.DeleteBefore(t, t.Now().Add(-7*day), 100)
-	return none, nil
+}
+
+// History returns up to 100 events that follow the given sequence number.
+func (*Meter) History(t *grains.View, after uint64) (page []grains.Entry[Reading]) {
+	for entry := range Events.After(t, after) {
+		if page = append(page, entry); len(page) == 100 {
+			break
+		}
+	}
+	return page
 }
 
 // Sizes returns the numbers of events and readings.
-func (*Meter) Sizes(t *grains.View, _ struct{}) ([2]int, error) {
-	return [2]int{Events.Len(t), Readings.Len(t)}, nil
+func (*Meter) Sizes(t *grains.View) [2]int {
+	return [2]int{Events.Len(t), Readings.Len(t)}
 }
-
-var meters = grains.New("Meter",
-	grains.OnWrite(Record, (*Meter).Record),
-	grains.OnRead(Sizes, (*Meter).Sizes),
-).Keeps(Events, Readings)

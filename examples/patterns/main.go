@@ -1,23 +1,43 @@
-// Command patterns is a node with small kinds that the guide shows: transfers by message, periodic work, a chat
-// room with collections, data that expires, timelines that subscribe to authors, and a workflow.
+// Command patterns is a node with the small kinds that the guide shows: accounts, periodic work, data that
+// expires, timelines that subscribe to authors, and a workflow.
 package main
 
 import (
 	"context"
 	"log/slog"
 
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/serve"
-	"github.com/quern-io/quern/workflow"
 )
 
-func main() {
-	billing := Billing{Invoice: func(ctx context.Context, id, customer string, term Term) (string, error) {
-		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("until", term.To))
-		return id, nil
-	}}
-	cards := Cards{
-		Charge: func(a *workflow.Attempt, _ Sale) (string, error) { return a.ID(), nil },
-		Refund: func(*workflow.Attempt, string) (none struct{}, _ error) { return none, nil },
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+
+func main() { serve.Main(kinds(pretend{})...) }
+
+// kinds lists all kinds, for the program and for its tests.
+func kinds(cards Cards) []*grains.Kind {
+	return []*grains.Kind{
+		NewAccountKind(cards), NewSubscriptionKind(cards), NewBuyerKind(),
+		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(),
+		purchases(cards), charges(cards), // a workflow and a queue
 	}
-	serve.Main(accounts, subscriptions(billing), rooms, logins, meters, authors, timelines, purchases(cards))
+}
+
+// Cards is a payment provider. It applies each id only once.
+type Cards interface {
+	Charge(ctx context.Context, id, customer string, cents int64) (receipt string, err error)
+	Refund(ctx context.Context, id, receipt string) error
+}
+
+// pretend is a payment provider that only logs.
+type pretend struct{}
+
+func (pretend) Charge(ctx context.Context, id, customer string, cents int64) (string, error) {
+	slog.InfoContext(ctx, "charged a card", "id", id, "customer", customer, "cents", cents)
+	return id, nil
+}
+
+func (pretend) Refund(ctx context.Context, id, receipt string) error {
+	slog.InfoContext(ctx, "refunded a charge", "id", id, "receipt", receipt)
+	return nil
 }

@@ -1,78 +1,55 @@
 package main
 
 import (
-	"context"
 	"time"
 
 	"github.com/quern-io/quern/grains"
 )
 
 // Subscription is the state of one subscription. The grain's key is the customer.
+//
+//quern:kind
 type Subscription struct {
 	Active      bool
 	BilledUntil time.Time
-	LastInvoice string
+	LastReceipt string
 }
 
-// Term is the time that one invoice covers.
-type Term struct{ From, To time.Time }
-
-const period = 24 * time.Hour
-
-var (
-	Subscribe   = grains.Write[struct{}, struct{}]("Subscription", "Subscribe")
-	Unsubscribe = grains.Write[struct{}, struct{}]("Subscription", "Unsubscribe")
-	Renew       = grains.Write[struct{}, struct{}]("Subscription", "Renew")
-	SendInvoice = grains.NewTask[Term, string]("Subscription", "SendInvoice")
-)
+const centsPerHour = 2
 
 // Subscribe starts the renewals.
-func (s *Subscription) Subscribe(t *grains.Turn, none struct{}) (struct{}, error) {
+func (s *Subscription) Subscribe(t *grains.Turn) {
 	if !s.Active {
 		s.Active, s.BilledUntil = true, t.Now()
-		Renew.Send(t, t.Key(), none, grains.Named("renew"), grains.Every(period))
+		SendToSubscription(t, t.Key()).renew(grains.Named("renew"), grains.Cron("@monthly", time.UTC))
 	}
-	return none, nil
 }
 
-// Renew runs at each tick, and bills the time since the previous invoice.
-func (s *Subscription) Renew(t *grains.Turn, none struct{}) (struct{}, error) {
-	SendInvoice.Start(t, Term{s.BilledUntil, t.Due()}, grains.Timeout(30*time.Second))
+// renew runs at each tick, and bills the time since the previous one.
+//
+//quern:internal
+func (s *Subscription) renew(t *grains.Turn) {
+	cents := int64(t.Due().Sub(s.BilledUntil)/time.Hour) * centsPerHour
+	SubscriptionTasks.Collect.Start(t, cents, grains.Timeout(30*time.Second))
 	s.BilledUntil = t.Due()
-	return none, nil
 }
 
-// Unsubscribe ends the renewals. Invoices that are waiting are still sent.
-func (s *Subscription) Unsubscribe(t *grains.Turn, none struct{}) (struct{}, error) {
+// Unsubscribe ends the renewals. Charges that are waiting are still made.
+func (s *Subscription) Unsubscribe(t *grains.Turn) {
 	s.Active = false
 	t.Cancel("renew")
-	return none, nil
 }
 
-// Billing is an external service that ignores requests with an id it has seen before.
-type Billing struct {
-	Invoice func(ctx context.Context, id, customer string, term Term) (number string, err error)
+// Collect is one attempt of the task. It can run more than once, always with the same t.ID().
+func (*Subscription) Collect(cards Cards, t *grains.TaskTurn, cents int64) (string, error) {
+	return cards.Charge(t, t.ID(), t.Key(), cents)
 }
 
-// SendInvoice is one attempt of the task. It can run more than once, always with the same t.ID().
-func (b Billing) SendInvoice(t *grains.TaskTurn, term Term) (string, error) {
-	return b.Invoice(t, t.ID(), t.Key(), term)
-}
-
-// invoiced receives the result of the task, exactly once.
-func (s *Subscription) invoiced(t *grains.Turn, r grains.Result[Term, string]) error {
+// CollectDone receives the result of the task, exactly once.
+func (s *Subscription) CollectDone(t *grains.Turn, r grains.Result[int64, string]) {
 	if r.Err != nil {
-		t.Log().Warn("the invoice was not sent", "from", r.Request.From, "err", r.Err)
-		return nil
+		t.Log().Warn("the card was not charged", "cents", r.Request, "err", r.Err)
+		return
 	}
-	s.LastInvoice = r.Reply
-	return nil
-}
-
-func subscriptions(b Billing) *grains.Kind {
-	return grains.New("Subscription",
-		grains.OnWrite(Subscribe, (*Subscription).Subscribe),
-		grains.OnWrite(Unsubscribe, (*Subscription).Unsubscribe),
-		grains.OnWrite(Renew, (*Subscription).Renew).Internal(),
-		grains.OnTask(SendInvoice, b.SendInvoice, (*Subscription).invoiced))
+	s.LastReceipt = r.Reply
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -11,22 +13,23 @@ import (
 
 // Sale is the request of a purchase. The run's key is the order number.
 type Sale struct {
-	Card, Seller string
-	Cents        int64
+	Customer, Seller string
+	Cents            int64
 }
 
-// Declined means that the seller has turned the purchase down.
-const Declined = failure.Refusal("DECLINED")
+const (
+	CardDeclined = failure.Refusal("CARD_DECLINED") // by the payment provider
+	TurnedDown   = failure.Refusal("TURNED_DOWN")   // by the seller
+)
 
 var (
 	Purchase = workflow.New[Sale, string]("Purchase") // returns the receipt
 	Accept   = workflow.NewSignal[bool]("Purchase", "Accept")
-	Charge   = workflow.NewStep[Sale, string]("Charge")
-	Refund   = workflow.NewStep[string, struct{}]("Refund")
+	Refund   = workflow.NewStep[string, struct{}]("Refund").With(workflow.Retries{Timeout: 10 * time.Second})
 )
 
 func purchase(w *workflow.Run, sale Sale) (string, error) {
-	receipt, err := Charge.Do(w, sale)
+	receipt, err := charge(w, sale)
 	if err != nil {
 		return "", err
 	}
@@ -36,23 +39,53 @@ func purchase(w *workflow.Run, sale Sale) (string, error) {
 	})
 
 	w.Report("waiting for the seller")
-	accepted, err := Accept.Wait(w, 72*time.Hour)
+	accepted, err := Accept.Wait(w, 72*time.Hour) // or fails with workflow.TimedOut
 	if !accepted {
-		return "", cmp.Or(err, error(Declined)) // also after a timeout or a cancellation
+		return "", cmp.Or(err, error(TurnedDown))
 	}
-	_, err = workflow.Call(w, Deposit, sale.Seller, sale.Cents)
+	_, err = workflow.Call(w, AccountMethods.Deposit, sale.Seller, sale.Cents)
 	return receipt, err
 }
 
-// Cards is a payment provider. Its functions can run more than once, and must pass a.ID() on as an idempotency key.
-type Cards struct {
-	Charge func(a *workflow.Attempt, sale Sale) (receipt string, err error)
-	Refund func(a *workflow.Attempt, receipt string) (struct{}, error)
+func purchases(cards Cards) *grains.Kind {
+	refund := func(a *workflow.Attempt, receipt string) (struct{}, error) {
+		return struct{}{}, cards.Refund(a, a.ID(), receipt)
+	}
+	return Purchase.Kind(purchase, workflow.OnSignal(Accept), workflow.OnStep(Refund, refund))
 }
 
-func purchases(cards Cards) *grains.Kind {
-	return Purchase.Kind(purchase,
-		workflow.OnSignal(Accept),
-		workflow.OnStep(Charge, cards.Charge),
-		workflow.OnStep(Refund, cards.Refund))
+var Charges = workflow.NewQueue[Sale, string]("Charges")
+
+func charges(cards Cards) *grains.Kind {
+	limits := workflow.Limits{Total: workflow.Limit{Starts: 25, Per: time.Second}}
+	return Charges.Kind(limits, func(a *workflow.Attempt, sale Sale) (string, error) {
+		return cards.Charge(a, a.ID(), sale.Customer, sale.Cents)
+	})
+}
+
+// charge tries a declined card again on the next two days.
+func charge(w *workflow.Run, sale Sale) (string, error) {
+	for try := 1; ; try++ {
+		w := w.Scope(try)
+		receipt, err := Charges.Do(w, "main", workflow.Job[Sale]{Request: sale})
+		if !errors.Is(err, CardDeclined) || try == 3 {
+			return receipt, err
+		}
+		if err := w.Sleep("pause", day); err != nil {
+			return "", err
+		}
+	}
+}
+
+// Buyer numbers the orders of one customer, whose name is the grain's key.
+//
+//quern:kind
+type Buyer struct{ Orders int }
+
+// Buy starts a run, and returns its key.
+func (b *Buyer) Buy(t *grains.Turn, p Payment) string {
+	b.Orders++
+	order := fmt.Sprint(t.Key(), "/", b.Orders)
+	Purchase.Start.Send(t, order, Sale{Customer: t.Key(), Seller: p.To, Cents: p.Cents})
+	return order
 }

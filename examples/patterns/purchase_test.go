@@ -2,40 +2,57 @@ package main
 
 import (
 	"errors"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/workflow"
 )
 
 func TestPurchase(t *testing.T) {
 	t.Parallel()
-	var refunded sync.Map
-	cards := Cards{
-		Charge: func(a *workflow.Attempt, _ Sale) (string, error) { return "receipt " + a.Key(), nil },
-		Refund: func(_ *workflow.Attempt, receipt string) (struct{}, error) {
-			refunded.Store(receipt, true)
-			return struct{}{}, nil
-		},
-	}
-	ctx, w := t.Context(), grainstest.Strict(t, accounts, purchases(cards))
-	_, opened := Open.Call(ctx, w, "bob", struct{}{})
-	sale := Sale{Card: "4242", Seller: "bob", Cents: 100}
-	_, forgotten := Purchase.Start.Call(ctx, w, "o16", sale)
+	ctx := t.Context()
+	w, cards := newWorld(t)
+	sale := Sale{Customer: "alice", Seller: "bob", Cents: 100}
 
 	_, started := Purchase.Start.Call(ctx, w, "o17", sale)
 	_, accepted := Accept.Call(ctx, w, "o17", true)
 	receipt, err := Purchase.Wait(ctx, w, "o17")
 
-	if err := errors.Join(opened, forgotten, started, accepted, err); err != nil || receipt != "receipt o17" {
+	if err := errors.Join(started, accepted, err); err != nil || receipt == "" {
 		t.Fatal(receipt, err)
 	}
+	wantBalance(t, w, "bob", 100)
+	cards.want(t, 100)
+}
+
+func TestUnansweredPurchaseIsRefunded(t *testing.T) {
+	t.Parallel()
+	w, cards := newWorld(t)
+	cards.fail(CardDeclined)
+	order, err := BuyerAt(w, "alice").Buy(t.Context(), Payment{"bob", 100})
+	must(t, err)
+	w.Advance(day + time.Hour) // two tries
+	cards.fail(nil)
+	w.Advance(day)
+	cards.want(t, 100)
+
 	w.Advance(72 * time.Hour)
-	_, err = Purchase.Wait(ctx, w, "o16")
-	if _, ok := refunded.Load("receipt o16"); !ok || !errors.Is(err, workflow.TimedOut) {
-		t.Errorf("the forgotten purchase has ended with %v; refunded: %t", err, ok)
+	if _, err := Purchase.Wait(t.Context(), w, order); !errors.Is(err, workflow.TimedOut) {
+		t.Errorf("got %v, want %v", err, workflow.TimedOut)
 	}
-	expect(t, w, Balance, "bob", 100)
+	wantBalance(t, w, "bob", 0)
+	cards.want(t)
+}
+
+func TestDeclinedCardEndsThePurchase(t *testing.T) {
+	t.Parallel()
+	w, cards := newWorld(t)
+	cards.fail(CardDeclined)
+	order, err := BuyerAt(w, "alice").Buy(t.Context(), Payment{"bob", 100})
+	must(t, err)
+	w.Advance(2*day + time.Hour)
+	status, err := Purchase.Status.Call(t.Context(), w, order, struct{}{})
+	if err != nil || !errors.Is(status.Fault.Err(), CardDeclined) {
+		t.Errorf("got %+v, %v; want %v", status, err, CardDeclined)
+	}
 }

@@ -8,62 +8,39 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 )
 
-// newBank returns a test world in which alice has 100 cents and bob has an empty account.
-func newBank(t *testing.T, kinds ...*grains.Kind) *grainstest.World {
+// newBank returns a test world in which alice has 100 cents, and carol has closed her account.
+func newBank(t *testing.T) *grainstest.World {
 	t.Helper()
-	w := grainstest.Strict(t, kinds...)
-	write(t, w, Open, "open", "alice", struct{}{})
-	write(t, w, Open, "open", "bob", struct{}{})
-	write(t, w, Deposit, "salary", "alice", 100)
+	w, _ := newWorld(t)
+	write(t, w, AccountMethods.Deposit, "salary", "alice", 100)
+	must(t, AccountAt(w, "carol").Close(t.Context()))
 	return w
-}
-
-// write calls a method under an idempotency key until the outcome is known, and expects success.
-func write[Q, A any](t *testing.T, to handles.Invoker, m grains.WriteMethod[Q, A], id, key string, in Q) {
-	t.Helper()
-	_, err := m.IdempotencyKey(id).Call(t.Context(), to, key, in)
-	for errors.Is(err, failure.OutcomeUnknown) {
-		_, err = m.IdempotencyKey(id).Call(t.Context(), to, key, in)
-	}
-	if err != nil {
-		t.Fatalf("%s on %s: %v", id, key, err)
-	}
-}
-
-// expect waits for all messages and then checks the reply of a read.
-func expect[A comparable](t *testing.T, w *grainstest.World, m grains.ReadMethod[struct{}, A], key string, want A) {
-	t.Helper()
-	w.Settle()
-	if got, err := m.Call(t.Context(), w, key, struct{}{}); got != want || err != nil {
-		t.Errorf("%s: got %v, %v; want %v", key, got, err, want)
-	}
 }
 
 func TestTransferSurvivesCrashes(t *testing.T) {
 	for commit := range 5 {
-		w := newBank(t, accounts) // alice has 100 cents, bob has none
+		w := newBank(t) // alice has 100 cents, bob has none
 		w.CrashAt(commit)
 		for range 2 { // the second round repeats both transfers
 			if err := pay(t.Context(), w, "rent", "alice", Payment{"bob", 30}); err != nil {
 				t.Fatal(err)
 			}
-			if err := pay(t.Context(), w, "typo", "alice", Payment{"bbo", 20}); err != nil {
+			if err := pay(t.Context(), w, "gift", "alice", Payment{"carol", 20}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		expect(t, w, Balance, "alice", 70)
-		expect(t, w, Balance, "bob", 30)
-		expect(t, w, Balance, "bbo", 0)
+		wantBalance(t, w, "alice", 70)
+		wantBalance(t, w, "bob", 30)
+		wantBalance(t, w, "carol", 0)
 	}
 }
 
 func TestTransferRefusals(t *testing.T) {
-	w := newBank(t, accounts)
+	w := newBank(t)
 	refused := func(id string, cents int64, want error) {
 		t.Helper()
 		if err := pay(t.Context(), w, id, "alice", Payment{"bob", cents}); !errors.Is(err, want) {
@@ -72,11 +49,11 @@ func TestTransferRefusals(t *testing.T) {
 	}
 	refused("theft", -1, BadAmount)
 	refused("car", 150, NoFunds)
-	write(t, w, Deposit, "bonus", "alice", 100)
+	write(t, w, AccountMethods.Deposit, "bonus", "alice", 100)
 	refused("car", 150, NoFunds) // the refusal is the stored result of this id
 	refused("car", 50, failure.IDReused)
-	expect(t, w, Balance, "alice", 200)
-	expect(t, w, Balance, "bob", 0)
+	wantBalance(t, w, "alice", 200)
+	wantBalance(t, w, "bob", 0)
 }
 
 // invokerFunc lets a test inject faults between a caller and the test world.
@@ -87,7 +64,7 @@ func (f invokerFunc) Invoke(ctx context.Context, op *handles.Operation) error { 
 // The first attempt is applied but times out, and the second attempt is rejected.
 func TestTransferSurvivesTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, attempts := newBank(t, accounts), 0
+		w, attempts := newBank(t), 0
 		network := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
 			attempts++
 			if attempts == 2 {
@@ -103,8 +80,8 @@ func TestTransferSurvivesTimeouts(t *testing.T) {
 		if err := pay(t.Context(), network, "rent", "alice", Payment{"bob", 30}); err != nil || attempts != 3 {
 			t.Errorf("got %v after %d attempts, want success after 3", err, attempts)
 		}
-		expect(t, w, Balance, "alice", 70)
-		expect(t, w, Balance, "bob", 30)
+		wantBalance(t, w, "alice", 70)
+		wantBalance(t, w, "bob", 30)
 	})
 }
 

@@ -14,9 +14,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// pay withdraws the price of an order from a customer's account exactly once.
-func pay(ctx context.Context, to handles.Invoker, customer, order string, cents int64) error {
-	_, err := Withdraw.IdempotencyKey(order).Call(ctx, to, customer, cents)
+// settle withdraws the price of an order from a customer's account exactly once.
+func settle(ctx context.Context, to handles.Invoker, customer, order string, cents int64) error {
+	_, err := AccountAt(to, customer).IdempotencyKey(order).Withdraw(ctx, cents)
 	switch {
 	case errors.Is(err, NoFunds):
 		return errors.New("insufficient funds; nothing was changed")
@@ -31,7 +31,7 @@ func payWages(ctx context.Context, to handles.Invoker, month string, wages map[s
 	batch := handles.NewBatch(to)
 	answers := make(map[string]grains.Answer[int64])
 	for worker, cents := range wages {
-		answers[worker] = Deposit.IdempotencyKey("wage-"+month).Batch(batch, worker, cents)
+		answers[worker] = AccountMethods.Deposit.IdempotencyKey("wage-"+month).Batch(batch, worker, cents)
 	}
 	if batch.Do(ctx) == nil {
 		return nil
@@ -54,39 +54,39 @@ func open(t *testing.T, config quern.Config) *quern.Node {
 	return node
 }
 
-func TestPay(t *testing.T) {
+func TestSettle(t *testing.T) {
 	t.Parallel()
-	node := open(t, quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{accounts}})
+	node := open(t, quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: kinds(pretend{})})
 	remote, err := client.Dial(t.Context(), node.GRPCAddr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer remote.Close()
-	if _, err := Deposit.Call(t.Context(), node, "alice", 100); err != nil {
+	if _, err := AccountAt(node, "alice").Deposit(t.Context(), 100); err != nil {
 		t.Fatal(err)
 	}
 	for _, to := range []handles.Invoker{node, remote} { // the second call is a retry
-		if err := pay(t.Context(), to, "alice", "order-17", 70); err != nil {
+		if err := settle(t.Context(), to, "alice", "order-17", 70); err != nil {
 			t.Error(err)
 		}
 	}
-	if err := pay(t.Context(), remote, "alice", "order-18", 70); err == nil {
+	if err := settle(t.Context(), remote, "alice", "order-18", 70); err == nil {
 		t.Error("the payment succeeded despite insufficient funds")
 	}
-	if left, err := Balance.Call(t.Context(), remote, "alice", struct{}{}); left != 30 || err != nil {
+	if left, err := AccountAt(remote, "alice").Balance(t.Context()); left != 30 || err != nil {
 		t.Errorf("alice has %d, %v", left, err)
 	}
 }
 
 func TestPayWages(t *testing.T) {
 	t.Parallel()
-	node := open(t, quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{accounts}})
+	node := open(t, quern.Config{Store: quern.StoreMemory, Kinds: kinds(pretend{})})
 	for range 2 {
 		if failed := payWages(t.Context(), node, "may", map[string]int64{"alice": 100, "bob": -1}); !slices.Equal(failed, []string{"bob"}) {
 			t.Errorf("the deposits of %v failed", failed)
 		}
 	}
-	if cents, err := Balance.Call(t.Context(), node, "alice", struct{}{}); cents != 100 || err != nil {
+	if cents, err := AccountAt(node, "alice").Balance(t.Context()); cents != 100 || err != nil {
 		t.Errorf("alice has %d, %v", cents, err)
 	}
 }

@@ -22,11 +22,11 @@ func authorize(ctx context.Context, call grains.Call, next func(context.Context)
 }
 
 func TestOnlyUsersWrite(t *testing.T) {
-	w := grainstest.Strict(t, accounts).Intercepted(authorize)
-	if _, err := Deposit.Call(t.Context(), w, "alice", 1); !errors.Is(err, failure.Unauthenticated) {
+	w := grainstest.Strict(t, kinds(pretend{})...).Intercepted(authorize)
+	if _, err := AccountAt(w, "alice").Deposit(t.Context(), 1); !errors.Is(err, failure.Unauthenticated) {
 		t.Errorf("an anonymous caller got %v", err)
 	}
-	if _, err := Deposit.Call(t.Context(), w.As(grains.Caller{User: "alice"}), "alice", 1); err != nil {
+	if _, err := AccountAt(w.As(grains.Caller{User: "alice"}), "alice").Deposit(t.Context(), 1); err != nil {
 		t.Error(err)
 	}
 }

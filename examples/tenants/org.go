@@ -1,0 +1,70 @@
+package main
+
+import (
+	"net/http"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// Org is the state of an organization, whose name is the grain's key.
+//
+//quern:kind
+type Org struct {
+	Roles map[string]string // by user
+	Cents int64
+}
+
+func (o *Org) RoleOf(v *grains.View) string { return o.Roles[v.Caller().User] }
+
+var (
+	Member = grains.Ask(OrgMethods.RoleOf, func(role string) bool { return role != "" })
+	Admin  = grains.Ask(OrgMethods.RoleOf, func(role string) bool { return role == "admin" })
+)
+
+var (
+	BadName  = failure.Refusal("BAD_NAME").Status(http.StatusConflict)
+	NoCredit = failure.Refusal("NO_CREDIT").Status(http.StatusPaymentRequired)
+)
+
+// Create makes the caller the first admin.
+//
+//quern:refuses BadName
+func (o *Org) Create(t *grains.Turn) error {
+	if o.Roles != nil || grains.Tenant(t.Key()) != t.Key() {
+		return BadName.Refuse("the name is taken, or has a slash or a brace")
+	}
+	o.Roles = map[string]string{t.Caller().User: "admin"}
+	return nil
+}
+
+// Grant gives a user a role. An empty role revokes the user's access.
+type Grant struct{ User, Role string }
+
+func (o *Org) SetRole(_ *grains.Turn, g Grant) { o.Roles[g.User] = g.Role }
+
+// Spend returns the remaining credit.
+//
+//quern:refuses NoCredit
+func (o *Org) Spend(_ *grains.Turn, cents int64) (int64, error) {
+	if cents < 0 || cents > o.Cents {
+		return 0, NoCredit.Refuse("the balance is %d cents", o.Cents)
+	}
+	o.Cents -= cents
+	return o.Cents, nil
+}
+
+// Payment is money that the payment provider has received.
+type Payment struct {
+	ID    string
+	Cents int64
+}
+
+var Payments = grains.NewTable[string, int64](OrgKind, "payments")
+
+func (o *Org) Credit(t *grains.Turn, p Payment) {
+	if !Payments.Has(t, p.ID) {
+		Payments.Put(t, p.ID, p.Cents)
+		o.Cents += p.Cents
+	}
+}

@@ -1,0 +1,86 @@
+package main
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+)
+
+// host is a *quern.Node, or a test world.
+type host interface {
+	handles.Invoker
+	Web(routes ...grains.Route) http.Handler
+}
+
+type service struct {
+	node   host
+	secret []byte // shared with the payment provider
+}
+
+func (s service) routes() http.Handler {
+	api := s.node.Web(
+		OrgMethods.Create.Allow(grains.LoggedIn),
+		Member.Allow(OrgMethods.RoleOf, OrgMethods.Spend,
+			quern.Route("/orgs/{tenant}/invoices", quern.JSON(s.list)),
+			quern.Route("/orgs/{tenant}/totals", quern.JSON(s.totals))),
+		Admin.Allow(OrgMethods.SetRole, InvoiceMethods.Issue,
+			quern.Route("/orgs/{tenant}/keys", quern.JSON(s.newKey))),
+	)
+	mux := http.NewServeMux()
+	mux.Handle("/api/", http.StripPrefix("/api", s.acceptKeys(api)))
+	mux.Handle("/hooks/payments", quern.Webhook(s.isSigned, s.paid))
+	return mux
+}
+
+// keyUser returns the user for whom an API key stands. No login may have such a name.
+func keyUser(key string) string { return fmt.Sprintf("key:%x", sha256.Sum256([]byte(key))) }
+
+func (s service) newKey(_ http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
+	org := r.PathValue("tenant")
+	key := org + "/" + rand.Text()
+	return key, OrgAt(s.node, org).SetRole(r.Context(), Grant{keyUser(key), "member"})
+}
+
+func (s service) acceptKeys(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		key, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+		if org := grains.Tenant(key); org != "" {
+			ctx := grains.WithUser(r.Context(), keyUser(key))
+			role, err := OrgAt(s.node, org).RoleOf(ctx)
+			if err != nil {
+				http.Error(w, "cannot check the key", http.StatusServiceUnavailable)
+				return
+			}
+			if role != "" { // otherwise any text would pass grains.LoggedIn
+				r = r.WithContext(ctx)
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// Event has the few fields that matter of the provider's many.
+type Event struct {
+	ID, Type, Customer string
+	Amount             int64
+}
+
+func (s service) isSigned(r *http.Request, body []byte) bool {
+	mac := hmac.New(sha256.New, s.secret)
+	mac.Write(body)
+	return hmac.Equal([]byte(r.Header.Get("Signature")), fmt.Appendf(nil, "%x", mac.Sum(nil)))
+}
+
+func (s service) paid(_ http.ResponseWriter, r *http.Request, e Event) (struct{}, error) {
+	if e.Type != "payment" {
+		return struct{}{}, nil // after an error, the provider would send the event again
+	}
+	return struct{}{}, OrgAt(s.node, e.Customer).Credit(r.Context(), Payment{e.ID, e.Amount})
+}
