@@ -17,7 +17,7 @@ import (
 var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"web", "tenants", "go", "http", "testing", "types", "erasure", "production", "history",
-	"concepts", "generate", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
+	"concepts", "generate", "declarations", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",
 }
 

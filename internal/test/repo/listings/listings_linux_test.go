@@ -59,7 +59,7 @@ var (
 	// This pattern matches a listing that counts as started as soon as it prints a line.
 	streams = regexp.MustCompile(`watch|follow|curl -N`)
 	// This pattern matches a listing that runs until Ctrl-C.
-	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?(?:quern (?:serve|\w+ watch|grain follow) .*[^&]|account)\n$|^curl -N .*\n$|^(?:\w+=\S+ )?go run .*\n$`)
+	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?quern (?:serve|\w+ watch|grain follow) .*[^&]\n$|^curl -N .*\n$|^(?:\w+=\S+ )?go run .*\n$`)
 )
 
 func TestMain(m *testing.M) { os.Exit(enter(m)) }
