@@ -11,17 +11,17 @@ import (
 func TestPurchase(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	w, cards := newWorld(t)
+	node, cards := newWorld(t)
 	sale := Sale{Customer: "alice", Seller: "bob", Cents: 100}
 
-	_, started := Purchase.Start.Call(ctx, w, "o17", sale)
-	_, accepted := Accept.Call(ctx, w, "o17", true)
-	receipt, err := Purchase.Wait(ctx, w, "o17")
+	_, started := Purchase.Start.Call(ctx, node, "o17", sale)
+	_, accepted := Accept.Call(ctx, node, "o17", true)
+	receipt, err := Purchase.Wait(ctx, node, "o17")
 
 	if err := errors.Join(started, accepted, err); err != nil || receipt == "" {
 		t.Fatal(receipt, err)
 	}
-	wantBalance(t, w, "bob", 100)
+	wantBalance(t, node, "bob", 100)
 	cards.want(t, 100)
 }
 
