@@ -3,12 +3,27 @@
 // define. Each key has one writer at a time, and a call returns once its change has been applied
 // exactly once and is on disk.
 //
-//	node, err := quern.Open(ctx, quern.Config{DataDir: "quern-data"})
+// A kind of grain is a struct and its methods:
+//
+//	//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+//
+//	//quern:kind
+//	type Account struct{ Balance int64 }
+//
+//	func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
+//		a.Balance += cents
+//		return a.Balance
+//	}
+//
+// From these, "go generate" writes NewAccountKind and the handle AccountAt:
+//
+//	node, err := quern.Open(ctx, quern.Config{DataDir: "quern-data", Kinds: []*grains.Kind{NewAccountKind()}})
 //	if err != nil {
 //		return err
 //	}
 //	defer node.Close(context.WithoutCancel(ctx)) // even if a signal has canceled ctx
 //
+//	balance, err := AccountAt(node, "alice").Deposit(ctx, 100)
 //	views, err := node.Counter("page:42").Add(ctx, 1)
 //
 // Package handles documents the values that [Node.Counter], [Node.Map], [Node.Lock] and [Node.Txn]

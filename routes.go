@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/server"
 )
@@ -64,5 +65,6 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 // the OpenAPI document does not list the route. Web panics if the route has not been passed to [grains.Rule.Allow].
 func Route(pattern string, handler http.Handler) grains.Route {
 	_, file, line, _ := runtime.Caller(1)
-	return grains.Route{Site: fmt.Sprintf("%s:%d", path.Base(file), line), Pattern: pattern, Handler: handler}
+	route := kind.Route{Site: fmt.Sprintf("%s:%d", path.Base(file), line), Pattern: pattern, Handler: handler}
+	return grains.Route(route.Seal())
 }

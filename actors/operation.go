@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -40,9 +41,9 @@ type Operation struct {
 	Info *callinfo.Info
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
-	Session handles.Session
+	Session plumbing.Session
 	// Memo caches the shard's lookup of the session. Memo may be nil.
-	Memo *handles.Memo
+	Memo *plumbing.Memo
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
@@ -56,7 +57,7 @@ type Operation struct {
 }
 
 // Session identifies an operation within a client's session at a shard.
-type Session = handles.Session
+type Session = plumbing.Session
 
 // Completer receives the result of a submitted operation.
 type Completer = op.Completer
@@ -283,7 +284,7 @@ func checkGuard(g *handles.Guard) error {
 	}
 }
 
-func checkSession(s *handles.Session, once string) error {
+func checkSession(s *plumbing.Session, once string) error {
 	switch {
 	case once != "":
 		return failure.New(failure.InvalidField, "the operation has both a session and an idempotency key; set only one")

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/topics"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -76,7 +77,7 @@ func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idl
 			return w.refused(err)
 		}
 	case <-ctx.Done():
-		return handles.WatchEnded(ctx)
+		return plumbing.WatchEnded(ctx)
 	}
 	return w.topic.Follow(ctx, topics.Watch{First: w.first, Idle: idle, Prove: w.prove, Each: each})
 }

@@ -110,8 +110,10 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 	return c, nil
 }
 
-// Over is for the engine; programs do not need it. It returns a client that creates its streams by
-// calling the given function. The client does not support Status and Where.
+// Over returns a client that creates its streams by calling the given function. The client does not
+// support Status and Where.
+//
+// Deprecated: only the engine needs it. Use [Options.Dial] for a connection of your own.
 func Over(ctx context.Context, open func(context.Context) (wire.Stream, error), o Options) (*Client, error) {
 	c := &Client{options: o.withDefaults(), tokens: &tokens{ask: o.Token}, addrs: "its streams", cancel: func() {}}
 	if err := c.stream(ctx, func(int) opener { return open }); err != nil {

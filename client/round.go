@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -91,7 +92,7 @@ func (r *round) add(i int, op *handles.Operation) error {
 	c.request.to = uint32(len(r.requests))
 	c.method, c.numbered = op.Method, op.Method.Write && op.IdempotencyKey == ""
 	c.hash = uint16(keyspace.Shard(op.Key, keyspace.MaxShards))
-	if op.Method.Waits && op.MayWait() {
+	if op.Method.Waits && plumbing.MayWait(op) {
 		r.call(i).waits = true
 	}
 	return nil

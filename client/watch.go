@@ -14,12 +14,13 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 )
 
 // silentWatch is how long a watch waits for an event or a heartbeat before it opens a
 // new stream.
-const silentWatch = 5 * handles.WatchHeartbeat / 2
+const silentWatch = 5 * plumbing.WatchHeartbeat / 2
 
 var (
 	watchDesc      = grpc.StreamDesc{StreamName: "Watch", ServerStreams: true}
@@ -35,7 +36,7 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 	if c.conn == nil {
 		return errNoCalls
 	}
-	return handles.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
+	return plumbing.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
 }
 
 // watchKnown is like watchOnce, but handles token rotation. If the node rejects the watch's token
@@ -109,7 +110,7 @@ func (s *watchSlot) put(from handles.Origin, m handles.WatchMessage, err error) 
 	switch {
 	case err != nil:
 		s.err = err
-	case e.After(s.event): // a heartbeat must not replace the pending event
+	case plumbing.EventAfter(e, s.event): // a heartbeat must not replace the pending event
 		s.event = e
 	}
 	s.mu.Unlock()
@@ -155,7 +156,7 @@ func (c *Client) openWatch(ctx context.Context, w *handles.Watch) (grpc.ClientSt
 // rejection becomes UNREACHABLE, because a watch changes nothing.
 func (c *Client) watchFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return handles.WatchEnded(ctx)
+		return plumbing.WatchEnded(ctx)
 	}
 	st := status.Convert(err)
 	if e, ok := wire.FromStatus(st); ok && e.Reason != failure.Canceled {

@@ -1,17 +1,8 @@
 package failure
 
-// cause is the error type that NewCause returns.
-type cause struct {
-	text   string
-	reason Reason
-}
+import "github.com/quern-io/quern/internal/cause"
 
-// NewCause is for the engine; programs do not need it. It returns a sentinel error with the given
-// text. If an operation fails with this error and has changed nothing, callers are given the
-// reason that the error's Reason method returns.
-func NewCause(reason Reason, text string) error { return &cause{text, reason} }
-
-func (c *cause) Error() string { return c.text }
-
-// Reason returns the reason to report to callers.
-func (c *cause) Reason() Reason { return c.reason }
+// NewCause returns a sentinel error with the given text, whose method Reason returns the reason.
+//
+// Deprecated: only the engine needs it. Use [New] or [Wrap].
+func NewCause(reason Reason, text string) error { return cause.New(reason, text) }

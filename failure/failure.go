@@ -85,6 +85,8 @@ func (e *Error) After(d time.Duration) *Error {
 }
 
 // Owned returns a copy of e with Owner set to o.
+//
+// Deprecated: only the engine needs it.
 func (e *Error) Owned(o Owner) *Error {
 	c := *e
 	c.Owner = &o

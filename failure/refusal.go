@@ -27,8 +27,9 @@ func (r Refusal) Refuse(format string, args ...any) *Error {
 	return &Error{Reason: Refused, Message: text(fmt.Sprintf(format, args...)), refusal: &refusal{name: Refusal(text(string(r)))}}
 }
 
-// Restore is for the engine; programs do not need it. It rebuilds a refusal from the message and
-// details in a stored record or in another node's reply.
+// Restore rebuilds a refusal from the message and details in a stored record or in another node's reply.
+//
+// Deprecated: only the engine needs it. Use [Refusal.Refuse].
 func (r Refusal) Restore(message string, details map[string]string) *Error {
 	if r == "" {
 		return &Error{Reason: Refused, Message: message}
@@ -36,8 +37,10 @@ func (r Refusal) Restore(message string, details map[string]string) *Error {
 	return &Error{Reason: Refused, Message: message, refusal: &refusal{name: r, details: details, restored: true}}
 }
 
-// Restored is for the engine; programs do not need it. It reports whether e is a refusal that a call
-// has returned, rather than one that the program has made with [Refusal.Refuse].
+// Restored reports whether e is a refusal that a call has returned, rather than one that the program has
+// made with [Refusal.Refuse].
+//
+// Deprecated: only the engine needs it.
 func (e *Error) Restored() bool { return e.refusal != nil && e.refusal.restored }
 
 // refusal holds the fields that only a REFUSED error has. It is immutable.

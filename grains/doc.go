@@ -2,23 +2,23 @@
 // is stored under a key, and handlers that read or change that state one call at a time. A kind is
 // a type of grain.
 //
+//	//go:generate go run github.com/quern-io/quern/cmd/quern-generate
+//
+//	//quern:kind
 //	type Account struct{ Balance int64 }
 //
-//	var Deposit = grains.Write[int64, int64]("Account", "Deposit") // takes cents, returns the balance
-//
-//	func (a *Account) Deposit(_ *grains.Turn, cents int64) (int64, error) {
+//	func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
 //		a.Balance += cents
-//		return a.Balance, nil
+//		return a.Balance
 //	}
 //
-//	var accounts = grains.New("Account", grains.OnWrite(Deposit, (*Account).Deposit))
+// From these methods, "go generate" writes the kind's declarations and handles; see
+// docs/reference/generate.md. Pass NewAccountKind() to serve.Main or to quern.Config.Kinds, and call
+// the kind through a node or a client:
 //
-// To serve the kind, add it to quern.Config.Kinds, or build a standalone server with
-// serve.Main(accounts). You can then call the kind's methods through a node or a client:
+//	balance, err := AccountAt(node, "alice").Deposit(ctx, 100)
 //
-//	balance, err := Deposit.Call(ctx, node, "alice", 100)
-//
-// When Call succeeds, the change has been applied exactly once and is on disk. Use package
+// When a call succeeds, the change has been applied exactly once and is on disk. Use package
 // grainstest to run kinds in tests.
 //
 // # Handlers
@@ -34,13 +34,13 @@
 // handler works on a copy of the state. Other writes to the same grain wait until the slow handler
 // returns, but reads and other grains do not wait.
 //
-//	grains.OnWrite(TopUp, func(a *Account, t *grains.SlowTurn, cents int64) (int64, error) {
+//	func (a *Account) TopUp(cards Cards, t *grains.SlowTurn, cents int64) (int64, error) {
 //		if err := cards.Charge(t, t.ID(), cents); err != nil {
 //			return 0, err
 //		}
 //		a.Balance += cents
 //		return a.Balance, nil
-//	})
+//	}
 //
 // A slow handler can keep a connection or a similar resource between calls; see [Local].
 //
@@ -56,7 +56,7 @@
 //
 //	func (a *Account) Pay(t *grains.Turn, p Payment) (int64, error) {
 //		a.Balance -= p.Cents
-//		Deposit.Send(t, p.To, p.Cents)
+//		SendToAccount(t, p.To).Deposit(p.Cents)
 //		return a.Balance, nil
 //	}
 //
@@ -108,5 +108,14 @@
 // know. If you change the type or the meaning of a field, use [Upgrade] to convert the stored
 // states. A node refuses to start if its types would misread or lose stored data; see [Kind.Drops].
 //
-// The other subpackages of grains implement the built-in kinds.
+// # Names that most programs can skip
+//
+// Generated code calls [New], [Write], [Read], [NewTask], [NewIndex], [OnWrite], [OnRead], [OnTask],
+// [OnIndex], [OnRefusal], [Upgrade] and [DescribeType]. Use them to declare a kind by hand.
+//
+// Libraries that declare kinds, such as package workflow, use [Marshal], [Unmarshal], [Stores], [Hash],
+// [EncodedCall], [OnAnyRefusal], [Requester], [OnBehalfOf], [Resumable], [Kind.Invalid], [Kind.Audit],
+// [View.Reserve], [View.Lifetime], [Turn.Testing] and [TaskTurn.KeepFor].
+//
+// The other subpackages of grains implement the built-in kinds, and support generated code.
 package grains

@@ -35,9 +35,10 @@ var (
 	_ kind.Restricter = (*machine)(nil)
 )
 
-// Engines is for the engine; programs do not need it. The function converts kinds into the form
-// that the runtime runs. If any declaration is invalid, Engines returns all validation errors,
-// each with the file and line of the declaration.
+// Engines converts kinds into the form that the runtime runs. If any declaration is invalid, Engines
+// returns all validation errors, each with the file and line of the declaration.
+//
+// Deprecated: only the engine needs it. Use package grainstest to check declarations.
 func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	var wrong []error
 	built := make([]kind.Kind, 0, len(kinds))
@@ -65,8 +66,9 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	return built, nil
 }
 
-// Wrap is for package grainstest; programs do not need it. Wrap returns a copy of k whose runtime
-// form is passed through the given function; see [Engines].
+// Wrap returns a copy of k whose runtime form is passed through the given function; see [Engines].
+//
+// Deprecated: only the engine needs it.
 func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 	wrapped := *k
 	wrapped.build = func(_ *Kind, program []*Kind) (kind.Kind, error) {

@@ -8,8 +8,12 @@ import (
 )
 
 // Route opens methods or feeds to the web; see quern.Node.Web. Create routes with [WriteMethod.Allow],
-// [ReadMethod.Allow], [Feed.Allow] and [Rule.Allow]. Its fields are for the engine.
-type Route kind.Route
+// [ReadMethod.Allow], [Feed.Allow] and [Rule.Allow].
+//
+// Its exported fields are deprecated, because only the engine needs them.
+type Route kind.SealedRoute
+
+func seal(r kind.Route) Route { return Route(r.Seal()) }
 
 // Allow returns a route that admits the calls for which the rule returns true. The rule gets the user,
 // who is empty for an anonymous caller, the grain's key, and the request. It must be safe for concurrent
@@ -27,15 +31,15 @@ func (m ReadMethod[Q, A]) Allow(rule func(user, key string, in Q) bool) Route {
 // Allow is like [ReadMethod.Allow], for the followers of a feed. The feed must be [Feed.Public].
 func (f Feed[V]) Allow(rule func(user, key string, _ struct{}) bool) Route {
 	if f.of == nil || rule == nil {
-		return Route{Site: caller()}
+		return seal(kind.Route{Site: caller()})
 	}
 	check := func(user, key string) bool { return rule(user, key, struct{}{}) }
-	return Route{Kind: string(f.of.of), Feed: f.of.Name, Site: caller(), Bind: func(*command) (kind.Rule, error) { return check, nil }}
+	return seal(kind.Route{Kind: string(f.of.of), Feed: f.of.Name, Site: caller(), Bind: func(*command) (kind.Rule, error) { return check, nil }})
 }
 
 func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bool) Route {
 	if m == nil || rule == nil {
-		return Route{Site: site}
+		return seal(kind.Route{Site: site})
 	}
 	bind := func(q *command) (kind.Rule, error) {
 		at, _, err := m.decode(q, nil) // exactly as the handler will
@@ -44,7 +48,7 @@ func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bo
 		}
 		return func(user, key string) bool { return rule(user, key, load[Q](m.request, at)) }, nil
 	}
-	return Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind}
+	return seal(kind.Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind})
 }
 
 // Anyone is a rule that admits every caller.

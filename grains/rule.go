@@ -76,45 +76,45 @@ func (m WriteMethod[Q, A]) Reaches(key func(in Q) string) WriteMethod[Q, A] {
 }
 
 // Routable is a [WriteMethod], a [ReadMethod], a [Feed] or a [Route].
-type Routable interface{ route() Route }
+type Routable interface{ route() kind.Route }
 
 // Allow returns one route that opens all the given methods and feeds to the callers that r admits. If an
 // argument is itself a route, its own rule applies too, as in Admin.Allow(Refund.Allow(isSmall)).
 func (r Rule) Allow(open ...Routable) Route {
-	group := Route{Site: caller(), Ask: r.ask}
+	group := kind.Route{Site: caller(), Ask: r.ask}
 	if r.ask == nil {
-		return group
+		return seal(group)
 	}
 	for _, one := range open {
-		var member Route
+		var member kind.Route
 		if one != nil {
 			member = one.route()
 		}
 		if member.Site == "" {
 			member.Site = group.Site
 		}
-		group.Members = append(group.Members, kind.Route(member))
+		group.Members = append(group.Members, member)
 	}
-	return group
+	return seal(group)
 }
 
-func (r Route) route() Route { return r }
+func (r Route) route() kind.Route { return kind.SealedRoute(r).Unseal() }
 
-func (m WriteMethod[Q, A]) route() Route { return m.to.route() }
+func (m WriteMethod[Q, A]) route() kind.Route { return m.to.route() }
 
-func (m ReadMethod[Q, A]) route() Route { return m.to.route() }
+func (m ReadMethod[Q, A]) route() kind.Route { return m.to.route() }
 
 // route returns a route that has no rule yet. m may be nil.
-func (m *method) route() Route {
+func (m *method) route() kind.Route {
 	if m == nil {
-		return Route{}
+		return kind.Route{}
 	}
-	return Route{Kind: string(m.kind), Method: m.name}
+	return kind.Route{Kind: string(m.kind), Method: m.name}
 }
 
-func (f Feed[V]) route() Route {
+func (f Feed[V]) route() kind.Route {
 	if f.of == nil {
-		return Route{}
+		return kind.Route{}
 	}
-	return Route{Kind: string(f.of.of), Feed: f.of.Name}
+	return kind.Route{Kind: string(f.of.of), Feed: f.of.Name}
 }

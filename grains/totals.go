@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -89,7 +90,7 @@ func (q *query) total(ctx context.Context, to handles.Invoker, sum *string) (*qu
 	if err != nil {
 		return nil, err
 	}
-	totals, err := handles.TotalGrains(ctx, to, in)
+	totals, err := plumbing.TotalGrains(ctx, to, in)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +118,7 @@ func (q *query) eachGroup(
 		in.By = append(in.By, position(i))
 		form = append(form, ix.values[i])
 	}
-	totals, err := handles.TotalGrains(ctx, to, in)
+	totals, err := plumbing.TotalGrains(ctx, to, in)
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,8 @@ type Submission struct {
 // Adds is a set of additions to counters in one shard.
 //
 // Deprecated: use [AddMany].
+//
+//nolint:staticcheck // keyspace.Span is deprecated together with this type
 type Adds struct {
 	Origin   Origin
 	Session  Session

@@ -16,4 +16,10 @@
 // [Lock.Acquire] starts a goroutine that renews the [Lease] until the lease ends. If Acquire is
 // abandoned, a goroutine spends up to 5 s releasing the lock, in case the abandoned call obtained
 // the lock. Nothing else in this package runs in the background.
+//
+// # Names that most programs can skip
+//
+// Only a fake or a wrapper of an [Invoker] needs [Operation], [Method], [Batcher], [Watcher], [Watch],
+// [Event], and the variables that name methods, such as [CounterAdd] and [GrainWrite]. The fields Placed,
+// Session, Memo, Passage, KeptFor and Info of an Operation belong to the engine; pass them on unchanged.
 package handles

@@ -30,8 +30,9 @@ var (
 	}
 )
 
-// LockHolding is for the engine; programs do not need it. It is a streaming method that holds a
-// lock for as long as the stream stays open. Go programs use a [Lease] instead.
+// LockHolding is a streaming method that holds a lock for as long as the stream stays open.
+//
+// Deprecated: only the engine needs it. Use a [Lease].
 var LockHolding = &WatchMethod{
 	Method:  lockMethod("Hold", true),
 	Request: func(key string) proto.Message { return &quernv1.LockServiceHoldRequest{Key: key} },

@@ -32,8 +32,10 @@ var (
 // first matches.
 const firstFound = 100
 
-// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit of the request
-// applies only to the first page. An error ends the iteration. Most programs should use grains.Index instead.
+// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit of the
+// request applies only to the first page. An error ends the iteration.
+//
+// Deprecated: only the engine needs it. Use grains.Index.
 func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
 	return func(yield func(*quernv1.FoundGrain, error) bool) {
 		method := KeyFind
@@ -72,31 +74,6 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 	}
 }
 
-// TotalGrains returns the result of KeyService.Total. It retries temporary failures, as [FindGrains] does. Most
-// programs should use grains.Index instead.
-func TotalGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceTotalRequest) ([]*quernv1.IndexTotal, error) {
-	var totals []*quernv1.IndexTotal
-	var notReady error // is kept from paging.Pages, which would retry it
-	pages := paging.Pages(ctx, func(ctx context.Context, _ string) ([]*quernv1.IndexTotal, string, error) {
-		out := new(quernv1.KeyServiceTotalResponse)
-		switch err := to.Invoke(ctx, &Operation{Method: KeyTotal, Request: in, Reply: out}); {
-		case errors.Is(err, failure.IndexNotReady):
-			notReady = err
-			return nil, "", nil
-		case err != nil:
-			return nil, "", err
-		}
-		return out.GetTotals(), "", nil
-	})
-	for page, err := range pages {
-		if err != nil {
-			return nil, err
-		}
-		totals = page
-	}
-	return totals, notReady
-}
-
 const (
 	// A follower that has caught up, or whose request has failed, pauses for firstPause. The pause doubles
 	// while nothing changes, up to idleFactor times the duration of a request, but to at least usualPause
@@ -111,9 +88,10 @@ const (
 	changesTimeout = 30 * time.Second
 )
 
-// FollowChanges yields the pages of KeyService.Changes until an error is not temporary. It omits an empty
-// page, unless the page is the first to catch up or the last one is a minute old. Most programs should use
-// grains.Changes instead.
+// FollowChanges yields the pages of KeyService.Changes until an error is not temporary. It omits an
+// empty page, unless the page is the first to catch up or the last one is a minute old.
+//
+// Deprecated: only the engine needs it. Use grains.Changes.
 func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChangesRequest) iter.Seq2[*quernv1.KeyServiceChangesResponse, error] {
 	return func(yield func(*quernv1.KeyServiceChangesResponse, error) bool) {
 		after, pause := in.GetAfter(), firstPause

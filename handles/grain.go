@@ -8,6 +8,8 @@ const KindGrain = "grain"
 
 // KindMany is the kind that runs bulk operations for clients of earlier releases. Those clients
 // send several keys of a shard under one sequence number.
+//
+// Deprecated: only the engine needs it.
 const KindMany = "many"
 
 // GrainState is a built-in method that reads a grain's state. Every user-defined kind has this

@@ -28,8 +28,9 @@ func (g *Guard) message() *quernv1.Guard {
 	return &quernv1.Guard{Lock: g.Lock, Token: g.Token}
 }
 
-// Guard is for the engine; programs do not need it. It returns the request's guard, or nil if the
-// request has no guard.
+// Guard returns the request's guard, or nil if the request has no guard.
+//
+// Deprecated: only the engine needs it.
 func (op *Operation) Guard() *Guard {
 	if !op.Method.Write {
 		return nil

@@ -98,8 +98,10 @@ type Operation struct {
 	Info *callinfo.Info
 }
 
-// Passage is for the engine; programs do not need it. It holds the encoded form and the forwarding
-// state of an operation that may be forwarded to another node.
+// Passage holds the encoded form and the forwarding state of an operation that may be forwarded to
+// another node.
+//
+// Deprecated: only the engine needs it.
 type Passage struct {
 	// Request is the encoded request. The bytes are valid until Submit, SubmitList or SubmitWait
 	// returns.
@@ -117,9 +119,10 @@ type Passage struct {
 	MaybeApplied bool
 }
 
-// MayWait is for the engine; programs do not need it. It reports whether the operation can block on
-// other operations. That is the case if the operation's method can block. For a built-in kind, the
-// request must also ask to wait.
+// MayWait reports whether the operation can block on other operations. That is the case if the
+// operation's method can block. For a built-in kind, the request must also ask to wait.
+//
+// Deprecated: only the engine needs it.
 func (o *Operation) MayWait() bool {
 	if !o.Method.Waits || o.Method.Kind == KindGrain {
 		return o.Method.Waits
@@ -128,9 +131,10 @@ func (o *Operation) MayWait() bool {
 	return ok && q.GetWait().AsDuration() > 0
 }
 
-// Session is for the engine; programs do not need it. It is an operation's position in a client's
-// session on a shard. The design follows RIFL (Lee et al., "Implementing Linearizability at Large
-// Scale and Low Latency", SOSP 2015).
+// Session is an operation's position in a client's session on a shard. The design follows RIFL (Lee et
+// al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015).
+//
+// Deprecated: only the engine needs it.
 type Session struct {
 	// ID is the 16-byte id that the shard assigned, or empty if there is no session.
 	ID string
@@ -146,10 +150,11 @@ type Session struct {
 	SettledOther uint64
 }
 
-// Memo is for the engine; programs do not need it. It caches a shard's lookup of a session, so
-// that later operations that carry the same Memo can skip the lookup. The zero value is ready to
-// use. A Memo belongs to the shard while an operation that carries the Memo is in progress, and
-// must be used for only one session.
+// Memo caches a shard's lookup of a session, so that later operations that carry the same Memo can skip
+// the lookup. The zero value is ready to use. A Memo belongs to the shard while an operation that
+// carries the Memo is in progress, and must be used for only one session.
+//
+// Deprecated: only the engine needs it.
 type Memo struct {
 	// Found is private to the shard.
 	Found any

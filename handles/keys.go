@@ -24,10 +24,14 @@ type KeyOptions struct {
 }
 
 // KindTransfer is the kind of [ImportKeys].
+//
+// Deprecated: only the engine needs it.
 const KindTransfer = "transfer"
 
 // ImportKeys is the method that writes keys that were exported from another store. The command
 // "quern import" uses this method.
+//
+// Deprecated: only the engine needs it. Use the command "quern import".
 var ImportKeys = &Method{Kind: KindTransfer, Name: "Import", Procedure: quernv1.TransferService_Import_FullMethodName, Write: true}
 
 // keyPage is the default page size. It is large because every page has to read all shards.

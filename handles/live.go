@@ -14,6 +14,8 @@ import (
 
 // Update is one result of [WatchRead] or [FollowFeed]. It is valid until the callback that receives
 // it returns. Its bytes are shared with other watchers and followers, and must not be modified.
+//
+// Deprecated: only the engine needs it.
 type Update struct {
 	// Origin identifies the node that owns the grain.
 	Origin Origin
@@ -33,6 +35,8 @@ type Update struct {
 }
 
 // FeedEntry is an entry of a feed, with its value encoded.
+//
+// Deprecated: only the engine needs it. Use grains.Entry.
 type FeedEntry struct {
 	Seq   uint64
 	Time  time.Time
@@ -46,6 +50,8 @@ type FeedEntry struct {
 //
 // WatchRead returns when ctx is done, the function returns an error, or the watch fails
 // permanently. It returns the function's error unchanged; any other error is a *failure.Error.
+//
+// Deprecated: only the engine needs it. Use grains.ReadMethod.Watch.
 func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchRequest, idle time.Duration, each func(*Update) error) error {
 	p := &poller{to: to, idle: idle, each: each, next: &quernv1.GrainServicePollRequest{
 		Key: in.GetKey(), Kind: in.GetKind(), Method: in.GetMethod(), Request: in.GetRequest(), Encoding: in.GetEncoding(), Strict: in.GetStrict(),
@@ -60,6 +66,8 @@ func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchReq
 // entries of a public feed. If idle is positive and there is no entry to deliver at the start, the
 // function gets a heartbeat as soon as the request has been accepted. Later heartbeats and the
 // returned error are the same as for [WatchRead].
+//
+// Deprecated: only the engine needs it. Use grains.Feed.Follow.
 func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowRequest, idle time.Duration, each func(*Update) error) error {
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
@@ -116,8 +124,9 @@ func (p *poller) setCursorTime(at int64) {
 // noEntries is the digest of the reply that a follower gets if it is up to date.
 var noEntries = PollDigest(nil)
 
-// PollDigest is for the engine; programs do not need it. It returns the digest by which a poll
-// identifies a reply.
+// PollDigest returns the digest by which a poll identifies a reply.
+//
+// Deprecated: only the engine needs it.
 func PollDigest(reply []byte) []byte {
 	sum := sha256.Sum256(reply)
 	return sum[:16]

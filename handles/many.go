@@ -43,8 +43,9 @@ func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]
 	return reply.GetValues(), all
 }
 
-// AddFailure converts the error of the key at index into an entry of an AddMany reply. AddFailure
-// is for implementations of [Invoker].
+// AddFailure converts the error of the key at index into an entry of an AddMany reply.
+//
+// Deprecated: only the engine needs it.
 func AddFailure(index int, err error) *quernv1.AddManyFailure {
 	f := &quernv1.AddManyFailure{Index: uint32(index), Message: err.Error(), Unknown: failure.OutcomeOf(err) == failure.Unknown}
 	if e, ok := errors.AsType[*failure.Error](err); ok {
@@ -56,6 +57,8 @@ func AddFailure(index int, err error) *quernv1.AddManyFailure {
 
 // AddFailed is the inverse of [AddFailure]. It rebuilds the error from the reason and message in
 // the reply.
+//
+// Deprecated: only the engine needs it. [AddMany] returns a [*ManyError].
 func AddFailed(f *quernv1.AddManyFailure) *failure.Error {
 	reason, known := failure.ParseReason(f.GetReason())
 	if !known && !f.GetUnknown() {

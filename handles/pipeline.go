@@ -108,9 +108,10 @@ func (b *Batch) add(op *Operation) {
 	b.all = append(b.all, batched{op: op})
 }
 
-// Add is for package grains; programs use the Batch method of a grains.WriteMethod or ReadMethod.
-// Do sends op unless op.Err is already set. It then calls Finish, which takes op back and returns
-// the error to report.
+// Add adds an operation to the batch. Do sends op unless op.Err is already set. It then calls Finish,
+// which takes op back and returns the error to report.
+//
+// Deprecated: only the engine needs it. Use the Batch method of a grains.WriteMethod or ReadMethod.
 func (b *Batch) Add(op *Operation, call interface{ Finish() error }) {
 	b.all = append(b.all, batched{op, call})
 }

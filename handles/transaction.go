@@ -187,7 +187,9 @@ func (t *Txn) MapDelete(key string) MapAnswer {
 }
 
 // Call adds a call of a user-defined kind, and returns the operation that receives its result. If err is
-// not nil, Commit fails with it. Programs use the In method of the kind's method instead.
+// not nil, Commit fails with it.
+//
+// Deprecated: only the engine needs it. Use the In method of a grains.WriteMethod or ReadMethod.
 func (t *Txn) Call(q *quernv1.TransactionCall, err error) *Operation {
 	if t.invalid == nil {
 		t.invalid = err

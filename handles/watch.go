@@ -16,6 +16,8 @@ import (
 
 // WatchHeartbeat is the interval at which a node sends heartbeats to a remote watcher while
 // nothing changes.
+//
+// Deprecated: only the engine needs it.
 const WatchHeartbeat = 10 * time.Second
 
 // Watcher is an [Invoker] that can watch keys. Nodes and clients implement it.
@@ -82,6 +84,8 @@ func NewEvent(message WatchMessage) *Event {
 func (e *Event) Message() WatchMessage { return e.message }
 
 // Heartbeat returns an event that has the same epoch and sequence as e, but no content.
+//
+// Deprecated: only the engine needs it.
 func (e *Event) Heartbeat() *Event { return e.heartbeat() }
 
 // heartbeatOf returns a message that has only the epoch and sequence of message.
@@ -102,6 +106,8 @@ func heartbeatOf(message WatchMessage) WatchMessage {
 
 // Encoded returns the message in the named encoding. It calls encode for the first request and
 // caches the result. The returned bytes must not be modified.
+//
+// Deprecated: only the engine needs it.
 func (e *Event) Encoded(encoding string, encode func(proto.Message) ([]byte, error)) ([]byte, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -121,6 +127,8 @@ func (e *Event) Encoded(encoding string, encode func(proto.Message) ([]byte, err
 
 // After reports whether e is later than other, an event of the same key. It returns true if other
 // is nil.
+//
+// Deprecated: only the engine needs it.
 func (e *Event) After(other *Event) bool {
 	if other == nil {
 		return true
@@ -138,11 +146,12 @@ const (
 	maxWatchPause = time.Second
 )
 
-// Rewatch is for implementations of [Watcher]. It runs the watch by calling the function in the
-// third argument, and calls that function again each time the watch is interrupted. Rewatch stops
-// when ctx is done, w.Each returns an error, the initial request is rejected, or the callback in
-// the last argument classifies the error as permanent. w.Each receives no heartbeats, and each
-// event that w.Each receives is later than the previous event.
+// Rewatch runs the watch by calling the function in the third argument, and calls that function again
+// each time the watch is interrupted. Rewatch stops when ctx is done, w.Each returns an error, the
+// initial request is rejected, or the callback in the last argument classifies the error as permanent.
+// w.Each receives no heartbeats, and each event that w.Each receives is later than the previous event.
+//
+// Deprecated: only the engine needs it.
 func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) error, final func(error) bool) error {
 	var last *Event
 	var eachErr error // the error that Each returned
@@ -200,8 +209,10 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	return sleep(ctx, pause/2+rand.N(pause))
 }
 
-// WatchEnded is for implementations of [Watcher]. It returns the error for a watch whose context
-// is done. If the context's cause is a *failure.Error, WatchEnded returns that error.
+// WatchEnded returns the error for a watch whose context is done. If the context's cause is a
+// *failure.Error, WatchEnded returns that error.
+//
+// Deprecated: only the engine needs it.
 func WatchEnded(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	if e, ok := errors.AsType[*failure.Error](cause); ok {

@@ -99,6 +99,8 @@ func Shard(key string, shards uint32) uint32 {
 }
 
 // ShardOfBytes is like [Shard], for a key in a byte slice.
+//
+// Deprecated: only the engine needs it. Use [Shard].
 func ShardOfBytes(key []byte, shards uint32) uint32 {
 	if bytes.IndexByte(key, '{') >= 0 {
 		return Shard(string(key), shards)
@@ -126,8 +128,9 @@ func Check(key string) error {
 	}
 }
 
-// Span is for the engine; programs do not need it. It locates a key in a buffer that holds many
-// keys.
+// Span locates a key in a buffer that holds many keys.
+//
+// Deprecated: only the engine needs it.
 type Span struct{ From, To uint32 }
 
 // Of returns the key as a subslice of text.

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -123,7 +124,7 @@ func (f *fake) Watch(ctx context.Context, w *handles.Watch) error {
 		case err := <-f.ends:
 			return err
 		case <-ctx.Done():
-			return handles.WatchEnded(ctx)
+			return plumbing.WatchEnded(ctx)
 		}
 	}
 }

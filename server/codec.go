@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -60,7 +61,7 @@ func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.GRPCCodec.Marshal(v)
 	}
-	b, err := m.Encoded("proto", proto.Marshal)
+	b, err := plumbing.EncodedEvent(m.Event, "proto", proto.Marshal)
 	if err != nil {
 		return nil, err
 	}

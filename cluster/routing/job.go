@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -348,7 +349,7 @@ func (r *Router) handleRefusal(j *job) {
 }
 
 // outsideWindow reports whether the job is exempt from the stream's window.
-func (j *job) outsideWindow() bool { return j.kind == jobOperation && j.op.MayWait() }
+func (j *job) outsideWindow() bool { return j.kind == jobOperation && plumbing.MayWait(j.op) }
 
 // size estimates the job's memory use in bytes.
 func (j *job) size() int {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/shape"
 	"github.com/quern-io/quern/internal/textfile"
@@ -31,7 +32,7 @@ func CheckTypes(tb testing.TB, file string, kinds ...*grains.Kind) {
 
 func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) error {
 	tb.Helper()
-	engines, err := grains.Engines(kinds)
+	engines, err := assemble.Kinds(kinds)
 	if err != nil {
 		return err
 	}

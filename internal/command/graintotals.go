@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -53,7 +54,7 @@ func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.I
 	if find.GetTo() != "" {
 		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
 	}
-	totals, err := handles.TotalGrains(ctx, to, in)
+	totals, err := plumbing.TotalGrains(ctx, to, in)
 	if err != nil {
 		return err
 	}

@@ -96,6 +96,35 @@ type Route struct {
 	Members []Route
 }
 
+// SealedRoute is the form in which programs hold a Route. It exports only the fields that releases have exported.
+type SealedRoute struct {
+	// Deprecated: only the engine needs these fields.
+	Kind, Method, Feed, Site string
+	// Deprecated: only the engine needs it.
+	Bind func(*quernv1.GrainCommand) (Rule, error)
+
+	pattern string
+	handler http.Handler
+	ask     *Ask
+	members []Route
+}
+
+// Seal returns the route in the form that programs hold.
+func (r Route) Seal() SealedRoute {
+	return SealedRoute{
+		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
+		pattern: r.Pattern, handler: r.Handler, ask: r.Ask, members: r.Members,
+	}
+}
+
+// Unseal is the inverse of [Route.Seal].
+func (r SealedRoute) Unseal() Route {
+	return Route{
+		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
+		Pattern: r.pattern, Handler: r.handler, Ask: r.ask, Members: r.members,
+	}
+}
+
 // Ask is a rule that calls a read method on the grain of a tenant.
 type Ask struct {
 	Kind, Method string

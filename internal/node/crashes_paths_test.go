@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -224,7 +225,7 @@ func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
 		upgradeState(m)
 		in := &quernv1.GrainServiceWatchRequest{Kind: "Mine", Key: "culprit", Method: handles.GrainState}
 		m.wantRefused(m.repeat(func() error {
-			return handles.WatchRead(t.Context(), m.n, in, 0, func(*handles.Update) error { return errors.New("a reply") })
+			return plumbing.WatchRead(t.Context(), m.n, in, 0, func(*plumbing.Update) error { return errors.New("a reply") })
 		}))
 		m.wantBlamed("Mine/$state")
 	})

@@ -29,7 +29,7 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 		asker: asker{backend: cfg.Backend, log: n.cfg.Logger},
 	}
 	for _, r := range routes {
-		if err := w.add(kind.Route(r), nil); err != nil {
+		if err := w.add(kind.SealedRoute(r).Unseal(), nil); err != nil {
 			panic(fmt.Sprintf("quern: %v", err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -87,7 +88,7 @@ func (a *oneAdd) Completed(epoch uint64, err error) {
 			all.op.Origin = handles.Origin{Node: all.op.Origin.Node}
 		}
 		if err := all.adds[i].op.Err; err != nil {
-			all.out.Failures = append(all.out.Failures, handles.AddFailure(i, err))
+			all.out.Failures = append(all.out.Failures, plumbing.AddFailure(i, err))
 			continue
 		}
 		all.out.Values[i] = all.adds[i].reply.GetValue()

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/plumbing"
 )
 
 // These keys describe a shard's owner in the metadata of an ErrorInfo.
@@ -46,7 +47,7 @@ func refusalOf(message string, m map[string]string) *failure.Error {
 	if len(details) == 0 {
 		details = nil
 	}
-	return failure.Refusal(m[metadataCode]).Restore(message, details)
+	return plumbing.Restore(failure.Refusal(m[metadataCode]), message, details)
 }
 
 // ownerOf returns the shard owner named in the metadata, or nil if there is none.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause"
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
@@ -36,7 +37,7 @@ var (
 // Errors returned by a running store.
 var (
 	// ErrClosed means that the store was closed. A retry cannot succeed.
-	ErrClosed = failure.NewCause(failure.Stopping, "embedded: store is closed")
+	ErrClosed = cause.New(failure.Stopping, "embedded: store is closed")
 	// ErrDiskFull means that the free space is below Options.MinFreeBytes, or that the file system
 	// is out of space. Nothing was written, and writes resume automatically when space is
 	// available. Open can also return this error. The error is retryable.
@@ -44,18 +45,18 @@ var (
 	// ErrBroken means that a write or a sync failed and the store is being reopened. In an Unclear
 	// verdict the records may have been written; otherwise nothing was written. The error is
 	// retryable.
-	ErrBroken = failure.NewCause(failure.StoreUnavailable, "embedded: store is recovering from a failed write")
+	ErrBroken = cause.New(failure.StoreUnavailable, "embedded: store is recovering from a failed write")
 	// ErrBehind means that the state database is failing or not keeping up, and the tail has
 	// reached its limit. Nothing was written. The error is retryable.
-	ErrBehind = failure.NewCause(failure.Overloaded, "embedded: checkpoints are falling behind")
+	ErrBehind = cause.New(failure.Overloaded, "embedded: checkpoints are falling behind")
 	// ErrGrow means that the journal file could not be extended. Nothing was written. If the disk
 	// is full, the error also matches ErrDiskFull. The error is retryable.
 	ErrGrow = journal.ErrGrow
 	// ErrTooLarge means that the batch is larger than Options.MaxBatchBytes. A retry with the same
 	// batch cannot succeed.
-	ErrTooLarge = failure.NewCause(failure.Limit, "embedded: batch is too large")
+	ErrTooLarge = cause.New(failure.Limit, "embedded: batch is too large")
 	// ErrShard means that the shard does not exist. A retry cannot succeed.
-	ErrShard = failure.NewCause(failure.Internal, "embedded: no such shard")
+	ErrShard = cause.New(failure.Internal, "embedded: no such shard")
 	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
 	// succeed.
 	ErrFenced = errors.New("embedded: shard has a different epoch")

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause"
 )
 
 // Errors returned by Open. Each error is wrapped in a message that says what to do.
@@ -16,9 +17,9 @@ var (
 	// ErrURL means that the URL is invalid.
 	ErrURL = errors.New("postgres: bad URL")
 	// ErrDenied means that the server rejects the role or its password.
-	ErrDenied = failure.NewCause(failure.StoreUnavailable, "postgres: access denied")
+	ErrDenied = cause.New(failure.StoreUnavailable, "postgres: access denied")
 	// ErrNoDatabase means that the database does not exist.
-	ErrNoDatabase = failure.NewCause(failure.StoreUnavailable, "postgres: no such database")
+	ErrNoDatabase = cause.New(failure.StoreUnavailable, "postgres: no such database")
 	// ErrForeign means that the schema contains tables that are not Quern's.
 	ErrForeign = errors.New("postgres: not a Quern schema")
 	// ErrNewer means that a newer version of Quern created the schema.
@@ -43,46 +44,46 @@ var (
 var (
 	// ErrUnavailable means that the server is unreachable or temporarily not working. Nothing was
 	// done, unless the error is in an Unclear verdict. The error is retryable.
-	ErrUnavailable = failure.NewCause(failure.StoreUnavailable, "postgres: server is not available")
+	ErrUnavailable = cause.New(failure.StoreUnavailable, "postgres: server is not available")
 	// ErrStandby means that the server is not a primary, or is read-only. The error is retryable.
-	ErrStandby = failure.NewCause(failure.StoreUnavailable, "postgres: server is a standby")
+	ErrStandby = cause.New(failure.StoreUnavailable, "postgres: server is a standby")
 	// ErrUnsafe means that the server runs with fsync=off or synchronous_commit=off, so the server
 	// may lose acknowledged commits. Nothing was done.
-	ErrUnsafe = failure.NewCause(failure.StoreUnavailable, "postgres: server may lose acknowledged commits")
+	ErrUnsafe = cause.New(failure.StoreUnavailable, "postgres: server may lose acknowledged commits")
 	// ErrOtherCluster means that a URL now leads to another store than the one that was opened.
 	// Retries fail until the store is reopened.
-	ErrOtherCluster = failure.NewCause(failure.StoreUnavailable, "postgres: schema belongs to another cluster")
+	ErrOtherCluster = cause.New(failure.StoreUnavailable, "postgres: schema belongs to another cluster")
 )
 
 // Errors returned by a running store.
 var (
 	// ErrClosed means that the store was closed. A retry cannot succeed.
-	ErrClosed = failure.NewCause(failure.Stopping, "postgres: store is closed")
+	ErrClosed = cause.New(failure.Stopping, "postgres: store is closed")
 	// ErrFull means that the server is out of disk space or memory. Nothing was written. The error
 	// is retryable.
-	ErrFull = failure.NewCause(failure.Overloaded, "postgres: server is out of disk space or memory")
+	ErrFull = cause.New(failure.Overloaded, "postgres: server is out of disk space or memory")
 	// ErrRecord means that a record was rejected; the message names the record. Nothing in the
 	// batch that contains the record was written. A retry cannot succeed.
-	ErrRecord = failure.NewCause(failure.Limit, "postgres: record refused")
+	ErrRecord = cause.New(failure.Limit, "postgres: record refused")
 	// ErrShard means that the shard does not exist. A retry cannot succeed.
-	ErrShard = failure.NewCause(failure.Internal, "postgres: no such shard")
+	ErrShard = cause.New(failure.Internal, "postgres: no such shard")
 	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
 	// succeed.
 	ErrFenced = errors.New("postgres: shard has a different epoch")
 	// ErrBackwards means that the server may have lost acknowledged commits in a restore or a failover.
 	// Retries fail until the loss is accepted and the shard is claimed again.
-	ErrBackwards = failure.NewCause(failure.StoreUnavailable, "postgres: the store has reverted to an earlier state")
+	ErrBackwards = cause.New(failure.StoreUnavailable, "postgres: the store has reverted to an earlier state")
 	// ErrTimeline means that a call reached a former primary after a standby was promoted.
-	ErrTimeline = failure.NewCause(failure.StoreUnavailable, "postgres: the server is on another timeline")
+	ErrTimeline = cause.New(failure.StoreUnavailable, "postgres: the server is on another timeline")
 )
 
 // Errors returned by a [Spread].
 var (
 	// ErrServer means that this process cannot use the server of a shard. The message names the
 	// server and the cause. The error is retryable.
-	ErrServer = failure.NewCause(failure.StoreUnavailable, "postgres: cannot use the server")
+	ErrServer = cause.New(failure.StoreUnavailable, "postgres: cannot use the server")
 	// ErrChange means that a change to the list of servers was rejected. Nothing was changed.
-	ErrChange = failure.NewCause(failure.ConditionFailed, "postgres: cannot change the servers")
+	ErrChange = cause.New(failure.ConditionFailed, "postgres: cannot change the servers")
 )
 
 // SQLSTATE codes and classes that the store distinguishes.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -12,27 +13,27 @@ var (
 	// ErrFounding means that a store or replica cannot be created with the given arguments.
 	ErrFounding = errors.New("replicated: invalid bootstrap configuration")
 	// ErrClosed is returned by every method after Close, unless the replica had already stopped.
-	ErrClosed = failure.NewCause(failure.Stopping, "replicated: store is closed")
+	ErrClosed = cause.New(failure.Stopping, "replicated: store is closed")
 	// ErrShard means that the shard does not exist.
-	ErrShard = failure.NewCause(failure.Internal, "replicated: no such shard")
+	ErrShard = cause.New(failure.Internal, "replicated: no such shard")
 	// ErrTooLarge means that a batch exceeds the size limit.
-	ErrTooLarge = failure.NewCause(failure.Limit, "replicated: batch is too large")
+	ErrTooLarge = cause.New(failure.Limit, "replicated: batch is too large")
 	// ErrFenced is the reason in a Fenced verdict.
 	ErrFenced = errors.New("replicated: shard has a different epoch")
 	// ErrNoMajority means that no majority of the voters responded in time.
-	ErrNoMajority = failure.NewCause(failure.StoreUnavailable, "replicated: no majority of replicas is reachable")
+	ErrNoMajority = cause.New(failure.StoreUnavailable, "replicated: no majority of replicas is reachable")
 	// ErrVotersGone is an ErrNoMajority that waiting will not resolve, because too many voters no
 	// longer belong to the cluster.
 	ErrVotersGone = fmt.Errorf("%w, because the disks of too many voters were replaced or removed", ErrNoMajority)
 	// ErrDisk means that this replica cannot write to its disk.
-	ErrDisk = failure.NewCause(failure.StoreUnavailable, "replicated: this replica cannot write to its disk")
+	ErrDisk = cause.New(failure.StoreUnavailable, "replicated: this replica cannot write to its disk")
 	// ErrOverloaded means that too much data is already waiting for the other replicas.
-	ErrOverloaded = failure.NewCause(failure.Overloaded, "replicated: too many writes are waiting for other replicas")
+	ErrOverloaded = cause.New(failure.Overloaded, "replicated: too many writes are waiting for other replicas")
 	// ErrDiskFull means that too few voters have free disk space.
-	ErrDiskFull = failure.NewCause(failure.Overloaded, "replicated: the disks of too many replicas are full")
+	ErrDiskFull = cause.New(failure.Overloaded, "replicated: the disks of too many replicas are full")
 	// ErrStopped means that this replica has stopped, because its data is corrupt or its log
 	// contradicts the other replicas. The error that wraps ErrStopped gives the reason.
-	ErrStopped = failure.NewCause(failure.StoreUnavailable, "replicated: this replica has stopped")
+	ErrStopped = cause.New(failure.StoreUnavailable, "replicated: this replica has stopped")
 	// ErrOldFolder is the reason for ErrStopped if the directory is an old copy: the leader knows
 	// that the replica had acknowledged more entries than the directory contains. The replica must
 	// never vote again. The replica must be replaced by a new replica, which gets its data from

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -113,7 +113,7 @@ const settleBatch = 128
 func (r *Read) settle(epoch uint64, err error) {
 	tb, q := r.table, r.query
 	reply := r.Reply.GetReply()
-	digest := handles.PollDigest(reply)
+	digest := plumbing.PollDigest(reply)
 	answered, total := make([]*Poll, 0, settleBatch), 0
 	personal := r.observed.Load()
 	for last := false; !last; answered = answered[:0] {

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -123,7 +123,7 @@ func comparison(trials []kind.Import, failures []error) *quernv1.TransferService
 			out.Versions = append(out.Versions, trials[i].Version)
 		}
 		if err != nil {
-			out.Failures = append(out.Failures, handles.AddFailure(i, err))
+			out.Failures = append(out.Failures, plumbing.AddFailure(i, err))
 			continue
 		}
 		out.Outcomes[i] = trials[i].Outcome

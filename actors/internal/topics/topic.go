@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plumbing"
 )
 
 // Topic is a watched key during one activation of its shard. Watchers read the atomic fields. Only the shard's
@@ -67,7 +68,7 @@ func (t *Topic) Follow(ctx context.Context, w Watch) error {
 		defer beat.Stop()
 	}
 	f := follower{Watch: w, topic: t, seen: w.First}
-	if last := t.event.Load(); last != nil && last.After(w.First) {
+	if last := t.event.Load(); last != nil && plumbing.EventAfter(last, w.First) {
 		f.seen = last
 	}
 	for e := f.seen; ; {
@@ -99,7 +100,7 @@ func (f *follower) next(ctx context.Context, beat <-chan time.Time) (*handles.Ev
 		// closes the channel last.
 		changed, ended, event := t.changed.Load(), t.ended.Load(), t.event.Load()
 		switch {
-		case event != nil && event.After(f.seen):
+		case event != nil && plumbing.EventAfter(event, f.seen):
 			f.seen = event
 			return event, nil
 		case ended != nil:
@@ -113,10 +114,10 @@ func (f *follower) next(ctx context.Context, beat <-chan time.Time) (*handles.Ev
 				return nil, err
 			}
 			if proven {
-				return f.seen.Heartbeat(), nil
+				return plumbing.HeartbeatOf(f.seen), nil
 			}
 		case <-ctx.Done():
-			return nil, handles.WatchEnded(ctx)
+			return nil, plumbing.WatchEnded(ctx)
 		}
 	}
 }

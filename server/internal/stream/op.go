@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -56,7 +57,7 @@ type use struct {
 	expected bool   // the reader has reserved room for the reply
 	waits    bool   // registered in the stream's waits
 	bytes    int
-	passage  handles.Passage
+	passage  plumbing.Passage
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -151,7 +152,7 @@ func (s *stream) start(in *wire.Operation, spec *Method) error {
 	}()
 	switch refused = o.prepare(in); {
 	case refused != nil:
-	case o.op.MayWait():
+	case plumbing.MayWait(&o.op):
 		return s.beginWait(o)
 	case o.reservesAtStart() && !s.expect(o):
 		refused = ErrCutOff
@@ -214,7 +215,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if session == nil {
 		return errNoSession(shard)
 	}
-	o.setSession(&session.Session, handles.Session{Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther})
+	o.setSession(&session.Session, plumbing.Session{Number: in.Number, Settled: in.Settled, Waits: plumbing.MayWait(&o.op), SettledOther: in.SettledOther})
 	return nil
 }
 
@@ -353,7 +354,7 @@ func (o *operation) recycle() {
 	op.IdempotencyKey = ""
 	op.KeptFor = ""
 	o.session = nil
-	op.Session = handles.Session{}
+	op.Session = plumbing.Session{}
 	op.Memo = nil
 	op.Origin, op.Info = handles.Origin{}, nil
 	o.use = use{}

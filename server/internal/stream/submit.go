@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/plumbing"
 )
 
 // submission is a single operation, with all that is needed to start it.
@@ -16,7 +17,7 @@ type submission struct {
 }
 
 // setSession gives the operation its numbers in a session.
-func (sub *submission) setSession(session *op.Session, numbers handles.Session) {
+func (sub *submission) setSession(session *op.Session, numbers plumbing.Session) {
 	numbers.ID = session.ID
 	sub.session = session
 	sub.op.Session = numbers

@@ -53,6 +53,8 @@ var layers = map[string][]string{
 	"internal/serving":       {"grains", "."},
 	"internal/kind":          {"messages", "handles"},
 	"internal/tracing":       {"messages", "handles"},
+	"internal/plumbing":      {"messages", "handles"},
+	"internal/assemble":      {"grains"},
 	"internal/op":            {"messages", "handles"},
 	"internal/access":        {"messages", "handles"},
 	"internal/transfer":      {"messages", "handles"},
