@@ -6,21 +6,35 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"fmt"
+	"maps"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 )
 
 // Customer is the state of one customer. The grain's key is a hash of the email address.
+//
+//quern:kind
 type Customer struct {
-	Email, Salt string
+	Email, Salt string // Email is empty once the customer has left
 	Password    []byte // a hash of the password
 	Session     string // a hash of the token in the customer's cookie
 	Cents       int64  // the balance of the wallet
+	Organizer   bool   // the customer may see the totals
 }
+
+// Orders has a copy of each of the customer's orders, by ID.
+var Orders = grains.NewTable[string, Order](CustomerKind, "orders")
 
 // Login is the request of LogIn.
 type Login struct{ Email, Password string }
+
+// Account is what customers see of themselves.
+type Account struct {
+	Email  string
+	Cents  int64
+	Orders map[string]Order
+}
 
 const (
 	welcomeGift = 50_00 // play money; anyone can open more accounts
@@ -32,30 +46,11 @@ const (
 // hashRounds makes it slow to guess a password from its hash.
 var hashRounds = 600_000
 
-var (
-	LogIn      = grains.Write[Login, string]("Customer", "LogIn").Refuses(BadLogin)
-	LogOut     = grains.Write[struct{}, struct{}]("Customer", "LogOut")
-	HasSession = grains.Read[string, bool]("Customer", "HasSession")
-	Balance    = grains.Read[struct{}, int64]("Customer", "Balance")
-	Debit      = grains.Write[int64, struct{}]("Customer", "Debit").Refuses(NoFunds)
-	Refund     = grains.Write[int64, struct{}]("Customer", "Refund")
-	Leave      = grains.Write[struct{}, struct{}]("Customer", "Leave")
-	Erase      = grains.NewTask[struct{}, struct{}]("Customer", "Erase")
-)
-
-var customers = grains.New("Customer",
-	grains.OnWrite(LogIn, (*Customer).LogIn),
-	grains.OnWrite(LogOut, (*Customer).LogOut),
-	grains.OnRead(HasSession, func(c *Customer, _ *grains.View, token string) (bool, error) { return c.Session == digest(token), nil }),
-	grains.OnRead(Balance, func(c *Customer, _ *grains.View, _ struct{}) (int64, error) { return c.Cents, nil }),
-	grains.OnWrite(Debit, (*Customer).Debit),
-	grains.OnWrite(Refund, (*Customer).Refund).Internal(),
-	grains.OnWrite(Leave, (*Customer).Leave),
-	grains.OnTask(Erase, disownOrders, (*Customer).erase))
-
 // LogIn checks the password, and returns the token of a new session. The first login opens the account.
 // The handler is slow, so that hashing does not delay other grains.
-func (c *Customer) LogIn(_ *grains.SlowTurn, in Login) (string, error) {
+//
+//quern:refuses BadLogin
+func (c *Customer) LogIn(t *grains.SlowTurn, in Login) (string, error) {
 	if c.Salt == "" {
 		*c = Customer{Email: in.Email, Salt: rand.Text(), Cents: welcomeGift}
 	}
@@ -63,62 +58,97 @@ func (c *Customer) LogIn(_ *grains.SlowTurn, in Login) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if c.Email == "" || len(in.Password) < 8 || c.Password != nil && subtle.ConstantTimeCompare(hash, c.Password) != 1 {
-		return "", BadLogin.Refuse("the login is wrong, or the password has fewer than 8 characters")
+	matches := c.Password == nil || subtle.ConstantTimeCompare(hash, c.Password) == 1
+	if c.Email == "" || len(in.Password) < 8 || !matches {
+		return "", BadLogin.Refuse("the email address or the password is wrong")
 	}
 	token := rand.Text()
 	c.Password, c.Session = hash, digest(token)
+	CustomerTasks.Disconnect.Start(t, struct{}{}) // the new session replaces any other
 	return token, nil
 }
 
 // LogOut ends the customer's session.
-func (c *Customer) LogOut(_ *grains.Turn, none struct{}) (struct{}, error) {
+func (c *Customer) LogOut(t *grains.Turn) {
 	c.Session = ""
-	return none, nil
+	CustomerTasks.Disconnect.Start(t, struct{}{})
 }
 
-// Debit takes money from the wallet. It refuses a customer who has left.
-func (c *Customer) Debit(_ *grains.Turn, cents int64) (none struct{}, _ error) {
-	if cents < 0 || cents > c.Cents || c.Email == "" {
-		return none, NoFunds.Refuse("the wallet has %d cents", c.Cents)
-	}
-	c.Cents -= cents
-	return none, nil
+// Disconnect makes the customer's open pages prove their session again.
+func (*Customer) Disconnect(t *grains.TaskTurn) error {
+	return t.EndStreams(t.Key())
 }
 
-// Refund returns money to the wallet, unless the customer has been erased meanwhile.
-func (c *Customer) Refund(_ *grains.Turn, cents int64) (none struct{}, _ error) {
-	if c.Email != "" {
-		c.Cents += cents
+// HasSession reports whether a token is that of the current session.
+func (c *Customer) HasSession(_ *grains.View, token string) bool {
+	return c.Session == digest(token)
+}
+
+// Look returns the wallet and the orders.
+func (c *Customer) Look(v *grains.View) Account {
+	return Account{c.Email, c.Cents, maps.Collect(Orders.All(v))}
+}
+
+// Appoint gives or takes the role of an organizer. It is for operators, and is not open to browsers.
+func (c *Customer) Appoint(_ *grains.Turn, organizer bool) { c.Organizer = organizer }
+
+// IsOrganizer reports whether the caller is this customer, and an organizer.
+func (c *Customer) IsOrganizer(v *grains.View) bool { return c.Organizer && v.Caller().User == v.Key() }
+
+// Pay takes the wallet's part of a new order. It refuses a customer who has left.
+//
+//quern:refuses NoFunds
+func (c *Customer) Pay(t *grains.Turn, o Order) error {
+	if o.Wallet > c.Cents || c.Email == "" {
+		return NoFunds.Refuse("your wallet no longer has that much")
 	}
-	return none, nil
+	c.Cents -= o.Wallet
+	o.Placed = t.Now()
+	Orders.Put(t, o.ID, o)
+	return nil
+}
+
+// Settle records how an order has ended. If it was canceled, the wallet gets its part back.
+//
+//quern:internal
+func (c *Customer) Settle(t *grains.Turn, ended Order) {
+	if o, ok := Orders.Get(t, ended.ID); ok {
+		o.Status = ended.Status
+		Orders.Put(t, o.ID, o)
+		if o.Status == canceled {
+			c.Cents += o.Wallet
+		}
+	}
 }
 
 // Leave closes the account at once, and starts to erase the customer.
-func (c *Customer) Leave(t *grains.Turn, none struct{}) (struct{}, error) {
+func (c *Customer) Leave(t *grains.Turn) {
 	c.Email, c.Session = "", ""
-	Erase.Start(t, none, grains.Named("erase"))
-	return none, nil
+	CustomerTasks.Erase.Start(t, struct{}{}, grains.Named("erase"))
 }
 
-// disownOrders is one attempt of the task Erase.
-func disownOrders(t *grains.TaskTurn, none struct{}) (struct{}, error) {
+// Erase removes the customer from all other grains. It is retried until every checkout has ended.
+func (*Customer) Erase(t *grains.TaskTurn) error {
 	if err := t.EndStreams(t.Key()); err != nil { // no old page may see a new account with this address
-		return none, err
+		return err
 	}
-	for order, err := range ByCustomer.Find(t, t, t.Key()) {
-		if err == nil {
-			_, err = Disown.Call(t, t, order.Key, none)
+	account, err := CustomerAt(t, t.Key()).Look(t)
+	if err != nil {
+		return err
+	}
+	for id, order := range account.Orders {
+		if order.Status == paying {
+			return fmt.Errorf("the checkout %s has not ended", id)
 		}
-		if err != nil {
-			return none, err
+		if _, err := Checkout.Erase.Call(t, t.Afresh(), id, struct{}{}); err != nil {
+			return err
 		}
 	}
-	return none, nil
+	return EventAt(t.Afresh(), gala).Forget(t, t.Key())
 }
 
-// erase runs once no order names the customer.
-func (*Customer) erase(t *grains.Turn, r grains.Result[struct{}, struct{}]) error {
+// EraseDone purges the customer, whom no other grain names any more.
+func (*Customer) EraseDone(t *grains.Turn, r grains.Result[struct{}, struct{}]) error {
 	if r.Err == nil {
 		t.Purge()
 	}

@@ -10,26 +10,31 @@ import (
 )
 
 // Event is the state of one event. The grain's key is the event's name.
+//
+//quern:kind
 type Event struct {
 	Title string
 	Cents int64 // the price of a seat
 	Seats []Seat
 }
 
-// Seat is free if both fields are empty.
+// Seat is free if all fields are empty.
 type Seat struct {
-	HeldBy string `json:",omitempty"`
-	Sold   bool   `json:",omitempty"`
+	HeldBy string    `json:",omitempty"`
+	Until  time.Time `json:",omitzero"` // the end of the hold
+	Sold   bool      `json:",omitempty"`
 }
 
 // SeatMap is an event as one customer sees it.
 type SeatMap struct {
-	Title string
-	Cents int64
-	Seats []string // free, mine, held or sold
+	Title, Customer string // Customer is empty for an anonymous caller
+	Cents           int64
+	Seats           []string      // free, mine, held or sold
+	Left            time.Duration // until the customer's holds end; a browser's clock may be wrong
 }
 
 const (
+	gala     = "gala" // the key of the shop's only event
 	holdTime = 10 * time.Minute
 	maxHolds = 8 // per customer
 
@@ -39,79 +44,99 @@ const (
 	WrongPrice = failure.Refusal("WRONG_PRICE")
 )
 
-var (
-	Open = grains.Write[Event, struct{}]("Event", "Open")
-	Hold = grains.Write[int, struct{}]("Event", "Hold").Refuses(SeatTaken, TooMany)
-	Sell = grains.Write[Purchase, struct{}]("Event", "Sell").Refuses(NotHeld, WrongPrice)
-	Free = grains.Write[[]int, struct{}]("Event", "Free")
-	Look = grains.Read[struct{}, SeatMap]("Event", "Look")
-)
-
-var events = grains.New("Event",
-	grains.OnWrite(Open, (*Event).Open),
-	grains.OnWrite(Hold, (*Event).Hold),
-	grains.OnWrite(Sell, (*Event).Sell),
-	grains.OnWrite(Free, (*Event).Free).Internal(),
-	grains.OnRead(Look, (*Event).Look))
-
 // Open creates the event, unless it exists.
-func (e *Event) Open(_ *grains.Turn, in Event) (none struct{}, _ error) {
+func (e *Event) Open(_ *grains.Turn, in Event) {
 	if e.Seats == nil {
-		*e = Event{in.Title, in.Cents, make([]Seat, len(in.Seats))}
+		*e = in
 	}
-	return none, nil
 }
 
 // Hold reserves a seat for the caller, and sets a reminder that frees it again.
-func (e *Event) Hold(t *grains.Turn, seat int) (none struct{}, _ error) {
+//
+//quern:refuses SeatTaken TooMany
+func (e *Event) Hold(t *grains.Turn, seat int) error {
 	if seat < 0 || seat >= len(e.Seats) || e.Seats[seat] != (Seat{}) {
-		return none, SeatTaken.Refuse("seat %d is not free", seat+1)
+		return SeatTaken.Refuse("this seat is taken")
 	}
-	e.Seats[seat].HeldBy = t.Caller().User
-	if mine := slices.DeleteFunc(slices.Clone(e.Seats), func(s Seat) bool { return s != e.Seats[seat] }); len(mine) > maxHolds {
-		return none, TooMany.Refuse("you can hold at most %d seats", maxHolds) // undoes the change
+	mine := e.heldBy(t.Caller().User)
+	if len(mine) >= maxHolds {
+		return TooMany.Refuse("you can hold at most %d seats", maxHolds)
 	}
-	Free.Send(t, t.Key(), []int{seat}, grains.After(holdTime), grains.Named(strconv.Itoa(seat)))
-	return none, nil
+	until := t.Now().Add(holdTime)
+	if len(mine) > 0 {
+		until = e.Seats[mine[0]].Until // all holds of a customer end together
+	}
+	e.Seats[seat] = Seat{HeldBy: t.Caller().User, Until: until}
+	SendToEvent(t, t.Key()).Free([]int{seat}, grains.At(until), grains.Named(strconv.Itoa(seat)))
+	return nil
 }
 
-// Sell sells the seats that the caller holds. A refusal undoes the changes to the earlier seats.
-func (e *Event) Sell(t *grains.Turn, p Purchase) (none struct{}, _ error) {
-	if len(p.Seats) == 0 || p.Cents != e.Cents*int64(len(p.Seats)) {
-		return none, WrongPrice.Refuse("%d seats do not cost %d cents", len(p.Seats), p.Cents)
+// Release frees a seat if the caller holds it.
+func (e *Event) Release(t *grains.Turn, seat int) {
+	if slices.Contains(e.heldBy(t.Caller().User), seat) {
+		e.Free(t, []int{seat})
+	}
+}
+
+// Sell sells seats that the caller holds. A refusal undoes the changes to the earlier seats.
+//
+//quern:refuses NotHeld WrongPrice
+func (e *Event) Sell(t *grains.Turn, p Purchase) error {
+	price := e.Cents * int64(len(p.Seats))
+	if price == 0 || p.Wallet < 0 || p.Card < 0 || p.Wallet+p.Card != price {
+		return WrongPrice.Refuse("the payment does not match the price of the seats")
 	}
 	for _, seat := range p.Seats {
-		if seat < 0 || seat >= len(e.Seats) || e.Seats[seat] != (Seat{HeldBy: t.Caller().User}) {
-			return none, NotHeld.Refuse("you do not hold seat %d", seat+1)
+		if !slices.Contains(e.heldBy(t.Caller().User), seat) {
+			return NotHeld.Refuse("you no longer hold all of these seats")
 		}
 		e.Seats[seat] = Seat{Sold: true}
 		t.Cancel(strconv.Itoa(seat))
 	}
-	return none, nil
+	return nil
 }
 
-// Free puts seats on sale again, after their hold has expired or their order was canceled.
-func (e *Event) Free(_ *grains.Turn, seats []int) (none struct{}, _ error) {
+// Free puts seats on sale again, and cancels their reminders.
+//
+//quern:internal
+func (e *Event) Free(t *grains.Turn, seats []int) {
 	for _, seat := range seats {
 		e.Seats[seat] = Seat{}
+		t.Cancel(strconv.Itoa(seat))
 	}
-	return none, nil
 }
 
-// Look returns the seat map, which does not reveal who else holds a seat.
-func (e *Event) Look(v *grains.View, _ struct{}) (SeatMap, error) {
-	m := SeatMap{e.Title, e.Cents, make([]string, len(e.Seats))}
+// Look returns the seat map, which does not reveal who else has a seat.
+func (e *Event) Look(v *grains.View) SeatMap {
+	m := SeatMap{Title: e.Title, Customer: v.Caller().User, Cents: e.Cents, Seats: make([]string, len(e.Seats))}
 	for i, seat := range e.Seats {
 		switch {
 		case seat.Sold:
 			m.Seats[i] = "sold"
 		case seat.HeldBy == "":
 			m.Seats[i] = "free"
-		case seat.HeldBy == v.Caller().User:
+		case seat.HeldBy == m.Customer:
 			m.Seats[i] = "mine"
+			m.Left = seat.Until.Sub(v.Now())
 		default:
 			m.Seats[i] = "held"
 		}
 	}
-	return m, nil
+	return m
+}
+
+// Forget frees the seats that a customer holds. Sold seats name nobody.
+//
+//quern:internal
+func (e *Event) Forget(t *grains.Turn, customer string) {
+	e.Free(t, e.heldBy(customer))
+}
+
+func (e *Event) heldBy(customer string) (seats []int) {
+	for i, seat := range e.Seats {
+		if customer != "" && seat.HeldBy == customer {
+			seats = append(seats, i)
+		}
+	}
+	return seats
 }

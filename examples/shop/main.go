@@ -2,70 +2,130 @@
 //
 //	go run ./examples/shop
 //
-// If the variable SHOP_REPORTS holds the URL of a PostgreSQL database, the shop keeps a table of its orders
-// there. docs/guide/shop.md explains the code.
+// docs/guide/shop.md explains the code.
 package main
+
+//go:generate go run github.com/quern-io/quern/cmd/quern-generate
 
 import (
 	"context"
-	"log/slog"
+	"embed"
+	"io/fs"
 	"net/http"
-	"os"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/serve"
+	"github.com/quern-io/quern/workflow"
 )
 
-func main() {
-	serve.Program{Kinds: []*grains.Kind{events, customers, orders(pretend)}, Start: start}.Main()
+func main() { serve.Program{Kinds: kinds(demoCards{}), Start: start}.Main() }
+
+func kinds(cards Cards) []*grains.Kind {
+	checkouts := Checkout.Kind(checkout, workflow.OnStep(Charge, cards.Charge), workflow.OnStep(Refund, cards.Refund))
+	return []*grains.Kind{NewEventKind(), NewCustomerKind(), NewOrderKind(), checkouts}
 }
 
 func start(ctx context.Context, node *quern.Node) (http.Handler, error) {
-	if url := os.Getenv("SHOP_REPORTS"); url != "" {
-		go repeat(ctx, time.Second, func() error { return project(ctx, node, url) })
-	}
-	go repeat(ctx, time.Minute, func() error { return warnUnpaid(ctx, node, time.Now(), slog.Default()) })
-	_, err := Open.Call(ctx, node, "gala", Event{"Winter gala", 30_00, make([]Seat, 60)})
-	return site{node}.routes(node.Web(open...)), err
+	err := EventAt(node, gala).Open(ctx, Event{Title: "Winter gala", Cents: 30_00, Seats: make([]Seat, 60)})
+	return site{node}.routes(node.Web), err
 }
 
-// warnUnpaid logs the orders that have been unpaid for an hour, oldest first.
-func warnUnpaid(ctx context.Context, node handles.Invoker, now time.Time, log *slog.Logger) error {
-	for order, err := range Unpaid.Scan(ctx, node, grains.Range[time.Time]{To: new(now.Add(-time.Hour))}) {
-		if err != nil {
-			return err
-		}
-		log.WarnContext(ctx, "an order is unpaid", slog.String("key", order.Key))
-	}
-	return nil
+//go:embed page
+var files embed.FS
+
+// site serves the shop from a node or a test world.
+type site struct{ node handles.Invoker }
+
+// routes serves the pages, the shop's own routes, and the methods that browsers may call.
+func (s site) routes(web func(...grains.Route) http.Handler) http.Handler {
+	organizer := grains.Ask(CustomerMethods.IsOrganizer, func(is bool) bool { return is })
+	api := web(
+		EventMethods.Look.Allow(grains.Anyone),
+		EventMethods.Hold.Allow(grains.LoggedIn),
+		EventMethods.Release.Allow(grains.LoggedIn),
+		CustomerMethods.Look.Allow(grains.Owner),
+		CustomerMethods.LogOut.Allow(grains.Owner),
+		CustomerMethods.Leave.Allow(grains.Owner),
+		organizer.Allow(quern.Route("/totals/{tenant}", quern.JSON(s.totals))),
+	)
+	page, _ := fs.Sub(files, "page") // fails only for an invalid name
+	mux := http.NewServeMux()
+	mux.Handle("/", http.FileServerFS(page))
+	mux.Handle("/api/", http.StripPrefix("/api", api))
+	mux.Handle("/login", quern.JSON(s.logIn))
+	mux.Handle("/buy", quern.JSON(s.buy))
+	return s.identify(mux)
 }
 
-// repeat runs a job after each pause, until ctx ends.
-func repeat(ctx context.Context, pause time.Duration, job func() error) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
+// identify tells Quern which customer has sent a request.
+func (s site) identify(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if cookie, err := r.Cookie("session"); err == nil {
+			customer, token, _ := strings.Cut(cookie.Value, ":")
+			valid, err := CustomerAt(s.node, customer).HasSession(r.Context(), token)
+			if err != nil && keyspace.Check(customer) == nil {
+				http.Error(w, "cannot check the session", http.StatusServiceUnavailable) // the page retries
+				return
+			}
+			if valid {
+				r = r.WithContext(grains.WithUser(r.Context(), customer))
+			}
 		}
-		if err := job(); err != nil && ctx.Err() == nil {
-			slog.ErrorContext(ctx, "a job has failed", slog.Any("err", err))
-		}
-	}
+		next.ServeHTTP(w, r)
+	})
 }
 
-// pretend stands in for a payment provider. It takes a second, and declines more than 200 euros.
-func pretend(ctx context.Context, _ string, cents int64) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(time.Second):
+// logIn sets the cookie of a new session, and returns the customer's key.
+func (s site) logIn(w http.ResponseWriter, r *http.Request, in Login) (string, error) {
+	in.Email = strings.ToLower(strings.TrimSpace(in.Email))
+	customer := digest(in.Email)
+	token, err := CustomerAt(s.node, customer).LogIn(r.Context(), in)
+	if err != nil {
+		return "", err
 	}
-	if cents > 200_00 {
-		return Declined
-	}
-	return nil
+	secure := r.Header.Get("X-Forwarded-Proto") == "https"
+	//nolint:gosec // the cookie is secure behind a proxy with TLS
+	http.SetCookie(w, &http.Cookie{Name: "session", Value: customer + ":" + token, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode})
+	return customer, nil
 }
+
+// buy sells the seats, debits the wallet, places the order and starts its checkout, or does none of that.
+func (s site) buy(_ http.ResponseWriter, r *http.Request, p Purchase) (string, error) {
+	customer := grains.UserFrom(r.Context())
+	if customer == "" {
+		return "", failure.New(failure.Unauthenticated, "log in first")
+	}
+	id := digest(customer + r.Header.Get("Idempotency-Key")) // the same for each retry
+	order := Order{Purchase: p, ID: id, Status: paying}
+
+	txn := handles.NewTxn(s.node, gala).IdempotencyKey(id)
+	EventIn(txn, gala).Sell(p)
+	CustomerIn(txn, customer).Pay(order)
+	OrderIn(txn, id).Place(order)
+	Checkout.Start.In(txn, id, Sale{customer, order})
+	return id, txn.Commit(r.Context())
+}
+
+// totals adds up the seats and the money of all orders, for each status.
+func (s site) totals(_ http.ResponseWriter, r *http.Request, _ struct{}) ([]grains.Total[Figure], error) {
+	return OrderIndexes.Figures.SumBy(r.Context(), s.node, "Amount", "Status", "Name")
+}
+
+// demoCards stands in for a payment provider. It takes two seconds, and declines more than 100 euros.
+type demoCards struct{}
+
+func (demoCards) Charge(a *workflow.Attempt, cents int64) (string, error) {
+	<-time.After(2 * time.Second)
+	if cents > 100_00 {
+		return "", Declined
+	}
+	return a.ID(), nil
+}
+
+func (demoCards) Refund(*workflow.Attempt, string) (struct{}, error) { return struct{}{}, nil }

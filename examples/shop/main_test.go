@@ -1,54 +1,121 @@
 package main
 
 import (
-	"context"
+	"errors"
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"net/http"
 	"os"
+	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
 
-	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/serve"
+	"github.com/quern-io/quern/workflow"
 )
 
-// role is the environment variable that makes the test binary run as a program.
-const role = "SHOP_TEST_ROLE"
-
-// set replaces an order, for the tests of the projection.
-var set = grains.Write[Order, struct{}]("Order", "Set")
-
-// deleted is the status with which set deletes an order.
-const deleted = "deleted"
+// providerURL is the environment variable that makes the test binary run the shop, with the provider at that URL.
+const providerURL = "SHOP_TEST_PROVIDER"
 
 func TestMain(m *testing.M) {
 	hashRounds = 1
-	switch os.Getenv(role) {
-	case "shop":
-		main()
-	case "orders":
-		serve.Main(grains.New("Order", grains.OnWrite(set, func(o *Order, t *grains.Turn, to Order) (none struct{}, _ error) {
-			*o = to
-			if to.Status == deleted {
-				t.Delete()
-			}
-			return none, nil
-		}), grains.Upgrade(1, fromV1)).TrackChanges()) // the state has the same version as in the shop
-	case "projector":
-		ctx := context.Background()
-		node, err := client.Dial(ctx, os.Args[1])
-		for err == nil {
-			err = project(ctx, node, os.Args[2])
-		}
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	default:
-		m.Run()
+	if url := os.Getenv(providerURL); url != "" {
+		serve.Program{Kinds: kinds(remoteCards(url)), Start: start}.Main()
+		return
 	}
+	m.Run()
 }
 
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// provider is a payment provider that charges once for each ID.
+type provider struct {
+	decide  func() error // if not nil, it runs before each charge
+	charges sync.Map     // the cents by receipt
+}
+
+func (p *provider) Charge(a *workflow.Attempt, cents int64) (string, error) {
+	if p.decide != nil {
+		if err := p.decide(); err != nil {
+			return "", err
+		}
+	}
+	p.charges.Store(a.ID(), cents)
+	return a.ID(), nil
+}
+
+func (p *provider) Refund(_ *workflow.Attempt, receipt string) (struct{}, error) {
+	p.charges.Delete(receipt)
+	return struct{}{}, nil
+}
+
+// charged returns the sum of the charges that have not been refunded.
+func (p *provider) charged() (sum int64) {
+	for _, cents := range p.charges.Range {
+		sum += cents.(int64)
+	}
+	return sum
+}
+
+func (p *provider) expect(t *testing.T, want int64) {
+	t.Helper()
+	if got := p.charged(); got != want {
+		t.Errorf("the cards were charged %d cents, want %d", got, want)
+	}
+}
+
+// remoteCards is the URL of a provider that outlives the shop's process. It declines with the status 402.
+type remoteCards string
+
+func (url remoteCards) Charge(a *workflow.Attempt, cents int64) (string, error) {
+	r, err := http.NewRequestWithContext(a, http.MethodPost, fmt.Sprint(url, "?cents=", cents), strings.NewReader(a.ID()))
+	if err != nil {
+		return "", err
+	}
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	if response.StatusCode == http.StatusPaymentRequired {
+		return "", Declined
+	}
+	return a.ID(), nil
+}
+
+func (remoteCards) Refund(*workflow.Attempt, string) (struct{}, error) {
+	return struct{}{}, errors.New("no test with a process expects a refund")
+}
+
+// TestSize counts the lines that are not blank, a comment, a test or generated.
+func TestSize(t *testing.T) {
+	const limit = 400
+	names, err := filepath.Glob("*.go")
+	must(t, err)
+	lines := 0
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		must(t, err)
+		file, err := parser.ParseFile(token.NewFileSet(), name, text, parser.ParseComments)
+		must(t, err)
+		if strings.HasSuffix(name, "_test.go") || ast.IsGenerated(file) {
+			continue
+		}
+		for line := range strings.Lines(string(text)) {
+			if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "//") {
+				lines++
+			}
+		}
+	}
+	if lines == 0 || lines > limit {
+		t.Errorf("the shop has %d lines of Go, limit %d", lines, limit)
 	}
 }

@@ -1,113 +1,118 @@
 package main
 
 import (
-	"context"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/workflow"
 )
 
-// Purchase is a customer's request for seats.
+// Purchase is what a customer has agreed to: the seats, and the cents that the wallet and the card pay.
 type Purchase struct {
-	Event  string
-	Seats  []int
-	Cents  int64 // the total price
-	Credit int64 // the part that the wallet pays; the card pays the rest
+	Seats        []int
+	Wallet, Card int64
 }
 
-// Order is the state of one order. The grain's key is the order's ID.
+// Order is the state of one order. The grain's key is the ID. An order does not name its customer, so it
+// stays in the books when the customer is erased.
+//
+//quern:kind
 type Order struct {
 	Purchase
 
-	Customer string // empty once the customer has been erased
-	Placed   time.Time
-	Status   string // unpaid, paid or canceled
+	ID, Status string
+	Placed     time.Time
 }
 
-const Declined = failure.Refusal("DECLINED")
+const (
+	paying   = "paying"
+	paid     = "paid"
+	canceled = "canceled"
 
-var (
-	Place  = grains.Write[Purchase, struct{}]("Order", "Place").Refuses(WrongPrice)
-	Disown = grains.Write[struct{}, struct{}]("Order", "Disown")
-	Charge = grains.NewTask[int64, struct{}]("Order", "Charge")
-
-	ByCustomer = grains.NewIndex[Order, string]("Order", "byCustomer")
-	Unpaid     = grains.NewIndex[Order, time.Time]("Order", "unpaid")
+	Repeated = failure.Refusal("REPEATED")
+	Declined = failure.Refusal("DECLINED")
 )
 
-func orders(cards Cards) *grains.Kind {
-	return grains.New("Order",
-		grains.OnWrite(Place, (*Order).Place),
-		grains.OnWrite(Disown, (*Order).Disown).Internal(),
-		grains.OnTask(Charge, cards.charge, (*Order).charged),
-		grains.OnIndex(ByCustomer, func(o *Order) []string { return only(o.Customer != "", o.Customer) }),
-		grains.OnIndex(Unpaid, func(o *Order) []time.Time { return only(o.Status == "unpaid", o.Placed) }),
-		grains.Upgrade(1, fromV1),
-	).TrackChanges()
-}
-
-// only returns the value for an index, or nothing if the order does not belong in the index.
-func only[T any](belongs bool, value T) []T {
-	if belongs {
-		return []T{value}
+// Place records a new order.
+//
+//quern:refuses Repeated
+func (o *Order) Place(t *grains.Turn, in Order) error {
+	if o.Status != "" {
+		return Repeated.Refuse("this order has already been placed")
 	}
+	*o = in
+	o.Placed = t.Now()
 	return nil
 }
 
-// Place records an order, and starts to charge the card for the part that the wallet has not paid.
-func (o *Order) Place(t *grains.Turn, p Purchase) (none struct{}, _ error) {
-	if p.Credit > p.Cents || o.Status != "" {
-		return none, WrongPrice.Refuse("the order would be paid more than once")
+// Settle records how the order has ended.
+//
+//quern:internal
+func (o *Order) Settle(_ *grains.Turn, status string) {
+	o.Status = status
+}
+
+// Figure is one amount of an order.
+type Figure struct {
+	Status, Name string
+	Amount       int64
+}
+
+// Figures returns the amounts that the organizer's page adds up.
+//
+//quern:index
+func (o *Order) Figures() []Figure {
+	return []Figure{
+		{o.Status, "seats", int64(len(o.Seats))},
+		{o.Status, "wallet", o.Wallet},
+		{o.Status, "card", o.Card},
 	}
-	*o = Order{p, t.Caller().User, t.Now(), "paid"}
-	if p.Credit < p.Cents {
-		o.Status = "unpaid"
-		Charge.Start(t, p.Cents-p.Credit)
-	}
-	return none, nil
 }
 
-// Cards is a payment provider. It charges at most once for each id, and may refuse with Declined.
-type Cards func(ctx context.Context, id string, cents int64) error
-
-// charge is one attempt of the task. Every attempt has the same t.ID().
-func (cards Cards) charge(t *grains.TaskTurn, cents int64) (none struct{}, _ error) {
-	return none, cards(t, t.ID(), cents)
-}
-
-// charged gets the task's result exactly once. If the card was declined, it undoes the purchase.
-func (o *Order) charged(t *grains.Turn, r grains.Result[int64, struct{}]) error {
-	o.Status = "paid"
-	if r.Err != nil {
-		o.Status = "canceled"
-		Free.Send(t, o.Event, o.Seats)
-		if o.Customer != "" {
-			Refund.Send(t, o.Customer, o.Credit)
-		}
-	}
-	return nil
-}
-
-// Disown removes the customer. The order stays, because the accounts need it.
-func (o *Order) Disown(*grains.Turn, struct{}) (none struct{}, _ error) {
-	o.Customer = ""
-	return none, nil
-}
-
-// orderV1 is the first version of Order, which could not be canceled.
-type orderV1 struct {
-	Purchase
-
+// Sale is the request of a checkout. The run's key is the order's ID.
+type Sale struct {
 	Customer string
-	Placed   time.Time
-	Paid     bool
+	Order    Order
 }
 
-func fromV1(old *orderV1, o *Order) error {
-	*o = Order{old.Purchase, old.Customer, old.Placed, "unpaid"}
-	if old.Paid {
-		o.Status = "paid"
+var (
+	Checkout = workflow.New[Sale, struct{}]("Checkout")
+	Charge   = workflow.NewStep[int64, string]("Charge")
+	Refund   = workflow.NewStep[string, struct{}]("Refund")
+)
+
+// Cards is a payment provider. Its methods can run more than once, and pass a.ID() on as an idempotency key.
+type Cards interface {
+	Charge(a *workflow.Attempt, cents int64) (receipt string, err error)
+	Refund(a *workflow.Attempt, receipt string) (struct{}, error)
+}
+
+// checkout charges the card. If it fails or is canceled, it undoes the whole purchase.
+func checkout(w *workflow.Run, s Sale) (none struct{}, _ error) {
+	w.Undo("cancel", func(w *workflow.Run) error { return settle(w, s, canceled) })
+	if s.Order.Card > 0 {
+		receipt, err := Charge.Do(w, s.Order.Card)
+		if err != nil {
+			return none, err
+		}
+		w.Undo("refund", func(w *workflow.Run) error {
+			_, err := Refund.Do(w, receipt)
+			return err
+		})
 	}
-	return nil
+	return none, settle(w, s, paid)
+}
+
+// settle ends the order in one transaction.
+func settle(w *workflow.Run, s Sale, status string) error {
+	s.Order.Status = status
+	return workflow.Transact(w, status, gala, func(txn *handles.Txn) {
+		OrderIn(txn, s.Order.ID).Settle(status)
+		CustomerIn(txn, s.Customer).Settle(s.Order)
+		if status == canceled {
+			EventIn(txn, gala).Free(s.Order.Seats)
+		}
+	})
 }

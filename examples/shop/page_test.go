@@ -6,45 +6,290 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/test/rig/browser"
 	"github.com/quern-io/quern/internal/test/rig/freeport"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-var pictures = flag.String("pictures", "", "directory for the manual's picture of the page")
+const patience = 3 * time.Minute
 
-// shopper is a browser in which a customer has logged in.
-type shopper struct{ *browser.Browser }
+var (
+	pictures = flag.String("pictures", "", "directory for the manual's picture of the page")
+	states   = flag.String("states", "", "directory for pictures of each state of the pages, on each screen")
 
-func visit(t *testing.T, addr, email string) shopper {
+	desktop = browser.Screen{Width: 1100, Height: 810, Scheme: "light"}
+	screens = []browser.Screen{
+		{Width: 360, Height: 1100, Scheme: "dark"},
+		{Width: 360, Height: 1100, Scheme: "light"},
+		{Width: 1100, Height: 810, Scheme: "dark"},
+		desktop,
+	}
+)
+
+// shop is the program as a process, with a provider that declines more than 100 euros.
+type shop struct {
+	*testing.T
+	*nodeproc.Process
+	provider
+
+	web, listen, data, url string
+	answers                sync.RWMutex // while the test holds it, the provider charges but does not answer
+}
+
+func startShop(t *testing.T) *shop {
 	t.Helper()
-	s := shopper{browser.New(t)}
-	s.Refusals = true // requests fail while the node is down
-	s.Open("http://" + addr)
-	s.Shows("#login:not([hidden])", "Log in")
-	s.Fill("[name=email]", email)
-	s.Fill("[name=password]", "a long secret")
-	s.Press(browser.EnterKey)
-	s.Shows("#balance", "50.00")
-	s.Shows("#title", "gala")
+	s := &shop{T: t, web: freeport.Addr(t), listen: freeport.Addr(t), data: t.TempDir()}
+	cards := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		id, _ := io.ReadAll(r.Body)
+		cents, _ := strconv.ParseInt(r.FormValue("cents"), 10, 64)
+		if cents > 100_00 {
+			w.WriteHeader(http.StatusPaymentRequired)
+			return
+		}
+		s.charges.Store(string(id), cents)
+		s.answers.RLock()
+		defer s.answers.RUnlock()
+	}))
+	t.Cleanup(cards.Close)
+	s.url = cards.URL
+	s.restart()
 	return s
 }
 
-func (s shopper) hold(seats ...int) {
+// silence keeps the provider from answering until the test calls resume.
+func (s *shop) silence() (resume func()) {
+	s.answers.Lock()
+	resume = sync.OnceFunc(s.answers.Unlock)
+	s.Cleanup(resume)
+	return resume
+}
+
+func (s *shop) restart() {
 	s.Helper()
-	for _, seat := range seats {
-		s.Use(fmt.Sprintf("Seat %d, free", seat))
-		s.sees(seat, "mine")
+	cmd := exec.Command(os.Args[0], "--web", s.web, "--data", s.data, "--listen", s.listen, "--http", "127.0.0.1:0")
+	cmd.Env = append(os.Environ(), providerURL+"="+s.url)
+	p, err := nodeproc.Run(cmd, "")
+	must(s.T, err)
+	s.Cleanup(p.Kill)
+	s.Process = p
+	ctx, cancel := context.WithTimeout(s.T.Context(), patience)
+	defer cancel()
+	must(s.T, p.Until(ctx, func() bool { return strings.Contains(p.Stderr(), "program is ready") }))
+}
+
+// shopper is a browser that shows the shop.
+type shopper struct{ *browser.Browser }
+
+func (s *shop) visit() shopper {
+	s.Helper()
+	b := shopper{browser.New(s.T)}
+	b.Refusals = true // requests are refused, and fail while the node is down
+	b.SetScreen(desktop)
+	b.Open("http://" + s.web)
+	b.Shows("#title", "gala")
+	return b
+}
+
+func (b shopper) submit(email, password string) {
+	b.Helper()
+	b.Fill("[name=email]", email)
+	b.Fill("[name=password]", password)
+	b.Press(browser.EnterKey)
+}
+
+func (b shopper) logIn(email string) shopper {
+	b.Helper()
+	b.submit(email, "a long secret")
+	b.Shows("#email", email)
+	return b
+}
+
+// hold takes seats by their names, as in "A1 A2".
+func (b shopper) hold(seats string) {
+	b.Helper()
+	for seat := range strings.FieldsSeq(seats) {
+		b.sees(seat, "free")
+		b.Use("Seat " + seat + ", free")
+		b.sees(seat, "held for you")
 	}
 }
 
-func (s shopper) sees(seat int, status string) {
-	s.Helper()
-	s.Shows(fmt.Sprintf("[aria-label='Seat %d, %s']", seat, status), ".")
+func (b shopper) sees(seat, state string) {
+	b.Helper()
+	b.Shows(fmt.Sprintf("[aria-label='Seat %s, %s']", seat, state), ".")
+}
+
+// check audits the page on each screen. If show is not nil, it runs first each time.
+func (b shopper) check(state string, show func()) {
+	b.Helper()
+	if b.Run(`() => typeof axe`) == "undefined" {
+		axe, err := os.ReadFile(filepath.Join(nodeproc.Tools(), "axe", "axe.min.js"))
+		if err != nil {
+			testservice.Lacking(b.T, "axe-core", "make chromium fetches it, with npm")
+		}
+		b.Call("Runtime.evaluate", map[string]any{"expression": string(axe)})
+	}
+	for _, s := range screens {
+		b.SetScreen(s)
+		if show != nil {
+			show()
+		}
+		b.still()
+		if *states != "" {
+			b.SavePicture(filepath.Join(*states, fmt.Sprintf("%s-%d-%s.png", state, s.Width, s.Scheme)))
+		}
+		if found := b.Run(violations); found != "" {
+			b.Errorf("%s, %v: %s", state, s, found)
+		}
+		if b.Run(`() => document.documentElement.scrollWidth > innerWidth`) != "false" {
+			b.Errorf("%s is wider than %v", state, s)
+		}
+	}
+}
+
+const violations = `async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations
+	.map((v) => v.help + ": " + v.nodes[0].html).join("\n")`
+
+// still ends the page's transitions.
+func (b shopper) still() {
+	b.Helper()
+	b.Run(`() => document.getAnimations().forEach((a) => a instanceof CSSTransition && a.finish())`)
+	b.Drawn()
+}
+
+// picture saves the manual's picture.
+func (b shopper) picture() {
+	b.Helper()
+	if *pictures == "" {
+		return
+	}
+	b.Call("Emulation.setDeviceMetricsOverride", map[string]any{"width": desktop.Width, "height": 760, "deviceScaleFactor": 1.5, "mobile": false})
+	b.Run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
+	b.still()
+	b.SavePicture(filepath.Join(*pictures, "shop.png"))
+	b.SetScreen(desktop)
+}
+
+// places returns where the things are that a customer clicks, on a phone and on a desktop.
+func (b shopper) places() (text string) {
+	b.Helper()
+	for _, s := range []browser.Screen{screens[0], desktop} {
+		b.SetScreen(s)
+		text += b.Run(`() => ["seats", "buy", "history"].map((id) => document.getElementById(id).offsetTop) + ";"`)
+	}
+	return text
+}
+
+// TestPages takes a customer and an organizer through each state of the pages, with the keyboard.
+func TestPages(t *testing.T) {
+	s := startShop(t)
+	alice, bob := s.visit(), s.visit().logIn("bob@example.com")
+	for _, seats := range []string{"A4 A5 A6 A7", "B3 B4 B5", "A1 A2", "D8 D9"} {
+		bob.hold(seats)
+		bob.Run(`() => document.getElementById("buy").click()`)
+		bob.Shows("#buy-note", "^Paid")
+	}
+	bob.hold("B8 B9 E2")
+
+	alice.check("logged-out", func() {
+		alice.Use("Seat C5, free")
+		alice.Shows("#tip", "Log in to hold")
+	})
+	alice.submit("bob@example.com", "a wrong guess")
+	alice.Shows("#login-note", "password is wrong")
+	alice.check("wrong-password", nil)
+	alice.logIn("alice@example.com")
+	alice.check("empty", nil)
+	places := alice.places()
+	check := func(state string, show func()) {
+		t.Helper()
+		alice.check(state, show)
+		if got := alice.places(); got != places {
+			t.Errorf("%s has moved the controls from %s to %s", state, places, got)
+		}
+	}
+
+	alice.Call("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "ArrowRight"}) // the login has left the focus on C5
+	alice.Press(browser.EnterKey)
+	alice.sees("C6", "held for you")
+	alice.hold("C7 C8 C9")
+	alice.Use("Release C9")
+	bob.sees("C9", "free")
+	alice.Use("Seat C8, held for you")
+	alice.Shows("#basket", `(10:00|\d:\d\d) left.*2 seats × €30.00\s+€60.00.*wallet.*€50.00\s+€50.00.*card.*€10.00`)
+	check("holding", nil)
+	check("taken", func() {
+		alice.Use("Seat B9, on hold")
+		alice.Shows("#tip", "Someone else")
+	})
+
+	resume := s.silence()
+	alice.Use("Pay €60.00")
+	alice.Shows("#orders", "Paying")
+	check("paying", nil)
+	resume()
+	alice.Shows("#buy-note", "Paid. C6, C7 are yours")
+	alice.sees("C7", "your ticket")
+	bob.sees("C7", "sold")
+	check("paid", nil)
+
+	alice.hold("F3 F4 F5 F6 F7 F8 F9 F10")
+	check("too-many", func() {
+		alice.Use("Seat E10, free")
+		alice.Shows("#tip", "at most 8")
+	})
+	alice.Use("Pay €240.00")
+	alice.Shows("#buy-note", "payment failed")
+	bob.sees("F10", "free")
+	check("declined", nil)
+
+	alice.hold("D3 D4 D5")
+	alice.picture()
+	alice.Run(`() => { const now = performance.now.bind(performance); performance.now = () => now() + 9.25 * 60_000; }`)
+	alice.Shows("#buy-note", "Less than a minute")
+	check("expiring", nil)
+
+	s.Kill()
+	alice.Shows("#status", "Reconnecting")
+	check("reconnecting", nil)
+	s.restart()
+	alice.Shows("#status", "Live")
+
+	bob.Open("http://" + s.web + "/organizer.html")
+	bob.Shows("#closed:not([hidden])", "Customer/Appoint "+digest("bob@example.com"))
+	bob.check("no-organizer", nil)
+	operator, err := client.Dial(t.Context(), s.listen)
+	must(t, err)
+	defer operator.Close()
+	must(t, CustomerAt(operator, digest("bob@example.com")).Appoint(t.Context(), true))
+	bob.Shows("#sales:not([hidden])", `€390.00.*€290.00 of it by card.*13 of 60.*Canceled\s+1\s+8`)
+	bob.check("organizer", nil)
+
+	bob.Open("http://" + s.web)
+	bob.Shows("#email", "bob")
+	bob.Use("Log out")
+	bob.Shows("#login:not([hidden])", "Log in")
+	alice.Use("Erase my account")
+	alice.check("erase", nil)
+	alice.Use("Erase everything")
+	alice.Shows("#login:not([hidden])", "Log in")
+	bob.sees("D3", "free")
+	bob.logIn("bob@example.com").sees("B8", "held for you")
 }
 
 // loseNextReply withholds the reply to the page's next request. When the test calls window.lose, the request
@@ -52,6 +297,7 @@ func (s shopper) sees(seat int, status string) {
 const loseNextReply = `() => {
 	const original = fetch;
 	window.fetch = async (...args) => {
+		if (!String(args[0]).endsWith("/buy")) return original(...args);
 		window.fetch = original;
 		await original(...args);
 		await new Promise((lost) => { window.lose = lost; document.title = "answered"; });
@@ -59,54 +305,37 @@ const loseNextReply = `() => {
 	};
 }`
 
-// TestPurchasesAcrossACrash kills the shop after it has committed one purchase, whose reply is lost, and
-// before it gets another. Each must take effect once.
+// TestPurchasesAcrossACrash kills the shop during one purchase, whose card has been charged and whose reply is
+// lost, and before it gets another. Each must take effect once.
 func TestPurchasesAcrossACrash(t *testing.T) {
-	addr, data := freeport.Addr(t), t.TempDir()
-	startShop := func() *nodeproc.Process {
-		p := run(t, "shop", "", "--web", addr, "--data", data, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		must(t, p.Until(ctx, func() bool { return strings.Contains(p.Stderr(), "program is ready") }))
-		return p
-	}
-	shop := startShop()
-	alice, bob := visit(t, addr, "alice@example.com"), visit(t, addr, "bob@example.com")
-	alice.hold(15, 16)
-	bob.hold(4)
-	bob.sees(16, "held")
+	s := startShop(t)
+	alice, bob := s.visit().logIn("alice@example.com"), s.visit().logIn("bob@example.com")
+	alice.hold("B5 B6")
+	bob.hold("A4")
+	bob.sees("B6", "on hold")
 
+	resume := s.silence()
 	alice.Run(loseNextReply)
-	alice.Use("Buy 2 for €60.00")
+	alice.Use("Pay €60.00")
 	alice.Shows("title", "answered")
-	shop.Kill()
+	poll.Within(t, patience, "the card is charged", func() bool { return s.charged() > 0 })
+	s.Kill()
+	resume()
 	alice.Run(`() => lose()`)
 	bob.Shows("#status", "Reconnecting")
-	bob.Use("Buy 1 for €30.00")
-	startShop()
-	alice.Shows("#orders", `^Seats 15, 16 · €60.00\s+paid$`)
+	bob.Use("Pay €30.00")
+	s.restart()
+	alice.Shows("#orders", `^B5, B6\s+€50 wallet \+ €10 card\s+€60.00\s+Paid$`)
 	alice.Shows("#balance", "€0.00")
-	bob.Shows("#orders", `^Seats 4 · €30.00\s+paid$`)
+	alice.Shows("#buy-note", "^Paid")
+	bob.Shows("#orders", `^A4\s+€30 wallet\s+€30.00\s+Paid$`)
 	bob.Shows("#balance", "€20.00")
-	alice.sees(4, "sold")
+	alice.sees("A4", "sold")
 
-	bob.hold(51, 52, 53, 54, 55, 56, 57, 58) // the card will be declined
-	bob.Use("Buy 8 for €240.00")
-	bob.Shows("#orders", "canceled")
+	bob.hold("F1 F2 F3 F4 F5") // the card will be declined
+	bob.Use("Pay €150.00")
+	bob.Shows("#buy-note", "€20.00 is back in your wallet")
 	bob.Shows("#balance", "€20.00")
-	alice.sees(58, "free")
-
-	alice.hold(27, 28, 43, 44, 45)
-	bob.hold(23, 24, 25)
-	if *pictures != "" {
-		bob.sees(45, "held")
-		bob.Run(`() => document.activeElement.blur()`)
-		bob.SetScreen(browser.Screen{Width: 920, Height: 420, Scheme: "light"})
-		bob.SavePicture(filepath.Join(*pictures, "shop.png"))
-	}
-	bob.Use("Log out")
-	bob.Shows("#login:not([hidden])", "Log in")
-	alice.Run(`() => { window.confirm = () => true; }`)
-	alice.Use("Erase my account")
-	alice.Shows("#login:not([hidden])", "Log in")
+	alice.sees("F5", "free")
+	s.expect(t, 10_00)
 }

@@ -12,12 +12,12 @@ import (
 
 func TestARevokedSessionGetsNoUpdates(t *testing.T) {
 	for name, revoke := range map[string]func(*visitor){
-		"logout":        func(v *visitor) { v.expect("/logout", none, "{}") },
-		"another login": func(v *visitor) { v.expect("/login", Login{"alice@example.com", "a long secret"}, "{}") },
+		"logout":        func(v *visitor) { v.expect("/api/Customer/LogOut?key="+v.key, none, "{}") },
+		"another login": func(v *visitor) { v.expect("/login", Login{"alice@example.com", "a long secret"}, v.key) },
 		"erasure":       func(v *visitor) { v.expect("/api/Customer/Leave?key="+v.key, none, "{}") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newShop(t, accept)
+			w := newShop(t, &provider{})
 			alice := logIn(t, w, "alice@example.com")
 			cookie := alice.cookie
 			server := httptest.NewServer(alice.site)
@@ -25,7 +25,7 @@ func TestARevokedSessionGetsNoUpdates(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 35*time.Second) // before the stream would end by itself
 			defer cancel()
 			watch := func() *http.Response {
-				r, err := http.NewRequestWithContext(ctx, http.MethodGet, server.URL+"/api/Customer/Balance?key="+alice.key, nil)
+				r, err := http.NewRequestWithContext(ctx, http.MethodGet, server.URL+"/api/Customer/Look?key="+alice.key, nil)
 				must(t, err)
 				r.Header.Set("Cookie", cookie)
 				response, err := server.Client().Do(r)
@@ -38,10 +38,9 @@ func TestARevokedSessionGetsNoUpdates(t *testing.T) {
 			revoke(alice)
 			w.Settle()
 			logIn(t, w, "alice@example.com")
-			_, err := Debit.Call(t.Context(), w, alice.key, 1)
-			must(t, err)
+			must(t, CustomerAt(w, alice.key).Pay(t.Context(), Order{Purchase: Purchase{Wallet: 1}, ID: "o1"}))
 			events, err := io.ReadAll(open.Body)
-			if err != nil || open.StatusCode != http.StatusOK || strings.Contains(string(events), "data: 4999") {
+			if err != nil || open.StatusCode != http.StatusOK || strings.Contains(string(events), `"Cents":4999`) {
 				t.Errorf("the old session got %q, %v", events, err)
 			}
 			again := watch()

@@ -35,7 +35,7 @@ func project(ctx context.Context, node handles.Invoker, url string) error {
 	if err := db.QueryRow(ctx, `SELECT cursor FROM projections WHERE name = 'orders'`).Scan(&saved); err != nil {
 		return err
 	}
-	for page, err := range grains.Changes[Order](ctx, node, "Order", saved) {
+	for page, err := range grains.Changes[Order](ctx, node, OrderKind, saved) {
 		var rows pgx.Batch
 		if errors.Is(err, failure.CursorAhead) || errors.Is(err, failure.CursorTrimmed) { // as after a restore
 			rows.Queue(`DELETE FROM orders`)

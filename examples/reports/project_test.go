@@ -90,8 +90,7 @@ func TestKills(t *testing.T) {
 	fresh, err := client.Dial(t.Context(), addr)
 	must(t, err)
 	defer fresh.Close()
-	_, err = set.Call(t.Context(), fresh, "only", Order{Customer: "alice", Placed: time.Unix(1, 0)})
-	must(t, err)
+	must(t, OrderAt(fresh, "only").Put(t.Context(), Order{Customer: "alice", Placed: time.Unix(1, 0)}))
 	run(t, "projector", "", addr, url)
 	awaitEqual(t, addr, db)
 }
@@ -99,14 +98,15 @@ func TestKills(t *testing.T) {
 // write changes random orders until ctx ends. Its errors do not matter, because the test reads the orders.
 func write(ctx context.Context, c *client.Client) {
 	for ctx.Err() == nil {
-		order := Order{Purchase{Cents: rand.Int64()}, fmt.Sprint("c", rand.N(9)), time.Now().Truncate(time.Millisecond), "paid"}
+		order := OrderAt(c, fmt.Sprint("o", rand.N(200)))
 		switch rand.N(8) {
 		case 0:
-			order = Order{}
+			_ = order.Put(ctx, Order{})
 		case 1:
-			order.Status = deleted
+			_ = order.Remove(ctx)
+		default:
+			_ = order.Put(ctx, Order{fmt.Sprint("c", rand.N(9)), rand.Int64(), time.Now().Truncate(time.Millisecond), "paid"})
 		}
-		_, _ = set.Call(ctx, c, fmt.Sprint("o", rand.N(200)), order)
 	}
 }
 

@@ -1,0 +1,59 @@
+import { connect } from "/api/quern.js";
+import { $, badge, element, euros, event, isDenied, showStatus } from "./common.js";
+
+const api = connect("/api", { onStatus: showStatus });
+let map;
+
+function showTotals(totals) {
+  const [paid, ...others] = ["paid", "paying", "canceled"].map((status) => {
+    const row = { status, orders: 0, seats: 0, wallet: 0, card: 0 };
+    for (const { Value, Count, Sum } of totals.filter((total) => total.Value.Status === status)) {
+      row.orders = Count;
+      row[Value.Name] = Sum;
+    }
+    return row;
+  });
+  const revenue = paid.wallet + paid.card;
+  const count = (...states) => map.Seats.filter((state) => states.includes(state)).length;
+  $("revenue").textContent = euros(revenue);
+  $("split").textContent = `${euros(paid.card)} of it by card`;
+  $("sold").textContent = `${paid.seats} of ${map.Seats.length}`;
+  $("rest").textContent = `${count("held", "mine")} on hold, ${count("free")} free`;
+  $("paid").textContent = paid.orders;
+  $("average").textContent = paid.orders ? `${euros(revenue / paid.orders)} on average` : "None yet";
+  $("rows").replaceChildren(...[paid, ...others].map(({ status, orders, seats, wallet, card }) => element("tr", {},
+    element("th", { scope: "row" }, badge(status)),
+    element("td", {}, orders),
+    element("td", {}, seats),
+    element("td", { className: "wide" }, euros(wallet)),
+    element("td", { className: "wide" }, euros(card)),
+    element("td", {}, euros(wallet + card)))));
+}
+
+function showAccess(isOpen) {
+  $("sales").hidden = !isOpen;
+  $("closed").hidden = isOpen;
+  $("anonymous").hidden = map.Customer !== "";
+  $("appoint").hidden = map.Customer === "";
+  $("command").textContent = `quern grain call Customer/Appoint ${map.Customer} true`;
+}
+
+// refresh asks for the totals every two seconds, because a query cannot be watched.
+async function refresh() {
+  try {
+    if (map.Customer) showTotals((await api.post(`/api/totals/${map.Customer}`)) ?? []);
+    showAccess(map.Customer !== "");
+    showStatus("live");
+  } catch (error) {
+    if (isDenied(error)) showAccess(false);
+    else showStatus("reconnecting");
+  }
+  setTimeout(refresh, 2000);
+}
+
+api.watch("/Event/Look", event, {}, (next) => {
+  const isFirst = !map;
+  map = next;
+  $("title").textContent = map.Title;
+  if (isFirst) refresh();
+});
