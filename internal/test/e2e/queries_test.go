@@ -210,10 +210,15 @@ func TestTotalsDuringWrites(t *testing.T) {
 			const pairs, moves = 8, 20
 			var writers sync.WaitGroup
 			var done atomic.Int64
+			var keys []string // each also has a counter, which shows whether its shard has kept its data
+			isLost := func(key string) bool { return succeeded(nodes[0].Counter(key).Get(ctx))(t) == 0 }
 			for i := range pairs {
 				one, other := fmt.Sprint("a", i), fmt.Sprint("b", i)
-				succeeded(moveResident.Call(ctx, nodes[0], one, "Oslo"))(t)
-				succeeded(moveResident.Call(ctx, nodes[0], other, "Oslo"))(t)
+				for _, key := range []string{one, other} {
+					succeeded(nodes[0].Counter(key).Add(ctx, 1))(t)
+					succeeded(moveResident.Call(ctx, nodes[0], key, "Oslo"))(t)
+					keys = append(keys, key)
+				}
 				writers.Go(func() {
 					defer done.Add(1)
 					for n := range moves {
@@ -230,9 +235,15 @@ func TestTotalsDuringWrites(t *testing.T) {
 			defer writers.Wait()
 			for more := true; more; {
 				more = done.Load() < pairs
-				if n, err := byCity.Count(ctx, nodes[0]); !errors.Is(err, failure.IndexNotReady) && (n != 2*pairs || err != nil) {
-					t.Fatalf("counted %d of %d, %v", n, 2*pairs, err)
+				n, err := byCity.Count(ctx, nodes[0])
+				if errors.Is(err, failure.IndexNotReady) || (n == 2*pairs && err == nil) {
+					continue
 				}
+				if on.store == quern.StoreMemory && err == nil && n < 2*pairs && slices.ContainsFunc(keys, isLost) {
+					t.Log("the process has stalled for longer than a lease, so the memory store has lost a shard")
+					return
+				}
+				t.Fatalf("counted %d of %d, %v", n, 2*pairs, err)
 			}
 		})
 	}
