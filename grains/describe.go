@@ -45,7 +45,7 @@ func (m *machine) addDescription(d kind.TypeDescription, site string, report fun
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Fields)) {
 		if f, ok := d.Type.FieldByName(name); !ok || len(f.Index) > 1 {
-			report(site, "%s describes the field %q, which %v does not declare; use the field's Go name, or remove the description", m.name, name, d.Type)
+			report(site, "%s describes the field %q, which %v does not declare; run quern generate, or, in code of your own, use the field's Go name", m.name, name, d.Type)
 		}
 	}
 	m.types = append(m.types, d)

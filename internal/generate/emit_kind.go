@@ -10,12 +10,12 @@ import (
 // constructor prints the function that binds a kind's methods.
 func (e *emitter) constructor(k *kind) {
 	name := prefixed("New", k.goName) + "Kind"
-	parameters := ""
+	var parameters strings.Builder
 	for _, d := range k.dependencies {
-		parameters += e.free(d.name) + " " + e.typ(d.typ) + ", "
+		fmt.Fprintf(&parameters, "%s %s, ", e.free(d.name), e.typ(d.typ))
 	}
 	e.line("// %s returns the kind, with the methods of %s as its handlers.", name, k.goName)
-	e.line("func %s(%smore ...%s.Part[%s]) *%[3]s.Kind {", name, parameters, e.grains, k.goName)
+	e.line("func %s(%smore ...%s.Part[%s]) *%[3]s.Kind {", name, &parameters, e.grains, k.goName)
 	e.line("parts := []%s.Part[%s]{", e.grains, k.goName)
 	for _, m := range k.methods {
 		if m.role != roleResult {

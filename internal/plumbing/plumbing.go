@@ -20,7 +20,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The engine's parts of a handles.Operation, and the results of [WatchRead] and [FollowFeed].
+// Session, Memo and Passage are the engine's parts of a handles.Operation. Update is the result of [WatchRead] and [FollowFeed].
 type (
 	Session = handles.Session
 	Memo    = handles.Memo
