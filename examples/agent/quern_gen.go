@@ -65,6 +65,7 @@ func NewConversationKind(more ...grains.Part[Conversation]) *grains.Kind {
 	k.Keeps(Events)
 	k.Keeps(History)
 	k.Describe("Conversation is the state of one conversation. The grain's key is the conversation's name.")
+	k.Invalid(generated.CheckReply[Progress]("Status"))
 	return k.Invalid(generated.Check[Conversation]("Ask", "Emit", "Finish", "Stop", "Status"))
 }
 

@@ -200,6 +200,8 @@ func NewRoomKind(more ...grains.Part[Room]) *grains.Kind {
 	k.Keeps(Members)
 	k.Keeps(Lines)
 	k.Describe("Room is the state of a chat room. It is empty, because the room's data is in its collections.\nThe grain's key is the room's name.")
+	k.Invalid(generated.CheckReply[[]string]("Who"))
+	k.Invalid(generated.CheckReply[[]grains.Entry[Line]]("History"))
 	return k.Invalid(generated.Check[Room]("Join", "Leave", "Post", "Who", "History"))
 }
 

@@ -46,6 +46,7 @@ func NewParcelKind(more ...grains.Part[Parcel]) *grains.Kind {
 	}
 	k := grains.New(ParcelKind, append(parts, more...)...)
 	k.Describe("Parcel is the state of one parcel.")
+	k.Invalid(generated.CheckReply[Parcel]("Show"))
 	return k.Invalid(generated.Check[Parcel]("Ship", "Labeled", "Show"))
 }
 

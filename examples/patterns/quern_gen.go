@@ -387,6 +387,8 @@ func NewMeterKind(more ...grains.Part[Meter]) *grains.Kind {
 	k.Keeps(Events)
 	k.Keeps(Readings)
 	k.Describe("Meter is the state of one sensor, whose data is in its collections.")
+	k.Invalid(generated.CheckReply[[]grains.Entry[Reading]]("History"))
+	k.Invalid(generated.CheckReply[[2]int]("Sizes"))
 	return k.Invalid(generated.Check[Meter]("Record", "History", "Sizes"))
 }
 
@@ -862,6 +864,7 @@ func NewTimelineKind(more ...grains.Part[Timeline]) *grains.Kind {
 	}
 	k := grains.New(TimelineKind, append(parts, more...)...)
 	k.Describe("Timeline is what one user sees.")
+	k.Invalid(generated.CheckReply[[]string]("Latest"))
 	return k.Invalid(generated.Check[Timeline]("Deliver", "Latest"))
 }
 

@@ -50,12 +50,12 @@ func NewOrderKind(more ...grains.Part[Order]) *grains.Kind {
 			state.Remove(t)
 			return struct{}{}, nil
 		}),
-		grains.OnIndex(OrderIndexes.ByCustomer, func(state *Order) []string {
-			return []string{state.ByCustomer()}
+		grains.OnIndex(OrderIndexes.ByCustomer, func(state *Order) (values []string) {
+			return append(values, state.ByCustomer())
 		}),
-		grains.OnIndex(OrderIndexes.Unpaid, func(state *Order) []time.Time {
+		grains.OnIndex(OrderIndexes.Unpaid, func(state *Order) (values []time.Time) {
 			if value, ok := state.Unpaid(); ok {
-				return []time.Time{value}
+				return append(values, value)
 			}
 			return nil
 		}),

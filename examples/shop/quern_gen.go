@@ -121,6 +121,7 @@ func NewCustomerKind(more ...grains.Part[Customer]) *grains.Kind {
 	k := grains.New(CustomerKind, append(parts, more...)...)
 	k.Keeps(Orders)
 	k.Describe("Customer is the state of one customer. The grain's key is a hash of the email address.")
+	k.Invalid(generated.CheckReply[Account]("Look"))
 	return k.Invalid(generated.Check[Customer]("LogIn", "LogOut", "Disconnect", "HasSession", "Look", "Appoint", "IsOrganizer", "Pay", "Settle", "Leave", "Erase", "EraseDone"))
 }
 
@@ -409,6 +410,7 @@ func NewEventKind(more ...grains.Part[Event]) *grains.Kind {
 	}
 	k := grains.New(EventKind, append(parts, more...)...)
 	k.Describe("Event is the state of one event. The grain's key is the event's name.")
+	k.Invalid(generated.CheckReply[SeatMap]("Look"))
 	return k.Invalid(generated.Check[Event]("Open", "Hold", "Release", "Sell", "Free", "Look", "Forget"))
 }
 
@@ -623,7 +625,9 @@ func NewOrderKind(more ...grains.Part[Order]) *grains.Kind {
 			state.Settle(t, in)
 			return struct{}{}, nil
 		}).Internal(),
-		grains.OnIndex(OrderIndexes.Figures, (*Order).Figures),
+		grains.OnIndex(OrderIndexes.Figures, func(state *Order) (values []Figure) {
+			return state.Figures()
+		}),
 		grains.DescribeType[Order, Order]("Order is the state of one order. The grain's key is the ID. An order does not name its customer, so it\nstays in the books when the customer is erased.", nil),
 		grains.DescribeType[Order, Purchase]("Purchase is what a customer has agreed to: the seats, and the cents that the wallet and the card pay.", nil),
 	}

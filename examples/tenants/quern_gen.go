@@ -38,8 +38,8 @@ func NewInvoiceKind(more ...grains.Part[Invoice]) *grains.Kind {
 			state.Issue(t, in)
 			return struct{}{}, nil
 		}),
-		grains.OnIndex(InvoiceIndexes.ByDate, func(state *Invoice) []Row {
-			return []Row{state.ByDate()}
+		grains.OnIndex(InvoiceIndexes.ByDate, func(state *Invoice) (values []Row) {
+			return append(values, state.ByDate())
 		}),
 		grains.DescribeType[Invoice, Invoice]("Invoice is the state of one invoice. Its key begins with the organization, as in \"acme/17\".", nil),
 	}

@@ -35,6 +35,15 @@ func Check[S any](bound ...string) error {
 	return errors.Join(problems...)
 }
 
+// CheckReply returns an error if A, the only result of a method, is an error type. The generator cannot tell
+// that from the syntax if the type is declared in another package.
+func CheckReply[A any](method string) error {
+	if reflect.TypeFor[A]().Implements(reflect.TypeFor[error]()) {
+		return fmt.Errorf("%s returns an error as its reply, which would not undo its changes; give the result the type error", method)
+	}
+	return nil
+}
+
 func takes(method reflect.Method, turns []reflect.Type) bool {
 	for parameter := range method.Type.Ins() {
 		if slices.Contains(turns, parameter) {

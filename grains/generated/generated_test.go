@@ -38,3 +38,12 @@ func TestCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckReply(t *testing.T) {
+	if err := CheckReply[*state]("Get"); err != nil {
+		t.Errorf("a struct got %v", err)
+	}
+	if CheckReply[struct{ error }]("Get") == nil {
+		t.Error("an error is accepted as a reply")
+	}
+}

@@ -15,8 +15,9 @@ func (e *emitter) constructor(k *kind) {
 		fmt.Fprintf(&parameters, "%s %s, ", e.free(d.name), e.typ(d.typ))
 	}
 	e.line("// %s returns the kind, with the methods of %s as its handlers.", name, k.goName)
-	e.line("func %s(%smore ...%s.Part[%s]) *%[3]s.Kind {", name, &parameters, e.grains, k.goName)
-	e.line("parts := []%s.Part[%s]{", e.grains, k.goName)
+	more, parts, result := e.local("more"), e.local("parts"), e.local("k")
+	e.line("func %s(%s%s ...%s.Part[%s]) *%[4]s.Kind {", name, &parameters, more, e.grains, k.goName)
+	e.line("%s := []%s.Part[%s]{", parts, e.grains, k.goName)
 	for _, m := range k.methods {
 		if m.role != roleResult {
 			e.line("%s.%s,", e.grains, e.binding(k, m))
@@ -24,20 +25,24 @@ func (e *emitter) constructor(k *kind) {
 	}
 	e.describeTypes(k)
 	e.line("}")
-	e.line("k := %s.New(%sKind, append(parts, more...)...)", e.grains, k.goName)
+	e.line("%s := %s.New(%sKind, append(%s, %s...)...)", result, e.grains, k.goName, parts, more)
 	for _, c := range k.collections {
-		e.line("k.Keeps(%s)", c.variable)
+		e.line("%s.Keeps(%s)", result, c.variable)
 	}
 	if k.about != "" {
-		e.line("k.Describe(%q)", k.about)
+		e.line("%s.Describe(%q)", result, k.about)
 	}
+	generated := e.use(generatedPath, "generated")
 	var exported []string
 	for _, m := range k.methods {
+		if m.turn != "" && m.reply != nil && !m.fails && !isPredeclared(text(m.reply)) {
+			e.line("%s.Invalid(%s.CheckReply[%s](%q))", result, generated, e.typ(m.reply), m.goName)
+		}
 		if token.IsExported(m.goName) {
 			exported = append(exported, strconv.Quote(m.goName))
 		}
 	}
-	e.line("return k.Invalid(%s.Check[%s](%s))", e.use(generatedPath, "generated"), k.goName, strings.Join(exported, ", "))
+	e.line("return %s.Invalid(%s.Check[%s](%s))", result, generated, k.goName, strings.Join(exported, ", "))
 	e.line("}\n")
 	e.assertNoResults(k)
 }
@@ -126,15 +131,13 @@ func (e *emitter) receiverOfResult(k *kind, task *method) string {
 }
 
 func (e *emitter) indexFunction(k *kind, m *method) string {
+	body := "return append(values, state.%s())"
 	if m.many {
-		return fmt.Sprintf("(*%s).%s", k.goName, m.goName)
+		body = "return state.%s()"
+	} else if m.optional {
+		body = "if value, ok := state.%s(); ok {\nreturn append(values, value)\n}\nreturn nil"
 	}
-	value := e.typ(m.reply)
-	body := fmt.Sprintf("return []%s{state.%s()}", value, m.goName)
-	if m.optional {
-		body = fmt.Sprintf("if value, ok := state.%s(); ok {\nreturn []%s{value}\n}\nreturn nil", m.goName, value)
-	}
-	return fmt.Sprintf("func(state *%s) []%s {\n%s\n}", k.goName, value, body)
+	return fmt.Sprintf("func(state *%s) (values []%s) {\n%s\n}", k.goName, e.typ(m.reply), fmt.Sprintf(body, m.goName))
 }
 
 // assertNoResults makes the compiler notice a method that has gained a result, which its adapter would discard.

@@ -104,6 +104,14 @@ func TestMistakesNameTheLineAndTheRemedy(t *testing.T) {
 		{"//quern:kind\n//quern:name Account\ntype Wallet struct{}", "15", "both have the name Account"},
 		{"//quern:name Wallet\ntype Other struct{}", "13", "without //quern:kind"},
 		{"type Other struct{}\n//quern:internal\nfunc (*Other) Add(*grains.Turn)", "14", "belongs to no kind"},
+		{"func (a *Account) Add(x []int, t *grains.Turn)\nfunc (a *Account) Sub(y []int, t *grains.Turn)", "14", "one name, or two types"},
+		{"func (a *Account) PayRefused(*grains.Turn, int64)", "13", "r grains.Refused[int64]"},
+		{"func (a *Account) payRefused(grains.AnyTurn, grains.Refused[int64])", "13", "must take a *grains.Turn"},
+		{task + "func (a *Account) mailDon(*grains.Turn, grains.Result[string, struct{}])", "14", "followed by Done"},
+		{task + "func (a *Account) mailDone(*grains.Turn, *grains.Result[string, struct{}])", "14", "and a value"},
+		{task + "func (a *Account) mailDone(error)", "14", "or another name"},
+		{"//quern:refused AccountMethods.Nope\nfunc (a *Account) lost(*grains.Turn, grains.Refused[int])", "13", "has no write method Nope"},
+		{"type Account struct{}", "13", "also declared at bank.go:8"},
 		{"var AccountKind = 1", "13", "rename or remove"},
 		{"func (a *Account) Add(*grains.Turn) { if }", "13", "correct the syntax"},
 	} {
@@ -124,6 +132,38 @@ func TestAMarkMayBeTypedLoosely(t *testing.T) {
 		if out := generateFrom(t, account+mark+"\n// Add adds.\nfunc (a *Account) Add(*grains.Turn)\n"); !strings.Contains(out, ".Internal()") {
 			t.Errorf("%q leaves the method public", mark)
 		}
+	}
+}
+
+func TestWhichMethodsAreBound(t *testing.T) {
+	const catchAll = "func (a *Account) other(*grains.Turn, grains.Refused[grains.EncodedCall])\n"
+	for added, bound := range map[string]bool{
+		catchAll:                              true,
+		catchAll + "var _ = (*Account).other": false,
+		"type alias = Account\nfunc (*alias) Other(*grains.Turn)": true,
+		"func (*Account) Other(grains.AnyTurn)":                   false,
+		"func (*Account) other(*grains.Turn)":                     false,
+	} {
+		t.Chdir(t.TempDir())
+		if out := generateFrom(t, account+added); strings.Contains(out, "ther(t") != bound {
+			t.Errorf("for %s, got\n%s", added, out)
+		}
+	}
+}
+
+func TestAHandlerThatThisPlatformDoesNotBuild(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const other = "//go:build pro\n\npackage bank\nimport \"github.com/quern-io/quern/grains\"\nfunc (*Account) add(*grains.Turn)"
+	save(t, "pro.go", other)
+	generateFrom(t, account)
+	save(t, "pro.go", strings.Replace(other, "add", "Add", 1))
+	wantError(t, Write(), "pro.go:5: Add is a write handler", "a file that all platforms build")
+}
+
+func TestAnErrorOfAnotherPackageIsCheckedAtTheStart(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if out := generateFrom(t, account+"func (*Account) Add(*grains.Turn) *context.Problem"); !strings.Contains(out, `CheckReply[*context.Problem]("Add")`) {
+		t.Errorf("got\n%s", out)
 	}
 }
 

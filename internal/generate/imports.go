@@ -23,7 +23,7 @@ type imports struct {
 }
 
 // locals are the names of the variables in generated functions.
-var locals = []string{"ctx", "err", "g", "h", "id", "in", "k", "key", "m", "more", "ok", "options", "parts", "state", "t", "to", "txn", "value"}
+var locals = []string{"ctx", "err", "g", "h", "id", "in", "k", "key", "m", "more", "ok", "options", "parts", "state", "t", "to", "txn", "value", "values"}
 
 // use imports a package, and returns its name in the generated file.
 func (im *imports) use(importPath, wanted string) string {
@@ -38,6 +38,14 @@ func (im *imports) free(wanted string) string {
 	name := wanted
 	for n := 2; im.isTaken(name); n++ {
 		name = wanted + strconv.Itoa(n)
+	}
+	return name
+}
+
+// local returns a name for one of the locals that does not hide a name of the package.
+func (im *imports) local(name string) string {
+	for im.s.declared[name].IsValid() {
+		name += "_"
 	}
 	return name
 }
@@ -65,6 +73,9 @@ func (im *imports) expression(m mark, argument string) string {
 	}
 	if _, declared := im.s.declared[argument]; len(names) == 1 && !declared {
 		im.s.report(m.at, "the package does not declare %s; write the Go name of a constant or a variable", argument)
+	}
+	if k := im.s.owners[names[0]]; k != nil && len(names) == 2 && k.find(names[1], "", roleWrite, roleSlow) == nil {
+		im.s.report(m.at, "%s has no write method %s; correct the name", k.goName, names[1])
 	}
 	return im.rewrite(e, m.at)
 }

@@ -54,7 +54,11 @@ func (s *source) readMethods(k *kind) {
 	reported := len(s.problems)
 	for _, decl := range s.methods[k.goName] {
 		s.refuseDotImports(decl)
-		if m := s.readMethod(decl); m != nil {
+		switch m := s.readMethod(decl); {
+		case m == nil:
+		case s.unbuilt[s.fileAt(m.at)]:
+			s.report(m.at, "%s is %s, but its file has a build constraint; move it to a file that all platforms build", m.goName, m.role)
+		default:
 			k.methods = append(k.methods, m)
 		}
 	}
@@ -68,18 +72,34 @@ func (s *source) readMethods(k *kind) {
 			s.linkResult(k, m)
 		case roleRefusal:
 			s.linkRefusal(k, m)
-		case roleWrite, roleSlow:
-			if task := k.find(m.goName, "Done", roleTask); task != nil {
-				s.report(m.at, "%s would be a method for callers, and not receive the result of the task %s; give it the parameters (t *grains.Turn, r grains.Result[%s, %s])",
-					m.goName, task.goName, text(task.request.typ), text(task.reply))
-			}
 		default:
 		}
+	}
+	for _, decl := range s.methods[k.goName] {
+		s.checkNearMiss(k, decl.Name)
 	}
 	if len(k.with(roleWrite, roleSlow, roleRead)) == 0 {
 		s.report(k.Pos(), "%s has no handlers; add an exported method whose first parameter is a *grains.Turn or a *grains.View", k.goName)
 	}
 	slices.SortFunc(k.dependencies, func(a, b field) int { return cmp.Compare(a.name, b.name) })
+}
+
+// checkNearMiss reports a method that has the name of a receiver of results or refusals, but is not one.
+func (s *source) checkNearMiss(k *kind, name *ast.Ident) {
+	i := slices.IndexFunc(k.methods, func(m *method) bool { return m.goName == name.Name })
+	switch {
+	case i < 0 && s.selected[name.Name]:
+		return // a helper
+	case i >= 0 && (k.methods[i].role == roleResult || k.methods[i].role == roleRefusal || k.methods[i].marks.has("name")):
+		return
+	}
+	const remedy = "%s is named like a receiver for %s, but is not one; give it the parameters (t *grains.Turn, r grains.%s), or another name"
+	if task := k.find(name.Name, "Done", roleTask); task != nil {
+		s.report(name.Pos(), remedy, name.Name, task.goName, "Result["+text(task.request.typ)+", "+text(task.reply)+"]")
+	}
+	if write := k.find(name.Name, "Refused", roleWrite, roleSlow); write != nil {
+		s.report(name.Pos(), remedy, name.Name, write.goName, "Refused["+text(write.request.typ)+"]")
+	}
 }
 
 // refuseDotImports reports the imports that could hide the meaning of a method's signature.
@@ -93,10 +113,15 @@ func (s *source) refuseDotImports(decl *ast.FuncDecl) {
 
 func (s *source) addDependencies(k *kind, m *method) {
 	for _, d := range m.dependencies {
-		i := slices.IndexFunc(k.dependencies, func(other field) bool { return other.name == d.name })
+		i := slices.IndexFunc(k.dependencies, func(other field) bool { return other.name == d.name || s.sameType(other.typ, d.typ) })
 		if i < 0 {
 			k.dependencies = append(k.dependencies, d)
-		} else if other := k.dependencies[i]; !s.sameType(d.typ, other.typ) {
+			continue
+		}
+		switch other := k.dependencies[i]; {
+		case other.name != d.name: // a new name could swap the two in the constructor, and its callers would still compile
+			s.report(m.at, "the dependency %s has the same type as %s at %s; give them one name, or two types", d.name, other.name, s.place(other.typ.Pos()))
+		case !s.sameType(d.typ, other.typ):
 			s.report(m.at, "the dependency %s has the type %s here, and %s at %s; give it one type, or two names", d.name, text(d.typ), text(other.typ), s.place(other.typ.Pos()))
 		}
 	}

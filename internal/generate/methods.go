@@ -103,6 +103,9 @@ func (s *source) readHandler(m *method, decl *ast.FuncDecl) {
 	parameters := fields(decl.Type.Params)
 	i := slices.IndexFunc(parameters, func(p field) bool { return turnRoles[s.turnOf(p)] != "" })
 	if i < 0 {
+		if slices.ContainsFunc(parameters, func(p field) bool { return s.received(p) != "" }) && !s.selected[m.goName] {
+			s.report(m.at, "nothing calls %s; to receive results or refusals, it must take a *grains.Turn first", m.goName)
+		}
 		s.allowMarks(m.marks, "a method that takes no *grains.Turn, View, SlowTurn or TaskTurn")
 		return
 	}
@@ -126,8 +129,8 @@ func (s *source) readHandler(m *method, decl *ast.FuncDecl) {
 	s.readResults(m, decl)
 	switch m.role {
 	case roleResult, roleRefusal:
-		if m.turn != "Turn" || m.reply != nil {
-			s.report(m.at, "%s is %s; let it take a *grains.Turn, and return nothing or an error", m.goName, m.role)
+		if m.turn != "Turn" || m.reply != nil || isPointer(m.request.typ) {
+			s.report(m.at, "%s is %s; let it take a *grains.Turn and a value, and return nothing or an error", m.goName, m.role)
 		}
 		if m.role == roleResult {
 			s.allowMarks(m.marks, string(m.role), "internal")
@@ -146,14 +149,23 @@ func (s *source) turnOf(parameter field) string {
 	return name
 }
 
+// received returns "Result" or "Refused" if a parameter has that type of package grains, and otherwise "".
+func (s *source) received(parameter field) string {
+	name, _ := s.member(unstar(parameter.typ), grainsPath)
+	if name != "Result" && name != "Refused" {
+		return ""
+	}
+	return name
+}
+
 // roleOf returns the role of a method that takes a turn. It is empty for a helper of the handlers.
 func (s *source) roleOf(m *method) role {
 	bound := token.IsExported(m.goName) || m.marks.has("internal")
-	request, _ := s.member(m.request.typ, grainsPath)
-	switch {
-	case request == "Result" && (bound || strings.HasSuffix(m.goName, "Done")):
+	isHelper := !bound && s.selected[m.goName]
+	switch request := s.received(m.request); {
+	case request == "Result" && (!isHelper || strings.HasSuffix(m.goName, "Done")):
 		return roleResult
-	case request == "Refused" && (bound || strings.HasSuffix(m.goName, "Refused") || m.marks.has("refused")):
+	case request == "Refused" && (!isHelper || strings.HasSuffix(m.goName, "Refused") || m.marks.has("refused")):
 		return roleRefusal
 	case bound:
 		return turnRoles[m.turn]
@@ -209,7 +221,11 @@ func (s *source) readIndex(m *method, decl *ast.FuncDecl) {
 	if len(results) == 1 || m.optional {
 		m.reply = results[0].typ
 	}
-	if slice, ok := s.unalias(m.reply).(*ast.ArrayType); ok && slice.Len == nil {
+	underlying := s.unalias(m.reply)
+	if named := s.types[text(underlying)]; named != nil {
+		underlying = named.Type
+	}
+	if slice, ok := underlying.(*ast.ArrayType); ok && slice.Len == nil {
 		m.many, m.reply = true, slice.Elt
 	}
 	if decl.Type.Params.NumFields() > 0 || m.reply == nil || (m.many && m.optional) {

@@ -73,6 +73,7 @@ func (s *source) checkNames(kinds []*kind) {
 	for name, k := range owners {
 		s.declared[name] = k.Pos()
 	}
+	s.owners = owners
 }
 
 // handleMembers are the fields and methods that the generated handles have for every kind.

@@ -37,7 +37,10 @@ type source struct {
 	order    []*typeDecl                // as they appear in the files
 	methods  map[string][]*ast.FuncDecl // by the name of the receiver's type
 	values   []*ast.ValueSpec           // the package-level variables
+	selected map[string]bool            // the names that follow a dot anywhere
+	unbuilt  map[*ast.File]bool         // the files that this platform does not build; only their methods count
 
+	owners   map[string]*kind      // by generated name; set by checkNames
 	unread   map[*ast.Comment]bool // the marks that no declaration has taken yet
 	problems []problem
 }
@@ -55,7 +58,7 @@ type problem struct {
 	text string
 }
 
-// goFiles lists the files of a directory that the go command compiles on this platform, except the generated one.
+// goFiles lists the Go files of a directory, except tests, the generated file, and files that Go always ignores.
 func goFiles(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -64,15 +67,18 @@ func goFiles(dir string) ([]string, error) {
 	var paths []string
 	for _, entry := range entries {
 		name := entry.Name()
-		if entry.IsDir() || name == File || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
-			continue
-		}
-		// If the file's header is invalid, the parser or the compiler reports it.
-		if match, err := build.Default.MatchFile(dir, name); match || err != nil {
+		isSource := !entry.IsDir() && strings.HasSuffix(name, ".go") && name[0] != '.' && name[0] != '_'
+		if isSource && name != File && !strings.HasSuffix(name, "_test.go") {
 			paths = append(paths, filepath.Join(dir, name))
 		}
 	}
 	return paths, nil
+}
+
+// isBuilt reports whether this platform builds a file. If its header is invalid, the parser or the compiler reports that.
+func isBuilt(path string) bool {
+	match, err := build.Default.MatchFile(filepath.Split(path))
+	return match || err != nil
 }
 
 // hasKinds reports whether a line in a directory's files looks like the mark of a kind.
@@ -82,6 +88,9 @@ func hasKinds(dir string) (bool, error) {
 		return false, err
 	}
 	for _, path := range paths {
+		if !isBuilt(path) {
+			continue
+		}
 		content, err := os.ReadFile(path)
 		if err != nil {
 			return false, err
@@ -106,18 +115,49 @@ func parse(dir string) (*source, error) {
 		declared: make(map[string]token.Pos),
 		types:    make(map[string]*typeDecl),
 		methods:  make(map[string][]*ast.FuncDecl),
+		selected: make(map[string]bool),
+		unbuilt:  make(map[*ast.File]bool),
 		unread:   make(map[*ast.Comment]bool),
 	}
 	for _, path := range paths {
 		file, err := parser.ParseFile(s.fset, path, nil, parser.ParseComments|parser.SkipObjectResolution)
-		if list, ok := errors.AsType[scanner.ErrorList](err); ok {
+		list, isSyntax := errors.AsType[scanner.ErrorList](err)
+		switch {
+		case !isBuilt(path):
+			if err == nil {
+				s.files = append(s.files, file)
+				s.unbuilt[file] = true
+			}
+		case isSyntax:
 			return nil, fmt.Errorf("%w; correct the syntax first", list[0])
-		} else if err != nil {
+		case err != nil:
 			return nil, err
+		default:
+			s.add(file)
 		}
-		s.add(file)
+	}
+	for _, file := range s.files {
+		s.addMethods(file)
 	}
 	return s, s.err()
+}
+
+// addMethods must run after add has seen all files, because a receiver's type can be an alias.
+func (s *source) addMethods(file *ast.File) {
+	if file.Name.Name != s.name {
+		return
+	}
+	for _, decl := range file.Decls {
+		if decl, ok := decl.(*ast.FuncDecl); ok && decl.Recv.NumFields() > 0 {
+			name := text(s.unalias(unstar(decl.Recv.List[0].Type)))
+			s.methods[name] = append(s.methods[name], decl)
+		}
+	}
+	for n := range ast.Preorder(file) {
+		if selector, ok := n.(*ast.SelectorExpr); ok {
+			s.selected[selector.Sel.Name] = true
+		}
+	}
 }
 
 func (s *source) add(file *ast.File) {
@@ -132,8 +172,6 @@ func (s *source) add(file *ast.File) {
 		case *ast.FuncDecl:
 			if decl.Recv.NumFields() == 0 {
 				s.declared[decl.Name.Name] = decl.Name.Pos()
-			} else if name, ok := unstar(decl.Recv.List[0].Type).(*ast.Ident); ok {
-				s.methods[name.Name] = append(s.methods[name.Name], decl)
 			}
 		case *ast.GenDecl:
 			s.addSpecs(decl)
@@ -148,6 +186,9 @@ func (s *source) addSpecs(decl *ast.GenDecl) {
 			t := &typeDecl{TypeSpec: spec, doc: spec.Doc}
 			if !decl.Lparen.IsValid() {
 				t.doc = decl.Doc
+			}
+			if other := s.types[spec.Name.Name]; other != nil && spec.Name.Name != "_" {
+				s.report(spec.Pos(), "%s is also declared at %s; remove one of the two", spec.Name.Name, s.place(other.Pos()))
 			}
 			s.declared[spec.Name.Name] = spec.Name.Pos()
 			s.types[spec.Name.Name] = t

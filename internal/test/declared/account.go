@@ -152,4 +152,7 @@ func (a *Account) ClosedWith() (int64, bool) { return a.Cents, a.Closed }
 //
 //quern:index
 //quern:name tags
-func (a *Account) ByTag() []string { return a.Tags }
+func (a *Account) ByTag() parts { return a.Tags }
+
+// parts has the name of a variable in generated code.
+type parts []string

@@ -93,7 +93,7 @@ var AccountIndexes = struct {
 
 // NewAccountKind returns the kind, with the methods of Account as its handlers.
 func NewAccountKind(alarm func() error, cards Cards, more ...grains.Part[Account]) *grains.Kind {
-	parts := []grains.Part[Account]{
+	parts_ := []grains.Part[Account]{
 		grains.OnWrite(AccountMethods.Deposit, func(state *Account, t *grains.Turn, in int64) (int64, error) {
 			return state.Deposit(t, in)
 		}),
@@ -149,16 +149,18 @@ func NewAccountKind(alarm func() error, cards Cards, more ...grains.Part[Account
 		}, func(_ *Account, _ *grains.Turn, in grains.Result[struct{}, struct{}]) error {
 			return in.Err
 		}),
-		grains.OnIndex(AccountIndexes.ByBalance, func(state *Account) []int64 {
-			return []int64{state.ByBalance()}
+		grains.OnIndex(AccountIndexes.ByBalance, func(state *Account) (values []int64) {
+			return append(values, state.ByBalance())
 		}),
-		grains.OnIndex(AccountIndexes.ClosedWith, func(state *Account) []int64 {
+		grains.OnIndex(AccountIndexes.ClosedWith, func(state *Account) (values []int64) {
 			if value, ok := state.ClosedWith(); ok {
-				return []int64{value}
+				return append(values, value)
 			}
 			return nil
 		}),
-		grains.OnIndex(AccountIndexes.ByTag, (*Account).ByTag),
+		grains.OnIndex(AccountIndexes.ByTag, func(state *Account) (values []string) {
+			return state.ByTag()
+		}),
 		grains.DescribeType[Account, Payment]("Payment is a request to move \"money\".", map[string]string{
 			"To":    "To is the key of the recipient.",
 			"Cents": "the amount",
@@ -166,10 +168,12 @@ func NewAccountKind(alarm func() error, cards Cards, more ...grains.Part[Account
 		}),
 		grains.DescribeType[Account, Account]("Account holds the money of one customer.", nil),
 	}
-	k := grains.New(AccountKind, append(parts, more...)...)
+	k := grains.New(AccountKind, append(parts_, more...)...)
 	k.Keeps(Payments)
 	k.Keeps(Totals)
 	k.Describe("Account holds the money of one customer.")
+	k.Invalid(generated.CheckReply[url.Values]("Tag"))
+	k.Invalid(generated.CheckReply[Account]("Look"))
 	return k.Invalid(generated.Check[Account]("Deposit", "Transfer", "Subscribe", "Close", "Tag", "Balance", "PaidTo", "Look", "TopUp", "Order", "Charge", "Warn", "ByBalance", "ClosedWith", "ByTag"))
 }
 
@@ -248,12 +252,12 @@ func (h AccountHandle) Close(ctx context.Context) error {
 }
 
 // Tag takes and returns types of another package.
-func (h AccountHandle) Tag(ctx context.Context, values url.Values) (url.Values, error) {
+func (h AccountHandle) Tag(ctx context.Context, in url.Values) (url.Values, error) {
 	m := AccountMethods.Tag.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
-	return m.Call(ctx, h.to, h.key, values)
+	return m.Call(ctx, h.to, h.key, in)
 }
 
 // Balance returns the balance.
@@ -340,8 +344,8 @@ func (h AccountSender) Close(options ...grains.SendOption) {
 }
 
 // Tag takes and returns types of another package.
-func (h AccountSender) Tag(values url.Values, options ...grains.SendOption) {
-	AccountMethods.Tag.Send(h.turn, h.key, values, options...)
+func (h AccountSender) Tag(in url.Values, options ...grains.SendOption) {
+	AccountMethods.Tag.Send(h.turn, h.key, in, options...)
 }
 
 // TopUp charges the card while the caller waits.
@@ -388,8 +392,8 @@ func (h AccountTxn) Close() grains.Reply[struct{}] {
 }
 
 // Tag takes and returns types of another package.
-func (h AccountTxn) Tag(values url.Values) grains.Reply[url.Values] {
-	return AccountMethods.Tag.In(h.txn, h.key, values)
+func (h AccountTxn) Tag(in url.Values) grains.Reply[url.Values] {
+	return AccountMethods.Tag.In(h.txn, h.key, in)
 }
 
 // Balance returns the balance.
@@ -430,7 +434,7 @@ var ledgerMethods = struct {
 
 // newLedgerKind returns the kind, with the methods of ledger as its handlers.
 func newLedgerKind(more ...grains.Part[ledger]) *grains.Kind {
-	parts := []grains.Part[ledger]{
+	parts_ := []grains.Part[ledger]{
 		grains.OnWrite(ledgerMethods.Count, func(state *ledger, t *grains.Turn, in int64) (struct{}, error) {
 			return struct{}{}, state.Count(t, in)
 		}).Internal(),
@@ -448,8 +452,9 @@ func newLedgerKind(more ...grains.Part[ledger]) *grains.Kind {
 			return state.fromV1(in)
 		}).KeepsIndexes(),
 	}
-	k := grains.New(ledgerKind, append(parts, more...)...)
+	k := grains.New(ledgerKind, append(parts_, more...)...)
 	k.Describe("ledger counts payments. The type is not exported, so its generated names are not either.")
+	k.Invalid(generated.CheckReply[[]url2.Refusal]("Echo"))
 	return k.Invalid(generated.Check[ledger]("Count", "Total", "Echo", "Lost"))
 }
 
