@@ -119,6 +119,8 @@ var OrgMethods = struct {
 	// Spend returns the remaining credit.
 	Spend  grains.WriteMethod[int64, int64]
 	Credit grains.WriteMethod[Payment, struct{}]
+	// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
+	NewKey grains.WriteMethod[struct{}, string]
 }{
 	grains.Read[struct{}, string](OrgKind, "RoleOf"),
 	grains.Write[struct{}, struct{}](OrgKind, "Create").
@@ -129,6 +131,8 @@ var OrgMethods = struct {
 		Refuses(NoCredit).
 		Describe("Spend returns the remaining credit."),
 	grains.Write[Payment, struct{}](OrgKind, "Credit"),
+	grains.Write[struct{}, string](OrgKind, "NewKey").
+		Describe("NewKey returns a new API key. A retry with the same idempotency key gets the same one."),
 }
 
 // NewOrgKind returns the kind, with the methods of Org as its handlers.
@@ -151,13 +155,16 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 			state.Credit(t, in)
 			return struct{}{}, nil
 		}),
+		grains.OnWrite(OrgMethods.NewKey, func(state *Org, t *grains.Turn, in struct{}) (string, error) {
+			return state.NewKey(t), nil
+		}),
 		grains.DescribeType[Org, Grant]("Grant gives a user a role. An empty role revokes the user's access.", nil),
 		grains.DescribeType[Org, Payment]("Payment is money that the payment provider has received.", nil),
 	}
 	k := grains.New(OrgKind, append(parts, more...)...)
 	k.Keeps(Payments)
 	k.Describe("Org is the state of an organization, whose name is the grain's key.")
-	return k.Invalid(generated.Check[Org]("RoleOf", "Create", "SetRole", "Spend", "Credit"))
+	return k.Invalid(generated.Check[Org]("RoleOf", "Create", "SetRole", "Spend", "Credit", "NewKey"))
 }
 
 var _ func(*Org, *grains.Turn, Grant) = (*Org).SetRole
@@ -228,6 +235,15 @@ func (h OrgHandle) Credit(ctx context.Context, p Payment) error {
 	return err
 }
 
+// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
+func (h OrgHandle) NewKey(ctx context.Context) (string, error) {
+	m := OrgMethods.NewKey.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
 // OrgSender sends messages to one grain of Org.
 type OrgSender struct {
 	turn grains.AnyTurn
@@ -253,6 +269,11 @@ func (h OrgSender) Spend(cents int64, options ...grains.SendOption) {
 
 func (h OrgSender) Credit(p Payment, options ...grains.SendOption) {
 	OrgMethods.Credit.Send(h.turn, h.key, p, options...)
+}
+
+// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
+func (h OrgSender) NewKey(options ...grains.SendOption) {
+	OrgMethods.NewKey.Send(h.turn, h.key, struct{}{}, options...)
 }
 
 // OrgTxn adds calls of one grain of Org to a transaction.
@@ -286,12 +307,18 @@ func (h OrgTxn) Credit(p Payment) grains.Reply[struct{}] {
 	return OrgMethods.Credit.In(h.txn, h.key, p)
 }
 
+// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
+func (h OrgTxn) NewKey() grains.Reply[string] {
+	return OrgMethods.NewKey.In(h.txn, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
 //quern:serves Invoice/Issue
 //quern:serves Org/Create
 //quern:serves Org/Credit
+//quern:serves Org/NewKey
 //quern:serves Org/RoleOf
 //quern:serves Org/SetRole
 //quern:serves Org/Spend
-//quern:sum 58ef02d1f4964a6d
+//quern:sum 8c480111d1bf921c

@@ -30,8 +30,7 @@ func (s service) routes() http.Handler {
 		Member.Allow(OrgMethods.RoleOf, OrgMethods.Spend,
 			quern.Route("/orgs/{tenant}/invoices", quern.JSON(s.list)),
 			quern.Route("/orgs/{tenant}/totals", quern.JSON(s.totals))),
-		Admin.Allow(OrgMethods.SetRole, InvoiceMethods.Issue,
-			quern.Route("/orgs/{tenant}/keys", quern.JSON(s.newKey))),
+		Admin.Allow(OrgMethods.SetRole, OrgMethods.NewKey, InvoiceMethods.Issue),
 	)
 	mux := http.NewServeMux()
 	mux.Handle("/api/", http.StripPrefix("/api", s.acceptKeys(api)))
@@ -42,10 +41,11 @@ func (s service) routes() http.Handler {
 // keyUser returns the user for whom an API key stands. No login may have such a name.
 func keyUser(key string) string { return fmt.Sprintf("key:%x", sha256.Sum256([]byte(key))) }
 
-func (s service) newKey(_ http.ResponseWriter, r *http.Request, _ struct{}) (string, error) {
-	org := r.PathValue("tenant")
-	key := org + "/" + rand.Text()
-	return key, OrgAt(s.node, org).SetRole(r.Context(), Grant{keyUser(key), "member"})
+// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
+func (o *Org) NewKey(t *grains.Turn) string {
+	key := t.Key() + "/" + rand.Text()
+	o.Roles[keyUser(key)] = "member"
+	return key
 }
 
 func (s service) acceptKeys(next http.Handler) http.Handler {

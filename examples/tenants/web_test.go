@@ -22,7 +22,7 @@ func TestOnlyAdminsMakeKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	bob := grains.WithUser(t.Context(), "bob")
-	r := httptest.NewRequestWithContext(bob, http.MethodPost, "/api/orgs/acme/keys", strings.NewReader("{}"))
+	r := httptest.NewRequestWithContext(bob, http.MethodPost, "/api/Org/NewKey?key=acme", strings.NewReader("{}"))
 	r.Header.Set("Content-Type", "application/json")
 	got := httptest.NewRecorder()
 	service{node: w}.routes().ServeHTTP(got, r)
@@ -68,13 +68,23 @@ func decode[T any](t *testing.T, body []byte) (value T) {
 	return value
 }
 
+func TestARetryMakesNoSecondKey(t *testing.T) {
+	s := newSite(t)
+	newKey := func() string {
+		return decode[string](t, s.post(http.StatusOK, "ann", "/api/Org/NewKey?key=acme", "{}", "Idempotency-Key", "once"))
+	}
+	if first, second := newKey(), newKey(); first != second {
+		t.Errorf("got the keys %s and %s", first, second)
+	}
+}
+
 func TestKeysAndPayments(t *testing.T) {
 	s := newSite(t)
 	s.post(http.StatusConflict, "bob", "/api/Org/Create?key=acme", "{}")
 	s.post(http.StatusForbidden, "bob", "/api/Org/SetRole?key=acme", `{"User":"bob","Role":"admin"}`)
 
-	bearer := "Bearer " + decode[string](t, s.post(http.StatusOK, "ann", "/api/orgs/acme/keys", "{}"))
-	s.post(http.StatusForbidden, "", "/api/orgs/acme/keys", "{}", "Authorization", bearer)
+	bearer := "Bearer " + decode[string](t, s.post(http.StatusOK, "ann", "/api/Org/NewKey?key=acme", "{}"))
+	s.post(http.StatusForbidden, "", "/api/Org/NewKey?key=acme", "{}", "Authorization", bearer)
 	s.post(http.StatusUnauthorized, "", "/api/Org/Create?key=new", "{}", "Authorization", "Bearer acme/guess")
 
 	const event = `{"id":"evt_1","type":"payment","customer":"acme","amount":500,"live":true}`
