@@ -145,7 +145,8 @@ func TestWhichMethodsAreBound(t *testing.T) {
 		"func (*Account) other(*grains.Turn)":                     false,
 	} {
 		t.Chdir(t.TempDir())
-		if out := generateFrom(t, account+added); strings.Contains(out, "ther(t") != bound {
+		out := generateFrom(t, account+added)
+		if strings.Contains(strings.ToLower(out), "other(t") != bound {
 			t.Errorf("for %s, got\n%s", added, out)
 		}
 	}

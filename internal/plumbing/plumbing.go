@@ -20,12 +20,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Session, Memo and Passage are the engine's parts of a handles.Operation. Update is the result of [WatchRead] and [FollowFeed].
 type (
+	// Session is one of the engine's parts of a handles.Operation.
 	Session = handles.Session
-	Memo    = handles.Memo
+	// Memo is one of the engine's parts of a handles.Operation.
+	Memo = handles.Memo
+	// Passage is one of the engine's parts of a handles.Operation.
 	Passage = handles.Passage
-	Update  = handles.Update
+	// Update is the result of [WatchRead] and [FollowFeed].
+	Update = handles.Update
 )
 
 // The constants of package handles.

@@ -152,7 +152,7 @@ func (a *Account) ClosedWith() (int64, bool) { return a.Cents, a.Closed }
 //
 //quern:index
 //quern:name tags
-func (a *Account) ByTag() parts { return a.Tags }
+func (a *Account) ByTag() parts { return a.Tags } //nolint:revive // the type must have an unexported name
 
 // parts has the name of a variable in generated code.
 type parts []string
