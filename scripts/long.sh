@@ -31,10 +31,17 @@ newest=go1.27.3
 
 # These packages have one target for each test.
 divided=" internal/test/cluster internal/test/long "
+# This package has one target for each test that only the long tier has, and one for all other tests.
+crash=internal/test/crash
 
 # packages PATTERN prints the directories that have a test file that matches.
 packages() {
 	git grep --untracked -lE "$1" -- '*_test.go' ':!*/testdata/*' | xargs -n1 dirname | sort -u
+}
+
+# longOnly DIR prints the tests that need the tag long.
+longOnly() {
+	grep -lx '//go:build long' "$1"/*_test.go | xargs sed -n 's/^func \(Test[[:alnum:]]*\)(t .*/\1/p'
 }
 
 targets() {
@@ -46,6 +53,7 @@ targets() {
 			echo "long/$dir"
 		fi
 	done
+	longOnly $crash | sed "s,^,long/$crash:,"
 	printf 'race/first:%d\n' 0 1 2
 	printf 'race/internal/test/cluster:%s\n' TestShared TestReplicated TestMemory # the faults on each store
 	# The checks of the repository run no concurrent code of their own.
@@ -74,6 +82,7 @@ run() {
 	race/first:*) third "${name#*:}" | xargs scripts/test.sh "${flags[@]}" -race ;;
 	race/*:*) scripts/test.sh "${flags[@]}" -race -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	race/*) scripts/test.sh "${flags[@]}" -race -tags=system "./$name" ;;
+	"long/$crash") scripts/test.sh "${flags[@]}" -tags=long -skip="^($(longOnly $crash | paste -sd'|'))\$" "./$name" ;;
 	*:*) scripts/test.sh "${flags[@]}" -tags=long -run="^${name#*:}\$" "./${name%:*}" ;;
 	*) scripts/test.sh "${flags[@]}" -tags=long,invariants "./$name" ;;
 	esac || return
