@@ -76,7 +76,12 @@ func (s *sketch) change(r *rand.Rand) {
 		f.change(r)
 		return
 	}
-	switch r.IntN(10) {
+	change := r.IntN(10)
+	hasTwin := slices.ContainsFunc(s.fields, func(g *sketch) bool { return g != f && strings.EqualFold(g.jsonName, f.jsonName) })
+	if hasTwin && (change == 1 || change == 2) {
+		return // the twin would inherit the data, which is how a harmless change of the Go name looks
+	}
+	switch change {
 	case 0:
 		s.fields = slices.Insert(s.fields, i, other)
 	case 1:
@@ -86,10 +91,10 @@ func (s *sketch) change(r *rand.Rand) {
 	case 3:
 		f.jsonName = strings.ToUpper(f.jsonName)
 	case 4:
-		other.jsonName = strings.ToLower(f.goName)
+		other.jsonName = strings.ToLower(f.jsonName)
 		s.fields = slices.Insert(s.fields, i, other)
 	case 5:
-		s.fields[i] = &sketch{goName: other.goName, jsonName: f.jsonName, fields: []*sketch{f}}
+		s.fields[i] = &sketch{goName: f.goName, jsonName: f.jsonName, fields: []*sketch{f}}
 	case 6:
 		f.container = other.container
 	default:
