@@ -354,6 +354,7 @@ func (m *queueModel) drain() {
 		m.takeJobs(4)
 		m.useLease()
 		m.pass(300 * time.Millisecond)
+		m.check() // a job that has become due can change its group's priority
 		m.repair()
 		m.check()
 	}
