@@ -15,6 +15,15 @@ import (
 	"testing"
 )
 
+// TestMain completes build.Default before the parallel tests read it.
+func TestMain(m *testing.M) {
+	if build.Default.GOROOT == "" { // the test was built with -trimpath
+		// go test puts GOROOT/bin first in the path.
+		build.Default.GOROOT = filepath.Dir(filepath.SplitList(os.Getenv("PATH"))[0])
+	}
+	m.Run()
+}
+
 // TestParts enforces the rules for the parts of a shard. The package comment of actors states
 // those rules. The test finds the parts in the code, so a new part is checked as soon as the part
 // is added to the shard.
@@ -149,10 +158,6 @@ func loadActors(t *testing.T) *actorsPackage {
 			t.Fatal(err)
 		}
 		p.files = append(p.files, file)
-	}
-	if build.Default.GOROOT == "" { // the test was built with -trimpath
-		// go test puts GOROOT/bin first in the path.
-		build.Default.GOROOT = filepath.Dir(filepath.SplitList(os.Getenv("PATH"))[0])
 	}
 	// Most imports are left out, which causes type errors that do not matter here.
 	config := types.Config{Importer: fewImports{importer.ForCompiler(p.fset, "source", nil)}, Error: func(error) {}}
