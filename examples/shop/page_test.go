@@ -292,6 +292,27 @@ func TestPages(t *testing.T) {
 	bob.logIn("bob@example.com").sees("B8", "held for you")
 }
 
+// TestPageReportsExpiry frees a seat without a click, first early, as another tab would, and then when
+// the countdown has ended, as the reminder would. Only the second is reported as an expiry.
+func TestPageReportsExpiry(t *testing.T) {
+	alice := startShop(t).visit().logIn("alice@example.com")
+	const freeA1 = `async () => {
+		const { connect } = await import("/api/quern.js");
+		await connect("/api").call("/Event/Release", "gala", 0);
+	}`
+
+	alice.hold("A1")
+	alice.Run(freeA1)
+	alice.sees("A1", "free")
+	alice.Shows("#buy-note", "^$")
+
+	alice.hold("A1")
+	alice.Run(`() => { const now = performance.now.bind(performance); performance.now = () => now() + 10 * 60_000; }`)
+	alice.Shows("#countdown", "^0:00 left")
+	alice.Run(freeA1)
+	alice.Shows("#buy-note", "Your time ran out")
+}
+
 // loseNextReply withholds the reply to the page's next request. When the test calls window.lose, the request
 // fails, as if the node had died between its commit and its reply.
 const loseNextReply = `() => {
