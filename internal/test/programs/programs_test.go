@@ -21,13 +21,17 @@ import (
 )
 
 var (
-	timeFlag     = flag.Duration("programs.time", 2*time.Minute, "with the tag long, how long to run fresh seeds")
+	timeFlag     = flag.Duration("programs.time", 2*time.Minute, "with the tag long, the minimum time for which to run fresh seeds")
 	logFlag      = flag.Bool("programs.log", false, "print the nodes' logs for the shrunken program")
 	failuresFlag = flag.Int("programs.failures", 1, "the number of failures after which to stop")
 )
 
 // fixedSeeds is the number of programs in the first tier.
 const fixedSeeds = 70
+
+// enoughPrograms is the number of programs that must reach every combination. About one program
+// in 400 reaches the rarest one.
+const enoughPrograms = 3000
 
 // TestPrograms runs programs on all processors, and compares them with the model.
 func TestPrograms(t *testing.T) {
@@ -49,7 +53,7 @@ func TestPrograms(t *testing.T) {
 	timeIsUp := false
 	// The test fails only after this loop, because seeds.Each would blame the seed that it has yielded last.
 	for seed := range seeds.Each(t, tier.Size(fixedSeeds, 1<<30)) {
-		timeIsUp = tier.Long && time.Since(c.began) > *timeFlag
+		timeIsUp = tier.Long && time.Since(c.began) > *timeFlag && c.hasTriedEnough()
 		if timeIsUp || c.hasFailedEnough() {
 			break
 		}
@@ -92,6 +96,14 @@ func (c *campaign) hasFailedEnough() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.failed >= *failuresFlag
+}
+
+// hasTriedEnough reports whether the programs have reached every combination, or should have.
+// How many programs fit in a given time depends on the machine.
+func (c *campaign) hasTriedEnough() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.programs >= enoughPrograms || c.reached.missing() == nil
 }
 
 func (c *campaign) try(seed uint64) {
