@@ -53,7 +53,7 @@ func TestLifeOfARun(t *testing.T) {
 	slices.SortFunc(records, func(a, b workflow.Record) int { return a.Seq - b.Seq })
 	var got []string
 	for _, r := range records {
-		got = append(got, fmt.Sprintf("%s %s %s %s %v %t", r.Name, r.Type, r.Target, r.Result, r.Ended.Sub(r.Began), r.Due.Equal(r.Ended)))
+		got = append(got, fmt.Sprintf("%s %s %s %s %v %t", r.Name, r.Type, r.Target, string(r.Result), r.Ended.Sub(r.Began), r.Due.Equal(r.Ended)))
 	}
 	want := []string{"a%2Fb:Double step  10 0s false", "rest sleep   1h0m0s true", "Account.AddSlowly call Account/o 10 0s false"}
 	if !slices.Equal(got, want) {
