@@ -82,7 +82,7 @@ func notice(t *testing.T, b bug, memory bool) {
 	const enough = 150
 	for seed, runs := uint64(standaloneSeeds), 0; runs < enough; seed++ {
 		p := drawPlan(seed)
-		if p.standalone.memory != memory || (p.continuous != nil) != (b.log != nil) {
+		if p.standalone.memory != memory || !b.fits(p) {
 			continue
 		}
 		runs++
@@ -93,6 +93,15 @@ func notice(t *testing.T, b bug, memory bool) {
 		}
 	}
 	t.Errorf("not noticed in %d runs", enough)
+}
+
+// fits reports whether the bug takes effect in a plan. A bug of a kind must not be kept from the plans with
+// continuous backup, because those are most of the plans that check the order of a lock's waiters.
+func (b bug) fits(p plan) bool {
+	if p.continuous != nil {
+		return b.store == nil
+	}
+	return b.log == nil
 }
 
 // spoilingBackend changes the sessions of single operations or of commands. Either function may be nil.
