@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"reflect"
 	"slices"
 
 	"github.com/alecthomas/kong"
@@ -21,15 +22,34 @@ func ResolvePaths(command *kong.Node) error {
 		values = append(values, f.Value)
 	}
 	for _, v := range values {
-		if !IsPath(v) || (v.Tag.Get("local") == "or-bucket" && localpath.IsBucket(v.Target.String())) {
+		if !IsPath(v) {
 			continue
 		}
-		path, err := localpath.Resolve(v.Target.String())
-		if err != nil {
+		if err := resolve(v.Target, v.Tag.Get("local") == "or-bucket"); err != nil {
 			return Usagef("%s: %w", v.ShortSummary(), err)
 		}
-		v.Target.SetString(path)
 	}
+	return nil
+}
+
+// resolve replaces the path in a string, or each path in a slice of strings.
+func resolve(target reflect.Value, allowBucket bool) error {
+	if target.Kind() == reflect.Slice {
+		for i := range target.Len() {
+			if err := resolve(target.Index(i), allowBucket); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if allowBucket && localpath.IsBucket(target.String()) {
+		return nil
+	}
+	path, err := localpath.Resolve(target.String())
+	if err != nil {
+		return err
+	}
+	target.SetString(path)
 	return nil
 }
 
