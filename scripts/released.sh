@@ -4,6 +4,9 @@
 # PostgreSQL server, pg_dump and SeaweedFS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# The recorded API has the names of source files, which must not depend on this clone.
+GOFLAGS="$(go env GOFLAGS) -trimpath"
+export GOFLAGS
 
 ref=${1:?usage: make released REF=TAG-OR-COMMIT}
 notes=internal/test/compat/testdata/notes
@@ -14,23 +17,18 @@ if git show-ref --verify --quiet "refs/tags/$ref"; then
 	RELEASED_NAME=${ref//[^a-zA-Z0-9.]/-}
 fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-released.XXXXXX")
-export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer
+export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer RELEASED_WORKS=$work/works
 
 # If the recording fails, the previous recording of the same release is restored.
-files=("internal/test/compat/testdata/releases/$RELEASED_NAME" "internal/test/compat/api_${RELEASED_NAME}_test.go")
+recording=$PWD/internal/test/compat/testdata/releases/$RELEASED_NAME
 finish() {
-	local code=$? file
-	for file in "${files[@]}"; do
-		if ((code != 0)); then
-			rm -rf "$file"
-			[[ ! -e $work/${file##*/} ]] || mv "$work/${file##*/}" "$file"
-		fi
-	done
+	if (($? != 0)); then
+		rm -rf "$recording"
+		[[ ! -e $work/previous ]] || mv "$work/previous" "$recording"
+	fi
 	rm -rf "$work"
 }
-for file in "${files[@]}"; do
-	[[ ! -e $file ]] || mv "$file" "$work"
-done
+[[ ! -e $recording ]] || mv "$recording" "$work/previous"
 trap finish EXIT
 trap 'exit 1' INT TERM
 
@@ -41,7 +39,21 @@ writer=$notes/latest
 go build -C "$RELEASED_TREE" -buildvcs=false -o "$RELEASED_QUERN" ./cmd/quern
 go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WRITER" "./$writer"
 
-mkdir -p "${files[0]}"
-.tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "${files[0]}/proto.binpb"
-scripts/apidiff.sh record "$RELEASED_TREE" "${files[0]}"
-QUERN_REQUIRE_SERVICES=1 go test -vet=off -count=1 -tags=system,released -run=TestRecord ./internal/test/compat
+mkdir -p "$recording"
+if [[ -d $RELEASED_TREE/workflow ]]; then # the fourth release has no workflows and no generator of kinds
+	go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WORKS" "./$notes/works"
+	cp -R "$RELEASED_TREE/internal/test/declared" "$recording"
+	go run -C "$RELEASED_TREE" ./cmd/quern-generate -check "$recording/declared"
+fi
+.tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "$recording/proto.binpb"
+
+while read -r package; do
+	# The first release has a package grains, but only for the engine.
+	[[ $package != grains* || -d $RELEASED_TREE/serve ]] || continue
+	[[ ! -d $RELEASED_TREE/$package ]] || echo "$package"
+done <internal/test/compat/promised.txt >"$work/packages"
+go build -C tools -buildvcs=false -o "$work/apicheck" ./apicheck
+(cd "$RELEASED_TREE" && "$work/apicheck" record "$work/packages" "$recording/api.tar.gz")
+
+RELEASED_PACKAGES=$(<"$work/packages") QUERN_REQUIRE_SERVICES=1 \
+	go test -vet=off -count=1 -tags=system,invariants,released -run='^TestRecord[A-Z]' ./internal/test/compat

@@ -1,5 +1,5 @@
-// Package generated supports the code that "quern generate" writes. It is part of Quern's engine;
-// programs do not import it.
+// Package generated supports the code that "quern generate" writes. Only generated files import it.
+// Its API stays compatible, so that the files of earlier releases still compile.
 package generated
 
 import (

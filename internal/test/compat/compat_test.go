@@ -77,26 +77,34 @@ func TestCluster(t *testing.T) {
 func TestReplicatedStore(t *testing.T) {
 	eachRelease(t, laterReleases(t), func(t *testing.T, r release) {
 		t.Helper()
-		consul, data := r.consul(t, "replicated-consul.json"), r.unpack(t, "replicated.tar.gz")
-		nodes, errs := make([]*quern.Node, len(members)), make([]error, len(members))
-		var group sync.WaitGroup
-		for i, name := range members { // start the members concurrently, because each member waits for a majority
-			group.Go(func() {
-				nodes[i], errs[i] = openNode(t, quern.Config{DataDir: filepath.Join(data, name), Node: name, Consul: consul, Cluster: cluster})
-			})
-		}
-		group.Wait()
-		defer func() {
-			for _, node := range slices.DeleteFunc(nodes, func(n *quern.Node) bool { return n == nil }) {
-				closeNode(t, node)
-			}
-		}()
-		must(t, errors.Join(errs...))
 		c := r.load(t, "replicated.json")
-		c.check(t, nodes[0].GRPCAddr())
-		c.resume(t, nodes[2].GRPCAddr())
-		c.deliver(t, nodes[1].GRPCAddr())
+		r.withMembers(t, "replicated", quern.Config{}, c.check, c.resume, c.deliver)
 	})
+}
+
+// withMembers opens the members of a recorded replicated store, calls each step with the address of
+// another member, and closes them.
+func (r release) withMembers(t *testing.T, recording string, cfg quern.Config, steps ...step) {
+	t.Helper()
+	cfg.Consul, cfg.Cluster = r.consul(t, recording+"-consul.json"), cluster
+	data := r.unpack(t, recording+".tar.gz")
+	nodes, errs := make([]*quern.Node, len(members)), make([]error, len(members))
+	var group sync.WaitGroup
+	for i, name := range members { // start the members concurrently, because each member waits for a majority
+		own := cfg
+		own.Node, own.DataDir = name, filepath.Join(data, name)
+		group.Go(func() { nodes[i], errs[i] = openNode(t, own) })
+	}
+	group.Wait()
+	defer func() {
+		for _, node := range slices.DeleteFunc(nodes, func(n *quern.Node) bool { return n == nil }) {
+			closeNode(t, node)
+		}
+	}()
+	must(t, errors.Join(errs...))
+	for i, step := range steps {
+		step(t, nodes[i].GRPCAddr())
+	}
 }
 
 // TestBackup restores a release's backup.
@@ -147,8 +155,11 @@ func madeNow(t *testing.T, export []byte) []byte {
 	})
 }
 
+// A step is a part of a test that uses the node at an address.
+type step func(t *testing.T, addr string)
+
 // withNode opens a node, calls each step with the node's address, and closes the node.
-func withNode(t *testing.T, cfg quern.Config, steps ...func(t *testing.T, addr string)) {
+func withNode(t *testing.T, cfg quern.Config, steps ...step) {
 	t.Helper()
 	cfg.Node = "released" // under any other name, the node would wait for the recorded node to stop
 	node, err := openNode(t, cfg)
@@ -164,7 +175,9 @@ func openNode(t *testing.T, cfg quern.Config) (*quern.Node, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	cfg.Listen = "127.0.0.1:0"
-	cfg.Kinds = kinds()
+	if cfg.Kinds == nil {
+		cfg.Kinds = kinds()
+	}
 	return quern.Open(ctx, cfg)
 }
 

@@ -2,13 +2,18 @@
 // release must still compile, and the release's commands and routes must still exist. A node must
 // open the release's data, and give the release's clients the same replies.
 //
-// "make released" records a release, using programs that are built from the release's commit. The
-// make target writes api_RELEASE_test.go, which uses everything that programs can import or
-// generate. The target also writes these files in testdata/releases/RELEASE:
+// The file promised.txt lists the packages whose API stays compatible. The checks, the recorder and
+// the manual all read it. It omits the directory messages, which the check of the protocol covers.
 //
-//	proto.binpb              the protocol, for "make breaking"
+// "make released" records a release, using programs that are built from the release's commit. It
+// writes the files below in testdata/releases/RELEASE, which is outside the module that programs
+// download. "make breaking" checks the first five, and the tests of this package check the others.
+//
+//	proto.binpb              the protocol
 //	api.tar.gz               the Go API, for apidiff; testdata/api-exceptions.txt lists allowed changes
-//	generated/               the output of protoc-gen-quern, which "make breaking" compiles
+//	api/                     a package that uses everything that programs can import
+//	generated/               the output of protoc-gen-quern
+//	declared/                kinds with their tests, and the output of "quern generate" for them
 //	commands.txt             commands, flags and variables
 //	routes.txt               HTTP and gRPC routes, with their responses to an empty request
 //	module/                  the JavaScript module, with which testdata/page is compiled and run
@@ -30,6 +35,9 @@
 //	replicated-consul.json   their Consul keys
 //	holds-embedded.tar.gz    a data directory after kill -9 in the middle of two transactions
 //	holds-postgres.sql       the same on PostgreSQL, with records in the table hot
+//	backlog-STORE*           each store after kill -9, read-only, with runs, queues, joints and blocks
+//	continuous.*             a data directory with that work, its continuous backup, and a restored copy
+//	crashes.tar.gz           a data directory after a call, a task and two messages have crashed nodes
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
@@ -37,7 +45,8 @@
 // a table, a feed with subscribers, tasks in every state and periodic reminders. The tests resume the
 // grains and check that each message, entry, task result and tick arrives once. From the fourth release
 // on, it contains indexes, tracked changes with their cursors, recorded types, a transaction's stored
-// result and a purged grain.
+// result and a purged grain. The last three entries of the list begin with the fifth release, and have
+// only the kinds in testdata/notes/mill.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -93,13 +95,27 @@ func dial(t *testing.T, addr string) *client.Client {
 // invoke calls one of the methods that every kind has, using JSON. reply may be nil.
 func invoke(t *testing.T, c *client.Client, way *handles.Method, kind, key, method, request string, reply any) {
 	t.Helper()
-	var out quernv1.GrainReply
-	must(t, c.Invoke(t.Context(), &handles.Operation{Method: way, Key: key, Reply: &out, Request: &quernv1.GrainCommand{
-		Kind: kind, Key: key, Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON,
-	}}))
+	out, err := invokeJSON(t.Context(), c, way, kind, key, method, request)
+	must(t, err)
 	if reply != nil {
-		must(t, json.Unmarshal(out.GetReply(), reply))
+		must(t, json.Unmarshal(out, reply))
 	}
+}
+
+func invokeJSON(ctx context.Context, c *client.Client, way *handles.Method, kind, key, method, request string) ([]byte, error) {
+	var out quernv1.GrainReply
+	err := c.Invoke(ctx, &handles.Operation{Method: way, Key: key, Reply: &out, Request: &quernv1.GrainCommand{
+		Kind: kind, Key: key, Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON,
+	}})
+	return out.GetReply(), err
+}
+
+// call makes a write that must succeed, and returns its reply.
+func call[Q, A any](t *testing.T, c *client.Client, method grains.WriteMethod[Q, A], key string, request Q) A {
+	t.Helper()
+	reply, err := method.Call(t.Context(), c, key, request)
+	must(t, err)
+	return reply
 }
 
 // showAll returns all notebooks by key.

@@ -28,7 +28,7 @@ func TestReleasedModule(t *testing.T) {
 		must(t, os.CopyFS(js.Dir, os.DirFS(filepath.Join("testdata", "page"))))
 		must(t, os.CopyFS(filepath.Join(js.Dir, "released"), os.DirFS(r.path("module"))))
 		must(t, os.CopyFS(filepath.Join(js.Dir, "current"), os.DirFS(current)))
-		js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--target", "es2022", "--module", "nodenext", "types.ts")
+		js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext", "types.ts")
 
 		served := append(notebook.Kinds(true), gazette.Kind(false), ledger.Kind(false)) // one notebook refuses
 		node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, HTTP: "127.0.0.1:0", Kinds: served})

@@ -48,6 +48,10 @@ var (
 	// SHIFTED_CLOCK. The writer serves the kinds in package notebook if the release supports
 	// user-defined kinds.
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
+	// works is like the writer, but serves the kinds in package mill.
+	works = os.Getenv("RELEASED_WORKS")
+	// promised has the directories of promised.txt that programs could import from the release.
+	promised = strings.Fields(os.Getenv("RELEASED_PACKAGES"))
 )
 
 // TestRecordSurface writes commands.txt and routes.txt, and copies the JavaScript module.
@@ -288,7 +292,9 @@ func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	send(notebook.Letter{To: notebook.Closed, Note: "refused"})
 	send(notebook.Letter{To: notebook.Broken, Note: "failed"})
 	send(notebook.Letter{To: notebook.Broken, Note: "behind the failed one"})
-	send(notebook.Letter{To: stranger, Note: "for a new method", New: true})
+	if !recorded.hasMills() {
+		send(notebook.Letter{To: stranger, Note: "for a new method", New: true})
+	}
 	eventually(t, func() error {
 		all := showAll(t, c)
 		if sent := all[sender].Messages; len(sent) != 1 || sent[0].Status != "refused" || len(all[friend].Notes) != 1 {
@@ -297,6 +303,9 @@ func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 		return nil
 	})
 	must(t, c.PauseGrains(t.Context()))
+	if recorded.hasMills() { // a kind can no longer send to a method that it lacks, so the pause holds this note back
+		send(notebook.Letter{To: stranger, Note: "for a new method"})
+	}
 	send(notebook.Letter{To: friend, Note: "paused 1"})
 	send(notebook.Letter{To: friend, Note: "paused 2"})
 	send(notebook.Letter{To: sender, Note: "due", Name: "soon", After: time.Millisecond})

@@ -35,6 +35,8 @@ const (
 	second release = "0fd7b4d"
 	// third has no indexes, recorded types, purges, transactions across shards or JavaScript module.
 	third release = "30079193"
+	// fourth has no workflows, queues, joints, blocks, crash marks, continuous backups or generator of kinds.
+	fourth release = "87be9762"
 )
 
 // early reports whether r is one of the first two releases.
@@ -42,6 +44,9 @@ func (r release) early() bool { return r == first || r == second }
 
 // hasLedgers reports whether r is later than the third release.
 func (r release) hasLedgers() bool { return !r.early() && r != third }
+
+// hasMills reports whether r is later than the fourth release.
+func (r release) hasMills() bool { return r.hasLedgers() && r != fourth }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
@@ -69,7 +74,9 @@ func releases(t *testing.T) (all []release) {
 	entries, err := os.ReadDir(releasesDir)
 	must(t, err)
 	for _, entry := range entries {
-		all = append(all, release(entry.Name()))
+		if entry.IsDir() {
+			all = append(all, release(entry.Name()))
+		}
 	}
 	return all
 }
@@ -94,6 +101,12 @@ func recentReleases(t *testing.T) []release {
 func ledgerReleases(t *testing.T) []release {
 	t.Helper()
 	return slices.DeleteFunc(releases(t), func(r release) bool { return !r.hasLedgers() })
+}
+
+// millReleases returns all recorded releases except the first four.
+func millReleases(t *testing.T) []release {
+	t.Helper()
+	return slices.DeleteFunc(releases(t), func(r release) bool { return !r.hasMills() })
 }
 
 // eachRelease runs a subtest for each release, in parallel.

@@ -57,6 +57,14 @@ func TestTables(t *testing.T) {
 
 func TestGroup(t *testing.T) {
 	t.Parallel()
+	packages, err := Packages(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	groups := make(map[string]Group)
+	for _, p := range packages {
+		groups[p.Dir] = p.Group()
+	}
 	for dir, want := range map[string]Group{
 		".":                   Public,
 		"grains":              Public,
@@ -67,10 +75,10 @@ func TestGroup(t *testing.T) {
 		"bench":               Programs,
 		"cmd/quern":           Programs,
 		"bench/peers":         TestSupport,
-		"internal/test/e2e":   TestSupport,
+		"internal/test/sim":   TestSupport,
 		"storage/storagetest": TestSupport,
 	} {
-		if got := (Package{Dir: dir}).Group(); got != want {
+		if got := groups[dir]; got != want {
 			t.Errorf("%s is in %q, want %q", dir, got, want)
 		}
 	}

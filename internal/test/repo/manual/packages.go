@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"go/build"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,14 +23,34 @@ const (
 	TestSupport Group = "Test support"
 )
 
-// This variable lists the packages whose API is stable. The generated packages in the directory
-// messages are stable too, but the package table omits them.
-var public = []string{".", "client", "failure", "grains", "grains/grainstest", "handles", "keyspace", "serve", "workflow"}
+// readPromised returns the directories of the packages whose API is stable. The generated packages in
+// the directory messages are stable too, but the list omits them.
+func readPromised(root string) ([]string, error) {
+	list, err := os.ReadFile(filepath.Join(root, "internal", "test", "compat", "promised.txt"))
+	return strings.Fields(string(list)), err
+}
+
+// promisedList returns a line with the names of the packages whose API is stable.
+func promisedList(s *source) (string, error) {
+	dirs, err := readPromised(s.root)
+	if err != nil {
+		return "", err
+	}
+	var names []string
+	for _, dir := range dirs {
+		if dir == "." {
+			dir = "quern"
+		}
+		names = append(names, code(dir))
+	}
+	return strings.Join(names, ", ") + " and `messages`.\n", nil
+}
 
 // A Package is a package of the module.
 type Package struct {
 	Dir      string // relative to the module's root, with slashes
 	Synopsis string // the first sentence of the package comment
+	Promised bool   // its API is stable
 }
 
 // Group returns the section of the package table that lists p. A package belongs to the engine
@@ -39,7 +60,7 @@ func (p Package) Group() Group {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(p.Dir+"/", dir+"/") })
 	}
 	switch {
-	case slices.Contains(public, p.Dir):
+	case p.Promised:
 		return Public
 	case under("internal/test", "cluster/clustertest", "storage/storagetest", "bench/peers"):
 		return TestSupport
@@ -52,13 +73,17 @@ func (p Package) Group() Group {
 
 // Packages returns the packages of the module in root, except those in the directory messages.
 func Packages(root string) ([]Package, error) {
+	promised, err := readPromised(root)
+	if err != nil {
+		return nil, err
+	}
 	var all []Package
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.IsDir() {
 			return err
 		}
 		name := d.Name()
-		if path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "messages") {
+		if path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "messages" || name == "tools") {
 			return filepath.SkipDir
 		}
 		found, err := build.ImportDir(path, 0)
@@ -71,7 +96,8 @@ func Packages(root string) ([]Package, error) {
 		if err != nil {
 			return err
 		}
-		all = append(all, Package{filepath.ToSlash(dir), found.Doc})
+		dir = filepath.ToSlash(dir)
+		all = append(all, Package{dir, found.Doc, slices.Contains(promised, dir)})
 		return nil
 	})
 	return all, err
