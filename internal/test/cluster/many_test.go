@@ -68,7 +68,7 @@ func TestManyNodes(t *testing.T) {
 }
 
 // TestManyMixedNodes runs a large cluster under load in which every other node is of the last
-// release. Only the current nodes read excerpts of the table.
+// release.
 func TestManyMixedNodes(t *testing.T) {
 	w := newTestCluster(t, setting{nodes: 10, consul: true, rate: 600, program: func(side int, args []string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), filepath.Join(built, []string{presentBank, releasedBank}[side%2]), args[1:]...) // the program has no subcommand "serve"

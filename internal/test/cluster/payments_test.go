@@ -60,9 +60,6 @@ func (b *bank) crash(node int) {
 // one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 // Vaults exchange coins in transactions too, and an index and a follower of changes must agree with them.
-//
-// On the replicated store, the transactions use a new feature as soon as all nodes have it. That cluster
-// therefore goes back before its last node has been upgraded, and is then upgraded for good.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
@@ -75,17 +72,8 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	b := newBank(t, s, releasedBank)
 	v := b.startTellers()
 	b.awaitPayments(1000)
-	type rollout struct {
-		program string
-		nodes   int
-	}
-	rollouts := []rollout{{presentBank, b.nodes}, {releasedBank, b.nodes}}
-	if s.replicated {
-		rollouts = []rollout{{presentBank, b.nodes - 1}, {releasedBank, b.nodes - 1}, {presentBank, b.nodes}}
-	}
-	for _, next := range rollouts {
-		program := next.program
-		for node := 1; node <= next.nodes; node++ {
+	for _, program := range []string{presentBank, releasedBank} {
+		for node := 1; node <= b.nodes; node++ {
 			code, err := b.cluster.Node(node).Stop(soon(t))
 			b.check(err)
 			if code != 0 {

@@ -120,7 +120,6 @@ func (v *vaults) audit() {
 		t.Fatalf("the index has the vaults\n%v, want\n%v", indexed, v.acked)
 	}
 
-	// A node of release 0.4.0 may report that the follower has caught up while a hold is still ending.
 	for page, err := range grains.Changes[ledger.Vault](soon(t), v.bank.client, "Vault", v.cursor) {
 		if err != nil {
 			t.Fatalf("%v; the follower has the vaults\n%v, want\n%v", err, v.copied, v.acked)
@@ -132,9 +131,12 @@ func (v *vaults) audit() {
 			}
 		}
 		v.cursor = page.Cursor
-		if maps.Equal(v.copied, v.acked) {
-			return
+		if page.CaughtUp {
+			break
 		}
+	}
+	if !maps.Equal(v.copied, v.acked) {
+		t.Fatalf("the follower has caught up with the vaults\n%v, want\n%v", v.copied, v.acked)
 	}
 }
 
