@@ -23,8 +23,8 @@ const healthPoll = 500 * time.Millisecond
 type health struct {
 	healthpb.UnimplementedHealthServer
 	ready func() error
-	// services lists the names that may be checked. The empty name stands for the whole node.
-	services []string
+	// services and kinds list the names that may be checked. The empty name stands for the whole node.
+	services, kinds []string
 	// stopping is closed when the server begins to stop.
 	stopping <-chan struct{}
 }
@@ -32,13 +32,14 @@ type health struct {
 // register adds the health service to g, on which all other services must already be registered.
 // The argument kinds names the user-defined kinds, which clients call like services.
 func (h *health) register(g *grpc.Server, kinds []string) {
-	h.services = slices.Concat([]string{""}, kinds, slices.Collect(maps.Keys(g.GetServiceInfo())))
+	h.services = slices.AppendSeq([]string{""}, maps.Keys(g.GetServiceInfo()))
+	h.kinds = kinds
 	healthpb.RegisterHealthServer(g, h)
 }
 
 // state returns the status of a service. All known services have the same status.
 func (h *health) state(service string) healthpb.HealthCheckResponse_ServingStatus {
-	if !slices.Contains(h.services, service) {
+	if !slices.Contains(h.services, service) && !slices.Contains(h.kinds, service) {
 		return healthpb.HealthCheckResponse_SERVICE_UNKNOWN
 	}
 	if h.ready() != nil {
@@ -54,6 +55,16 @@ func (h *health) Check(_ context.Context, in *healthpb.HealthCheckRequest) (*hea
 		return nil, status.Error(codes.NotFound, "unknown service")
 	}
 	return &healthpb.HealthCheckResponse{Status: state}, nil
+}
+
+// List implements grpc.health.v1. It leaves out the user-defined kinds, because its caller needs no rights.
+func (h *health) List(context.Context, *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
+	state := &healthpb.HealthCheckResponse{Status: h.state("")}
+	statuses := make(map[string]*healthpb.HealthCheckResponse)
+	for _, service := range h.services {
+		statuses[service] = state
+	}
+	return &healthpb.HealthListResponse{Statuses: statuses}, nil
 }
 
 // Watch implements grpc.health.v1. It sends the current status and then each change, at most half
