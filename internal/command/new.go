@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/internal/cli"
 	"github.com/quern-io/quern/internal/generate"
@@ -35,7 +36,7 @@ const ownCopy = "third_party/quern"
 // notInModulePath matches the characters that a module's path cannot have.
 var notInModulePath = regexp.MustCompile(`[^\w.~-]+`)
 
-// Run writes the project. If it fails, it leaves the directory as it was.
+// Run writes the project. If it fails or is interrupted, it leaves the directory as it was.
 func (k *newCommand) Run(ctx context.Context, a *app) error {
 	dir, err := filepath.Abs(k.Dir)
 	if err != nil {
@@ -45,6 +46,8 @@ func (k *newCommand) Run(ctx context.Context, a *app) error {
 	if len(before) > 0 || (missing != nil && !errors.Is(missing, fs.ErrNotExist)) {
 		return cli.Usagef("%s already exists, and is not an empty directory", k.Dir)
 	}
+	ctx, release := untilSignal(ctx)
+	defer release()
 	if err := k.create(ctx, dir); err != nil {
 		if err := os.RemoveAll(dir); err == nil && missing == nil {
 			_ = os.Mkdir(dir, 0o750) // the first error is the one to report
@@ -75,10 +78,7 @@ func (k *newCommand) create(ctx context.Context, dir string) error {
 	if k.From == "" {
 		steps = append(steps, []string{"go", "get", machine.Module + "@" + downloadable(machine.Release())})
 	} else {
-		if err := runTool(ctx, "", "git", "-c", "advice.detachedHead=false", "clone", "--quiet", "--depth=1", "--", k.From, filepath.Join(dir, ownCopy)); err != nil {
-			return err
-		}
-		if err := os.RemoveAll(filepath.Join(dir, ownCopy, ".git")); err != nil {
+		if err := copyQuern(ctx, k.From, dir); err != nil {
 			return err
 		}
 		steps = append(steps, []string{"go", "mod", "edit", "-replace=" + machine.Module + "=./" + ownCopy})
@@ -91,6 +91,35 @@ func (k *newCommand) create(ctx context.Context, dir string) error {
 		}
 	}
 	return chooseImage(dir)
+}
+
+// unneeded matches the paths in Quern's repository that no project needs, neither to build nor to run its own tests.
+var unneeded = regexp.MustCompile(`^(\.[^/]+|Makefile|CONTRIBUTING\.md|deploy|examples|scripts|tools|internal/test|bench/(peers|results)|docs/(adr|.*\.png))$` +
+	`|(^|/)testdata$|_test\.go$`)
+
+// copyQuern copies the last commit of a repository into a project.
+func copyQuern(ctx context.Context, from, project string) error {
+	dir := filepath.Join(project, ownCopy)
+	if err := runTool(ctx, "", "git", "-c", "advice.detachedHead=false", "clone", "--quiet", "--depth=1", "--", from, dir); err != nil {
+		return err
+	}
+	// With Quern's checksums, Go need not ask the checksum database about each dependency.
+	sums, err := os.ReadFile(filepath.Join(dir, "go.sum"))
+	if err != nil {
+		return fmt.Errorf("--from does not name a repository of Quern: %w", err)
+	}
+	if err := os.WriteFile(filepath.Join(project, "go.sum"), sums, 0o644); err != nil { //nolint:gosec // as in create
+		return err
+	}
+	return fs.WalkDir(os.DirFS(dir), ".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil || !unneeded.MatchString(path) {
+			return err
+		}
+		if err := os.RemoveAll(filepath.Join(dir, path)); err != nil || !d.IsDir() {
+			return err
+		}
+		return fs.SkipDir
+	})
 }
 
 var (
@@ -124,10 +153,14 @@ func downloadable(release string) string {
 	return release
 }
 
+// toolPatience is how long the children of an ended tool may keep its output open.
+const toolPatience = 10 * time.Second
+
 func runTool(ctx context.Context, dir string, args ...string) error {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
+	cmd.WaitDelay = toolPatience
+	if out, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, oneLine(string(out)))
 	}
 	return nil
