@@ -108,6 +108,15 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return newApp(stdout, stderr).run(ctx, args)
 }
 
+// Grammar returns the parser's model of all commands, with their arguments and flags.
+func Grammar(ctx context.Context) (*kong.Node, error) {
+	p, err := newApp(io.Discard, io.Discard).parser(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	return p.Model.Node, nil
+}
+
 func newApp(stdout, stderr io.Writer) *app {
 	return &app{
 		stdin:  os.Stdin,

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
@@ -14,7 +15,12 @@ import (
 // binary is the path of the real quern.
 var binary string
 
-func TestMain(m *testing.M) { os.Exit(runTests(m)) }
+func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "shop" {
+		shopMain()
+	}
+	os.Exit(runTests(m))
+}
 
 func runTests(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "quern-smoke-")
