@@ -25,6 +25,12 @@ func withModule(t *testing.T) testservice.Project {
 	return js
 }
 
+// TestModuleExports fails for an exported function or method that testdata/exports.js does not use.
+func TestModuleExports(t *testing.T) {
+	t.Parallel()
+	withModule(t).Run(t, "exports.js", newSite(t).URL)
+}
+
 func TestModuleBatches(t *testing.T) {
 	t.Parallel()
 	batching, plain := serveSite(t, quern.Batches(ownBoards(t))), serveSite(t, ownBoards(t))
