@@ -5,6 +5,7 @@ package compat
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/quern-io/quern"
@@ -21,21 +22,31 @@ const moduleDir = "server/internal/web/module"
 // and works with the current module. A browser may also have cached the release's module, so the page
 // must work with that too.
 func TestReleasedModule(t *testing.T) {
-	current := filepath.Join("..", "..", "..", moduleDir)
-	eachRelease(t, ledgerReleases(t), func(t *testing.T, r release) {
-		t.Helper()
-		js := testservice.TypeScript(t)
-		must(t, os.CopyFS(js.Dir, os.DirFS(filepath.Join("testdata", "page"))))
-		must(t, os.CopyFS(filepath.Join(js.Dir, "released"), os.DirFS(r.path("module"))))
-		must(t, os.CopyFS(filepath.Join(js.Dir, "current"), os.DirFS(current)))
-		js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext", "types.ts")
+	t.Parallel()
+	js := testservice.TypeScript(t)
+	must(t, os.CopyFS(js.Dir, os.DirFS(filepath.Join("testdata", "page"))))
+	must(t, os.CopyFS(filepath.Join(js.Dir, "current"), os.DirFS(filepath.Join("..", "..", "..", moduleDir))))
+	checks, err := os.ReadFile(filepath.Join(js.Dir, "types.ts"))
+	must(t, err)
 
-		served := append(notebook.Kinds(true), gazette.Kind(false), ledger.Kind(false)) // one notebook refuses
-		node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, HTTP: "127.0.0.1:0", Kinds: served})
-		must(t, err)
-		defer closeNode(t, node)
-		for _, version := range []string{"released", "current"} {
-			js.Run(t, "page.js", version, "http://"+node.HTTPAddr())
-		}
-	})
+	// Most of the compiler's time goes into its start, so one run checks all releases.
+	compile := []string{"node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext"}
+	versions := []string{"current"}
+	for _, r := range ledgerReleases(t) {
+		name := string(r)
+		must(t, os.CopyFS(filepath.Join(js.Dir, name), os.DirFS(r.path("module"))))
+		own := strings.ReplaceAll(string(checks), "./released/", "./"+name+"/")
+		must(t, os.WriteFile(filepath.Join(js.Dir, name+".ts"), []byte(own), 0o600))
+		compile = append(compile, name+".ts")
+		versions = append(versions, name)
+	}
+	js.Run(t, compile...)
+
+	served := append(notebook.Kinds(true), gazette.Kind(false), ledger.Kind(false)) // one notebook refuses
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, HTTP: "127.0.0.1:0", Kinds: served})
+	must(t, err)
+	defer closeNode(t, node)
+	for _, version := range versions {
+		js.Run(t, "page.js", version, "http://"+node.HTTPAddr())
+	}
 }
