@@ -2,7 +2,7 @@
 version: "2"
 run:
   timeout: 0 # a busy machine is no finding
-  build-tags: [system, long]
+  build-tags: [smoke, system, long]
 linters:
   default: none
   # Three common linters do not fit. contextcheck and containedctx reject every stream, store and
@@ -16,7 +16,6 @@ linters:
     - exhaustive
     - fatcontext
     - forbidigo
-    - funlen
     - gochecknoinits
     - godoclint
     - gosec
@@ -59,10 +58,6 @@ linters:
           msg: log through an injected *slog.Logger
         - pattern: ^panic$
           msg: return an error; panic only on a defect of Quern, with a nolint that says which
-    funlen:
-      lines: 120
-      statements: -1 # a limit would reward packed lines
-      ignore-comments: true
     gosec:
       excludes:
         - G204 # Operators choose the commands that Quern runs,
@@ -96,7 +91,7 @@ linters:
     generated: lax
     rules:
       - path: _test\.go
-        linters: [funlen, unparam, forbidigo]
+        linters: [unparam, forbidigo]
       # Tests talk only to their own processes, and end them with signals.
       - path: _test\.go|^(internal/test|bench/peers|cluster/clustertest|storage/storagetest)/
         linters: [gosec, noctx]

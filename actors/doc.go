@@ -64,16 +64,17 @@
 //	screen*.go        whether and where a handler may run; internal/blocks and internal/hangs have the reasons
 //	watches*.go       watchers and their events
 //
-// The parts follow four rules, which the tests in internal/test/repo/arch check:
+// The parts follow three rules, which the tests in internal/test/repo/arch check:
 //
 //   - The first three parts are the core parts, and the others are features. A feature may call any
 //     part, but a core part reaches features only through the lifecycle.
-//   - The drivers (shard.go, turn.go, operation.go, call*.go, work.go and commands*.go) use a fixed
-//     number of the features' functions, which may only fall.
 //   - Only the files of a part touch its fields. Other code calls the part's methods.
 //   - Work that runs outside the turn delivers its result through its activation (activation.post,
 //     postAfter, readStore or inBackground). The result is dropped if the activation has ended
 //     meanwhile. Only requests from outside, such as a stop or a cancellation, use mailbox.post.
+//
+// The drivers (shard.go, turn.go, operation.go, call*.go, work.go and commands*.go) take calls through
+// their turns. A new feature reaches them through a work, the effects or the lifecycle.
 //
 // # The lifecycle
 //

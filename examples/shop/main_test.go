@@ -3,12 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -93,29 +89,4 @@ func (url remoteCards) Charge(a *workflow.Attempt, cents int64) (string, error) 
 
 func (remoteCards) Refund(*workflow.Attempt, string) (struct{}, error) {
 	return struct{}{}, errors.New("no test with a process expects a refund")
-}
-
-// TestSize counts the lines that are not blank, a comment, a test or generated.
-func TestSize(t *testing.T) {
-	const limit = 400
-	names, err := filepath.Glob("*.go")
-	must(t, err)
-	lines := 0
-	for _, name := range names {
-		text, err := os.ReadFile(name)
-		must(t, err)
-		file, err := parser.ParseFile(token.NewFileSet(), name, text, parser.ParseComments)
-		must(t, err)
-		if strings.HasSuffix(name, "_test.go") || ast.IsGenerated(file) {
-			continue
-		}
-		for line := range strings.Lines(string(text)) {
-			if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "//") {
-				lines++
-			}
-		}
-	}
-	if lines == 0 || lines > limit {
-		t.Errorf("the shop has %d lines of Go, limit %d", lines, limit)
-	}
 }

@@ -389,3 +389,27 @@ func top(path string) string {
 func under(path, prefix string) bool {
 	return path == prefix || strings.HasPrefix(path, prefix+"/")
 }
+
+// TestPartsDoNotImportTheRuntime includes the tests of the parts, which must use a fake shard. The compiler
+// would allow an external test package to import actors.
+func TestPartsDoNotImportTheRuntime(t *testing.T) {
+	t.Parallel()
+
+	module := modulePath(t)
+	err := filepath.WalkDir(filepath.Join(root, "actors", "internal"), func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		if slices.Contains(importsOf(t, file.Imports, module), "actors") {
+			t.Errorf("%s must not import actors; use host.Shard, and package hosttest in tests", path)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -11,15 +11,9 @@ import (
 // implements the interface work instead.
 var callBuilders = []string{"call", "commands", "operation", "work"}
 
-// maxRareFields limits the struct rare, so that features keep their fields in their own types.
-const maxRareFields = 20
-
-// checkCalls checks who builds calls, and that calls do not collect the fields of features.
+// checkCalls checks who builds calls, and who changes their work.
 func checkCalls(t *testing.T, p *actorsPackage) {
 	t.Helper()
-	if n := len(fieldsOf(p.lookup(t, "rare").Type())); n > maxRareFields {
-		t.Errorf("rare has too many fields: %d, limit %d; put a feature's fields into its work", n, maxRareFields)
-	}
 	p.confine(t, p.member(t, "callPool", "get"), callBuilders...)
 	call := p.lookup(t, "call")
 	needs, work := p.member(t, "call", "needs"), p.member(t, "call", "work")

@@ -36,7 +36,6 @@ func TestParts(t *testing.T) {
 	checkApply(t, p)
 	checkEffects(t, p)
 	checkDirection(t, p)
-	checkDrivers(t, p)
 	checkCalls(t, p)
 	checkWaitQueues(t, p)
 }

@@ -54,8 +54,8 @@ func checkTier(t *testing.T, path string) {
 		}
 		return
 	}
-	// These are the tags of "make test", "make test-long" and "make released".
-	if !builtWith(t, path, "system", "invariants") && !builtWith(t, path, "long") && !builtWith(t, path, "system", "released") {
+	// These are the tags of "make test", "make test-all", "make test-long" and "make released".
+	if !builtWith(t, path, "smoke", "system", "invariants") && !builtWith(t, path, "long") && !builtWith(t, path, "system", "released") {
 		t.Errorf("no target builds %s: check its build constraint", path)
 	}
 }
