@@ -37,7 +37,7 @@ type Guard = handles.Guard
 // Node is a running node. Start one with [Open] and stop it with [Node.Close]. Its methods are
 // safe for concurrent use. Node implements handles.Invoker, so it can be passed to grain methods,
 // handles.NewBatch and handles.AddMany.
-type Node struct{ engine *node.Node }
+type Node struct{ engine engine }
 
 // Open starts a node and returns once it is serving. ctx applies only to the startup; the node
 // runs until [Node.Close] is called. If the configuration is invalid, the error wraps [ErrConfig].
