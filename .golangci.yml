@@ -2,7 +2,7 @@
 version: "2"
 run:
   timeout: 0 # a busy machine is no finding
-  build-tags: [smoke, system, long]
+  build-tags: [smoke, system, long, invariants]
 linters:
   default: none
   # Three common linters do not fit. contextcheck and containedctx reject every stream, store and

@@ -14,11 +14,15 @@ export CGO_ENABLED ?= 0
 ROOT := $(CURDIR)
 TOOL := go tool -modfile=$(ROOT)/tools/go.mod
 PLUGINS := $(ROOT)/.tools/bin
-# Each clone has its own linter cache. The cache stores absolute paths, so a shared one would report
-# findings from another clone, which no exclusion rule matches.
-LINTER := GOGC=400 GOLANGCI_LINT_CACHE=$(ROOT)/.tools/lint-cache $(ROOT)/.tools/golangci-lint/bin/golangci-lint
+LINTER := $(ROOT)/.tools/golangci-lint/bin/golangci-lint
 WITH_PLUGINS := PATH="$(PLUGINS):$$PATH"
 BUF := cd proto && $(WITH_PLUGINS) buf
+
+# make run and all checks compile with the same flags, so that they share Go's build cache. Compiling and
+# linking take less time without debugging information, and with fewer garbage collections. Stack traces
+# and profiles still work. With -trimpath, clones in other directories share the cache too.
+QUICK_FLAGS := -trimpath -gcflags=all=-dwarf=false -ldflags=-w
+QUICK = GOGC=400 GOFLAGS='$(QUICK_FLAGS) $(filter-out $(QUICK_FLAGS),$(shell go env GOFLAGS))'
 
 # PKG and RUN select packages and tests: make test PKG=./grains/... RUN=PATTERN
 PKG ?= ./...
@@ -46,58 +50,65 @@ help: ## List the targets
 	  /^[a-zA-Z0-9_-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 .PHONY: build
-build: ## Build bin/quern with profile-guided optimization (PGO=off compiles faster)
-	go build -pgo=$(PGO) -o bin/quern ./cmd/quern
+build: ## Build bin/quern with profile-guided optimization, for production and for benchmarks
+	@scripts/progress.sh 'Building bin/quern with -pgo=$(PGO). The first build takes several minutes.' go build -pgo=$(PGO) -o bin/quern ./cmd/quern
+
+.PHONY: build-quick
+build-quick: ## Build bin/quern without that optimization, from the packages that the tests use too
+	@$(QUICK) scripts/progress.sh 'Building bin/quern. The first build takes a few minutes.' go build -o bin/quern ./cmd/quern
 
 .PHONY: deb
 deb: build ## Build a Debian package in bin/, with a systemd unit
 	@scripts/deb.sh bin/quern
 
 .PHONY: run
-run: build ## Start a temporary node, run a load benchmark against it and stop it (ARGS=…)
+run: build-quick ## Start a temporary node, run a load benchmark against it and stop it (ARGS=…)
 	@scripts/run.sh bin/quern $(ARGS)
 
 .PHONY: cluster
-cluster: build consul postgres ## Start a local cluster of three nodes with Consul and PostgreSQL; Ctrl-C stops it
-	@go run ./internal/test/rig/playground -servers $(or $(SERVERS),1) bin/quern
+cluster: build-quick consul postgres ## Start a local cluster of three nodes with Consul and PostgreSQL; Ctrl-C stops it
+	@$(QUICK) go build -o bin/test/ ./internal/test/rig/playground
+	@bin/test/playground -servers $(or $(SERVERS),1) bin/quern
 
 ##@ Check
 
-# Build tags divide the tests into three tiers; see CONTRIBUTING.md. Many tests spend their time
-# waiting, so more of them run at once than there are CPUs. make lint includes go vet.
-TEST = $(FAST_BUILDS) scripts/test.sh -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m -run='$(RUN)'
-# Compiling and linking take less time without debugging information, and with fewer garbage collections.
-FAST_BUILDS = GOGC=400 GOFLAGS='-gcflags=all=-dwarf=false -ldflags=-w $(shell go env GOFLAGS)'
-# The packages that wait longest start first.
-WAITING = ./internal/test/cluster ./storage/postgres ./internal/command ./internal/test/crash ./internal/test/repo/listings ./internal/test/e2e ./internal/test/sim
+# Build tags divide the tests into tiers; see CONTRIBUTING.md. Many tests spend their time waiting, so
+# more of them run at once than there are CPUs. make lint includes go vet.
+JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
+TEST = $(QUICK) scripts/test.sh -vet=off -p=$(JOBS) -parallel=4 -shuffle=on -timeout=20m $(if $(RACE),-race)
 # The packages whose first tier also runs with the race detector.
 ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
-# EVERYTHING is not empty if no variable selects tests.
-EVERYTHING = $(if $(RUN)$(RACE),,$(filter ./...,$(PKG)))
 
 .PHONY: test
-test: services ## Run the tests of CI: the first tier, the system tier, and test-race (PKG=… RUN=… RACE=1 TESTFLAGS=…)
-	@$(TEST) $(if $(RACE),-race) -tags=system,invariants $(if $(EVERYTHING),$(WAITING)) $(PKG) $(TESTFLAGS)
-	$(if $(EVERYTHING),@$(MAKE) test-race)
+test: consul postgres ## Run the first tier, every command, and kills on each store (PKG=… RUN=… RACE=1 TESTFLAGS=…)
+	@$(TEST) -tags=smoke,invariants -run='$(RUN)' $(PKG) $(TESTFLAGS)
+
+.PHONY: test-all
+test-all: test test-system test-race ## Run test, test-system and test-race
+
+.PHONY: test-system
+test-system: services ## Run the system tier: failovers, other services and the manual's listings (PKG=… RUN=… RACE=1)
+	@selection=$$(scripts/tagged.sh system $(PKG)); \
+	  $(TEST) -tags=system,invariants $$selection $(if $(RUN),-run='$(RUN)') $(TESTFLAGS)
 
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector
-	@$(TEST) -race $(ENGINE) $(TESTFLAGS)
+	@$(TEST) -race -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
 test-long: services redis etcd chromium shells ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
-	@scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
+	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
+	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
 
 .PHONY: programs
 programs: ## Compare random programs with the model for SIMTIME, or run SEED=… (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/programs -programs.time=$(SIMTIME)
+	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/programs -programs.time=$(SIMTIME)
 
 .PHONY: services
-services: consul postgres grpcio grpcurl prometheus seaweedfs typescript
+services: consul postgres pgbouncer grpcio grpcurl prometheus seaweedfs typescript
 
 .PHONY: consul
 consul: ## Find or fetch Consul, for the cluster tests
@@ -108,8 +119,8 @@ lint: lint-go lint-proto ## Run lint-go and lint-proto
 
 .PHONY: lint-go
 lint-go: linter ## Check the Go code, its layering, the documents and the shell scripts
-	$(LINTER) run --allow-parallel-runners
-	go test -vet=off ./internal/test/repo/arch ./internal/test/repo/docscheck
+	$(QUICK) scripts/lint.sh $(LINTER)
+	$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/arch ./internal/test/repo/docscheck
 	for f in scripts/*.sh .ci/run; do bash -n "$$f"; done
 
 .PHONY: lint-proto
@@ -119,7 +130,7 @@ lint-proto: buf ## Check the style and formatting of the protobuf files
 
 .PHONY: breaking
 breaking: ## Check that protocol, Go API, command line, routes and JavaScript module are compatible with every release (AGAINST=REF)
-	@scripts/breaking.sh $(AGAINST)
+	@$(QUICK) scripts/breaking.sh $(AGAINST)
 
 .PHONY: released
 released: buf consul postgres seaweedfs ## Record a release for `make breaking` and internal/test/compat (REF=…)
@@ -127,7 +138,7 @@ released: buf consul postgres seaweedfs ## Record a release for `make breaking` 
 
 .PHONY: check-generated
 check-generated: buf plugins ## Check that the generated Go code is up to date
-	go run ./cmd/quern-generate -check ./...
+	$(QUICK) go run ./cmd/quern-generate -check ./...
 	rm -rf .tools/gen && mkdir -p .tools/gen/proto
 	$(BUF) generate -o $(ROOT)/.tools/gen/proto
 	diff -ru messages .tools/gen/messages
@@ -149,7 +160,7 @@ vuln: ## Check for known vulnerabilities in the code that Quern calls
 
 .PHONY: cover
 cover: services ## Measure test coverage and write cover.out
-	go test -tags=system -coverpkg=./... -coverprofile=cover.out $(PKG)
+	go test -tags=smoke,system -coverpkg=./... -coverprofile=cover.out $(PKG)
 	go tool cover -func=cover.out | tail -1
 
 .PHONY: fuzz
@@ -190,6 +201,10 @@ shells: ## Fetch zsh, fish and bash-completion, for the test of shell completion
 postgres: ## Find or fetch a PostgreSQL server, for the tests
 	@scripts/postgres.sh
 
+.PHONY: pgbouncer
+pgbouncer: ## Find or fetch PgBouncer, for the tests of the PostgreSQL store
+	@scripts/pgbouncer.sh
+
 .PHONY: grpcio
 grpcio: ## Find or fetch Python's gRPC tools, for the test of examples/bank
 	@scripts/grpcio.sh
@@ -218,7 +233,7 @@ grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
 
 .PHONY: generate
 generate: buf plugins ## Generate Go code from the protobuf files and from the structs of kinds
-	go run ./cmd/quern-generate ./...
+	$(QUICK) go run ./cmd/quern-generate ./...
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate
@@ -227,7 +242,7 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 
 .PHONY: docs
 docs: ## Update the generated tables in the manual
-	@go test ./internal/test/repo/docscheck -count=1 -write
+	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck -count=1 -write
 
 .PHONY: profile
 profile: redis ## Record the profile with which make build optimizes quern
@@ -254,13 +269,12 @@ linter:
 
 .PHONY: plugins
 plugins: $(PLUGINS)/.built
-	go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern
+	$(QUICK) go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern
 
-# The caller's GOFLAGS, such as -race, are meant for Quern and not for the tools. Only -gcflags and
-# -trimpath are kept, because without them the standard library would be compiled a second time.
+# The caller's GOFLAGS, such as -race, are meant for Quern and not for the tools.
 $(PLUGINS)/.built: tools/go.mod tools/go.sum
 	mkdir -p $(PLUGINS)
-	GOFLAGS='$(filter -trimpath -gcflags=%,$(GOFLAGS))' go build -modfile=tools/go.mod -o $(PLUGINS)/ \
+	GOFLAGS='$(QUICK_FLAGS)' go build -modfile=tools/go.mod -o $(PLUGINS)/ \
 	  google.golang.org/protobuf/cmd/protoc-gen-go \
 	  google.golang.org/grpc/cmd/protoc-gen-go-grpc \
 	  connectrpc.com/connect/cmd/protoc-gen-connect-go \

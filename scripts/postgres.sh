@@ -1,10 +1,8 @@
 #!/usr/bin/env bash
 # scripts/postgres.sh provides a PostgreSQL server for the tests. It looks for initdb on PATH and in
-# /usr/lib/postgresql/*/bin, and otherwise unpacks Debian's packages into .tools/postgresql. It also
-# provides PgBouncer, which some tests put in front of the server.
+# /usr/lib/postgresql/*/bin, and otherwise unpacks Debian's packages into .tools/postgresql.
 set -uo pipefail
 . "$(dirname "$0")/debian.sh"
-scripts/pgbouncer.sh
 
 version=15
 unpacked=$PWD/.tools/postgresql/usr/lib/postgresql/$version/bin

@@ -23,14 +23,15 @@ if [[ " $* " == *" -race "* ]]; then
 	# and the nodes that a test starts still use all CPUs.
 	set -- -cpu=1 "$@"
 fi
-if [[ " $* " =~ \ -tags=(system|long) ]]; then
+if [[ " $* " =~ \ -tags=(smoke|system|long) ]]; then
 	# Several packages run the binary, so build it once for all of them. It is linked again only if
 	# it has changed.
 	export QUERN_TEST_BINARY=$PWD/bin/test$race/quern
-	go build $race -buildvcs=false -o "$QUERN_TEST_BINARY" ./cmd/quern || exit 1
+	scripts/progress.sh 'Building the binary for the tests. The first build takes a few minutes.' \
+		go build $race -buildvcs=false -o "$QUERN_TEST_BINARY" ./cmd/quern || exit 1
 fi
-go test "$@"
-code=$?
+scripts/progress.sh 'Compiling and running the tests.' go test "$@" | grep --text --line-buffered -v '\[no test files\]$'
+code=${PIPESTATUS[0]}
 
 echo
 echo "Real services:"
