@@ -85,13 +85,6 @@ type World struct {
 	interceptors *[]grains.Interceptor // a pointer, so that World is comparable
 }
 
-// deployed is a node that runs one version of the program.
-type deployed struct {
-	*node.Simulated
-
-	config node.Config
-}
-
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
 // declaration fails the test, and so does stale generated code in the test's package. Log output from
 // handlers goes to the test's log, and so do the messages that are stuck at the end. Most tests should
@@ -115,7 +108,7 @@ func open(tb testing.TB, strict *strictness, kinds []*grains.Kind) *World {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	w.node.Store(&deployed{n, config})
+	w.node.Store(newDeployed(n, config))
 	tb.Cleanup(func() {
 		w.reportStuck()
 		w.close()
@@ -161,9 +154,9 @@ func (w *World) Deploy(kinds ...*grains.Kind) error {
 }
 
 func (w *World) reopen(config node.Config) error {
-	n, err := w.node.Load().Reopen(w.tb.Context(), config)
+	n, err := w.node.Load().reopen(w.tb.Context(), config)
 	if err == nil {
-		w.node.Store(&deployed{n, config})
+		w.node.Store(n)
 	}
 	return err
 }
@@ -207,7 +200,7 @@ func (w *World) SetTime(to time.Time) {
 	if err != nil {
 		w.tb.Fatal(err)
 	}
-	w.node.Store(&deployed{n, old.config})
+	w.node.Store(newDeployed(n, old.config))
 }
 
 // Settle waits until the world is idle: no call can make progress, no message is in transit, and
