@@ -23,7 +23,8 @@ func (s *Server) own() error {
 // longer running, because a server exits with its owner.
 func sweep() {
 	homes, _ := filepath.Glob(filepath.Join(os.TempDir(), prefix+"*")) // the pattern is well-formed
-	for _, home := range homes {
+	more, _ := filepath.Glob(filepath.Join(inMemory, prefix+"*"))
+	for _, home := range append(homes, more...) {
 		text, err := os.ReadFile(filepath.Join(home, ownerFile))
 		if err != nil {
 			continue
