@@ -140,3 +140,27 @@ func testTypedBatch(t *testing.T, to handles.Invoker) {
 		}
 	}
 }
+
+func TestPutInABatchIsAppliedOnce(t *testing.T) {
+	t.Parallel()
+	node := openOneShard(t)
+	put := func(id string) uint64 {
+		batch := handles.NewBatch(node)
+		answer := batch.MapPut("color", []byte("red")).IdempotencyKey(id)
+		if err := batch.Do(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		version, err := answer.Version()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return version
+	}
+	first := put("a")
+	if second := put("b"); second == first {
+		t.Errorf("another put also has version %d", first)
+	}
+	if repeated := put("a"); repeated != first {
+		t.Errorf("the repeated put has version %d, want %d", repeated, first)
+	}
+}

@@ -174,3 +174,28 @@ func TestClientOutlivesAReleasedNodeInMemory(t *testing.T) {
 		t.Errorf("the node has %d shards", c.Shards())
 	}
 }
+
+func openOneShard(t *testing.T) *quern.Node {
+	t.Helper()
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Shards: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := node.Close(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
+	return node
+}
+
+func TestHandlesKnowTheirKeys(t *testing.T) {
+	t.Parallel()
+	node := openOneShard(t)
+	if got := node.Counter("hits").IdempotencyKey("id").Key(); got != "hits" {
+		t.Errorf("the counter's key is %q", got)
+	}
+	if got := node.Map("color").IdempotencyKey("id").Key(); got != "color" {
+		t.Errorf("the entry's key is %q", got)
+	}
+}

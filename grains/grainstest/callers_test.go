@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"slices"
 	"strings"
@@ -315,4 +317,33 @@ func TestInterceptorsSeeTheCall(t *testing.T) {
 	if !slices.Equal(seen, want) {
 		t.Errorf("the interceptor has seen\n%q, want\n%q", seen, want)
 	}
+}
+
+func TestEndStreamsEndsOnlyThoseOfTheUser(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		look := grains.Read[struct{}, int]("Window", "Look")
+		handler := grains.OnRead(look, func(*struct{}, *grains.View, struct{}) (int, error) { return 0, nil })
+		w := grainstest.New(t, grains.New("Window", handler))
+		site := w.Web(look.Allow(grains.Owner))
+		users := []string{"ann", "bob"}
+		ended := make(chan string, len(users))
+		for _, user := range users {
+			go func() {
+				r := httptest.NewRequestWithContext(grains.WithUser(t.Context(), user), http.MethodGet, "/Window/Look?key="+user, nil)
+				site.ServeHTTP(httptest.NewRecorder(), r)
+				ended <- user
+			}()
+		}
+		synctest.Wait()
+		for _, user := range users {
+			if err := w.EndStreams(t.Context(), user); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			if n := len(ended); n != 1 || <-ended != user {
+				t.Fatalf("%d streams have ended, want only the one of %s", n, user)
+			}
+		}
+	})
 }
