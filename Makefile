@@ -129,7 +129,7 @@ lint-proto: buf ## Check the style and formatting of the protobuf files
 	$(BUF) format --diff --exit-code
 
 .PHONY: breaking
-breaking: ## Check that protocol, Go API, command line, routes and JavaScript module are compatible with every release (AGAINST=REF)
+breaking: ## Check that the protocol, the Go API and generated code are compatible with every release (AGAINST=REF)
 	@$(QUICK) scripts/breaking.sh $(AGAINST)
 
 .PHONY: released
