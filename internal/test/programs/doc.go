@@ -17,7 +17,7 @@
 //
 // With -programs.log, the nodes' logs are printed too. The seed determines the program, but not the order of
 // goroutines, so a failure may need several runs. With -v, the test prints how often each combination was reached.
-// With the tag long, it runs fresh seeds for -programs.time, and fails if a combination is missing.
+// With the tag long, it runs fresh seeds until they have reached every combination, and for at least -programs.time.
 //
 // To add a feature, state its rules in package spec, perform it in kind_test.go, and let generate_test.go choose it.
 package programs

@@ -21,7 +21,7 @@ import (
 )
 
 var (
-	timeFlag     = flag.Duration("programs.time", 2*time.Minute, "with the tag long, the minimum time for which to run fresh seeds")
+	timeFlag     = flag.Duration("programs.time", 0, "with the tag long, the minimum time for which to run fresh seeds")
 	logFlag      = flag.Bool("programs.log", false, "print the nodes' logs for the shrunken program")
 	failuresFlag = flag.Int("programs.failures", 1, "the number of failures after which to stop")
 )

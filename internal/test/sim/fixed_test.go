@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/seeds"
-	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestFixedSeeds runs the variations that the seed of TestSimulation lacks. Seeds 85 and 7700 use several
@@ -16,9 +15,6 @@ import (
 // the cluster read-only, seed 4 has continuous backup, and seed 9 has all shards on the leader.
 func TestFixedSeeds(t *testing.T) {
 	all := []uint64{85, 7700, 2, 3, 4, 9}
-	if tier.Race {
-		all = all[:3] // With the race detector, the other seeds do not fit in the ten minutes of a long target.
-	}
 	if os.Getenv(seeds.Variable) != "" {
 		all = slices.Collect(seeds.Each(t, 1))
 	}
