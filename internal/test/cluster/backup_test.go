@@ -23,6 +23,7 @@ import (
 // and shards move. It restores each backup, to three, two and one servers. Every payment that an account
 // has made in the backup must then arrive once.
 func TestBackupOfSeveralServers(t *testing.T) {
+	t.Parallel()
 	backups := t.TempDir()
 	b := newBank(t, setting{postgres: true, args: []string{"--backup-dir", backups}}, presentBank)
 	servers := []*pgproc.Server{b.pg, testservice.Postgres(t), testservice.Postgres(t)}

@@ -40,6 +40,7 @@ const there = uint32(64)
 // TestBadDays starts nodes that cannot work. Each such node must report the reason, and must not
 // harm the healthy node.
 func TestBadDays(t *testing.T) {
+	t.Parallel()
 	b := newBadDays(t)
 	t.Run("beside", func(t *testing.T) { b.beside(t) })
 	b.unharmed()

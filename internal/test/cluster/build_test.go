@@ -51,7 +51,7 @@ var programs = []struct {
 // because compiling would distort the tests' time measurements. If the tests have the race detector,
 // so do the programs.
 func build(folder string) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Minute)
 	defer cancel()
 	built = folder
 	if !tier.Long {
@@ -91,16 +91,23 @@ go build -buildvcs=false -race="$4" -o "$2" "./$3"`
 	return nil
 }
 
-// selected reports whether a top-level test might run, given the flags -run and -skip.
+// selected reports whether a top-level test might run, given the flags -run, -skip and -bench.
 func selected(test string) bool {
-	matches := func(pattern string) bool {
-		ok, err := regexp.MatchString(pattern, test)
-		return ok && err == nil
+	if bench := flag.Lookup("test.bench").Value.String(); bench != "" {
+		name, tests, _ := strings.Cut(bench, "/")
+		if matches(name, "BenchmarkLimits") && matches(tests, test) {
+			return true
+		}
 	}
-	if skip := flag.Lookup("test.skip").Value.String(); skip != "" && matches(skip) {
+	if skip := flag.Lookup("test.skip").Value.String(); skip != "" && matches(skip, test) {
 		return false
 	}
 	// In a pattern such as "A/b|C", an alternative after the slash names another top-level test.
 	run, subtests, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	return matches(run) || strings.Contains(subtests, "|")
+	return matches(run, test) || strings.Contains(subtests, "|")
+}
+
+func matches(pattern, name string) bool {
+	ok, err := regexp.MatchString(pattern, name)
+	return ok && err == nil
 }

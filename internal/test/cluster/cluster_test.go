@@ -19,14 +19,14 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
-	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// timed reports whether the limits on pauses apply. They need an idle machine and nodes at full speed.
-const timed = tier.Long && !tier.Race
+// sharedRate limits the operations per second of a cluster that shares the machine with other tests.
+const sharedRate = 400
 
 // testCluster is a cluster under load, into which a test injects faults. A testCluster is not safe
 // for concurrent use.
@@ -59,7 +59,7 @@ type setting struct {
 	replicated bool // use the replicated store
 	consul     bool // run one Consul server outside all sides
 	servers    bool // run one Consul server on each side
-	rate       int  // total operations per second, or 0 for no load
+	rate       int  // total operations per second, or 0 for no load; see sharedRate
 	// args holds further arguments for every node.
 	args []string
 	// program creates a node's command. If the function is nil, the nodes run the binary under
@@ -118,8 +118,8 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 		w.settle()
 	}
 	if s.rate > 0 {
-		if tier.Long && tier.Race {
-			w.rate /= 4
+		if !figure.Measuring() {
+			w.rate = min(w.rate, sharedRate)
 		}
 		w.load = startLoad(t, w.network, s.nodes, w.rate, w.folder, w.chance)
 	}
@@ -218,9 +218,7 @@ func (w *testCluster) ready(node int) {
 	w.t.Helper()
 	began := time.Now()
 	w.check(w.cluster.Ready(soon(w.t), node))
-	if took := time.Since(began); timed && took > 3*takeover {
-		w.errorf("n%d was ready after %v", node, took)
-	}
+	figure.Within(w.t, "start", time.Since(began), 3*takeover)
 }
 
 func (w *testCluster) dial(node int) *client.Client {
@@ -358,9 +356,8 @@ func (w *testCluster) run(t *testing.T, e event) {
 		before := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool {
 			return int(op.Side) != o.apart && (op.End < o.since || op.Due < o.since-int64(bound))
 		})
-		t.Logf("event=%q pause before the heal=%v bound=%v", e.name, before.Length.Round(time.Millisecond), bound)
-		if timed && before.Length > bound {
-			w.errorf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
+		if !figure.Within(t, "pause", before.Length, bound) {
+			t.Logf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
 		}
 		bound += o.healing
 	}
@@ -372,20 +369,20 @@ func (w *testCluster) run(t *testing.T, e event) {
 	}
 	if o.back != 0 {
 		took := time.Duration(clusterproc.FirstAnswer(ops, uint8(o.back), o.since) - o.since)
-		line += fmt.Sprintf(" back=%v within=%v", took.Round(time.Millisecond), o.within)
-		if took < 0 || timed && took > o.within {
-			w.errorf("n%d did not serve again within %v", o.back, o.within)
+		if took < 0 {
+			w.errorf("n%d did not serve again", o.back)
 		}
+		figure.Within(t, "return", took, o.within)
 	}
 	t.Log(line)
 	o.judgeSpared(t, ops)
 	for _, wrong := range v.Wrong {
 		t.Error(wrong)
 	}
-	if timed && pause.Length > bound {
-		t.Errorf("key %d had no answer for %v, from %v of the window on:\n%s", pause.Key, pause.Length, time.Duration(pause.From-begin(ops)), history(ops, pause))
+	if !figure.Within(t, "pause", pause.Length, bound) {
+		t.Logf("key %d had no answer for %v, from %v of the window on:\n%s", pause.Key, pause.Length, time.Duration(pause.From-begin(ops)), history(ops, pause))
 	}
-	if timed && e.bound <= planned {
+	if figure.Measuring() && e.bound <= planned { // on a busy machine, a call may time out
 		for i := range ops {
 			if op := &ops[i]; !op.Only && op.Outcome != clusterproc.Done {
 				t.Errorf("a call of a client that knows all nodes failed: %+v", *op)
@@ -405,9 +402,8 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 	const bound = 2 * time.Second
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart && o.spared(op.Key) })
-	t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound)
-	if timed && pause.Length > bound {
-		t.Errorf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
+	if !figure.Within(t, "spared-pause", pause.Length, bound) {
+		t.Logf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
 	}
 }
 

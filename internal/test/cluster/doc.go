@@ -5,9 +5,9 @@
 // Each event logs one line, which shows how many writes were lost or applied twice, and the
 // longest time for which a key was unavailable (the key's pause).
 //
-// The build tag system selects TestKilledNode, which may share the machine with other tests and
-// therefore only logs its pauses. The tag long selects the other tests. Each of them needs an idle
-// machine, and fails if a pause exceeds the limit in docs/reference/guarantees.md, unless the race detector is on.
+// The build tag system selects TestKilledNode, and the tag long selects the other tests. The tests only
+// log their pauses, and those that mostly wait run side by side. BenchmarkLimits runs them alone under
+// a higher load, and fails if a pause exceeds the limit in docs/reference/guarantees.md.
 //
 // If the user has the necessary privileges, as root does, the tests run in network namespaces.
 // Otherwise the network links go through proxies. The output shows whether namespaces or proxies

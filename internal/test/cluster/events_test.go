@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // TestShared runs the full range of events against three nodes on PostgreSQL.
 func TestShared(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, rate: 1500})
 	var old, before []byte // Consul snapshots
 	w.all([]event{
@@ -48,6 +50,7 @@ func TestShared(t *testing.T) {
 
 // TestMemory partitions and freezes nodes that use the memory store.
 func TestMemory(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.all([]event{
 		{"SIGSTOP and SIGCONT", takeover, stop},
@@ -59,6 +62,7 @@ func TestMemory(t *testing.T) {
 // TestMemoryHandedOver checks that nodes with the memory store transfer the grains' states when
 // shards move to another node.
 func TestMemoryHandedOver(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.witness.Durable = true // no node is lost, so no write may be lost either
 	w.all([]event{
@@ -74,6 +78,7 @@ func TestMemoryHandedOver(t *testing.T) {
 // together with its node, from the other servers and nodes. It also isolates a
 // Consul follower in the same way. It kills the Consul leader as well.
 func TestThreeServers(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
 	minority := func(name string, choose func(leader int) int) event {
 		return event{name, takeover, func(w *testCluster, o *observed) {
@@ -85,7 +90,7 @@ func TestThreeServers(t *testing.T) {
 			w.cut(node, clusterproc.Peers)
 			w.accepts(node%3 + 1)
 			o.from = clusterproc.Now()
-			hold(w.t, fault)
+			w.outlast(node)
 			o.healed(node, patience/2)
 			w.heal(node, clusterproc.Peers)
 			o.healing = w.leaderless(node%3 + 1)
@@ -125,4 +130,12 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 	}
 	w.t.Logf("the servers of Consul took no writes for %v after the heal", longest.Round(time.Millisecond))
 	return longest
+}
+
+// BenchmarkLimits checks the pauses and latencies that docs/reference/guarantees.md promises.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestShared", "TestReplicated", "TestMemory", "TestMemoryHandedOver", "TestThreeServers", "TestLoneNode",
+		"TestClocksApart", "TestFailoverOfOneServer", "TestSeveralServers", "TestJoinBesideAMillionCounters", "TestManyNodes",
+		"TestManyMixedNodes", "TestRestartedNodeIsReachedWhileConsulIsFrozen", "TestRestartAfterConsulWasRestored",
+		"TestSlowDisk", "TestSlowDiskInUpgrade", "TestStarvedNode", "TestWrongClockStrandsNoShard", "TestCutOffFromPostgres")
 }

@@ -14,6 +14,7 @@ import (
 // TestFailoverOfOneServer puts a cluster's only PostgreSQL server on a new timeline under load, first without
 // and then with a synchronous standby. No node is restarted.
 func TestFailoverOfOneServer(t *testing.T) {
+	t.Parallel()
 	b := newBank(t, setting{postgres: true, rate: 300}, presentBank)
 	promote := func() { b.check(errors.Join(b.pg.Stop(), b.pg.StartAs(soon(b.t), "recovery.signal"))) }
 	t.Run("switchover", func(t *testing.T) {

@@ -63,10 +63,19 @@ func (w *testCluster) heal(node int, links clusterproc.Link) {
 	w.check(w.network.Heal(node, links))
 }
 
+// outlast lets a node's fault last for its usual time, and then until all keys can be read through another node.
+func (w *testCluster) outlast(node int) {
+	w.t.Helper()
+	hold(w.t, fault)
+	w.away = node
+	w.read()
+	w.away = 0
+}
+
 func cutFromConsul(w *testCluster, o *observed) {
 	node := w.any()
 	w.cut(node, clusterproc.Authority)
-	hold(w.t, fault)
+	w.outlast(node)
 	o.healed(node, patience/2) // there is no guaranteed limit
 	w.heal(node, clusterproc.Authority)
 }
@@ -76,6 +85,7 @@ func stopConsul(w *testCluster, _ *observed) {
 	before := w.owners()
 	w.consul.Kill()
 	hold(w.t, election)
+	w.read() // every key is available without Consul
 	w.check(w.consul.Again(soon(w.t)))
 	hold(w.t, takeover)
 	w.settle()
@@ -127,7 +137,7 @@ func cutFromEverything(w *testCluster, o *observed) {
 	node := w.any()
 	o.apart = node
 	w.cut(node, clusterproc.Everything)
-	hold(w.t, fault)
+	w.outlast(node)
 	o.healed(node, 10*time.Second)
 	w.heal(node, clusterproc.Everything)
 }
@@ -239,7 +249,7 @@ func stop(w *testCluster, o *observed) {
 	o.apart = node
 	w.check(w.cluster.Node(node).Signal(syscall.SIGSTOP))
 	w.t.Logf("n%d is stopped for %v", node, fault)
-	hold(w.t, fault)
+	w.outlast(node)
 	o.healed(node, 8*time.Second)
 	w.check(w.cluster.Node(node).Signal(syscall.SIGCONT))
 }

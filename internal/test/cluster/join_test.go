@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // TestJoinBesideAMillionCounters adds a fourth node to a cluster with a million counters. The new
@@ -45,12 +46,8 @@ func TestJoinBesideAMillionCounters(t *testing.T) {
 	t.Logf("of the keys that stayed: %v, and %v", slowest(others, 0, began), slowest(others, began, clusterproc.Now()))
 	usual, joining := slowest(ops, 0, began), slowest(ops, began, clusterproc.Now())
 	t.Logf("the fourth node had its share after %v; the slowest hundredth of all calls took %v, and %v while it joined", took, usual, joining)
-	if took > takeover {
-		t.Errorf("the fourth node had its share after %v", took)
-	}
-	if joining > 2*usual+planned {
-		t.Errorf("the slowest hundredth of all calls took %v, and %v while a node joined", usual, joining)
-	}
+	figure.Within(t, "join", took, takeover)
+	figure.Within(t, "p99", joining, 2*usual+planned)
 	if v := w.witness.Judge(ops, w.read()); len(v.Wrong) > 0 {
 		t.Error(v.Wrong)
 	}

@@ -11,6 +11,7 @@ import (
 
 // TestLoneNode runs the faults and checks against a single node without Consul.
 func TestLoneNode(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 1, postgres: true, rate: 1000})
 	w.all([]event{
 		{"PostgreSQL restarted", 2 * time.Second, restartPostgres},

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -42,9 +43,8 @@ func TestManyNodes(t *testing.T) {
 	hold(t, calm)
 	reads := w.total(tables) - before
 	t.Logf("event=%q served=%v tables=%d", "kill -9", took.Round(time.Millisecond), reads)
-	if reads > 50 || took > takeover+time.Second { // polling all nodes takes time too
-		w.errorf("the loss of a node cost %d reads of the table and took %v", reads, took)
-	}
+	figure.AtMost(t, "table-reads", float64(reads), 50)      // slow nodes need more rounds
+	figure.Within(t, "takeover", took, takeover+time.Second) // polling all nodes takes time too
 
 	w.start(w.away)
 	w.ready(w.away)
@@ -62,9 +62,7 @@ func TestManyNodes(t *testing.T) {
 	w.read()
 	took = time.Since(began)
 	t.Logf("event=%q leases_left=%d recovered=%v tables=%d", "Consul starved", left, took.Round(time.Millisecond), w.total(tables)-before)
-	if took > recovery {
-		w.errorf("the nodes recovered after %v, want at most %v", took, recovery)
-	}
+	figure.Within(t, "recovery", took, recovery)
 }
 
 // TestManyMixedNodes runs a large cluster under load in which every other node is of the last

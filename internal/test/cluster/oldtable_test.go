@@ -17,6 +17,7 @@ import (
 // TestOldTable prevents a client from refreshing its routing table, and then restarts every node.
 // The client's operations must still succeed, and each operation must be applied once.
 func TestOldTable(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, rate: 300})
 	p := startPath(t, w.network.Advertise(1))
 	c, err := client.Dial(soon(t), p.addr())

@@ -13,6 +13,7 @@ import (
 
 // TestReplicated runs the full range of events against three nodes on the replicated store.
 func TestReplicated(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, replicated: true, consul: true, rate: 1500})
 	var snapshot []byte
 	w.all([]event{
@@ -80,7 +81,7 @@ func cutFromPeers(w *testCluster, o *observed) {
 	node := w.any()
 	o.apart = node
 	w.cut(node, clusterproc.Peers)
-	hold(w.t, fault)
+	w.outlast(node)
 	o.healed(node, patience/2)
 	w.heal(node, clusterproc.Peers)
 }

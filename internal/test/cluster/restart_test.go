@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // restartCluster is a cluster of three nodes on PostgreSQL, in which n2 is killed and restarted.
@@ -46,34 +47,27 @@ func (w *restartCluster) restart() {
 	w.check(w.cluster.Ready(soon(w.t), restarted))
 }
 
-// readWithin reads keys from all shards, and fails the test if the reads take longer than the
-// given duration.
+// readWithin reads keys from all shards, which should take at most the given duration.
 func (w *restartCluster) readWithin(bound time.Duration) {
 	w.t.Helper()
 	began := time.Now()
 	w.read()
-	if took := time.Since(began); took > bound {
-		w.t.Fatalf("reading all keys took %v, limit %v", took, bound)
-	}
+	figure.Within(w.t, "read", time.Since(began), bound)
 }
 
-// settleWithin fails the test unless all shards are served and balanced in time. The deadline is
-// since.Add(bound).
+// settleWithin waits until all shards are served and balanced, which they should be at since.Add(bound).
 func (w *restartCluster) settleWithin(since time.Time, bound time.Duration) {
 	w.t.Helper()
 	w.settle()
 	w.read()
-	took := time.Since(since)
-	w.t.Logf("all shards were served after %v", took)
-	if took > bound {
-		w.t.Errorf("all shards were served after %v, limit %v", took, bound)
-	}
+	figure.Within(w.t, "recovery", time.Since(since), bound)
 }
 
 // TestRestartedNodeIsReachedWhileConsulIsFrozen checks that nodes do not adopt the address of a
 // killed process when they exchange routes. Consul keeps listing the killed process for another
 // minute.
 func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
+	t.Parallel()
 	w := newRestartCluster(t)
 	w.newPorts = true
 	for range 4 { // Leave several dead processes in Consul, so that a node is more likely to choose the wrong address.
@@ -93,6 +87,7 @@ func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
 // lists the node's previous process as a healthy member. The previous process keeps its locks
 // until its Consul session expires.
 func TestRestartAfterConsulWasRestored(t *testing.T) {
+	t.Parallel()
 	// The clusters are idle, so all of them run at once, however few CPUs there are.
 	var all sync.WaitGroup
 	for _, name := range []string{"same port", "new port", "no restart"} {

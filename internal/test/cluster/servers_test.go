@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -29,6 +30,7 @@ const rehomed = 500 * time.Millisecond
 // counters and accounts pay each other with messages. A server crashes and a node is killed during the
 // moves.
 func TestSeveralServers(t *testing.T) {
+	t.Parallel()
 	b := newBank(t, setting{postgres: true, rate: 600}, presentBank)
 	pg2, pg3 := testservice.Postgres(t), testservice.Postgres(t)
 	syscall.Sync() // otherwise the first timed commits would flush the new servers' files
@@ -188,7 +190,5 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	}
 	before, during := p99(calm, killed), p99(killed, back)
 	t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during)
-	if during > max(2*before, floor) {
-		t.Error("the p99 has more than doubled")
-	}
+	figure.Within(t, "p99", during, max(2*before, floor))
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -77,13 +79,14 @@ func (w *testCluster) inRole(leads bool) int {
 	return 0
 }
 
-// isAside checks that a node serves and leads nothing, and that "quern top --check" fails with the
+// awaitAside waits until a node serves and leads nothing, and checks that "quern top --check" fails with the
 // given cause and remedy, which form a regular expression.
-func (w *testCluster) isAside(node int, says string) {
+func (w *testCluster) awaitAside(node int, says string) {
 	w.t.Helper()
-	if n := w.statusOf(node); n.GetShards() != 0 || n.GetLeadsStore() || n.GetState() != "joining" {
-		w.t.Errorf("its status is %v", n)
-	}
+	poll.Within(w.t, patience, "the node has stepped aside", func() bool {
+		n := w.statusOf(node)
+		return n.GetShards() == 0 && !n.GetLeadsStore() && n.GetState() == "joining"
+	})
 	top := exec.Command(binary, "top", "--check")
 	top.Env = append(clusterproc.Environ(), "QUERN_ADDR="+w.network.Advertise(node%w.nodes+1))
 	out, err := top.CombinedOutput()
@@ -127,21 +130,27 @@ func (w *testCluster) judge() []clusterproc.Op {
 	return ops
 }
 
-// TestSlowDisk checks that 30 s after the syncs of one disk of three began to take 400 ms, the p99
-// latency is at most twice that with healthy disks.
+// TestSlowDisk checks that one node of three steps aside if its syncs take 400 ms. After 30 s, the p99
+// latency should be at most twice that with healthy disks.
 func TestSlowDisk(t *testing.T) {
+	t.Parallel()
 	t.Run("leader", func(t *testing.T) {
+		t.Parallel()
 		w := newFaultyCluster(t)
 		w.slowDisk(w.inRole(true))
 	})
 	t.Run("follower", func(t *testing.T) {
+		t.Parallel()
 		w := newFaultyCluster(t)
 		w.slowDisk(w.inRole(false))
 	})
 }
 
 // TestSlowDiskInUpgrade is like TestSlowDisk for the only node that has been upgraded.
-func TestSlowDiskInUpgrade(t *testing.T) { newFaultyCluster(t, 1, 2).slowDisk(3) }
+func TestSlowDiskInUpgrade(t *testing.T) {
+	t.Parallel()
+	newFaultyCluster(t, 1, 2).slowDisk(3)
+}
 
 func (w *testCluster) slowDisk(node int) {
 	const window = 10 * time.Second
@@ -150,7 +159,7 @@ func (w *testCluster) slowDisk(node int) {
 	w.setFault(node, slowSyncs, 400*time.Millisecond)
 	onset := w.observe(30 * time.Second)
 	sick := w.observe(window)
-	w.isAside(node, `disk is much slower.*replace the disk`)
+	w.awaitAside(node, `disk is much slower.*replace the disk`)
 	w.setFault(node, slowSyncs, 0)
 	began := time.Now()
 	w.settle()
@@ -161,12 +170,10 @@ func (w *testCluster) slowDisk(node int) {
 	if onset.p99(ops) < 400*time.Millisecond {
 		w.t.Error("the slow disk delayed no write: that shows nothing")
 	}
-	if timed && sick.p99(ops) > 2*max(before.p99(ops), after.p99(ops)) {
-		w.t.Error("the slow disk more than doubles the p99 latency")
-	}
+	figure.Within(w.t, "p99", sick.p99(ops), 2*max(before.p99(ops), after.p99(ops)))
 }
 
-// goesAside waits until the other nodes serve all shards, and checks the node with isAside. It then repairs
+// goesAside waits until the other nodes serve all shards, and checks the node with awaitAside. It then repairs
 // the node, and waits until the node has its share again.
 func (w *testCluster) goesAside(node int, says string, repair func()) {
 	w.t.Helper()
@@ -174,13 +181,9 @@ func (w *testCluster) goesAside(node int, says string, repair func()) {
 	w.away = node
 	w.settle()
 	w.read()
-	took := time.Since(began)
-	w.t.Logf("the other nodes served all shards after %v", took.Round(time.Second))
-	if timed && took > 30*time.Second {
-		w.t.Error("that is too late")
-	}
-	hold(w.t, 5*time.Second)
-	w.isAside(node, says)
+	figure.Within(w.t, "takeover", time.Since(began), 30*time.Second)
+	hold(w.t, 5*time.Second) // the node must stay aside
+	w.awaitAside(node, says)
 	repair()
 	w.away = 0
 	w.settle()
@@ -189,6 +192,7 @@ func (w *testCluster) goesAside(node int, says string, repair func()) {
 
 // TestStarvedNode checks that a node that runs only a tenth of the time leaves its shards to the other nodes.
 func TestStarvedNode(t *testing.T) {
+	t.Parallel()
 	w := newFaultyCluster(t)
 	node := w.inRole(true)
 	w.load.begin()
@@ -216,6 +220,7 @@ func TestStarvedNode(t *testing.T) {
 // TestWrongClockStrandsNoShard checks that a node whose clock is 10 s off leaves its shards to the other
 // nodes, once their pause has cost it those shards.
 func TestWrongClockStrandsNoShard(t *testing.T) {
+	t.Parallel()
 	w := newFaultyCluster(t)
 	node := w.inRole(true)
 	w.load.begin()
@@ -233,6 +238,7 @@ func TestWrongClockStrandsNoShard(t *testing.T) {
 
 // TestCutOffFromPostgres checks that a node that alone cannot reach PostgreSQL leaves its shards to the other nodes.
 func TestCutOffFromPostgres(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, postgres: true, rate: sickRate})
 	node := w.any()
 	w.load.begin()

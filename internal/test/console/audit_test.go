@@ -6,9 +6,11 @@ import (
 	"flag"
 	"os"
 	"path/filepath"
+	"testing"
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/browser"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
@@ -58,8 +60,11 @@ func (b *page) auditWords(view string) {
 // to arrive during that attempt.
 func (b *page) auditWork(view string) {
 	b.Helper()
-	least := time.Hour
-	for try := 0; try < 5 && least > mostWork; try++ {
+	least, tries := time.Hour, 1
+	if figure.Measuring() {
+		tries = 5
+	}
+	for try := 0; try < tries && least > mostWork; try++ {
 		before := b.Worked()
 		b.Run(`() => { document.getElementById("view").replaceChildren(); dispatchEvent(new Event("hashchange")); }`)
 		b.Run(`async () => { while (document.querySelector("main").textContent.includes("Searching …")) await new Promise(requestAnimationFrame); }`)
@@ -67,9 +72,7 @@ func (b *page) auditWork(view string) {
 		least = min(least, b.Worked()-before)
 	}
 	b.Logf("%s: %v of work", view, least.Round(time.Millisecond))
-	if least > mostWork {
-		b.Errorf("%s takes more than %v", view, mostWork)
-	}
+	figure.Within(b, "render", least, mostWork)
 }
 
 // auditTabs presses Tab to step through the first controls of the page. Each press must move the
@@ -125,4 +128,11 @@ func (b *page) picture(name string, s browser.Screen) {
 	b.Run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
 	b.SavePicture(filepath.Join(*pictures, name+".png"))
 	b.SetScreen(browser.Desktop)
+}
+
+// BenchmarkLimits checks the CPU time in which each view renders.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions", "TestSlowQueries",
+		"TestIndexNotReady", "TestListRights", "TestHistoryPage", "TestKeyPages", "TestCollectionPages", "TestRights",
+		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline")
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -28,7 +29,7 @@ import (
 
 // minefield is a node or a cluster that runs the kind Bomb, under a supervisor that restarts each process.
 type minefield struct {
-	t       *testing.T
+	t       testing.TB
 	addrs   []string
 	defused string
 	client  *client.Client
@@ -41,34 +42,34 @@ type minefield struct {
 
 // newMinefield starts one node on the embedded store, or several on PostgreSQL. Those get an empty data
 // directory at each start, like containers without a volume.
-func newMinefield(t *testing.T, nodes int) *minefield {
-	t.Helper()
-	m := &minefield{t: t, defused: filepath.Join(t.TempDir(), "defused"), running: make(map[int]*nodeproc.Process)}
+func newMinefield(tb testing.TB, nodes int) *minefield {
+	tb.Helper()
+	m := &minefield{t: tb, defused: filepath.Join(tb.TempDir(), "defused"), running: make(map[int]*nodeproc.Process)}
 	shared := []string{"--shards", "8", "--http", "127.0.0.1:0"}
 	if nodes > 1 {
-		consul := testservice.Consul(t, consulproc.Options{})
-		shared = append(shared, "--store", testservice.Postgres(t).URL(), "--consul", consul.Addr(), "--cluster", "c")
+		consul := testservice.Consul(tb, consulproc.Options{})
+		shared = append(shared, "--store", testservice.Postgres(tb).URL(), "--consul", consul.Addr(), "--cluster", "c")
 	}
 	var supervisors sync.WaitGroup
-	folder := t.TempDir()
-	t.Cleanup(supervisors.Wait)
+	folder := tb.TempDir()
+	tb.Cleanup(supervisors.Wait)
 	for i := range nodes {
-		listen := addr(t)
+		listen := addr(tb)
 		m.addrs = append(m.addrs, listen)
 		supervisors.Go(func() {
-			for life := 0; t.Context().Err() == nil; life++ {
+			for life := 0; tb.Context().Err() == nil; life++ {
 				data := filepath.Join(folder, fmt.Sprint(i, "-", life*(nodes-1)))
 				m.supervise(i, data, append([]string{"--data", data, "--node", fmt.Sprint("n", i), "--listen", listen}, shared...))
 			}
 		})
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(m.logs())
+	tb.Cleanup(func() {
+		if tb.Failed() {
+			tb.Log(m.logs())
 		}
 	})
 	m.until("the first node accepts calls", func() bool { _, err := m.command("grain", "kinds"); return err == nil })
-	m.client = dialWith(t, strings.Join(m.addrs, ","), client.Options{Patience: patience})
+	m.client = dialWith(tb, strings.Join(m.addrs, ","), client.Options{Patience: patience})
 	return m
 }
 
@@ -113,7 +114,7 @@ func (m *minefield) command(args ...string) (string, error) {
 
 func (m *minefield) until(what string, done func() bool) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), patience/2)
+	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
 	defer cancel()
 	err := poll.Until(ctx, func() bool {
 		time.Sleep(300 * time.Millisecond)
@@ -206,9 +207,11 @@ var bombs = []struct {
 }
 
 func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		for _, bomb := range bombs {
 			t.Run(strconv.Itoa(nodes)+"/"+bomb.name, func(t *testing.T) {
+				t.Parallel()
 				m := newMinefield(t, nodes)
 				check := m.load()
 				began := time.Now()
@@ -251,8 +254,10 @@ func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
 // TestRepeatedCommandKillsAtMostThreeProcesses repeats a command in a busy shard. The command does not wait for the
 // next owner, so no try says that it is resent.
 func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		t.Run(strconv.Itoa(nodes), func(t *testing.T) {
+			t.Parallel()
 			m := newMinefield(t, nodes)
 			check := m.load()
 			m.until("the call is refused", func() bool {
@@ -273,9 +278,9 @@ func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
 	}
 }
 
-// TestOnlyAKillSlowsCallsDown compares the rates of 64 callers.
-func TestOnlyAKillSlowsCallsDown(t *testing.T) {
-	m := newMinefield(t, 1)
+// BenchmarkCallsAfterAKill compares the rates of 64 callers at first, after a restart and after a kill.
+func BenchmarkCallsAfterAKill(b *testing.B) {
+	m := newMinefield(b, 1)
 	rate := func() int32 {
 		m.count("nobody", 0)
 		var calls atomic.Int32
@@ -284,8 +289,8 @@ func TestOnlyAKillSlowsCallsDown(t *testing.T) {
 		for i := range 64 {
 			callers.Go(func() {
 				for ; time.Now().Before(end); calls.Add(1) {
-					if _, err := addToBomb.Call(t.Context(), m.client, strconv.Itoa(i), 0); err != nil {
-						t.Error(err)
+					if _, err := addToBomb.Call(b.Context(), m.client, strconv.Itoa(i), 0); err != nil {
+						b.Error(err)
 						return
 					}
 				}
@@ -299,13 +304,13 @@ func TestOnlyAKillSlowsCallsDown(t *testing.T) {
 	restarted := rate()
 	m.end(0, os.Kill)
 	cautious := rate()
-	t.Logf("calls per second: %d at first, %d after a restart, %d after a kill", usual, restarted, cautious)
-	if restarted < usual*2/3 || cautious < usual/5 {
-		t.Error("calls have slowed down too much")
-	}
+	b.ReportMetric(float64(usual), "calls/s")
+	figure.AtLeast(b, "restarted/usual", float64(restarted)/float64(usual), 2.0/3)
+	figure.AtLeast(b, "killed/usual", float64(cautious)/float64(usual), 0.2)
 }
 
 func TestOnlyAKillMakesShardsCautious(t *testing.T) {
+	t.Parallel()
 	m := newMinefield(t, 3)
 	check := m.load()
 	for node := range 3 {
@@ -373,8 +378,10 @@ func (m *minefield) fix(command []string) {
 }
 
 func TestKillsConvictNobody(t *testing.T) {
+	t.Parallel()
 	for nodes, pause := range map[int]time.Duration{1: 150 * time.Millisecond, 3: time.Second} {
 		t.Run(strconv.Itoa(nodes), func(t *testing.T) {
+			t.Parallel()
 			m := newMinefield(t, nodes)
 			check := m.load()
 			for i := range 12 / nodes {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/s3proc"
 )
@@ -80,6 +81,19 @@ func restoredCounts(t *testing.T, target string, args ...string) (counts []int, 
 	return counts, took
 }
 
+type period struct{ From, To time.Time }
+
+// restorable returns the only period to which a target can be restored.
+func restorable(t *testing.T, target string) period {
+	t.Helper()
+	var dry struct{ Restorable []period }
+	err := json.Unmarshal([]byte(quern(t, "restore", target, "--dry-run", "--json")), &dry)
+	if err != nil || len(dry.Restorable) != 1 {
+		t.Fatalf("the periods are %v, %v", dry.Restorable, err)
+	}
+	return dry.Restorable[0]
+}
+
 func cpuSeconds(t *testing.T, c *client.Client) float64 {
 	t.Helper()
 	status, err := c.Status(t.Context())
@@ -103,10 +117,12 @@ func TestLostDisk(t *testing.T) {
 
 	// Both nodes run at once, so that both meet the same machine.
 	idle := []float64{cpuSeconds(t, clients[0]), cpuSeconds(t, clients[1])}
+	began := time.Now()
 	loads := []*counterLoad{startCounterLoad(t, clients[0]), startCounterLoad(t, clients[1])}
 	time.Sleep(lasts / 2)
 	middle := time.Now().Truncate(time.Millisecond)
 	time.Sleep(lasts / 2)
+	poll.Within(t, patience, "the log has passed the middle", func() bool { return restorable(t, target).To.After(middle) })
 	if top := quern(t, "top", "--addr", at); !strings.Contains(top, "continuous backup is ") {
 		t.Errorf("top does not show the lag:\n%s", top)
 	}
@@ -126,30 +142,26 @@ func TestLostDisk(t *testing.T) {
 	replayed := 0
 	for i, n := range counts {
 		replayed += n
+		if before := load.before(i, middle); n < before {
+			t.Errorf("caller %d had %d replies in the shipped log, but its counter is %d", i, before, n)
+		}
 		if n < len(load.acknowledged[i]) {
 			lost = max(lost, destroyed.Sub(time.UnixMilli(load.acknowledged[i][n])))
 		} else if n > len(load.acknowledged[i])+1 {
 			t.Errorf("caller %d has %d replies, but its counter is %d", i, len(load.acknowledged[i]), n)
 		}
 	}
-	if lost > 2*time.Second {
-		t.Errorf("the writes of the last %v are lost", lost)
-	}
+	figure.Within(t, "lost", lost, 2*time.Second)
 	counts, _ = restoredCounts(t, target, "--at", middle.Format(time.RFC3339Nano))
 	for i, n := range counts {
 		if before := load.before(i, middle); n < before || n > load.before(i, middle.Add(time.Second/4))+1 {
 			t.Errorf("caller %d had %d replies, but its counter is %d", i, before, n)
 		}
 	}
-	var dry struct{ Restorable []struct{ From time.Time } }
-	if err := json.Unmarshal([]byte(quern(t, "restore", target, "--dry-run", "--json")), &dry); err != nil || len(dry.Restorable) != 1 {
-		t.Fatalf("the periods are %v, %v", dry.Restorable, err)
-	}
-	_, fixed := restoredCounts(t, target, "--at", dry.Restorable[0].From.Format(time.RFC3339Nano))
+	_, fixed := restoredCounts(t, target, "--at", restorable(t, target).From.Format(time.RFC3339Nano))
 
 	perWrite := func(i int) float64 { return 1e6 * used[i] / float64(loads[i].total()) }
-	rate, replay := float64(loads[0].total()+load.total())/lasts.Seconds(), float64(replayed)/(took-fixed).Seconds()
-	t.Logf("lost: the last %v", lost.Round(time.Millisecond))
+	rate, replay := float64(loads[0].total()+load.total())/destroyed.Sub(began).Seconds(), float64(replayed)/(took-fixed).Seconds()
 	t.Logf("CPU per write: %.2f µs with, %.2f µs without, ratio %.2f", perWrite(1), perWrite(0), perWrite(1)/perWrite(0))
 	t.Logf("replay: %d writes in %v beyond the %v of an empty replay; %.0f per second, against %.0f of both nodes' load, ratio %.1f",
 		replayed, took-fixed, fixed, replay, rate, replay/rate)

@@ -96,7 +96,7 @@ func (s *smallDisks) checkRunning() {
 // await repeats a command until its output is as wanted. All nodes must keep running.
 func (s *smallDisks) await(wanted func(out string, err error) bool, args ...string) {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Second) {
+	for deadline := time.Now().Add(patience); ; time.Sleep(time.Second) {
 		s.checkRunning()
 		out, err := s.command(args...)
 		if wanted(out, err) {
@@ -191,6 +191,7 @@ func freeFullDisks(t *testing.T, nodes int) {
 }
 
 func TestFullDiskIsFreed(t *testing.T) {
+	t.Parallel()
 	withDisks(t, func(t *testing.T) {
 		t.Helper()
 		freeFullDisks(t, 1)
@@ -198,6 +199,7 @@ func TestFullDiskIsFreed(t *testing.T) {
 }
 
 func TestFullDisksOfAClusterAreFreed(t *testing.T) {
+	t.Parallel()
 	withDisks(t, func(t *testing.T) {
 		t.Helper()
 		freeFullDisks(t, 3)
@@ -206,6 +208,7 @@ func TestFullDisksOfAClusterAreFreed(t *testing.T) {
 
 // TestOneFullDiskOfThreeIsNamed also tries both remedies that top gives.
 func TestOneFullDiskOfThreeIsNamed(t *testing.T) {
+	t.Parallel()
 	withDisks(t, func(t *testing.T) {
 		t.Helper()
 		s := startOnSmallDisks(t, 3)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
@@ -68,6 +69,7 @@ func blockedTime(t *testing.T, c *client.Client, period time.Duration, meanwhile
 }
 
 func TestHangingGrainsBlockTheirNeighborsOnce(t *testing.T) {
+	t.Parallel()
 	data := dataFolder(t)
 	p, n := serveHangers(t, data)
 	c := dial(t, n.GRPC)
@@ -86,9 +88,7 @@ func TestHangingGrainsBlockTheirNeighborsOnce(t *testing.T) {
 		}
 	})
 	callers.Wait()
-	if blocked > 10*time.Second {
-		t.Errorf("hanging grains have blocked their neighbor for %v, limit 10 s", blocked)
-	}
+	figure.Within(t, "blocked", blocked, 10*time.Second)
 	awaitProblem(t, n, "Hanger/Charge did not return on waits")
 	if !regexp.MustCompile(`kind\W+Hanger\W+method\W+Hanger/Charge\W+key\W+waits7`).MatchString(p.Stderr()) {
 		t.Error("the log does not name the grain waits7")
@@ -128,11 +128,10 @@ func chargeBriefly(t *testing.T, c *client.Client, key string) {
 
 // TestEndlessLoopRunsOnce checks that the client's retries start no further goroutines that spin.
 func TestEndlessLoopRunsOnce(t *testing.T) {
+	t.Parallel()
 	_, n := serveHangers(t, dataFolder(t))
 	c := dial(t, n.GRPC)
 	chargeBriefly(t, c, "spins")
-	if blocked := blockedTime(t, c, 2*time.Second, func() {}); blocked > 0 {
-		t.Errorf("the neighbor was blocked for %v", blocked)
-	}
+	figure.Within(t, "blocked", blockedTime(t, c, 2*time.Second, func() {}), 0)
 	awaitProblem(t, n, "abandoned runs: 1, of which 1 are still running and use processors")
 }

@@ -114,32 +114,32 @@ func serve(t *testing.T, data string, args ...string) *nodeproc.Process {
 
 // run starts a command that runs a node on a data directory. The node is killed when the test
 // ends.
-func run(t *testing.T, data string, cmd *exec.Cmd) *nodeproc.Process {
-	t.Helper()
+func run(tb testing.TB, data string, cmd *exec.Cmd) *nodeproc.Process {
+	tb.Helper()
 	p, err := nodeproc.Run(cmd, data)
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
-	t.Cleanup(func() {
+	tb.Cleanup(func() {
 		p.Kill()
-		if strings.Contains(p.Stderr(), "DATA RACE") || t.Failed() {
-			t.Logf("stderr of node %d:\n%s", p.PID(), tail(p.Stderr()))
+		if strings.Contains(p.Stderr(), "DATA RACE") || tb.Failed() {
+			tb.Logf("stderr of node %d:\n%s", p.PID(), tail(p.Stderr()))
 		}
 		if strings.Contains(p.Stderr(), "DATA RACE") {
-			t.Error("the race detector reported the node")
+			tb.Error("the race detector reported the node")
 		}
 	})
 	return p
 }
 
 // ready waits until the node accepts calls.
-func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+func ready(tb testing.TB, p *nodeproc.Process) nodeproc.Node {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), patience)
 	defer cancel()
 	n, err := p.Ready(ctx)
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
 	return n
 }
@@ -166,20 +166,20 @@ func exit(t *testing.T, p *nodeproc.Process) int {
 	return code
 }
 
-func dial(t *testing.T, addr string) *client.Client {
-	t.Helper()
-	return dialWith(t, addr, client.Options{})
+func dial(tb testing.TB, addr string) *client.Client {
+	tb.Helper()
+	return dialWith(tb, addr, client.Options{})
 }
 
-func dialWith(t *testing.T, addr string, o client.Options) *client.Client {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+func dialWith(tb testing.TB, addr string, o client.Options) *client.Client {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), patience)
 	defer cancel()
 	c, err := client.DialWith(ctx, addr, o)
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.Close() })
+	tb.Cleanup(func() { _ = c.Close() })
 	return c
 }
 
@@ -187,8 +187,8 @@ func dialWith(t *testing.T, addr string, o client.Options) *client.Client {
 // port is below the ephemeral range, so no client takes the port while the server is down. On
 // Linux, the host is chosen at random from the 16 million loopback addresses, so no other server
 // takes the address either. The choice ignores the seed, which parallel tests share.
-func addr(t *testing.T) string {
-	t.Helper()
+func addr(tb testing.TB) string {
+	tb.Helper()
 	low := 32768
 	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range"); err == nil {
 		if first, err := strconv.Atoi(strings.Fields(string(b))[0]); err == nil {
@@ -205,14 +205,14 @@ func addr(t *testing.T) string {
 		}
 		a := net.JoinHostPort(host, strconv.Itoa(10000+rand.IntN(low-10000)))
 		var config net.ListenConfig
-		if l, err := config.Listen(t.Context(), "tcp", a); err == nil {
+		if l, err := config.Listen(tb.Context(), "tcp", a); err == nil {
 			if err := l.Close(); err != nil {
-				t.Fatal(err)
+				tb.Fatal(err)
 			}
 			return a
 		}
 	}
-	t.Fatal("found no free port")
+	tb.Fatal("found no free port")
 	return ""
 }
 
@@ -223,9 +223,9 @@ func chance(t *testing.T) *rand.Rand {
 }
 
 // dataFolder returns the path of a data directory that does not exist yet.
-func dataFolder(t *testing.T) string {
-	t.Helper()
-	return filepath.Join(t.TempDir(), "data")
+func dataFolder(tb testing.TB) string {
+	tb.Helper()
+	return filepath.Join(tb.TempDir(), "data")
 }
 
 // tail returns the last part of a log.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 const (
@@ -36,10 +37,10 @@ func callByClient(c *client.Client, m grains.WriteMethod[int, int]) millCaller {
 }
 
 // callByHTTP returns a caller that does not tell the node its deadline, but hangs up.
-func callByHTTP(t *testing.T, addr string) millCaller {
-	t.Helper()
+func callByHTTP(b *testing.B, addr string) millCaller {
+	b.Helper()
 	transport := &http.Transport{MaxIdleConnsPerHost: 1 << 14}
-	t.Cleanup(transport.CloseIdleConnections)
+	b.Cleanup(transport.CloseIdleConnections)
 	return func(ctx context.Context, key string) error {
 		request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/Mill/Grind?key="+key, strings.NewReader("0"))
 		if err != nil {
@@ -115,82 +116,82 @@ func (call millCaller) offer(ctx context.Context, perSecond float64) (answered i
 }
 
 // processorTime returns the processor time that a process has used, in clock ticks.
-func processorTime(t *testing.T, pid int) float64 {
-	t.Helper()
+func processorTime(b *testing.B, pid int) float64 {
+	b.Helper()
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
 	_, afterName, _ := strings.Cut(string(stat), ") ")
 	var user, system float64
 	if _, err := fmt.Sscan(strings.Join(strings.Fields(afterName)[11:13], " "), &user, &system); err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
 	return user + system
 }
 
-func workOf(t *testing.T, c *client.Client) millWork {
-	t.Helper()
-	w, err := countWork.Call(t.Context(), c, "meter", struct{}{})
+func workOf(b *testing.B, c *client.Client) millWork {
+	b.Helper()
+	w, err := countWork.Call(b.Context(), c, "meter", struct{}{})
 	if err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
 	return w
 }
 
-func TestOverloadedNodeAnswersAtItsCapacity(t *testing.T) {
+// BenchmarkOverloadedNode reports the share of its capacity that a node answers in time under more load.
+func BenchmarkOverloadedNode(b *testing.B) {
 	for _, way := range []string{"http", "client", "slow"} {
-		t.Run(way, func(t *testing.T) {
-			n := serveTenants(t, "GOMAXPROCS=1")
-			c := dial(t, n.GRPC)
+		b.Run(way, func(b *testing.B) {
+			n := serveTenants(b, "GOMAXPROCS=1")
+			c := dial(b, n.GRPC)
 			call := map[string]millCaller{
-				"http": callByHTTP(t, n.HTTP), "client": callByClient(c, grind), "slow": callByClient(c, grindSlowly),
+				"http": callByHTTP(b, n.HTTP), "client": callByClient(c, grind), "slow": callByClient(c, grindSlowly),
 			}[way]
-			call.capacity(t.Context()) // loads the grains, so that the baseline is not too low
-			idle := processorTime(t, n.PID)
-			capacity, calls := call.capacity(t.Context())
-			perTick := calls / (processorTime(t, n.PID) - idle)
+			call.capacity(b.Context()) // loads the grains, so that the baseline is not too low
+			idle := processorTime(b, n.PID)
+			capacity, calls := call.capacity(b.Context())
+			perTick := calls / (processorTime(b, n.PID) - idle)
 			for _, factor := range []float64{3, 10} {
-				before, used := workOf(t, c).Calls, processorTime(t, n.PID)
-				answered, recovery := call.offer(t.Context(), factor*capacity)
+				before, used := workOf(b, c).Calls, processorTime(b, n.PID)
+				answered, recovery := call.offer(b.Context(), factor*capacity)
 				byClock := float64(answered) / (capacity * overloadTime.Seconds())
-				byProcessor := float64(answered) / (perTick * (processorTime(t, n.PID) - used))
-				t.Logf("at %v times %.0f/s: %.2f of the capacity by processor time, and %.2f by the clock; %d of %d runs in time; normal after %v",
-					factor, capacity, byProcessor, byClock, answered, workOf(t, c).Calls-before, recovery.Round(time.Millisecond))
+				byProcessor := float64(answered) / (perTick * (processorTime(b, n.PID) - used))
+				b.Logf("at %v times %.0f/s, %d of %d runs were in time", factor, capacity, answered, workOf(b, c).Calls-before)
 				least := 0.8
 				if way == "http" && factor == 10 { // the refusals alone take a quarter of the processor
 					least = 0.65
 				}
+				figure.AtLeast(b, fmt.Sprint(factor, "x-by-cpu"), byProcessor, least)
 				// On a busy machine, the node's share of a processor varies, so the figure by the clock is only a rough check.
-				if byProcessor < least || byClock < 0.5 || recovery > 2*time.Second {
-					t.Errorf("want at least %v of the capacity, and normal latency within 2 s", least)
-				}
+				figure.AtLeast(b, fmt.Sprint(factor, "x-by-clock"), byClock, 0.5)
+				figure.Within(b, fmt.Sprint(factor, "x-recovery"), recovery, 2*time.Second)
 			}
-			awaitProblem(t, n, "wait too long for a processor: the handlers of Mill")
+			awaitProblem(b, n, "wait too long for a processor: the handlers of Mill")
 		})
 	}
 }
 
-func TestBacklogsShareTheProcessorWithCalls(t *testing.T) {
+// BenchmarkBacklogs reports how an overloaded node divides its capacity between calls and a backlog.
+func BenchmarkBacklogs(b *testing.B) {
 	for name, backlog := range map[string]millWork{"reminders": {Reminders: 50}, "tasks": {Tasks: 50}} {
-		t.Run(name, func(t *testing.T) {
-			n := serveTenants(t, "GOMAXPROCS=1")
-			c := dial(t, n.GRPC)
+		b.Run(name, func(b *testing.B) {
+			n := serveTenants(b, "GOMAXPROCS=1")
+			c := dial(b, n.GRPC)
 			call := callByClient(c, grind)
-			capacity, _ := call.capacity(t.Context())
+			capacity, _ := call.capacity(b.Context())
 			for i := range 100 {
-				if _, err := queueWork.Call(t.Context(), c, fmt.Sprint("backlog", i), backlog); err != nil {
-					t.Fatal(err)
+				if _, err := queueWork.Call(b.Context(), c, fmt.Sprint("backlog", i), backlog); err != nil {
+					b.Fatal(err)
 				}
 			}
-			before := workOf(t, c)
-			answered, _ := call.offer(t.Context(), 3*capacity)
-			after := workOf(t, c)
+			before := workOf(b, c)
+			answered, _ := call.offer(b.Context(), 3*capacity)
+			after := workOf(b, c)
 			background := after.Reminders + after.Tasks - before.Reminders - before.Tasks
-			t.Logf("with a capacity of %.0f/s, %d calls were answered in time, and %d %s ran", capacity, answered, background, name)
-			if least := int(capacity * overloadTime.Seconds() / 4); answered < least || background < least {
-				t.Errorf("want at least %d of each", least)
-			}
+			possible := capacity * overloadTime.Seconds()
+			figure.AtLeast(b, "calls/capacity", float64(answered)/possible, 0.25)
+			figure.AtLeast(b, "backlog/capacity", float64(background)/possible, 0.25)
 		})
 	}
 }

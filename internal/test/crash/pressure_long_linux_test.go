@@ -14,37 +14,39 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-func tenantCommand(t *testing.T, args ...string) *exec.Cmd {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
+func tenantCommand(tb testing.TB, args ...string) *exec.Cmd {
+	tb.Helper()
+	cmd := exec.CommandContext(tb.Context(), os.Args[0], args...)
 	cmd.Env = append(os.Environ(), roleEnv+"="+tenantRole)
 	return cmd
 }
 
 // serveTenants starts a node with further environment variables.
-func serveTenants(t *testing.T, env ...string) nodeproc.Node {
-	t.Helper()
-	data := dataFolder(t)
-	cmd := tenantCommand(t, "--data", data, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+func serveTenants(tb testing.TB, env ...string) nodeproc.Node {
+	tb.Helper()
+	data := dataFolder(tb)
+	cmd := tenantCommand(tb, "--data", data, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	cmd.Env = append(cmd.Env, env...)
-	return ready(t, run(t, data, cmd))
+	return ready(tb, run(tb, data, cmd))
 }
 
 // awaitProblem waits until "top --check" fails with the given text.
-func awaitProblem(t *testing.T, n nodeproc.Node, text string) {
-	t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(time.Second) {
-		top := tenantCommand(t, "top", "--check")
+func awaitProblem(tb testing.TB, n nodeproc.Node, text string) {
+	tb.Helper()
+	for deadline := time.Now().Add(patience); ; time.Sleep(time.Second) {
+		top := tenantCommand(tb, "top", "--check")
 		top.Env = append(top.Env, "QUERN_ADDR="+n.GRPC)
 		out, err := top.CombinedOutput()
 		if err != nil && strings.Contains(string(out), text) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("top --check does not report %q: %v\n%s", text, err, out)
+			tb.Fatalf("top --check does not report %q: %v\n%s", text, err, out)
 		}
 	}
 }
@@ -61,18 +63,19 @@ func TestInstantTaskPassesThoseThatHang(t *testing.T) {
 	for i := range 20 {
 		key, began := fmt.Sprint("tenant", i), time.Now()
 		_, err := startInstant.Call(t.Context(), c, key, 1)
-		for results := 0; err == nil && results == 0 && time.Since(began) <= time.Second; {
-			results, err = countResults.Call(t.Context(), c, key, struct{}{})
-		}
 		if err != nil {
 			t.Fatal(err)
 		}
+		poll.Within(t, patience, "the instant task has ended", func() bool {
+			results, err := countResults.Call(t.Context(), c, key, struct{}{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return results > 0
+		})
 		slowest = max(slowest, time.Since(began))
 	}
-	t.Logf("the slowest instant task took %v", slowest)
-	if slowest > time.Second {
-		t.Error("an instant task behind 20,000 that hang took more than 1 s")
-	}
+	figure.Within(t, "task", slowest, time.Second)
 	awaitProblem(t, n, "Tenant/Hang")
 }
 
@@ -91,12 +94,13 @@ func peakMemory(t *testing.T, pid int) int {
 	return kib >> 10
 }
 
-// occupy sends a request on each of many connections, which stay open. It returns the number of responses
-// that have reported OVERLOADED within two seconds.
-func occupy(t *testing.T, addr string, clients int, request string) int {
+// occupy sends a request on each of many connections, which stay open. It waits until enough responses have
+// reported OVERLOADED, and returns their count, which may still grow.
+func occupy(t *testing.T, addr string, clients int, enough int32, request string) *atomic.Int32 {
 	t.Helper()
 	var refused atomic.Int32
 	var reading sync.WaitGroup
+	t.Cleanup(reading.Wait)
 	sent := []byte(request)
 	for range clients {
 		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
@@ -104,9 +108,6 @@ func occupy(t *testing.T, addr string, clients int, request string) int {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = conn.Close() })
-		if err := conn.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
 		reading.Go(func() { _, _ = conn.Write(sent) }) // fails if the node refuses the request
 		reading.Go(func() {
 			for lines := bufio.NewScanner(conn); lines.Scan(); {
@@ -118,8 +119,8 @@ func occupy(t *testing.T, addr string, clients int, request string) int {
 		})
 		time.Sleep(200 * time.Microsecond)
 	}
-	reading.Wait()
-	return int(refused.Load())
+	poll.Within(t, patience, "the node has refused enough clients", func() bool { return refused.Load() >= enough })
+	return &refused
 }
 
 func TestIdleStreamsAndStalledUploadsFitInMemory(t *testing.T) {
@@ -129,15 +130,20 @@ func TestIdleStreamsAndStalledUploadsFitInMemory(t *testing.T) {
 		upload = "POST /Tenant/StartInstant?key=k HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 1000000\r\n\r\n"
 	)
 	n := serveTenants(t, "GOMEMLIMIT=128MiB")
-	streams := occupy(t, n.HTTP, 5000, stream)
-	uploads := occupy(t, n.HTTP, 300, upload+strings.Repeat(" ", 999_999))
-	peak := peakMemory(t, n.PID)
-	t.Logf("%d streams and %d uploads were refused, and the peak was %d of %d MiB", streams, uploads, peak, memory)
-	if peak > memory || streams < 3000 || streams > 4500 || uploads < 200 {
-		t.Error("the node has exceeded its memory, or has not refused the right number of clients with a reason")
-	}
+	streams := occupy(t, n.HTTP, 5000, 3000, stream)
+	uploads := occupy(t, n.HTTP, 300, 200, upload+strings.Repeat(" ", 999_999))
 	awaitProblem(t, n, "streams and request bodies use")
+	peak := peakMemory(t, n.PID)
+	t.Logf("%d streams and %d uploads were refused, and the peak was %d of %d MiB", streams.Load(), uploads.Load(), peak, memory)
+	if peak > memory || streams.Load() > 4500 {
+		t.Error("the node has exceeded its memory, or has refused too many streams")
+	}
 	if _, err := startInstant.Call(t.Context(), dial(t, n.GRPC), "k", 1); err != nil {
 		t.Errorf("a call failed: %v", err)
 	}
+}
+
+// BenchmarkLimits checks the delays that hanging code causes, and the lag of a continuous backup.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestInstantTaskPassesThoseThatHang", "TestHangingGrainsBlockTheirNeighborsOnce", "TestEndlessLoopRunsOnce", "TestLostDisk")
 }

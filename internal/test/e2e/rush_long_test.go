@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // TestARushCostsLittleMore commits 3,000 transactions on three of 20 grains, first 16 at a time and then all at once.
@@ -52,9 +53,7 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 		return cpu
 	}
 	calm, rush := measure(16), measure(transactions)
-	if rush > 3*calm {
-		t.Errorf("a rush takes %.1f times the CPU time, want at most 3", float64(rush)/float64(calm))
-	}
+	figure.AtMost(t, "rush/calm", float64(rush)/float64(calm), 3)
 	total := int64(0)
 	for key := range keys {
 		cents, err := arenaPay.Call(t.Context(), nodes[0], strconv.Itoa(key), 0)
@@ -66,4 +65,9 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 	if want := int64(2 * transactions * parties); total != want {
 		t.Errorf("the grains have %d cents, want %d", total, want)
 	}
+}
+
+// BenchmarkLimits checks the CPU time of a rush.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestARushCostsLittleMore")
 }

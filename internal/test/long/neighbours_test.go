@@ -23,6 +23,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -165,7 +166,7 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 const starved = 50 * time.Millisecond
 
 // TestNeighbours runs each misbehaving client in its own process, at the lowest CPU priority.
-// Other clients must still get timely replies, and the node's memory must stay bounded.
+// Other clients must still get replies, and the node's memory must stay bounded.
 func TestNeighbours(t *testing.T) {
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	if err != nil {
@@ -203,9 +204,7 @@ func TestNeighbours(t *testing.T) {
 				if grown > 1024 {
 					t.Errorf("the node's memory grew by %d MiB", grown)
 				}
-				if crowded > starved {
-					t.Errorf("p99 went from %v to %v", usual, crowded)
-				}
+				figure.Within(t, "p99", crowded, starved)
 			}
 		})
 	}
@@ -255,7 +254,7 @@ func p99(t *testing.T, c *client.Client, pause, d time.Duration) time.Duration {
 		wg.Go(func() {
 			counter := c.Counter("polite:" + strconv.Itoa(caller))
 			var took []time.Duration
-			for time.Now().Before(end) {
+			for len(took) == 0 || time.Now().Before(end) {
 				began := time.Now()
 				if _, err := counter.Add(t.Context(), 1); err != nil {
 					t.Error(err)
@@ -272,4 +271,9 @@ func p99(t *testing.T, c *client.Client, pause, d time.Duration) time.Duration {
 	wg.Wait()
 	slices.Sort(all)
 	return all[len(all)*99/100]
+}
+
+// BenchmarkLimits checks the latency and the CPU time of calls beside a heavy load.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestNeighbours", "TestTwiceTheSaturatingLoad", "TestAMillionReminders")
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 const (
@@ -55,9 +56,10 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	if refused == 0 {
 		t.Error("nothing was refused: the load was too small to show anything")
 	}
-	if adds < overloading {
-		t.Errorf("%d callers made only %.0f adds", overloading, adds)
+	if adds == 0 {
+		t.Error("the overloaded node has made no add")
 	}
+	figure.AtMost(t, "callers/add", overloading/adds, 1)
 	if n := l.failed.Load(); n > 0 {
 		t.Errorf("%d calls failed for another reason, the first with: %v", n, l.firstFailure)
 	}
@@ -67,9 +69,7 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	// The machine's speed may have changed, so the peak is measured on both sides of the overload.
 	_, _, laterSeconds := work(saturating, 10*time.Second, nil)
 	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6, laterSeconds*1e6)
-	if seconds > 1.25*max(bestSeconds, laterSeconds) {
-		t.Error("the throughput has collapsed")
-	}
+	figure.AtMost(t, "overloaded/peak", seconds/max(bestSeconds, laterSeconds), 1.25)
 	// The resident memory rises and falls with each collection, so only its peaks can be compared.
 	early, late := slices.Max(sizes[:len(sizes)/2]), slices.Max(sizes[len(sizes)/2:])
 	if late > early*5/4+64 || late > 2048 {

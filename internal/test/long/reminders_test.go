@@ -15,6 +15,8 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/test/rig/figure"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
 // TestAMillionReminders schedules a million reminders for the same time. While the reminders wait,
@@ -28,13 +30,13 @@ func TestAMillionReminders(t *testing.T) {
 		grains.OnWrite(set, func(turns *int64, t *grains.Turn, at int64) (int64, error) {
 			*turns++
 			if at != 0 {
-				wake.Send(t, t.Key(), at, grains.At(time.Unix(at, 0)))
+				wake.Send(t, t.Key(), at, grains.Named("wake"), grains.At(time.Unix(at, 0)))
 			}
 			return 0, nil
 		}),
 		grains.OnWrite(wake, func(turns *int64, t *grains.Turn, at int64) (int64, error) {
 			*turns++
-			if *turns != 3 || t.Now().Unix() < at {
+			if *turns != 4 || t.Now().Unix() < at {
 				wrong.Add(1)
 			}
 			return woken.Add(1), nil
@@ -63,22 +65,26 @@ func TestAMillionReminders(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		return (machine.CPUTime() - cpu) / 2
 	}
-	empty, began := idle(), time.Now()
+	empty := idle()
 	setAll(0)
-	due, before := time.Now().Add(5*time.Since(began)+30*time.Second), int64(inUse())
+	before, began := int64(inUse()), time.Now()
+	setAll(began.Add(24 * time.Hour).Unix())
+	setting := time.Since(began)
+	// An inbox stays in memory for 10 s after a change.
+	var each int64
+	poll.Within(t, 5*time.Minute, "a waiting reminder takes at most 100 bytes", func() bool {
+		each = (int64(inUse()) - before) / count
+		return each <= 100
+	})
+	t.Logf("a waiting reminder takes %d bytes", each)
+	figure.Within(t, "idle-cpu", idle(), empty+20*time.Millisecond)
+
+	// If the machine slows down, some reminders run while the others are still being moved.
+	due := time.Now().Add(2 * setting)
 	setAll(due.Unix())
-	if left := time.Until(due); left < 21*time.Second { // an inbox stays in memory for 10 s after a change, and for 10 s before one of its reminders is due
-		t.Fatalf("setting them took so long that they are due in %v", left)
-	}
-	time.Sleep(time.Until(due) - 8*time.Second)
-	each, cpu := (int64(inUse())-before)/count, idle()
-	t.Logf("a reminder that waits takes %d bytes; the node %v of CPU a second, %v without any", each, cpu, empty)
-	if each > 100 || cpu > empty+20*time.Millisecond {
-		t.Error("that is more than next to nothing")
-	}
 	time.Sleep(time.Until(due))
 	var took []time.Duration
-	for woken.Load() < count && time.Since(due) < 5*time.Minute {
+	for len(took) == 0 || woken.Load() < count && time.Since(due) < 15*time.Minute {
 		began := time.Now()
 		if _, err := n.Counter("other"+strconv.Itoa(len(took)%100)).Add(t.Context(), 1); err != nil {
 			t.Fatal(err)
@@ -91,7 +97,6 @@ func TestAMillionReminders(t *testing.T) {
 	if woken.Load() != count || wrong.Load() != 0 {
 		t.Errorf("%d came, %d of them twice or early", woken.Load(), wrong.Load())
 	}
-	if p99 > 50*time.Millisecond || took[len(took)-1] > 2*time.Second {
-		t.Error("calls were held up")
-	}
+	figure.Within(t, "p99", p99, 50*time.Millisecond)
+	figure.Within(t, "slowest", took[len(took)-1], 2*time.Second)
 }

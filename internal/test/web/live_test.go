@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/browser"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 var (
@@ -149,7 +150,7 @@ func (s *clockSite) until(what string, holds func() bool) {
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
 	for began := time.Now(); !holds(); <-again.C {
-		if time.Since(began) > 30*time.Second {
+		if time.Since(began) > 2*time.Minute {
 			s.Fatalf("timed out waiting for %s; the tabs with connections are %v, and the page has %s", what, s.connected(), s.Run(`() => JSON.stringify(state)`))
 		}
 	}
@@ -189,6 +190,11 @@ func (s *clockSite) reach(at time.Time, tabs ...browser.Tab) {
 		if faults := s.Run(`() => state.faults.join("; ")`); faults != "" {
 			s.Fatal(faults)
 		}
+		behind, err := time.ParseDuration(s.Run(`() => state.behind + "ms"`))
+		if err != nil {
+			s.Fatal(err)
+		}
+		figure.Within(s, "behind", behind, 5*time.Second)
 	}
 }
 
@@ -252,6 +258,7 @@ func TestNoTabIsBehindWhileLive(t *testing.T) {
 	} {
 		for i, role := range []string{"the first tab ", "the second tab "} {
 			t.Run(role+name, func(t *testing.T) {
+				t.Parallel()
 				s := newClockSite(t)
 				tabs := s.openTabs("")
 				disturbed := tabs[i]

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // TestBatchesRelieveTheClient compares the CPU time of Node.js for the durable writes of 64 callers, with and
@@ -38,7 +39,10 @@ func TestBatchesRelieveTheClient(t *testing.T) {
 		ratios = append(ratios, p.Batched/p.Alone)
 	}
 	slices.Sort(ratios)
-	if median := ratios[len(ratios)/2]; median > 0.15 {
-		t.Errorf("the median ratio is %.3f, limit 0.15", median)
-	}
+	figure.AtMost(t, "batched/alone", ratios[len(ratios)/2], 0.15)
+}
+
+// BenchmarkLimits checks the CPU time of batched calls, and how far a live tab falls behind.
+func BenchmarkLimits(b *testing.B) {
+	figure.Measure(b, "TestBatchesRelieveTheClient", "TestNoTabIsBehindWhileLive")
 }

@@ -5,7 +5,7 @@
 //   - A file without a tag needs no service and no child process.
 //   - A file with the tag smoke may start the real binary, Consul and PostgreSQL, and must be quick.
 //   - A file with the tag system may also start other programs.
-//   - A file with the tag long may take minutes, and may need an idle machine.
+//   - A file with the tag long may take minutes.
 //
 // No tag implies another. A file that two tiers need has a constraint such as "system || long".
 package tier
