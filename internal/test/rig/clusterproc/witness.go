@@ -237,7 +237,9 @@ func (w *Witness) holders(ops []Op, v *Verdict) {
 		if at, ok := released[valueOf{op.Key, uint64(op.Value)}]; ok {
 			h.until = min(h.until, at)
 		}
-		tenures[op.Key] = append(tenures[op.Key], h)
+		if h.from <= h.until { // a grant may arrive after its lease has ended
+			tenures[op.Key] = append(tenures[op.Key], h)
+		}
 	}
 	for key, of := range tenures {
 		slices.SortFunc(of, func(a, b tenure) int { return cmp.Compare(a.from, b.from) })

@@ -213,3 +213,17 @@ func TestOpsAreReadAsWritten(t *testing.T) {
 		t.Error("half an operation was read")
 	}
 }
+
+func TestGrantThatArrivesAfterItsLeaseHoldsNothing(t *testing.T) {
+	t.Parallel()
+	for ttl, wrong := range map[time.Duration]int{15: 0, 30: 1} {
+		w := clusterproc.Witness{Durable: true, TTL: ttl}
+		v := w.Judge([]clusterproc.Op{
+			{Kind: clusterproc.Grant, Outcome: clusterproc.Done, Value: 1, Sent: 1, End: 25},
+			{Kind: clusterproc.Grant, Outcome: clusterproc.Done, Value: 2, Sent: 20, End: 21},
+		}, nil)
+		if len(v.Wrong) != wrong {
+			t.Errorf("with leases of %v, got the violations %q, want %d", ttl, v.Wrong, wrong)
+		}
+	}
+}
