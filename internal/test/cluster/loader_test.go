@@ -32,9 +32,6 @@ const (
 	lockTTL = 3 * time.Second
 	// grace is how long the operations in flight may continue after a window of load ends.
 	grace = time.Second
-	// maxOutstanding limits a loader's operations in flight. At the limit, the loader skips
-	// operations that become due.
-	maxOutstanding = 8000
 )
 
 // opTimeout is the timeout of an operation. It must outlast a takeover, also on a busy machine,
@@ -51,6 +48,8 @@ type loaderConfig struct {
 	All  string `json:"all"` // the addresses of all nodes, comma-separated
 	Rate int    `json:"rate"`
 	Seed uint64 `json:"seed"`
+	// Outstanding limits the operations in flight. At the limit, the loader skips operations that become due.
+	Outstanding int64 `json:"outstanding"`
 }
 
 // A loader runs the two clients of one side. One client knows only the node on that side, and the
@@ -163,7 +162,7 @@ func (l *loader) run(quit <-chan struct{}) {
 	due := clusterproc.Now()
 	for {
 		for ; due <= clusterproc.Now(); due += int64(every) {
-			if l.under.Load() > maxOutstanding {
+			if l.under.Load() > l.config.Outstanding {
 				continue
 			}
 			op := clusterproc.Op{Side: l.config.Side, Due: due, Key: random.Uint32N(keys)}
