@@ -70,7 +70,6 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 // With the memory store, a node never compares its clock with any other clock, and measures its
 // leases only with its own clock.
 func TestClocksApart(t *testing.T) {
-	t.Parallel()
 	apart := []clockOff{{}, {wall: time.Hour}, {wall: -time.Hour}}
 	if out, err := (clockOff{boot: time.Hour}).command(t, "true", nil).CombinedOutput(); err != nil {
 		t.Logf("there are no namespaces of time here, so all have one CLOCK_BOOTTIME: %v, %s", err, out)

@@ -50,7 +50,6 @@ func TestShared(t *testing.T) {
 
 // TestMemory partitions and freezes nodes that use the memory store.
 func TestMemory(t *testing.T) {
-	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.all([]event{
 		{"SIGSTOP and SIGCONT", takeover, stop},
@@ -62,7 +61,6 @@ func TestMemory(t *testing.T) {
 // TestMemoryHandedOver checks that nodes with the memory store transfer the grains' states when
 // shards move to another node.
 func TestMemoryHandedOver(t *testing.T) {
-	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.witness.Durable = true // no node is lost, so no write may be lost either
 	w.all([]event{
