@@ -3,13 +3,11 @@ package quern
 import (
 	"context"
 	"net/http"
-	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -18,7 +16,7 @@ import (
 // pointer, each package that mentions a [Node] would compile the generic code of the runtime and of all
 // stores again, which takes seconds.
 type engine interface {
-	Invoke(ctx context.Context, o *handles.Operation) error
+	Invoke(ctx context.Context, op *handles.Operation) error
 	InvokeAll(ctx context.Context, ops []*handles.Operation)
 	Watch(ctx context.Context, w *handles.Watch) error
 	ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error)
@@ -41,12 +39,4 @@ type engine interface {
 	SetReadOnly(ctx context.Context, readOnly bool) error
 	Backup(ctx context.Context, dir string) (Backup, error)
 	Close(ctx context.Context) error
-
-	// Only deprecated methods use the rest.
-	Submit(o *handles.Operation, deadline time.Time, done op.Completer)
-	SubmitWait(o *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
-	EndWaits()
-	OpenSession(shard uint32, done func(id string, epoch uint64, err error))
-	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
-	Routes(ctx context.Context, version uint64) (*quernv1.ClusterServiceRoutesResponse, error)
 }
