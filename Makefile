@@ -96,7 +96,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: services redis etcd chromium shells ## Run the long targets that have not yet passed on these sources (ONLY=PATTERN LIST=1)
+test-long: services redis etcd chromium shells ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
