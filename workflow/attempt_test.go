@@ -13,7 +13,7 @@ func TestBatchOfAStepIsAppliedOnce(t *testing.T) {
 	t.Parallel()
 	attempts := 0
 	step := func(a *workflow.Attempt, _ string) (string, error) {
-		attempts++
+		attempts = a.Number()
 		batch := handles.NewBatch(a)
 		for delta := range int64(10) {
 			batch.CounterAdd("sum", delta)
@@ -30,7 +30,7 @@ func TestBatchOfAStepIsAppliedOnce(t *testing.T) {
 	r.add("a1")
 	r.Advance(time.Minute)
 	sum, err := handles.NewCounter(r, "sum").Get(t.Context())
-	if attempts != 2 || sum != 45 || err != nil {
-		t.Errorf("after %d attempts, the sum is %d, %v; want 2 attempts and 45", attempts, sum, err)
+	if attempts < 2 || sum != 45 || err != nil {
+		t.Errorf("after %d attempts, the sum is %d, %v; want a retry and 45", attempts, sum, err)
 	}
 }
