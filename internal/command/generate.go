@@ -15,12 +15,14 @@ type generateCommand struct {
 // Run prints the problems as a compiler would, so that editors can jump to them.
 func (k *generateCommand) Run(a *app) error {
 	run := generate.Write
+	failed := "cannot generate the code"
 	if k.Check {
 		run = generate.Check
+		failed = "the check of the generated code has failed"
 	}
 	if err := run(k.Dirs...); err != nil {
 		fmt.Fprintln(a.stderr, err)
-		return errors.New("the generated code is not up to date")
+		return errors.New(failed)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/internal/cli"
 	"github.com/quern-io/quern/internal/generate"
+	"github.com/quern-io/quern/internal/localpath"
 	"github.com/quern-io/quern/internal/machine"
 )
 
@@ -46,15 +47,52 @@ func (k *newCommand) Run(ctx context.Context, a *app) error {
 	if len(before) > 0 || (missing != nil && !errors.Is(missing, fs.ErrNotExist)) {
 		return cli.Usagef("%s already exists, and is not an empty directory", k.Dir)
 	}
+	if strings.HasPrefix(k.From, "~") { // the flag may also be a URL, so the parser has left it alone
+		if k.From, err = localpath.Resolve(k.From); err != nil {
+			return cli.Usagef("--from: %w", err)
+		}
+	}
 	ctx, release := untilSignal(ctx)
 	defer release()
+	created := topmostMissing(dir)
 	if err := k.create(ctx, dir); err != nil {
-		if err := os.RemoveAll(dir); err == nil && missing == nil {
-			_ = os.Mkdir(dir, 0o750) // the first error is the one to report
+		if ctx.Err() != nil {
+			err = errors.New("interrupted; the project was not created")
 		}
-		return err
+		return errors.Join(err, removeProject(dir, created))
 	}
 	fmt.Fprintf(a.stdout, "Created %s. In that directory, run:\n\n    go test\n    quern dev\n\nThen open http://localhost:8080.\n", k.Dir)
+	return nil
+}
+
+// topmostMissing returns the first directory on the way to dir that does not exist, or "" if dir exists.
+func topmostMissing(dir string) (missing string) {
+	for dir != missing {
+		if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		missing = dir
+		dir = filepath.Dir(dir)
+	}
+	return missing
+}
+
+// removeProject empties dir. If created is not "", it also removes dir and its parents up to that one. A directory
+// that existed before must stay, because it may be a link, a mount point or a shell's working directory.
+func removeProject(dir, created string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, entry := range entries {
+		if err := os.RemoveAll(filepath.Join(dir, entry.Name())); err != nil {
+			return err
+		}
+	}
+	// Remove fails for a parent in which another program has put something meanwhile.
+	for created != "" && os.Remove(dir) == nil && dir != created {
+		dir = filepath.Dir(dir)
+	}
 	return nil
 }
 
