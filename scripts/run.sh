@@ -43,9 +43,12 @@ if command -v setpriv >/dev/null && setpriv --pdeathsig TERM true 2>/dev/null; t
 	tie=(setpriv --pdeathsig TERM)
 fi
 
+# In its own process group, the node outlasts Ctrl-C, so that the benchmark can still verify its writes.
+set -m
 "${tie[@]}" "$quern" serve --store embedded --data "$dir/data" \
 	--listen 127.0.0.1:0 --http 127.0.0.1:0 >"$dir/log" 2>&1 &
 node=$!
+set +m
 
 for ((i = 0; ; i++)); do
 	[[ -s $dir/data/node.json ]] && break
