@@ -81,7 +81,7 @@ ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./cl
 
 .PHONY: test
 test: consul postgres ## Run the first tier, every command, and kills on each store (PKG=… RUN=… RACE=1 TESTFLAGS=…)
-	@$(TEST) -tags=smoke,invariants -run='$(RUN)' $(PKG) $(TESTFLAGS)
+	@$(TEST) -tags=smoke,invariants -run='$(value RUN)' $(PKG) $(TESTFLAGS)
 
 .PHONY: test-all
 test-all: test test-system test-race ## Run test, test-system and test-race
@@ -89,14 +89,14 @@ test-all: test test-system test-race ## Run test, test-system and test-race
 .PHONY: test-system
 test-system: services ## Run the system tier: failovers, other services and the manual's listings (PKG=… RUN=… RACE=1)
 	@selection=$$(scripts/tagged.sh system $(PKG)); \
-	  $(TEST) -tags=system,invariants $$selection $(if $(RUN),-run='$(RUN)') $(TESTFLAGS)
+	  $(TEST) -tags=system,invariants $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
 
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector
-	@$(TEST) -race -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
+	@$(TEST) -race -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: services redis etcd chromium shells ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
+test-long: $(if $(LIST),,services redis etcd chromium shells) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim

@@ -132,7 +132,7 @@
 // State that refers to no call and no grain belongs in a package under internal, which sees its
 // activation as a host.Shard, and is tested on a fake one. Its type is a field of the same structs.
 // Package internal/decisions is a small example. Code that only reads the store belongs in
-// internal/inspect. The architecture test limits the lines of this package and the methods of Runtime.
+// internal/inspect.
 //
 // A part whose state is stored needs four methods. For each of these methods, the lifecycle has a
 // function that calls the method on all parts:

@@ -4,6 +4,7 @@
 # The logs are in .tools/long.
 #
 #   long/DIR       a package with the tag long
+#   seeds          the other packages that have randomized tests, with fresh seeds
 #   race/DIR       a package's system tier with the race detector, also in the nodes that it starts
 #   race/first     the first tier of the concurrent packages that `make test-all` runs without the detector
 #   newest         the packages that depend most on the standard library, with the newest Go release
@@ -26,11 +27,17 @@ waiting='/(internal/test/(cluster|console|crash|e2e|long|web)|examples/.*|cluste
 # This matches the test files that the tag long adds or enlarges.
 longFile='^//go:build long|\btier\.Size\b'
 
+# packages PATTERN prints the directories that have a test file that matches.
+packages() {
+	git grep --untracked -lE "$1" -- '*_test.go' ':!*/testdata/*' ':!internal/test/smoke' | xargs -n1 dirname | sort -u
+}
+
 targets() {
-	git grep --untracked -lE "$longFile" -- '*_test.go' | xargs -n1 dirname | sort -u | sed 's,^,long/,'
-	printf 'race/%s\n' first cluster/consul storage/postgres internal/test/{cluster,crash,e2e,sim}
+	packages "$longFile" | sed 's,^,long/,'
+	echo seeds
+	printf 'race/%s\n' first cluster/consul storage/{embedded,postgres,replicated} internal/test/{cluster,crash,e2e,sim}
 	echo newest
-	printf 'build/%s\n' linux:386 darwin:arm64 windows:amd64
+	printf 'build/%s\n' linux:{arm64,386} darwin:arm64 windows:amd64
 }
 
 # longTests DIR prints a pattern for the tests in those files. A helper may pass a size on to other files,
@@ -51,6 +58,10 @@ run() {
 		# GOFLAGS adds the invariants to the programs that the tests build. `make sim` runs TestFreshSeeds.
 		GOFLAGS="$(go env GOFLAGS) -tags=invariants" \
 			"${test[@]}" -tags=long,invariants -run="$(longTests "$name")" -skip='^TestFreshSeeds$' "./$name"
+		;;
+	seeds)
+		comm -23 <(packages '\bseeds\.(One|Each)\b') <(packages "$longFile") | sed 's,^,./,' |
+			GOFLAGS="$(go env GOFLAGS) -tags=invariants" xargs "${test[@]}" -tags=long,invariants
 		;;
 	race/first)
 		"${test[@]}" -race . ./handles ./workflow ./internal/node/... ./internal/test/{data,txn} \
@@ -110,7 +121,7 @@ fi
 result=passed
 {
 	lane < <(grep -E "$waiting" <<<"$selected") >&3 | {
-		renice -n 5 -p "$BASHPID" >/dev/null || true # the priority may be lower already
+		renice -n 10 -p "$BASHPID" >/dev/null || true # the priority may be lower already
 		lane < <(grep -Ev "$waiting" <<<"$selected")
 	}
 } 3>&1 || result=FAILED

@@ -382,9 +382,12 @@ func (w *testCluster) run(t *testing.T, e event) {
 	if !figure.Within(t, "pause", pause.Length, bound) {
 		t.Logf("key %d had no answer for %v, from %v of the window on:\n%s", pause.Key, pause.Length, time.Duration(pause.From-begin(ops)), history(ops, pause))
 	}
-	if figure.Measuring() && e.bound <= planned { // on a busy machine, a call may time out
+	if e.bound <= planned {
 		for i := range ops {
-			if op := &ops[i]; !op.Only && op.Outcome != clusterproc.Done {
+			op := &ops[i]
+			// On a busy machine, a call may run out of time, but it must not fail in any other way.
+			excused := !figure.Measuring() && time.Duration(op.End-op.Sent) > opTimeout/2
+			if !op.Only && op.Outcome != clusterproc.Done && !excused {
 				t.Errorf("a call of a client that knows all nodes failed: %+v", *op)
 				break
 			}

@@ -8,7 +8,7 @@
 // The build tag system selects TestKilledNode, and the tag long selects the other tests. The tests only
 // log their pauses, and those that mostly wait run side by side. BenchmarkLimits runs them alone under
 // a higher load, and fails if a pause exceeds the limit in docs/reference/guarantees.md.
-// Tests of the memory store always run alone, because its nodes stop serving if Consul is starved.
+// Tests of the memory store are not parallel, because its nodes stop serving if Consul is starved.
 //
 // If the user has the necessary privileges, as root does, the tests run in network namespaces.
 // Otherwise the network links go through proxies. The output shows whether namespaces or proxies

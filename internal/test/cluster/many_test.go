@@ -20,8 +20,8 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// TestManyNodes runs 24 nodes on a single Consul agent. The loss of a node must cost at most 50
-// reads of the table, and the nodes must recover after Consul was starved of CPU time for a minute.
+// TestManyNodes runs 24 nodes on a single Consul agent. The nodes must recover from the loss of one, and
+// after Consul was starved of CPU time for a minute. BenchmarkLimits limits their reads of the table.
 // The nodes use the memory store, so they serve a shard only while they have its lease.
 func TestManyNodes(t *testing.T) {
 	const (

@@ -79,14 +79,17 @@ func (w *testCluster) inRole(leads bool) int {
 	return 0
 }
 
-// awaitAside waits until a node serves and leads nothing, and checks that "quern top --check" fails with the
+// isAside reports whether a node serves and leads nothing.
+func (w *testCluster) isAside(node int) bool {
+	n := w.statusOf(node)
+	return n.GetShards() == 0 && !n.GetLeadsStore() && n.GetState() == "joining"
+}
+
+// awaitAside waits until a node is aside, and checks that "quern top --check" fails with the
 // given cause and remedy, which form a regular expression.
 func (w *testCluster) awaitAside(node int, says string) {
 	w.t.Helper()
-	poll.Within(w.t, patience, "the node has stepped aside", func() bool {
-		n := w.statusOf(node)
-		return n.GetShards() == 0 && !n.GetLeadsStore() && n.GetState() == "joining"
-	})
+	poll.Within(w.t, patience, "the node has stepped aside", func() bool { return w.isAside(node) })
 	top := exec.Command(binary, "top", "--check")
 	top.Env = append(clusterproc.Environ(), "QUERN_ADDR="+w.network.Advertise(node%w.nodes+1))
 	out, err := top.CombinedOutput()
@@ -182,8 +185,11 @@ func (w *testCluster) goesAside(node int, says string, repair func()) {
 	w.settle()
 	w.read()
 	figure.Within(w.t, "takeover", time.Since(began), 30*time.Second)
-	hold(w.t, 5*time.Second) // the node must stay aside
 	w.awaitAside(node, says)
+	hold(w.t, 5*time.Second)
+	if !w.isAside(node) {
+		w.t.Errorf("the node has not stayed aside: %v", w.statusOf(node))
+	}
 	repair()
 	w.away = 0
 	w.settle()
