@@ -15,10 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
-	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // Role is the name of a new server's superuser and of its database.
@@ -30,10 +27,6 @@ const (
 	pollEvery = 5 * time.Millisecond
 	// startTimeout limits one startup, including crash recovery.
 	startTimeout = 60 * time.Second
-	// templateEnv names the variable that scripts/test.sh sets; see Server.copyFrom.
-	templateEnv = "QUERN_TEST_POSTGRES"
-	// inMemory is a directory whose files are kept in memory.
-	inMemory = "/dev/shm"
 )
 
 // Server is a private PostgreSQL server. The methods of a Server must not be called concurrently.
@@ -71,26 +64,9 @@ func Start(ctx context.Context, settings ...string) (*Server, error) {
 	return s, nil
 }
 
-// homeParent returns the directory for a new server's home. Creating and syncing a thousand files is a
-// large part of a short test, and no test loses the machine's power. So a server in a test run lives in
-// memory if there is room. Benchmarks and the long tier use the disk.
-func homeParent() string {
-	if tier.Long || os.Getenv(templateEnv) == "" {
-		return os.TempDir()
-	}
-	const room = 4 << 30
-	var fs unix.Statfs_t
-	err := unix.Statfs(inMemory, &fs)
-	// Server.adopt may copy the programs into the home.
-	if err != nil || fs.Flags&(unix.ST_NOEXEC|unix.ST_RDONLY) != 0 || fs.Bavail*uint64(fs.Bsize) < room {
-		return os.TempDir()
-	}
-	return inMemory
-}
-
 // createHome creates the server's temporary directory.
 func (s *Server) createHome() (err error) {
-	if s.home, err = os.MkdirTemp(homeParent(), prefix); err != nil {
+	if s.home, err = os.MkdirTemp("", prefix); err != nil {
 		return fmt.Errorf("pgproc: %w", err)
 	}
 	if err = s.own(); err == nil && s.user != nil {
@@ -107,7 +83,7 @@ func (s *Server) create(ctx context.Context) error {
 	if err := s.adopt(ctx); err != nil {
 		return err
 	}
-	if template := os.Getenv(templateEnv); template != "" {
+	if template := os.Getenv("QUERN_TEST_POSTGRES"); template != "" {
 		return s.copyFrom(ctx, template)
 	}
 	return s.initialize(ctx)

@@ -22,7 +22,7 @@ func TestServerLeavesNothing(t *testing.T) {
 	if err := gone.Run(); err != nil {
 		t.Fatal(err)
 	}
-	left, err := os.MkdirTemp("", "quern-pg") //nolint:usetesting // sweep does not search t.TempDir
+	left, err := os.MkdirTemp("", "quern-pg") //nolint:usetesting // sweep searches only this directory
 	if err != nil {
 		t.Fatal(err)
 	}

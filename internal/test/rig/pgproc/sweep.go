@@ -23,8 +23,7 @@ func (s *Server) own() error {
 // longer running, because a server exits with its owner.
 func sweep() {
 	homes, _ := filepath.Glob(filepath.Join(os.TempDir(), prefix+"*")) // the pattern is well-formed
-	more, _ := filepath.Glob(filepath.Join(inMemory, prefix+"*"))
-	for _, home := range append(homes, more...) {
+	for _, home := range homes {
 		text, err := os.ReadFile(filepath.Join(home, ownerFile))
 		if err != nil {
 			continue
