@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/plumbing"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"

@@ -14,6 +14,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 const clusterName = "c"
@@ -78,7 +79,7 @@ func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *test
 		T: t, consul: clustertest.New(), rng: rand.New(rand.NewPCG(seed, 7)), seed: seed, began: time.Now(),
 		shards: shards, shared: shared, protocol: 1, store: newRows(), nodes: make(map[cluster.Incarnation]*node),
 		parts: make(map[string]bool), returned: make(map[string]time.Time),
-		lookEvery: 5 * time.Millisecond, log: slog.New(slog.DiscardHandler),
+		lookEvery: defaultLookEvery(), log: slog.New(slog.DiscardHandler),
 	}
 	w.consul.Latency = time.Millisecond
 	if testing.Verbose() {
@@ -836,4 +837,12 @@ func (w *testCluster) end() {
 		n.resume()
 		_ = n.controller.Close(context.Background())
 	}
+}
+
+// defaultLookEvery is longer with the race detector, which otherwise spends most of its time in the witness.
+func defaultLookEvery() time.Duration {
+	if tier.Race {
+		return 20 * time.Millisecond
+	}
+	return 5 * time.Millisecond
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/storage"
 )
 

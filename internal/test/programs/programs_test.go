@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/test/spec"
 )

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 )

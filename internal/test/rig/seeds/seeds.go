@@ -31,8 +31,13 @@ func One(tb testing.TB) uint64 {
 
 // Each yields n consecutive seeds, or the seeds that [Variable] selects. If the test fails during an
 // iteration, Each logs that iteration's seed and stops. n must be positive.
+//
+// With the race detector, Each yields only the first third of many fixed seeds. "make test" runs them all without it.
 func Each(tb testing.TB, n int) iter.Seq[uint64] {
 	tb.Helper()
+	if tier.Race && !tier.Long && n > 3 {
+		n = max(3, n/3)
+	}
 	first, last := choose(tb, n)
 	return func(yield func(uint64) bool) {
 		seed := first
