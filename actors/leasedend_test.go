@@ -517,6 +517,10 @@ func TestMemoryKeepsWhatWasAcknowledged(t *testing.T) {
 		r.Revoke(shard, epoch)
 		r.serve(t, "a", epoch+1, forLong)
 		if round%2 == 0 {
+			// The read waits for the term to start. A term that is revoked earlier has no effect.
+			if got, err := r.counter("a").Get(t.Context()); got != round+1 || err != nil {
+				t.Fatalf("round %d: read %d, %v", round, got, err)
+			}
 			r.Revoke(shard, epoch+1)
 			if err := r.Drain(t.Context(), shard, epoch+1); err != nil { // only waits for the term's last commit
 				t.Error(err)
