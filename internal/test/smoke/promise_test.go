@@ -76,8 +76,14 @@ func checkPromise(t *testing.T, size int, flags ...string) {
 	stop := startAdding(c, caller, seeds.One(t))
 	defer stop()
 	awaitAdds()
-	killAndStart(ctx, t, nodes[:1])
-	awaitAdds()
+	kills := 1
+	if size == 1 {
+		kills = 10 // A single node restarts at once, and its commits are so short that a kill may miss them.
+	}
+	for range kills {
+		killAndStart(ctx, t, nodes[:1])
+		awaitAdds()
+	}
 	killAndStart(ctx, t, nodes)
 	awaitAdds()
 	stop()
