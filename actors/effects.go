@@ -139,6 +139,9 @@ func (e *effects) list(g *grain, command proto.Message, changed bool) error {
 	return nil
 }
 
+// discardListing drops the index entries that list has computed.
+func (e *effects) discardListing() { e.listing.computed = false }
+
 // backdate notes that the handler ran earlier than its effects are applied.
 func (e *effects) backdate(ran kind.Moment) {
 	for i := range e.turn.Sent {

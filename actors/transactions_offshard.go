@@ -14,13 +14,15 @@ type offShard struct {
 
 	turn    Turn
 	effects effects
-	lists   bool // the index entries are needed
+	// lists is set if the grain can have index entries, even if its shard stores none yet. The shard may build
+	// its indexes during the run, and that pass cannot find a grain that the run creates.
+	lists bool
 }
 
 // newOffShard returns a run of the steps of k, which has just been created.
 func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
 	s := tx.shard
-	o := &offShard{capture: k, lists: s.indexes.maintains(g)}
+	o := &offShard{capture: k, lists: g.is(listed)}
 	o.effects.turn = &o.turn
 	tx.admitSteps(g, c, k, &o.effects)
 	if len(k.steps) > 0 && k.copyState(g, 0) {
@@ -65,6 +67,9 @@ func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
 		if err := s.mail.refuseSend(g, &o.turn); err != nil {
 			return &capture{places: o.places, err: err}
 		}
+	}
+	if !s.indexes.maintains(g) {
+		o.effects.discardListing()
 	}
 	tx.endCapture(g, o.capture, &o.effects)
 	return o.capture

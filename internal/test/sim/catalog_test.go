@@ -9,16 +9,19 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // catalog is the workload for indexes and changes. Each seller owns some adverts, and repeats every write
 // until it is acknowledged. It therefore knows what each of its queries must find among those adverts. A
-// follower keeps a copy of all adverts.
+// follower keeps a copy of all adverts. An agency creates further adverts in transactions, and never changes
+// them, so the follower has only one chance to see each.
 //
 // Both programs have the index byTown, and each has one that the other lacks. In half of the seeds, only
 // the newer program tracks changes.
@@ -26,6 +29,9 @@ type catalog struct {
 	world *world
 	// roles holds the steps that no worker is running.
 	roles chan func(*worker)
+
+	mu     sync.Mutex
+	placed []string // the keys of the agency's acknowledged adverts, since the last check
 
 	// The fields below belong to the follower, and to check.
 	copied    map[string]advert
@@ -37,6 +43,7 @@ type catalog struct {
 const (
 	sellers          = 2
 	advertsPerSeller = 12
+	agencyPrefix     = "agency-"
 )
 
 // An advert is the state of the kind Advert.
@@ -89,14 +96,43 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 }
 
 func (c *catalog) begin() int {
-	c.roles = make(chan func(*worker), sellers+1)
+	c.roles = make(chan func(*worker), sellers+2)
 	for i := range sellers {
 		s := &seller{prefix: fmt.Sprintf("advert%d-", i)}
 		c.roles <- s.operate
 	}
 	c.roles <- func(k *worker) { k.try(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
-	return sellers + 1
+	c.roles <- c.place
+	return sellers + 2
 }
+
+// place creates two adverts of the agency.
+func (c *catalog) place(k *worker) {
+	id := k.newID()
+	keys := []string{fmt.Sprint(agencyPrefix, id, "-home"), fmt.Sprint(agencyPrefix, id, "-other")}
+	placed := k.try(func(ctx context.Context) error {
+		txn := handles.NewTxn(k.client, keys[0])
+		for _, key := range keys {
+			putAdvert.In(txn, key, advert{ID: id, Town: "A"}) // before the towns that the sellers look for
+		}
+		return txn.Commit(ctx)
+	})
+	if placed.outcome == done {
+		c.mu.Lock()
+		c.placed = append(c.placed, keys...)
+		c.mu.Unlock()
+	}
+	pass(k.upTo(time.Second))
+}
+
+// unseen returns the keys of the agency's acknowledged adverts that the follower lacks.
+func (c *catalog) unseen() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(c.placed), c.hasSeen)
+}
+
+func (c *catalog) hasSeen(key string) bool { return c.versions[key] != 0 }
 
 func (c *catalog) operate(k *worker) {
 	step := <-c.roles
@@ -200,6 +236,7 @@ func (c *catalog) follow(ctx context.Context, to *client.Client) error {
 	if c.cursor == "" {
 		c.copied, c.versions = make(map[string]advert), make(map[string]uint64)
 	}
+	due := c.unseen()
 	for page, err := range grains.Changes[advert](ctx, to, "Advert", c.cursor) {
 		switch {
 		case errors.Is(err, failure.CursorAhead) && c.mayBeVoid:
@@ -216,21 +253,28 @@ func (c *catalog) follow(ctx context.Context, to *client.Client) error {
 			}
 			c.versions[change.Key] = change.Version
 			delete(c.copied, change.Key)
-			if change.State != nil {
+			if change.State != nil && !strings.HasPrefix(change.Key, agencyPrefix) {
 				c.copied[change.Key] = *change.State
 			}
 		}
 		c.cursor = page.Cursor
 		if page.CaughtUp {
+			if missed := slices.DeleteFunc(due, c.hasSeen); len(missed) > 0 {
+				c.world.violate("the follower has caught up without %q", missed)
+			}
 			break
 		}
+		due = c.unseen()
 	}
 	return nil
 }
 
 // check runs when all nodes have the newer program, and no write is in progress.
 func (c *catalog) check(to *client.Client) bool {
-	defer func() { c.mayBeVoid = true }() // a restore or an import may follow
+	defer func() { // a restore or an import may follow
+		c.mayBeVoid = true
+		c.placed = nil
+	}()
 	w := c.world
 	return w.eventually("the queries and the copy equal the adverts", func(ctx context.Context) error {
 		states := make(map[string]advert)
@@ -252,7 +296,7 @@ func (c *catalog) check(to *client.Client) bool {
 			all = append(all, fmt.Sprint(key, " ", key, " ", states[key]))
 		}
 		everything := grains.Range[string]{}
-		return errors.Join(compareMatches(w, grains.All[advert](ctx, to, "Advert", everything), "", all),
-			byTown.compare(ctx, w, to, everything, "", states), byLabel.compare(ctx, w, to, everything, "", states))
+		return errors.Join(compareMatches(w, grains.All[advert](ctx, to, "Advert", everything), "advert", all),
+			byTown.compare(ctx, w, to, everything, "advert", states), byLabel.compare(ctx, w, to, everything, "advert", states))
 	})
 }

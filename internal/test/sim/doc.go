@@ -58,7 +58,8 @@
 //
 // Two workers write grains that have indexes, and compare each query with what they have written. The two
 // programs have different indexes, so each change of the program builds one and removes another. A follower
-// of the changes must end up equal to the grains, and must be told of a restore or an import.
+// of the changes must end up equal to the grains, and must be told of a restore or an import. Whenever it has
+// caught up, it must have every grain that an acknowledged transaction has created.
 //
 // One worker blocks and unblocks grains. In a quarter of the plans, its calls, messages, reminders and transactions
 // also reach a handler that hangs. An abandoned run must leave no trace, and no message may be lost.

@@ -1,0 +1,182 @@
+package data_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/storage"
+)
+
+var (
+	create   = grains.Write[order, struct{}]("Order", "Create")
+	orderLog = grains.NewFeed[string]("Order", "log")
+)
+
+// deployToNewCluster deploys a tracked kind, and lets the cluster take some time to record two features. Until then,
+// writes store no index entries, and a handler that uses a feed waits off the shard.
+func (r *rig) deployToNewCluster(indexesAfter, collectionsAfter time.Duration) {
+	began := time.Now()
+	delays := map[string]time.Duration{"indexes": indexesAfter, actors.FeatureCollections: collectionsAfter}
+	r.env.Runtime = func(cfg *actors.Config) {
+		cfg.UseFeature = func(name string) error {
+			if time.Since(began) < delays[name] {
+				return failure.New(failure.Moving, "the feature is not recorded yet")
+			}
+			return nil
+		}
+	}
+	r.deploy(orders(cities, grains.OnWrite(create, func(o *order, t *grains.Turn, in order) (struct{}, error) {
+		*o = in
+		orderLog.Append(t, "created")
+		return struct{}{}, nil
+	})).Keeps(orderLog).TrackChanges())
+}
+
+// TestIndexIsBuiltDuringAStepOffTheShard creates a grain in a transaction whose step outlasts the pass. The pass
+// cannot find the grain, which is not stored yet.
+func TestIndexIsBuiltDuringAStepOffTheShard(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployToNewCluster(50*time.Millisecond, 400*time.Millisecond)
+		txn := handles.NewTxn(r, "new")
+		create.In(txn, "new", order{City: "Bonn"})
+		if err := txn.Commit(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		wantChanges(t, r, "", "new")
+		r.wantIn("Bonn", "new")
+	})
+}
+
+// TestCaughtUpHasEveryFirstWrite follows transactions that create grains on a slow and failing store, while the shards
+// begin to track changes. No grain is written again, which would hide a missed change.
+func TestCaughtUpHasEveryFirstWrite(t *testing.T) {
+	t.Parallel()
+	for seed := range seeds.Each(t, 4) {
+		inBubble(t, 4, func(t *testing.T, r *rig) {
+			f := &firstWrites{rig: r, random: rand.New(rand.NewPCG(seed, 0)), seen: make(map[string]bool)}
+			r.store.OfferJoints(seed%2 == 0)
+			r.deployToNewCluster(time.Duration(f.draw(400))*time.Millisecond, time.Duration(f.draw(800))*time.Millisecond)
+			f.disturb()
+
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			var writers sync.WaitGroup
+			for i := range 3 {
+				writers.Go(func() { f.write(ctx, i) })
+			}
+			for ctx.Err() == nil && !t.Failed() {
+				f.follow()
+			}
+			writers.Wait()
+			r.store.OnCommit(nil)
+			for began := time.Now(); !f.follow(); {
+				if time.Since(began) > time.Minute {
+					t.Fatal("the follower does not catch up")
+				}
+			}
+		})
+	}
+}
+
+// firstWrites is the state of that test.
+type firstWrites struct {
+	*rig
+
+	// cursor and seen belong to the follower.
+	cursor string
+	seen   map[string]bool
+
+	mu           sync.Mutex
+	random       *rand.Rand
+	acknowledged []string
+}
+
+func (f *firstWrites) draw(n int) int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.random.IntN(n)
+}
+
+// delay waits for a time that is usually short.
+func (f *firstWrites) delay() {
+	<-time.After(time.Duration(1+f.draw(1<<f.draw(17))) * time.Microsecond)
+}
+
+func (f *firstWrites) disturb() {
+	f.store.OnRead(func(read faultstore.Read) error {
+		defer f.delay()
+		return read.Do()
+	})
+	f.store.OnScan(func(scan faultstore.Scan) error {
+		defer f.delay()
+		return scan.Do()
+	})
+	f.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		f.delay()
+		defer f.delay()
+		return c.Decide(func(storage.Batch) (storage.Status, bool) {
+			switch f.draw(80) {
+			case 0:
+				return storage.Refused, false
+			case 1:
+				return storage.Unclear, f.draw(2) == 0
+			default:
+				return storage.Done, true
+			}
+		})
+	})
+}
+
+func (f *firstWrites) write(ctx context.Context, writer int) {
+	method := set
+	if writer == 0 {
+		method = create
+	}
+	for i := 0; ctx.Err() == nil; i++ {
+		keys := []string{fmt.Sprint("home-", writer, "-", i), fmt.Sprint("other-", writer, "-", i)}
+		txn := handles.NewTxn(f, keys[0]).IdempotencyKey("create")
+		for _, key := range keys {
+			method.In(txn, key, order{City: "Bonn"})
+		}
+		if txn.Commit(ctx) == nil {
+			f.mu.Lock()
+			f.acknowledged = append(f.acknowledged, keys...)
+			f.mu.Unlock()
+		}
+		f.delay()
+	}
+}
+
+// follow reads and checks one page, and reports whether it has caught up.
+func (f *firstWrites) follow() bool {
+	f.mu.Lock()
+	want := slices.Clone(f.acknowledged)
+	f.mu.Unlock()
+	page, err := f.changes(f.cursor, 1<<f.draw(12))
+	if err != nil {
+		f.t.Errorf("the follower has failed: %v", err)
+		return true
+	}
+	f.cursor = page.GetCursor()
+	for _, c := range page.GetChanges() {
+		f.seen[c.GetKey()] = !c.GetDeleted()
+	}
+	missing := slices.DeleteFunc(want, func(key string) bool { return f.seen[key] })
+	if page.GetCaughtUp() && len(missing) > 0 {
+		f.t.Errorf("the follower has caught up without %q", missing)
+	}
+	return page.GetCaughtUp()
+}
