@@ -92,6 +92,12 @@ func TestMemoryIsTheControlGroups(t *testing.T) {
 		"version 1, its parent": {"4:memory:/a", "cgroup", map[string]string{
 			"a/memory.limit_in_bytes": "9223372036854771712\n", "a/memory.stat": "hierarchical_memory_limit 134217728\n",
 		}, "", found{Memory{limit, "control group", nil}, false}},
+		"throttled": {"0::/a/b", "cgroup2", map[string]string{
+			"a/b/memory.max": "268435456\n", "a/b/memory.high": "134217728\n",
+		}, "", found{Memory{limit, "control group", nil}, false}},
+		"throttled by the root of a container": {"0::/a", "cgroup2", map[string]string{
+			"a/memory.high": "max\n", "memory.high": "134217728\n",
+		}, "", found{Memory{limit, "control group", nil}, false}},
 		"no limit":            {"0::/a", "cgroup2", map[string]string{"a/memory.max": "max\n"}, "", found{Memory{all, "machine", nil}, false}},
 		"above the machine's": {"0::/a", "cgroup2", map[string]string{"a/memory.max": "9000000000000000000\n"}, "", found{Memory{all, "machine", nil}, false}},
 		"out of sight":        {"0::/a", "", map[string]string{}, "", found{Memory{all, "machine", nil}, true}},
