@@ -122,8 +122,9 @@
 // waits for the lock-delay.
 //
 // A drain that takes more than half a second is aborted. The shard continues to serve with all its
-// waiting calls intact, and the move is retried with exponential backoff. Leave moves all shards
-// in this way, but releases a shard anyway after several aborted drains.
+// waiting calls intact, and the move is retried with exponential backoff. From the third try, the limit
+// grows to at most 2 s. Leave moves all shards in this way, but releases a shard anyway after several
+// aborted drains.
 //
 // Writes take up most of the time between the old owner's last reply and the new owner's first
 // reply, so the writes run concurrently as far as possible:

@@ -30,7 +30,7 @@ const (
 	// for the corresponding placement to arrive.
 	offerTimeout     = time.Second
 	placementTimeout = 300 * time.Millisecond
-	// drainTime is how long a drain may take before it is aborted. The pause before the next
+	// drainTime is how long a first drain may take before it is aborted. The pause before the next
 	// try doubles from setbackPause to maxSetbackPause. After maxSetbacks aborted drains, a
 	// leaving node releases the shard whether or not the shard is drained.
 	drainTime       = 500 * time.Millisecond
@@ -169,12 +169,24 @@ func (c *core) moveShards(ctx context.Context) {
 		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose the shard's states, so skip the offer only as a last resort
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
-		timeout := drainTime
-		if must || c.status.aside {
-			timeout = c.delay() * 3 / 4 // an offer is valid for one lock-delay
-		}
+		timeout := c.drainLimit(batch, must || c.status.aside)
 		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, timeout) })
 	}
+}
+
+// drainLimit returns how long the drains of a batch may take. One aborted drain may be chance. After further ones, the
+// limit doubles each time, because a busy shard on a starved node never drains within drainTime.
+func (c *core) drainLimit(batch []moving, urgent bool) time.Duration {
+	longest := c.delay() * 3 / 4 // an offer is valid for one lock-delay
+	if urgent {
+		return longest
+	}
+	const maxDoublings = 2
+	doublings := 0
+	for _, m := range batch {
+		doublings = max(doublings, c.moves.setbacks[m.shard].times-1)
+	}
+	return max(drainTime, min(drainTime<<min(doublings, maxDoublings), longest))
 }
 
 // holdTasks returns the shards that are due to move, but have to wait for their tasks. It asks the

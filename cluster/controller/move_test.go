@@ -37,6 +37,9 @@ func TestDrainTakenBack(t *testing.T) {
 		for len(takenBack()) == 0 || a.controller.Moves().Shards[takenBack()[0]].TakenBack == 0 {
 			w.run(5 * time.Millisecond)
 		}
+		if gap := w.gap(); gap > 510*time.Millisecond {
+			t.Errorf("in the first try, a shard was not served for %v", gap)
+		}
 		stuck := takenBack()[0]
 		if len(takenBack()) != 4 {
 			t.Fatalf("%v were to move", takenBack())
@@ -53,7 +56,7 @@ func TestDrainTakenBack(t *testing.T) {
 				t.Errorf("it was tried again after %v", pauses)
 			}
 		}
-		if gap := w.gap(); gap > 510*time.Millisecond {
+		if gap := w.gap(); gap > 2010*time.Millisecond {
 			t.Errorf("a shard was not served for %v", gap)
 		}
 		if m := a.controller.Moves().Shards; len(m) != 1 || m[stuck].To != "b" || m[stuck].Why == "" || a.count() != 5 {
@@ -64,6 +67,16 @@ func TestDrainTakenBack(t *testing.T) {
 		if m := a.controller.Moves().Shards; len(m) != 0 {
 			t.Errorf("when all have moved, %+v", m)
 		}
+	})
+}
+
+func TestStarvedNodeHandsOverItsShards(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 8, true, func(w *testCluster) {
+		a := w.start("a")
+		w.settle(5*time.Second, a)
+		a.shards.drainsFor(1200 * time.Millisecond)
+		w.settle(20*time.Second, a, w.start("b"))
 	})
 }
 
