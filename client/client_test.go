@@ -324,6 +324,31 @@ func TestWhatANodeDidNotExplain(t *testing.T) {
 	}
 }
 
+func TestLostReplyOfARead(t *testing.T) {
+	t.Parallel()
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return status.Error(codes.Unavailable, "connection reset")
+	}))
+	go func() { _ = proxy.Serve(listener) }() // the calls fail if this does
+	defer proxy.Stop()
+	c := dial(t, listener.Addr().String())
+
+	_, errList := c.ListKinds(t.Context())
+	_, errGet := c.Counter("k").Get(t.Context())
+	for _, err := range []error{errList, errGet} {
+		if !errors.Is(err, failure.Unreachable) || !strings.Contains(err.Error(), "the reply to a read was lost: connection reset") {
+			t.Errorf("a read: got %v", err)
+		}
+	}
+	if err := c.PauseGrains(t.Context()); !errors.Is(err, failure.OutcomeUnknown) {
+		t.Errorf("a command: got %v", err)
+	}
+}
+
 func TestRequestsThatCannotBeSent(t *testing.T) {
 	t.Parallel()
 	addr, _ := serve(t, value(1))

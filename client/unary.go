@@ -43,9 +43,12 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	feedbacks.Put(f)
 	op.Origin = origin(header)
 	if err != nil {
-		return c.failure(ctx, err, sent, op.Method.Write)
+		err = c.failure(ctx, err, sent, op.Method.Write)
 	}
-	return nil
+	if !op.Method.Write {
+		return readFailure(err)
+	}
+	return err
 }
 
 // toCluster returns the context for a gRPC call that only a node of the client's cluster may answer; see
@@ -99,7 +102,7 @@ var errNoCalls = failure.New(failure.Unreachable, "this client supports only str
 // Status lists the nodes of the cluster, as seen by the node that the client is connected to.
 func (c *Client) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	out := new(quernv1.ClusterServiceStatusResponse)
-	if err := c.ask(ctx, quernv1.ClusterService_Status_FullMethodName, &quernv1.ClusterServiceStatusRequest{}, out); err != nil {
+	if err := c.read(ctx, quernv1.ClusterService_Status_FullMethodName, &quernv1.ClusterServiceStatusRequest{}, out); err != nil {
 		return nil, err
 	}
 	return out, nil
@@ -111,7 +114,7 @@ func (c *Client) Where(ctx context.Context, key string) (*quernv1.ClusterService
 		return nil, failure.New(failure.InvalidKey, "the key is not valid UTF-8")
 	}
 	out := new(quernv1.ClusterServiceWhereResponse)
-	if err := c.ask(ctx, quernv1.ClusterService_Where_FullMethodName, &quernv1.ClusterServiceWhereRequest{Key: key}, out); err != nil {
+	if err := c.read(ctx, quernv1.ClusterService_Where_FullMethodName, &quernv1.ClusterServiceWhereRequest{Key: key}, out); err != nil {
 		return nil, err
 	}
 	return out, nil
@@ -127,27 +130,27 @@ func (c *Client) SetNodeState(ctx context.Context, node, state string) error {
 // ListKeys returns a page of the keys of a kind. Most programs should use [handles.Keys] instead.
 func (c *Client) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
 	out := new(quernv1.KeyServiceListResponse)
-	return out, c.ask(ctx, quernv1.KeyService_List_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
+	return out, c.read(ctx, quernv1.KeyService_List_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
 }
 
 // GetKeys reads the values of up to 10,000 keys of a kind in one call.
 func (c *Client) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	out := new(quernv1.KeyServiceGetResponse)
-	return out, c.ask(ctx, quernv1.KeyService_Get_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
+	return out, c.read(ctx, quernv1.KeyService_Get_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
 }
 
 // ExportKeys returns a page of stored keys with all of their data. The command "quern export" uses
 // this method.
 func (c *Client) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	out := new(quernv1.TransferServiceExportResponse)
-	return out, c.ask(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	return out, c.read(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // CompareKeys reports what an import of the same keys would do. The command "quern import" uses
 // this method.
 func (c *Client) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	out := new(quernv1.TransferServiceCompareResponse)
-	return out, c.ask(ctx, quernv1.TransferService_Compare_FullMethodName, in, out)
+	return out, c.read(ctx, quernv1.TransferService_Compare_FullMethodName, in, out)
 }
 
 // PauseGrains stops the delivery of messages and reminders on all nodes until ResumeGrains is
@@ -187,7 +190,7 @@ func (c *Client) CompactStore(ctx context.Context, in *quernv1.MaintenanceServic
 // CountVersions returns one page of a count of a kind's stored values; see MaintenanceService.
 func (c *Client) CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
 	out := new(quernv1.MaintenanceServiceCountVersionsResponse)
-	return out, c.ask(ctx, quernv1.MaintenanceService_CountVersions_FullMethodName, in, out)
+	return out, c.read(ctx, quernv1.MaintenanceService_CountVersions_FullMethodName, in, out)
 }
 
 // Migrate starts the migration of a kind, or reports its progress; see MaintenanceService.
@@ -209,20 +212,20 @@ func (c *Client) Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnbl
 // ListBlocks returns all blocks; see MaintenanceService.
 func (c *Client) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
 	out := new(quernv1.MaintenanceServiceListBlocksResponse)
-	return out, c.ask(ctx, quernv1.MaintenanceService_ListBlocks_FullMethodName, new(quernv1.MaintenanceServiceListBlocksRequest), out)
+	return out, c.read(ctx, quernv1.MaintenanceService_ListBlocks_FullMethodName, new(quernv1.MaintenanceServiceListBlocksRequest), out)
 }
 
 // ListKinds returns the user-defined kinds of the connected node, with their methods; see
 // KindService.
 func (c *Client) ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error) {
 	out := new(quernv1.KindServiceListResponse)
-	return out, c.ask(ctx, quernv1.KindService_List_FullMethodName, new(quernv1.KindServiceListRequest), out)
+	return out, c.read(ctx, quernv1.KindService_List_FullMethodName, new(quernv1.KindServiceListRequest), out)
 }
 
 // ListStuck returns a page of the messages that were refused or keep failing; see MessageService.
 func (c *Client) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
 	out := new(quernv1.MessageServiceListResponse)
-	return out, c.ask(ctx, quernv1.MessageService_List_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	return out, c.read(ctx, quernv1.MessageService_List_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // RetryMessages retries up to 1,000 pending messages; see MessageService.
@@ -249,7 +252,7 @@ func (c *Client) Backup(ctx context.Context, in *quernv1.MaintenanceServiceBacku
 // StoreStatus lists the servers of a PostgreSQL store; see StoreService.
 func (c *Client) StoreStatus(ctx context.Context) (*quernv1.StoreServiceStatusResponse, error) {
 	out := new(quernv1.StoreServiceStatusResponse)
-	return out, c.ask(ctx, quernv1.StoreService_Status_FullMethodName, new(quernv1.StoreServiceStatusRequest), out)
+	return out, c.read(ctx, quernv1.StoreService_Status_FullMethodName, new(quernv1.StoreServiceStatusRequest), out)
 }
 
 // ChangeStore changes the servers of a PostgreSQL store; see StoreService.
@@ -261,13 +264,13 @@ func (c *Client) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChange
 // Diagnose returns troubleshooting data from the node; see MaintenanceService.
 func (c *Client) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	out := new(quernv1.MaintenanceServiceDiagnoseResponse)
-	return out, c.ask(ctx, quernv1.MaintenanceService_Diagnose_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	return out, c.read(ctx, quernv1.MaintenanceService_Diagnose_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // Activity reports the load on the nodes and any problems; see MaintenanceService.
 func (c *Client) Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error) {
 	out := new(quernv1.MaintenanceServiceActivityResponse)
-	return out, c.ask(ctx, quernv1.MaintenanceService_Activity_FullMethodName, new(quernv1.MaintenanceServiceActivityRequest), out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	return out, c.read(ctx, quernv1.MaintenanceService_Activity_FullMethodName, new(quernv1.MaintenanceServiceActivityRequest), out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // ask makes a unary call to the connected node. The call must be safe to retry.
@@ -281,6 +284,25 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 		return c.failure(ctx, err, node.Addr != nil, false)
 	}
 	return nil
+}
+
+// read is like ask, for a call that changes nothing.
+func (c *Client) read(ctx context.Context, procedure string, in, out proto.Message, options ...grpc.CallOption) error {
+	return readFailure(c.ask(ctx, procedure, in, out, options...))
+}
+
+// readFailure adapts a result of Client.failure, or nil, to a call that changes nothing. If the reply of such a call is
+// lost, its outcome is not in doubt, and the caller can retry.
+func readFailure(err error) error {
+	cause := errors.Unwrap(err)
+	if cause == nil || !errors.Is(err, failure.OutcomeUnknown) {
+		return err
+	}
+	st := status.Convert(cause)
+	if st.Code() != codes.Unavailable { // a retry may not help
+		return failure.Wrap(cause, failure.OutcomeUnknown, "the read has failed: %s", st.Message())
+	}
+	return failure.Wrap(&unreachable{err: cause}, failure.Unreachable, "the reply to a read was lost: %s", st.Message())
 }
 
 // failure converts a gRPC error into a *failure.Error. The argument sent is true if the call got a

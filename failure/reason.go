@@ -54,7 +54,7 @@ const (
 	// Moving means that the key's shard is moving to another node, or that the cluster is enabling a
 	// feature. Retry the call.
 	Moving
-	// Unreachable means that the client could not reach any node and sent nothing. Retry the call.
+	// Unreachable means that the client could not reach any node and sent nothing, or lost the reply to a read. Retry.
 	Unreachable
 	// Stopping means that the node is shutting down. Retry on another node, or after this node has
 	// restarted.

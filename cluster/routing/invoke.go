@@ -68,9 +68,9 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 func contextError(ctx context.Context) error {
 	err := ctx.Err()
 	if errors.Is(err, context.DeadlineExceeded) {
-		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply arrived; the operation may have been applied")
+		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply arrived; if the operation writes, it may have been applied")
 	}
-	return failure.Wrap(err, failure.Canceled, "canceled before the reply arrived; the operation may have been applied")
+	return failure.Wrap(err, failure.Canceled, "canceled before the reply arrived; if the operation writes, it may have been applied")
 }
 
 // InvokeAll implements handles.Batcher.

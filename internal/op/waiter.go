@@ -98,7 +98,7 @@ func (w *Waiter) Answer(i int) (epoch uint64, err error) {
 func GaveUp(ctx context.Context) error {
 	err := ctx.Err()
 	if errors.Is(err, context.DeadlineExceeded) {
-		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply; the operation may have been applied")
+		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded before the reply; if the operation writes, it may have been applied")
 	}
-	return failure.Wrap(err, failure.Canceled, "canceled before the reply; the operation may have been applied")
+	return failure.Wrap(err, failure.Canceled, "canceled before the reply; if the operation writes, it may have been applied")
 }
