@@ -1,12 +1,14 @@
 package actors
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/results"
+	"github.com/quern-io/quern/internal/problem"
 )
 
 // A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
@@ -53,7 +55,8 @@ func (d *dedup) marksCommitted() {
 // beginPurge makes the scan start at the first result.
 func (d *dedup) beginPurge(t *dedupTable) {
 	// An operator needs this line to repeat the purge after a restore, even if a handler has purged.
-	d.shard.rt.log.Info("purged a grain", slog.String("kind", t.grain.kind.kind.Name()), slog.String("key", t.grain.key))
+	d.shard.rt.log.InfoContext(problem.Always(context.Background()), "purged a grain",
+		slog.String("kind", t.grain.kind.kind.Name()), slog.String("key", t.grain.key))
 	t.purge = purging
 	if p := t.scan; p != nil {
 		p.cursor, p.reading = "", false

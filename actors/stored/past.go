@@ -62,6 +62,11 @@ func (p *Past) Copy(ctx context.Context, key string) error {
 	if err != nil || !p.of.kind.UserCode {
 		return cmp.Or(err, failed)
 	}
+	inbox := record.AppendMailPrefix(nil, name, key)
+	err = p.backup.Scan(ctx, shard, inbox, record.PrefixEnd(inbox), func(key, value []byte) bool { return put(pastMailKey(key), value) })
+	if err != nil {
+		return err
+	}
 	// An import stores its entries before a head refers to them, so all generations are needed.
 	from := record.AppendEntryPrefix(nil, name, key, 0)
 	to := record.PrefixEnd(record.AppendEntryPrefix(nil, name, key, math.MaxUint64))
@@ -78,6 +83,12 @@ func (p *Past) Replay(ctx context.Context, b storage.Batch) error {
 			continue
 		}
 		p.noteMessage(r)
+		if p.isOwnMail(r.Key) {
+			if err := p.scratch.Put(ctx, b.Shard, storage.Record{Key: pastMailKey(r.Key), Value: r.Value, Delete: r.Delete}); err != nil {
+				return err
+			}
+			continue
+		}
 		key, role := p.of.Owner(r)
 		if _, wanted := p.keys[string(key)]; !wanted || role == None || role == Purge {
 			continue

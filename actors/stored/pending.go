@@ -119,19 +119,23 @@ func (p *Past) has(kindName, key string) bool {
 
 // describeMessage describes a message that the given grain lists.
 func describeMessage(m *storev1.MessageRecord, kindName, key string) *quernv1.LaterMessage {
-	later := &quernv1.LaterMessage{
+	return &quernv1.LaterMessage{
 		Ref:      &quernv1.MessageRef{Kind: kindName, Key: key, Id: record.MessageID(m)},
 		From:     m.GetFromKind() + "/" + m.GetFromKey(),
 		To:       m.GetKind() + "/" + m.GetKey(),
 		Method:   record.Handler(m),
-		Type:     "message",
+		Type:     typeOf(m),
 		SentAtMs: m.GetSentAtMs(),
 	}
+}
+
+func typeOf(m *storev1.MessageRecord) string {
 	switch {
 	case m.GetTask() != nil:
-		later.Type = "task"
+		return "task"
 	case m.GetDueAtMs() != 0:
-		later.Type = "reminder"
+		return "reminder"
+	default:
+		return "message"
 	}
-	return later
 }

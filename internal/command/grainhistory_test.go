@@ -79,6 +79,7 @@ func TestPutBackWarnings(t *testing.T) {
 		Ref:  &quernv1.MessageRef{Kind: "Account", Key: "the lord", Id: "3-x"},
 		Type: "message", Method: "Rent", From: "Account/ten", To: "Account/the lord",
 	}
+	billing := &quernv1.MissingMessage{Key: "the lord", Type: "periodic reminder", Method: "Bill", Name: "monthly", DueAtMs: 1000}
 	for _, tt := range []struct {
 		flag string
 		out  *response
@@ -91,6 +92,10 @@ func TestPutBackWarnings(t *testing.T) {
 		{"--json", &response{PutBack: 1, Pending: 1, Messages: []*quernv1.LaterMessage{rent}}, exitDone, []string{`"id":"3-x"`, "will still run"}},
 		{"--dry-run", &response{PutBack: 1, Pending: 3, Messages: []*quernv1.LaterMessage{rent}}, exitDone, []string{
 			"message Rent from Account/ten", "quern grain show Account 'the lord'\n", "quern grain drop Account 'the lord' 3-x\n", "and 2 more",
+		}},
+		{"--json", &response{PutBack: 1, Missing: 2, MissingMessages: []*quernv1.MissingMessage{billing}}, exitDone, []string{
+			`"missing":2`, `"due_at":"1970-01-01T00:00:01Z"`, "periodic reminder Bill, named monthly, due at 19", "and 1 more",
+			"quern workflow retry Account 'the lord'\n",
 		}},
 	} {
 		f := &fake{putBack: tt.out}

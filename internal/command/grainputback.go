@@ -49,7 +49,8 @@ changes meanwhile, is refused, and the exit code is then 1. All grains are check
 one, none is changed.
 
 Messages, reminders, tasks and stored results stay as they are. The command lists the pending ones that were sent after
-the time. What a grain has done to other grains, such as a transfer, is not undone.`
+the time, and those that the grains had then and have no more. What a grain has done to other grains, such as a
+transfer, is not undone.`
 }
 
 // Run puts the grains back, and prints what has become of each.
@@ -85,6 +86,7 @@ func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
 		}
 		k.warnOfRefusals(a, to, out)
 		warnOfMessages(a, out)
+		k.warnOfMissing(a, out)
 		switch {
 		case out.GetUnknown() > 0:
 			return &exitError{code: exitUnknown}
@@ -188,6 +190,34 @@ func warnOfMessages(a *app, out *quernv1.HistoryServicePutBackResponse) {
 		"To keep them all from running, run quern grain pause.")
 }
 
+// warnOfMissing lists the work for which the past states may wait in vain, and says how to start it again.
+func (k *grainPutBackCommand) warnOfMissing(a *app, out *quernv1.HistoryServicePutBackResponse) {
+	if len(out.GetMissingMessages()) == 0 {
+		return
+	}
+	fmt.Fprintf(a.stderr, "quern: warning: messages, reminders and tasks that the grains had at the time, and that are gone: %d. "+
+		"They are not brought back, because they may have had their effects already.\n", out.GetMissing())
+	for _, m := range out.GetMissingMessages() {
+		fmt.Fprintf(a.stderr, "  %s: %s %s", a.out.cell(m.GetKey()), m.GetType(), a.out.cell(m.GetMethod()))
+		if m.GetName() != "" {
+			fmt.Fprintf(a.stderr, ", named %s", a.out.cell(m.GetName()))
+		}
+		if m.GetDueAtMs() != 0 {
+			fmt.Fprintf(a.stderr, ", due at %s", formatMs(m.GetDueAtMs()))
+		}
+		fmt.Fprintln(a.stderr)
+	}
+	if more := out.GetMissing() - uint64(len(out.GetMissingMessages())); more > 0 {
+		fmt.Fprintf(a.stderr, "  and %d more; to list them, repeat the command with --dry-run and fewer grains\n", more)
+	}
+	key := out.GetMissingMessages()[0].GetKey()
+	fmt.Fprintf(a.stderr, `quern: start the work again in each grain that still needs it:
+  in a run of a workflow: quern workflow retry %[1]s
+  in a queue, for each running job: quern queue interrupt %[1]s ID
+  otherwise, call the method that starts the work: quern grain call %[2]s
+`, shell.Arguments(k.Kind, key), shell.Arguments(k.Kind+"/METHOD", key))
+}
+
 // printDifference prints a line for each value that differs, with the present value first.
 func printDifference(a *app, d *quernv1.GrainDifference) {
 	printValues(a, "  ", "state", d.GetPresent(), d.GetPast())
@@ -233,6 +263,16 @@ type (
 		Outcomes []putBackGrain `json:"grains"`
 		Pending  uint64         `json:"pending"`
 		Messages []laterMessage `json:"messages,omitempty"`
+
+		Missing         uint64           `json:"missing"`
+		MissingMessages []missingMessage `json:"missing_messages,omitempty"`
+	}
+	missingMessage struct {
+		Key    string    `json:"key"`
+		Type   string    `json:"type"`
+		Method string    `json:"method"`
+		Name   string    `json:"name,omitempty"`
+		DueAt  time.Time `json:"due_at,omitzero"`
 	}
 	laterMessage struct {
 		Kind   string    `json:"kind"`
@@ -270,7 +310,14 @@ func (k *grainPutBackCommand) printJSON(a *app, to int64, out *quernv1.HistorySe
 	report := putBackReport{
 		To: time.UnixMilli(to).UTC(), Until: time.UnixMilli(out.GetUntilMs()).UTC(), DryRun: k.DryRun,
 		PutBack: out.GetPutBack(), Same: out.GetUnchanged(), Refused: out.GetRefused(), Unknown: out.GetUnknown(), Outcomes: []putBackGrain{},
-		Withheld: out.GetWithheld(), Pending: out.GetPending(),
+		Withheld: out.GetWithheld(), Pending: out.GetPending(), Missing: out.GetMissing(),
+	}
+	for _, m := range out.GetMissingMessages() {
+		missing := missingMessage{Key: m.GetKey(), Type: m.GetType(), Method: m.GetMethod(), Name: m.GetName()}
+		if m.GetDueAtMs() != 0 {
+			missing.DueAt = time.UnixMilli(m.GetDueAtMs()).UTC()
+		}
+		report.MissingMessages = append(report.MissingMessages, missing)
 	}
 	for _, m := range out.GetMessages() {
 		report.Messages = append(report.Messages, laterMessage{

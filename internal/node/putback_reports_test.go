@@ -199,3 +199,59 @@ func TestPutBackLogsItsIntentFirst(t *testing.T) {
 		}
 	})
 }
+
+func TestQuietLogHasTheAuditTrailAndPurges(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		a.kinds = []*grains.Kind{tills()}
+		var log strings.Builder
+		n := a.open("/data", func(cfg *node.Config) {
+			continuously(cfg)
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+		})
+		a.pass(time.Second)
+		before := a.ring(n, "ann", 1)
+		a.ring(n, "ann", 2)
+		a.wantPutBack(n.Node, tillsBack(before, "ann"), "ann: back")
+		_, err := n.Purge(a.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Till", Key: "ann"})
+		a.must(err)
+		a.must(n.Close(a.Context()))
+
+		want := []string{"msg=audit command=put-back", `msg="put a grain back"`, `msg="purged a grain"`}
+		if got := strings.Split(strings.TrimSpace(log.String()), "\n"); !slices.EqualFunc(got, want, strings.Contains) {
+			a.Errorf("got the lines %q, want %q", got, want)
+		}
+	})
+}
+
+func TestPutBackReportsMissingWork(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		subscribe := grains.Write[int, int]("Till", "Subscribe")
+		a.kinds = []*grains.Kind{tills(grains.OnWrite(subscribe, func(s *till, t *grains.Turn, cents int) (int, error) {
+			s.Cents = 1
+			ringUp.Send(t, t.Key(), cents, grains.Named("fee"), grains.Every(10*time.Second))
+			ringUp.Send(t, t.Key(), cents, grains.After(5*time.Second))
+			ringUp.Send(t, t.Key(), cents, grains.Named("yearly"), grains.After(365*24*time.Hour))
+			return 0, nil
+		}))}
+		n := a.open("/data", continuously)
+		a.pass(time.Second)
+		for _, key := range []string{"closed", "open"} {
+			_, err := subscribe.Call(a.Context(), n, key, 3)
+			a.must(err)
+		}
+		before := a.ring(n, "other", 1)
+		_, err := closeTill.Call(a.Context(), n, "closed", struct{}{})
+		a.must(err)
+		a.pass(25 * time.Second)
+
+		out := a.wantPutBack(n.Node, tillsBack(before, "closed", "open"), "closed: back", "open: back")
+		var got []string
+		for _, m := range out.GetMissingMessages() {
+			got = append(got, fmt.Sprintf("%s %s %q", m.GetKey(), m.GetType(), m.GetName()))
+		}
+		want := []string{`closed periodic reminder "fee"`, `closed reminder ""`, `closed reminder "yearly"`, `open reminder ""`}
+		if !slices.Equal(got, want) || out.GetMissing() != uint64(len(want)) {
+			a.Errorf("got %d missing messages: %q; want %q", out.GetMissing(), got, want)
+		}
+	})
+}

@@ -99,7 +99,7 @@ type occurrence struct {
 
 // Watch returns a logger that writes to the given logger, and adds the marked records to l.
 func (l *List) Watch(to *slog.Logger) *slog.Logger {
-	return slog.New(watched{slog.NewMultiHandler(to.Handler(), handler{list: l}), l})
+	return slog.New(watched{slog.NewMultiHandler(alwaysHandler{to.Handler()}, handler{list: l}), l})
 }
 
 // watched is the handler of a logger that Watch has returned.

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -93,9 +94,9 @@ func (r *run) importOne(ctx context.Context, t *task) error {
 	about := []slog.Attr{slog.String("kind", name), slog.String("key", key), slog.Time("to", time.UnixMilli(r.in.GetToMs()))}
 	switch {
 	case err == nil:
-		r.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "put a grain back", about...)
+		r.cfg.Logger.LogAttrs(problem.Always(ctx), slog.LevelInfo, "put a grain back", about...)
 	case failure.OutcomeOf(err) == failure.Unknown:
-		r.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a grain may have been put back", about...)
+		r.cfg.Logger.LogAttrs(problem.Always(ctx), slog.LevelWarn, "a grain may have been put back", about...)
 		t.end(unknown, err)
 	default:
 		t.end(refused, err)

@@ -179,6 +179,9 @@ func (r *run) putAllBack(ctx context.Context, keys []string) (*quernv1.HistorySe
 	if err := r.listMessages(ctx, out); err != nil {
 		return nil, err
 	}
+	if err := r.listMissing(ctx, tasks, out); err != nil {
+		return nil, err
+	}
 	var fatal error
 	if !r.in.GetDryRun() {
 		ready := withOutcome(tasks, putBack)
@@ -270,6 +273,30 @@ func (r *run) listMessages(ctx context.Context, out *quernv1.HistoryServicePutBa
 	})
 	if err != nil {
 		return cmp.Or(ctx.Err(), errStore(err))
+	}
+	return nil
+}
+
+// listMissing adds to a response the messages that the grains had at the time, and have no more. It includes the
+// unchanged grains, which an interrupted call may have put back.
+func (r *run) listMissing(ctx context.Context, tasks []task, out *quernv1.HistoryServicePutBackResponse) error {
+	current, err := r.catchUp(ctx)
+	if err != nil {
+		return errStore(err)
+	}
+	for _, t := range tasks {
+		if t.result.GetOutcome() == refused {
+			continue
+		}
+		err := r.past.MissingMessages(current, r.cfg.Store, t.result.GetKey(), func(m *quernv1.MissingMessage) {
+			out.Missing++
+			if len(out.GetMissingMessages()) < listedMessages {
+				out.MissingMessages = append(out.MissingMessages, m)
+			}
+		})
+		if err != nil {
+			return cmp.Or(ctx.Err(), errStore(err))
+		}
 	}
 	return nil
 }

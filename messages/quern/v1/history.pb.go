@@ -443,10 +443,14 @@ type HistoryServicePutBackResponse struct {
 	Withheld  uint32 `protobuf:"varint,7,opt,name=withheld,proto3" json:"withheld,omitempty"`
 	// The first 100 of the pending messages, reminders and tasks that the grains have sent or been sent
 	// after `to_ms`, and the number of all of them. PutBack does not drop them.
-	Messages      []*LaterMessage `protobuf:"bytes,8,rep,name=messages,proto3" json:"messages,omitempty"`
-	Pending       uint64          `protobuf:"varint,9,opt,name=pending,proto3" json:"pending,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Messages []*LaterMessage `protobuf:"bytes,8,rep,name=messages,proto3" json:"messages,omitempty"`
+	Pending  uint64          `protobuf:"varint,9,opt,name=pending,proto3" json:"pending,omitempty"`
+	// The first 100 of the messages, reminders and tasks that were pending at the grains at `to_ms` and
+	// are gone, and the number of all of them. PutBack does not bring them back.
+	MissingMessages []*MissingMessage `protobuf:"bytes,10,rep,name=missing_messages,json=missingMessages,proto3" json:"missing_messages,omitempty"`
+	Missing         uint64            `protobuf:"varint,11,opt,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *HistoryServicePutBackResponse) Reset() {
@@ -542,6 +546,102 @@ func (x *HistoryServicePutBackResponse) GetPending() uint64 {
 	return 0
 }
 
+func (x *HistoryServicePutBackResponse) GetMissingMessages() []*MissingMessage {
+	if x != nil {
+		return x.MissingMessages
+	}
+	return nil
+}
+
+func (x *HistoryServicePutBackResponse) GetMissing() uint64 {
+	if x != nil {
+		return x.Missing
+	}
+	return 0
+}
+
+// MissingMessage is a message, reminder or task that has run or has been canceled since the time to which its grain
+// goes back.
+type MissingMessage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key of the grain at which it was pending.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The name of the method or task, and the name that its sender has given it, if any.
+	Method string `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
+	Name   string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// `message`, `reminder`, `periodic reminder` or `task`.
+	Type string `protobuf:"bytes,4,opt,name=type,proto3" json:"type,omitempty"`
+	// 0 if it was due at once.
+	DueAtMs       int64 `protobuf:"varint,5,opt,name=due_at_ms,json=dueAtMs,proto3" json:"due_at_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingMessage) Reset() {
+	*x = MissingMessage{}
+	mi := &file_quern_v1_history_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingMessage) ProtoMessage() {}
+
+func (x *MissingMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_history_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingMessage.ProtoReflect.Descriptor instead.
+func (*MissingMessage) Descriptor() ([]byte, []int) {
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MissingMessage) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *MissingMessage) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *MissingMessage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MissingMessage) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *MissingMessage) GetDueAtMs() int64 {
+	if x != nil {
+		return x.DueAtMs
+	}
+	return 0
+}
+
 // LaterMessage is a pending message, reminder or task that was sent after the time to which grains go back.
 type LaterMessage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -561,7 +661,7 @@ type LaterMessage struct {
 
 func (x *LaterMessage) Reset() {
 	*x = LaterMessage{}
-	mi := &file_quern_v1_history_proto_msgTypes[5]
+	mi := &file_quern_v1_history_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -573,7 +673,7 @@ func (x *LaterMessage) String() string {
 func (*LaterMessage) ProtoMessage() {}
 
 func (x *LaterMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[5]
+	mi := &file_quern_v1_history_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -586,7 +686,7 @@ func (x *LaterMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterMessage.ProtoReflect.Descriptor instead.
 func (*LaterMessage) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LaterMessage) GetRef() *MessageRef {
@@ -646,7 +746,7 @@ type PutBackResult struct {
 
 func (x *PutBackResult) Reset() {
 	*x = PutBackResult{}
-	mi := &file_quern_v1_history_proto_msgTypes[6]
+	mi := &file_quern_v1_history_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +758,7 @@ func (x *PutBackResult) String() string {
 func (*PutBackResult) ProtoMessage() {}
 
 func (x *PutBackResult) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[6]
+	mi := &file_quern_v1_history_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +771,7 @@ func (x *PutBackResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutBackResult.ProtoReflect.Descriptor instead.
 func (*PutBackResult) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PutBackResult) GetKey() string {
@@ -716,7 +816,7 @@ type GrainDifference struct {
 
 func (x *GrainDifference) Reset() {
 	*x = GrainDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[7]
+	mi := &file_quern_v1_history_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +828,7 @@ func (x *GrainDifference) String() string {
 func (*GrainDifference) ProtoMessage() {}
 
 func (x *GrainDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[7]
+	mi := &file_quern_v1_history_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +841,7 @@ func (x *GrainDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainDifference.ProtoReflect.Descriptor instead.
 func (*GrainDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GrainDifference) GetPresent() string {
@@ -781,7 +881,7 @@ type CollectionDifference struct {
 
 func (x *CollectionDifference) Reset() {
 	*x = CollectionDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[8]
+	mi := &file_quern_v1_history_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +893,7 @@ func (x *CollectionDifference) String() string {
 func (*CollectionDifference) ProtoMessage() {}
 
 func (x *CollectionDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[8]
+	mi := &file_quern_v1_history_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +906,7 @@ func (x *CollectionDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionDifference.ProtoReflect.Descriptor instead.
 func (*CollectionDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CollectionDifference) GetName() string {
@@ -856,7 +956,7 @@ type EntryDifference struct {
 
 func (x *EntryDifference) Reset() {
 	*x = EntryDifference{}
-	mi := &file_quern_v1_history_proto_msgTypes[9]
+	mi := &file_quern_v1_history_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -868,7 +968,7 @@ func (x *EntryDifference) String() string {
 func (*EntryDifference) ProtoMessage() {}
 
 func (x *EntryDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_history_proto_msgTypes[9]
+	mi := &file_quern_v1_history_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -881,7 +981,7 @@ func (x *EntryDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryDifference.ProtoReflect.Descriptor instead.
 func (*EntryDifference) Descriptor() ([]byte, []int) {
-	return file_quern_v1_history_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_history_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *EntryDifference) GetKey() string {
@@ -937,7 +1037,7 @@ const file_quern_v1_history_proto_rawDesc = "" +
 	"\x05to_ms\x18\x05 \x01(\x03R\x04toMs\x12\x19\n" +
 	"\buntil_ms\x18\x06 \x01(\x03R\auntilMs\x12\x17\n" +
 	"\adry_run\x18\a \x01(\bR\x06dryRun\x12\x18\n" +
-	"\apartial\x18\b \x01(\bR\apartial\"\xc4\x02\n" +
+	"\apartial\x18\b \x01(\bR\apartial\"\xa3\x03\n" +
 	"\x1dHistoryServicePutBackResponse\x121\n" +
 	"\aresults\x18\x01 \x03(\v2\x17.quern.v1.PutBackResultR\aresults\x12\x19\n" +
 	"\buntil_ms\x18\x02 \x01(\x03R\auntilMs\x12\x19\n" +
@@ -947,7 +1047,16 @@ const file_quern_v1_history_proto_rawDesc = "" +
 	"\aunknown\x18\x06 \x01(\rR\aunknown\x12\x1a\n" +
 	"\bwithheld\x18\a \x01(\rR\bwithheld\x122\n" +
 	"\bmessages\x18\b \x03(\v2\x16.quern.v1.LaterMessageR\bmessages\x12\x18\n" +
-	"\apending\x18\t \x01(\x04R\apending\"\xa4\x01\n" +
+	"\apending\x18\t \x01(\x04R\apending\x12C\n" +
+	"\x10missing_messages\x18\n" +
+	" \x03(\v2\x18.quern.v1.MissingMessageR\x0fmissingMessages\x12\x18\n" +
+	"\amissing\x18\v \x01(\x04R\amissing\"~\n" +
+	"\x0eMissingMessage\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x02 \x01(\tR\x06method\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
+	"\x04type\x18\x04 \x01(\tR\x04type\x12\x1a\n" +
+	"\tdue_at_ms\x18\x05 \x01(\x03R\adueAtMs\"\xa4\x01\n" +
 	"\fLaterMessage\x12&\n" +
 	"\x03ref\x18\x01 \x01(\v2\x14.quern.v1.MessageRefR\x03ref\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -1000,7 +1109,7 @@ func file_quern_v1_history_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_history_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_quern_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_quern_v1_history_proto_goTypes = []any{
 	(PutBackOutcome)(0),                   // 0: quern.v1.PutBackOutcome
 	(*HistoryServiceListRequest)(nil),     // 1: quern.v1.HistoryServiceListRequest
@@ -1008,33 +1117,35 @@ var file_quern_v1_history_proto_goTypes = []any{
 	(*PastState)(nil),                     // 3: quern.v1.PastState
 	(*HistoryServicePutBackRequest)(nil),  // 4: quern.v1.HistoryServicePutBackRequest
 	(*HistoryServicePutBackResponse)(nil), // 5: quern.v1.HistoryServicePutBackResponse
-	(*LaterMessage)(nil),                  // 6: quern.v1.LaterMessage
-	(*PutBackResult)(nil),                 // 7: quern.v1.PutBackResult
-	(*GrainDifference)(nil),               // 8: quern.v1.GrainDifference
-	(*CollectionDifference)(nil),          // 9: quern.v1.CollectionDifference
-	(*EntryDifference)(nil),               // 10: quern.v1.EntryDifference
-	(*ListedCollection)(nil),              // 11: quern.v1.ListedCollection
-	(*MessageRef)(nil),                    // 12: quern.v1.MessageRef
+	(*MissingMessage)(nil),                // 6: quern.v1.MissingMessage
+	(*LaterMessage)(nil),                  // 7: quern.v1.LaterMessage
+	(*PutBackResult)(nil),                 // 8: quern.v1.PutBackResult
+	(*GrainDifference)(nil),               // 9: quern.v1.GrainDifference
+	(*CollectionDifference)(nil),          // 10: quern.v1.CollectionDifference
+	(*EntryDifference)(nil),               // 11: quern.v1.EntryDifference
+	(*ListedCollection)(nil),              // 12: quern.v1.ListedCollection
+	(*MessageRef)(nil),                    // 13: quern.v1.MessageRef
 }
 var file_quern_v1_history_proto_depIdxs = []int32{
 	3,  // 0: quern.v1.HistoryServiceListResponse.states:type_name -> quern.v1.PastState
-	11, // 1: quern.v1.PastState.collections:type_name -> quern.v1.ListedCollection
-	7,  // 2: quern.v1.HistoryServicePutBackResponse.results:type_name -> quern.v1.PutBackResult
-	6,  // 3: quern.v1.HistoryServicePutBackResponse.messages:type_name -> quern.v1.LaterMessage
-	12, // 4: quern.v1.LaterMessage.ref:type_name -> quern.v1.MessageRef
-	0,  // 5: quern.v1.PutBackResult.outcome:type_name -> quern.v1.PutBackOutcome
-	8,  // 6: quern.v1.PutBackResult.difference:type_name -> quern.v1.GrainDifference
-	9,  // 7: quern.v1.GrainDifference.collections:type_name -> quern.v1.CollectionDifference
-	10, // 8: quern.v1.CollectionDifference.entries:type_name -> quern.v1.EntryDifference
-	1,  // 9: quern.v1.HistoryService.List:input_type -> quern.v1.HistoryServiceListRequest
-	4,  // 10: quern.v1.HistoryService.PutBack:input_type -> quern.v1.HistoryServicePutBackRequest
-	2,  // 11: quern.v1.HistoryService.List:output_type -> quern.v1.HistoryServiceListResponse
-	5,  // 12: quern.v1.HistoryService.PutBack:output_type -> quern.v1.HistoryServicePutBackResponse
-	11, // [11:13] is the sub-list for method output_type
-	9,  // [9:11] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	12, // 1: quern.v1.PastState.collections:type_name -> quern.v1.ListedCollection
+	8,  // 2: quern.v1.HistoryServicePutBackResponse.results:type_name -> quern.v1.PutBackResult
+	7,  // 3: quern.v1.HistoryServicePutBackResponse.messages:type_name -> quern.v1.LaterMessage
+	6,  // 4: quern.v1.HistoryServicePutBackResponse.missing_messages:type_name -> quern.v1.MissingMessage
+	13, // 5: quern.v1.LaterMessage.ref:type_name -> quern.v1.MessageRef
+	0,  // 6: quern.v1.PutBackResult.outcome:type_name -> quern.v1.PutBackOutcome
+	9,  // 7: quern.v1.PutBackResult.difference:type_name -> quern.v1.GrainDifference
+	10, // 8: quern.v1.GrainDifference.collections:type_name -> quern.v1.CollectionDifference
+	11, // 9: quern.v1.CollectionDifference.entries:type_name -> quern.v1.EntryDifference
+	1,  // 10: quern.v1.HistoryService.List:input_type -> quern.v1.HistoryServiceListRequest
+	4,  // 11: quern.v1.HistoryService.PutBack:input_type -> quern.v1.HistoryServicePutBackRequest
+	2,  // 12: quern.v1.HistoryService.List:output_type -> quern.v1.HistoryServiceListResponse
+	5,  // 13: quern.v1.HistoryService.PutBack:output_type -> quern.v1.HistoryServicePutBackResponse
+	12, // [12:14] is the sub-list for method output_type
+	10, // [10:12] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_history_proto_init() }
@@ -1050,7 +1161,7 @@ func file_quern_v1_history_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_history_proto_rawDesc), len(file_quern_v1_history_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
