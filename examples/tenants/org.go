@@ -24,6 +24,7 @@ var (
 
 var (
 	BadName  = failure.Refusal("BAD_NAME").Status(http.StatusConflict)
+	NoOrg    = failure.Refusal("NO_ORG").Status(http.StatusNotFound)
 	NoCredit = failure.Refusal("NO_CREDIT").Status(http.StatusPaymentRequired)
 )
 
@@ -62,9 +63,14 @@ type Payment struct {
 
 var Payments = grains.NewTable[string, int64](OrgKind, "payments")
 
-func (o *Org) Credit(t *grains.Turn, p Payment) {
+//quern:refuses NoOrg
+func (o *Org) Credit(t *grains.Turn, p Payment) error {
+	if o.Roles == nil {
+		return NoOrg
+	}
 	if !Payments.Has(t, p.ID) {
 		Payments.Put(t, p.ID, p.Cents)
 		o.Cents += p.Cents
 	}
+	return nil
 }

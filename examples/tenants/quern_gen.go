@@ -130,7 +130,8 @@ var OrgMethods = struct {
 	grains.Write[int64, int64](OrgKind, "Spend").
 		Refuses(NoCredit).
 		Describe("Spend returns the remaining credit."),
-	grains.Write[Payment, struct{}](OrgKind, "Credit"),
+	grains.Write[Payment, struct{}](OrgKind, "Credit").
+		Refuses(NoOrg),
 	grains.Write[struct{}, string](OrgKind, "NewKey").
 		Describe("NewKey returns a new API key. A retry with the same idempotency key gets the same one."),
 }
@@ -152,8 +153,7 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 			return state.Spend(t, in)
 		}),
 		grains.OnWrite(OrgMethods.Credit, func(state *Org, t *grains.Turn, in Payment) (struct{}, error) {
-			state.Credit(t, in)
-			return struct{}{}, nil
+			return struct{}{}, state.Credit(t, in)
 		}),
 		grains.OnWrite(OrgMethods.NewKey, func(state *Org, t *grains.Turn, in struct{}) (string, error) {
 			return state.NewKey(t), nil
@@ -168,7 +168,6 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 }
 
 var _ func(*Org, *grains.Turn, Grant) = (*Org).SetRole
-var _ func(*Org, *grains.Turn, Payment) = (*Org).Credit
 
 // OrgHandle calls one grain of Org.
 type OrgHandle struct {
@@ -321,4 +320,4 @@ func (h OrgTxn) NewKey() grains.Reply[string] {
 //quern:serves Org/RoleOf
 //quern:serves Org/SetRole
 //quern:serves Org/Spend
-//quern:sum 8c480111d1bf921c
+//quern:sum 097e9aa9e7a9d01a

@@ -50,8 +50,9 @@ func (o *Org) NewKey(t *grains.Turn) string {
 
 func (s service) acceptKeys(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		key, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-		if org := grains.Tenant(key); org != "" {
+		scheme, key, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+		key = strings.TrimSpace(key)
+		if org := grains.Tenant(key); org != "" && strings.EqualFold(scheme, "Bearer") {
 			ctx := grains.WithUser(r.Context(), keyUser(key))
 			role, err := OrgAt(s.node, org).RoleOf(ctx)
 			if err != nil {

@@ -95,7 +95,12 @@ func TestKeysAndPayments(t *testing.T) {
 		s.post(http.StatusOK, "", "/hooks/payments", event, "Signature", fmt.Sprintf("%x", mac.Sum(nil)))
 	}
 	s.post(http.StatusOK, "", "/api/Org/Spend?key=acme", "500", "Authorization", bearer)
-	s.post(http.StatusPaymentRequired, "", "/api/Org/Spend?key=acme", "1", "Authorization", bearer)
+	s.post(http.StatusPaymentRequired, "", "/api/Org/Spend?key=acme", "1", "Authorization", strings.Replace(bearer, "Bearer", "bearer", 1))
+
+	const stray = `{"id":"evt_2","type":"payment","customer":"nobody","amount":500}`
+	mac.Reset()
+	mac.Write([]byte(stray))
+	s.post(http.StatusNotFound, "", "/hooks/payments", stray, "Signature", fmt.Sprintf("%x", mac.Sum(nil)))
 }
 
 func TestListsAndTotals(t *testing.T) {
