@@ -47,7 +47,7 @@ func TestJSON(t *testing.T) {
 		{jsonType, `{"Txt":"hello"}`, 400, `Txt`},
 		{jsonType, `{"Text":null,"Extra":[null]}`, 200, `""`},
 		{jsonType, `{"Price":null}`, 400, `null instead of a number`},
-		{jsonType, `{}]`, 400, `more text`},
+		{jsonType, `{}]`, 400, `after the JSON value`},
 		{jsonType, `{"Text":"` + strings.Repeat("x", 1<<20) + `"}`, 400, `"reason":"LIMIT"`},
 		{"text/plain", `{"Text":"hello"}`, 400, `Content-Type`},
 	} {

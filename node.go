@@ -87,11 +87,13 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 // Your login names the user by calling [grains.WithUser] on the request's context. The handler also serves
 // the JavaScript module at /quern.js, and the OpenAPI document of its routes at /openapi.json. It refuses
 // a call that has cookies and comes from a page of another origin; see [TrustOrigins]. It takes batches of calls
-// only behind [Batches]. If a handler fails, the node logs the cause, and the client does not learn it.
+// only behind [Batches]. If a handler fails, the node logs the cause, and the client does not learn it. Nor
+// does it get the text of a stored error, such as that of a workflow.Fault.
 //
 // Its requests pass through Config.Interceptors before the rules see them. Each response with watches or
 // follows ends within a minute, so that your login and the rules run again when the client resumes; see
-// also [Node.EndStreams]. Like http.ServeMux, Web panics if a route is invalid.
+// also [Node.EndStreams]. The rules also run again for a call that waits.
+// Like http.ServeMux, Web panics if a route is invalid.
 func (n *Node) Web(routes ...grains.Route) http.Handler { return n.engine.Web(routes) }
 
 // Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
@@ -109,7 +111,7 @@ func (n *Node) Web(routes ...grains.Route) http.Handler { return n.engine.Web(ro
 // a minute, as those of Web do.
 func (n *Node) Handler(kinds ...*grains.Kind) http.Handler { return n.engine.Handler(kinds) }
 
-// EndStreams ends the watches and follows that a user has open at the handlers of [Node.Web] and
+// EndStreams ends the watches, follows and waiting calls that a user has open at the handlers of [Node.Web] and
 // [Node.Handler]. Call it after you have revoked a session or a right. The clients reconnect through your
 // login, so the user's other sessions go on. A stream whose request was still in your login ends within 2 s.
 //

@@ -20,8 +20,11 @@ import (
 // route refuses cookies from a page of another origin. It admits everyone else, unless you pass it to [Route].
 //
 // The request must be a POST with up to 1 MiB of JSON that has no unknown fields, and no null in place of a
-// number. An empty body is the zero value. The function may set headers, but must not write a body. The request
-// counts against the node's memory for clients, and fails with OVERLOADED if that is used up.
+// number. It is decoded like the request of a method, and an empty body is the zero value. The request counts against
+// the node's memory for clients, and fails with OVERLOADED if that is used up.
+//
+// The reply is sent as JSON, in which stored errors are concealed as by Web. To send something else, set the header
+// Content-Type and return a string or a []byte, or write the body yourself.
 //
 // A refusal and any error from Quern reach the client as they would through Web. Another error is logged
 // with the default logger of package slog, and the client gets INTERNAL without the error's text. If f has
@@ -31,7 +34,7 @@ func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, err
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var in Q
 		r = r.WithContext(callinfo.CountWrites(r.Context()))
-		server.ServeJSON(w, r, node.ClientMemory(), &in, func() (any, error) { return f(w, r, in) })
+		server.ServeJSON(w, r, node.ClientMemory(), &in, func(w http.ResponseWriter) (any, error) { return f(w, r, in) })
 	})
 }
 
@@ -39,8 +42,11 @@ func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, err
 // request and the exact bytes of its body to verify, which must check the signature. If verify returns
 // false, the sender gets DENIED, and the body is not decoded.
 //
-// The request may have any content type and origin, and its JSON may have unknown fields. If Q is []byte, f
-// gets the body as it is. Senders repeat their requests, so f must deduplicate them by the ID of the event.
+// The request may have any content type and origin, and its JSON may have unknown fields. A number that the sender
+// may set to null must be a pointer. If Q is []byte, f gets the body as it is. Both functions can also read the body
+// from the request, for example with r.FormValue.
+//
+// Senders repeat their requests, so f must deduplicate them by the ID of the event.
 // Webhook panics if verify is nil.
 func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w http.ResponseWriter, r *http.Request, event Q) (A, error)) http.Handler {
 	if verify == nil {
@@ -50,7 +56,7 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 		var event Q
 		r = r.WithContext(callinfo.CountWrites(r.Context()))
 		signed := func(body []byte) bool { return verify(r, body) }
-		server.ServeWebhook(w, r, node.ClientMemory(), signed, &event, func() (any, error) { return f(w, r, event) })
+		server.ServeWebhook(w, r, node.ClientMemory(), signed, &event, func(w http.ResponseWriter) (any, error) { return f(w, r, event) })
 	})
 }
 
@@ -61,8 +67,9 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 //
 // The handler reads the name with r.PathValue("tenant"), and must touch only that tenant's data. While it
 // runs, the rule runs again, and the request's context ends within a minute of a loss of access. [Node.EndStreams]
-// ends that context at once, unless the handler is a result of [JSON]. Interceptors do not see the request, and
-// the OpenAPI document does not list the route. Web panics if the route has not been passed to [grains.Rule.Allow].
+// ends that context at once, but in a result of [JSON] it ends only the calls that wait. Interceptors do not see
+// the request, and the OpenAPI document does not list the route. Web panics if the route has not been passed to
+// [grains.Rule.Allow].
 func Route(pattern string, handler http.Handler) grains.Route {
 	_, file, line, _ := runtime.Caller(1)
 	route := kind.Route{Site: fmt.Sprintf("%s:%d", path.Base(file), line), Pattern: pattern, Handler: handler}

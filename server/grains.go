@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/conceal"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -68,15 +70,43 @@ func (s *submitted) Run(ctx context.Context) error {
 	}
 	select {
 	case <-s.ended:
-		s.origin = s.op.Origin
-		s.origin.Epoch = s.epoch
-		return s.err
+		return s.result(ctx)
 	case <-ctx.Done():
-		s.gone.Store(true)
-		if cancel != nil {
-			cancel(true)
-		}
-		return ctx.Err()
+	}
+	if cancel != nil {
+		cancel(true)
+	}
+	if admit.IsLoginDue(ctx) {
+		return s.awaitWithdrawal(ctx)
+	}
+	s.gone.Store(true)
+	return ctx.Err()
+}
+
+// result returns the error of an operation that has completed.
+func (s *submitted) result(ctx context.Context) error {
+	s.origin = s.op.Origin
+	s.origin.Epoch = s.epoch
+	if s.err == nil {
+		s.reply.Reply = conceal.For(ctx, s.reply.GetReply())
+	}
+	return s.err
+}
+
+// withdrawalTimeout limits the wait for the result of a canceled call. It is longer than EndStreams waits, so that
+// EndStreams does not report such a call as withdrawn.
+const withdrawalTimeout = 5 * time.Second
+
+// awaitWithdrawal waits for the result of a canceled call whose client is still there. The call may have been applied
+// just before, and its reply must then not be lost.
+func (s *submitted) awaitWithdrawal(ctx context.Context) error {
+	timer := time.NewTimer(withdrawalTimeout)
+	defer timer.Stop()
+	select {
+	case <-s.ended:
+		return admit.WhyEnded(ctx, s.result(ctx))
+	case <-timer.C:
+		return admit.ErrNotWithdrawn
 	}
 }
 

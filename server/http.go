@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -93,8 +94,18 @@ func NewHandler(cfg Config) http.Handler {
 // Stop ends all watches with STOPPING, and rejects new ones. It does not wait for their clients.
 func (h *Handlers) Stop() { h.watches.Close() }
 
-// EndStreams ends the watches of a user with STOPPING. It does not wait for their clients.
-func (h *Handlers) EndStreams(user string) { h.logins.End(user) }
+// EndStreams ends the watches and the waiting calls of a user with STOPPING. It does not wait for their clients. It
+// fails with UNREACHABLE if a call has not been withdrawn in time.
+func (h *Handlers) EndStreams(user string) error { return h.logins.End(user) }
+
+// BeginWait returns the context for a call that may wait. If a program's own route makes the call, EndStreams ends
+// that context. The caller must call done when the call has returned.
+func (h *Handlers) BeginWait(ctx context.Context) (_ context.Context, done func()) {
+	if !callinfo.From(ctx).CountsWrites() && !admit.HasLogin(ctx) {
+		return ctx, func() {}
+	}
+	return h.logins.BeginWait(ctx)
+}
 
 // New returns an HTTP handler that a program mounts in its own server. The handler serves the
 // calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
@@ -165,11 +176,11 @@ func Batches(next http.Handler, memory *Memory) http.Handler {
 
 // ServeJSON implements quern.JSON. It decodes the request into the pointer in, and sends the result of run.
 // The memory may be nil.
-func ServeJSON(w http.ResponseWriter, r *http.Request, memory *Memory, in any, run func() (any, error)) {
+func ServeJSON(w http.ResponseWriter, r *http.Request, memory *Memory, in any, run web.RouteFunc) {
 	web.ServeJSON(w, r, memory, in, run)
 }
 
 // ServeWebhook is like [ServeJSON], and implements quern.Webhook.
-func ServeWebhook(w http.ResponseWriter, r *http.Request, memory *Memory, verify func(body []byte) bool, in any, run func() (any, error)) {
+func ServeWebhook(w http.ResponseWriter, r *http.Request, memory *Memory, verify func(body []byte) bool, in any, run web.RouteFunc) {
 	web.ServeWebhook(w, r, memory, verify, in, run)
 }

@@ -128,17 +128,17 @@ var liveMethods = []binding{
 }
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
-	return plumbing.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, func(u *plumbing.Update) error {
+	return plumbing.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *plumbing.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
-	})
+	}))
 }
 
 func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
-	return plumbing.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, func(u *plumbing.Update) error {
+	return plumbing.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *plumbing.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(followResponse(u))
-	})
+	}))
 }
 
 func followResponse(u *plumbing.Update) *quernv1.GrainServiceFollowResponse {

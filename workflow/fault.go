@@ -25,11 +25,11 @@ const (
 	maxDetailsBytes = 4 << 10
 )
 
-// Fault is an error in the form in which it is stored and sent.
+// Fault is an error in the form in which it is stored and sent. Browsers get the Message only of a refusal.
 type Fault struct {
 	Reason  string            `json:",omitempty"` // the name of a failure.Reason; empty for a refusal
 	Refusal string            `json:",omitempty"`
-	Message string            `json:",omitempty"`
+	Message string            `json:",omitempty" conceal:"unless=Refusal"`
 	Details map[string]string `json:",omitempty"`
 }
 

@@ -112,9 +112,9 @@ type DeadJob[Q any] struct {
 	Request   Q
 	Fault     *Fault
 	// Unreadable says why the request cannot be decoded, in which case Request is the zero value.
-	Unreadable string `json:",omitempty"`
+	Unreadable string `json:",omitempty" conceal:"always"`
 	// Done is set instead of Group and Request if the job's Reply method has refused this Done. Retry sends it again.
-	Done json.RawMessage `json:",omitempty"`
+	Done json.RawMessage `json:",omitempty" conceal:"always"`
 }
 
 // PendingJob is a job that waits or runs.

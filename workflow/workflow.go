@@ -30,9 +30,9 @@ func (p Phase) Final() bool { return p == Succeeded || p == Failed || p == Stopp
 type Status[A any] struct {
 	Phase    Phase
 	Since    time.Time       // when the phase began
-	Progress json.RawMessage `json:",omitempty"` // see Run.Report
-	Problem  string          `json:",omitempty"` // why the run is blocked; names the operation
-	Cancel   *Fault          `json:",omitempty"` // is set once the run has been canceled, even if it goes on
+	Progress json.RawMessage `json:",omitempty"`                  // see Run.Report
+	Problem  string          `json:",omitempty" conceal:"always"` // why the run is blocked; names the operation
+	Cancel   *Fault          `json:",omitempty"`                  // is set once the run has been canceled, even if it goes on
 	Result   A               `json:",omitzero"`
 	Fault    *Fault          `json:",omitempty"`
 }

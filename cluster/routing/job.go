@@ -176,7 +176,11 @@ func (j *job) repeatable() bool {
 // localError returns the error with which this node should fail the job. It returns
 // OUTCOME_UNKNOWN if an earlier try may have been applied, and err otherwise.
 func (j *job) localError(err *failure.Error) *failure.Error {
-	if !j.maybeApplied || j.kind != jobOperation || !j.op.Method.Write || err.Outcome() == failure.Unknown {
+	if !j.maybeApplied || j.kind != jobOperation || !j.op.Method.Write {
+		return err
+	}
+	seemsWithdrawn := err.Reason == failure.Canceled && j.op.Method == handles.GrainWriteSlow // to the server of a waiting call
+	if err.Outcome() == failure.Unknown && !seemsWithdrawn {
 		return err
 	}
 	return failure.New(failure.OutcomeUnknown, "the operation may have been applied; the last attempt failed: %s", err.Message)

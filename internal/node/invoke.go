@@ -24,6 +24,11 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	if info == nil && op.Info == nil && n.tracer == nil {
 		return n.route(ctx, op)
 	}
+	if op.Method == handles.GrainWriteSlow && op.Info == nil && info.UserName() != "" {
+		var done func()
+		ctx, done = n.handlers.BeginWait(ctx)
+		defer done()
+	}
 	write := op.Method.Write
 	info.BeginCall(write)
 	err := n.invokeDescribed(ctx, op)

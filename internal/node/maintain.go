@@ -134,8 +134,7 @@ func (n *Node) maintainHere(ctx context.Context, in *maintenance) (shards []uint
 	case *quernv1.PeerServiceMaintainRequest_Migrate:
 		return n.runtime.Migrate(ctx, command.Migrate)
 	case *quernv1.PeerServiceMaintainRequest_EndStreams:
-		n.handlers.EndStreams(command.EndStreams)
-		return nil, nil
+		return nil, n.handlers.EndStreams(command.EndStreams)
 	case *quernv1.PeerServiceMaintainRequest_ChangeBlock:
 		return n.changeBlockHere(ctx, command.ChangeBlock)
 	case *quernv1.PeerServiceMaintainRequest_ReadOnly:

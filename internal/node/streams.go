@@ -24,7 +24,6 @@ func (n *Node) EndStreams(ctx context.Context, user string) error {
 	if user == "" {
 		return failure.New(failure.InvalidField, "cannot end the streams of a user whose name is empty")
 	}
-	n.handlers.EndStreams(user)
 
 	// A client that hangs up must not keep the other nodes from hearing of its logout.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endStreamsTimeout)
@@ -37,5 +36,6 @@ func (n *Node) EndStreams(ctx context.Context, user string) error {
 		}
 		return nil
 	})
-	return errors.Join(answers()...)
+	here := n.handlers.EndStreams(user)
+	return errors.Join(append(answers(), here)...)
 }

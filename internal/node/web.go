@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/conceal"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -25,7 +29,7 @@ func (n *Node) Web(routes []grains.Route) http.Handler {
 func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) http.Handler {
 	cfg := n.handlerConfig()
 	w := &web{
-		node: n, chain: chain, apis: cfg.APIs, routes: make(map[routeName]route),
+		node: n, chain: chain, apis: cfg.APIs, routes: make(map[routeName]route), missed: make(map[routeName]bool),
 		asker: asker{backend: cfg.Backend, log: n.cfg.Logger},
 	}
 	for _, r := range routes {
@@ -51,6 +55,9 @@ type web struct {
 	routes map[routeName]route
 	own    []server.OwnRoute
 	asker  asker
+
+	mu     sync.Mutex
+	missed map[routeName]bool // the names without a route that have been logged; guarded by mu
 }
 
 // routeName names a method or a feed, with the current name of its kind.
@@ -60,6 +67,8 @@ type routeName struct{ kind, method, feed string }
 type route struct {
 	bind func(*quernv1.GrainCommand) (kind.Rule, error) // may be nil
 	asks []*kind.Ask
+	// shown is the type of the method's replies, or of the feed's values.
+	shown reflect.Type
 	// ofTenant is set if a rule asks the route's own kind, whose only keys are then the names of tenants.
 	ofTenant bool
 	// reaches is as in kind.Signature. It is nil unless the route has asks.
@@ -120,7 +129,7 @@ func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
 	if _, again := w.routes[name]; again {
 		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
 	}
-	added := route{bind: r.Bind, asks: asks}
+	added := route{bind: r.Bind, asks: asks, shown: w.signature(name).Reply}
 	if len(asks) > 0 {
 		added.ofTenant = slices.ContainsFunc(asks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
 		added.reaches = w.signature(name).Reaches
@@ -129,12 +138,17 @@ func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
 	return nil
 }
 
-// signature returns the signature of a method, or the zero value for a feed.
+// signature returns the signature of a method, or one that has only the type of a feed's values as its Reply.
 func (w *web) signature(name routeName) kind.Signature {
 	for _, api := range w.apis {
 		for _, m := range api.Methods {
 			if api.Name == name.kind && m.Name == name.method {
 				return m
+			}
+		}
+		for _, f := range api.Feeds {
+			if api.Name == name.kind && f.Name == name.feed {
+				return kind.Signature{Reply: f.Value}
 			}
 		}
 	}
@@ -177,13 +191,41 @@ func (w *web) exposed() (exposed []kind.API) {
 	return exposed
 }
 
-var errNoRoute = failure.New(failure.Denied, "this method or feed is not open to the web")
+var errNoRoute = failure.New(failure.Denied, "this method or feed is not open to the web; the server's log says why")
+
+// maxMissed limits the names of nonexistent methods and feeds that are logged, because anyone can make up more.
+const maxMissed = 256
+
+// logMissed tells the developer, once for each name, what a client must not learn: whether the name exists.
+func (w *web) logMissed(ctx context.Context, name routeName) {
+	why := w.checkServed(name.kind, name.method, name.feed)
+	clip := func(text string) string { return fmt.Sprintf("%.200s", text) }
+	name = routeName{clip(name.kind), clip(name.method), clip(name.feed)}
+
+	w.mu.Lock()
+	isNew := !w.missed[name] && (why == nil || len(w.missed) < maxMissed)
+	if isNew {
+		w.missed[name] = true
+	}
+	w.mu.Unlock()
+	if !isNew {
+		return
+	}
+	cause := "it exists, but has no route; to open it, pass it to Node.Web with Allow"
+	if why != nil {
+		cause = clip(why.Error())
+	}
+	w.node.cfg.Logger.WarnContext(ctx, "denied a request from the web",
+		slog.String("route", name.kind+"/"+cmp.Or(name.feed, name.method)), slog.String("err", cause))
+}
 
 // intercept implements server.Interceptor. The rules run after the program's interceptors, because those may
 // name the user.
 func (w *web) intercept(ctx context.Context, to server.Target, next func(context.Context) error) error {
-	r, ok := w.routes[routeName{w.node.currentName(to.Kind), to.Method, to.Feed}]
+	name := routeName{w.node.currentName(to.Kind), to.Method, to.Feed}
+	r, ok := w.routes[name]
 	if !ok {
+		w.logMissed(ctx, name)
 		return errNoRoute
 	}
 	checks, err := r.decode(to)
@@ -198,7 +240,7 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 		return next(ctx)
 	}
 	err = w.node.interceptor(append(slices.Clip(w.chain), rules))(ctx, to, func(ctx context.Context) error {
-		failed = next(ctx)
+		failed = next(conceal.With(ctx, r.shown))
 		return failed
 	})
 	if e, ok := errors.AsType[*failure.Error](err); ok && errors.Is(err, failed) {

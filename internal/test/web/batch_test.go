@@ -300,7 +300,7 @@ func TestInvalidBatches(t *testing.T) {
 		{body: `[` + one + ",{\"key\":\"\xff\"}]", want: "UTF-8"},
 		{body: `[` + strings.Repeat(one+",", 256) + one + `]`, want: "limit 256"},
 		{body: `[` + one + `]`, want: "own idempotencyKey", headers: []string{"Idempotency-Key", "a"}},
-		{body: `[` + one + `]`, want: "compressed", headers: []string{"Content-Encoding", "gzip"}},
+		{body: `[` + one, want: "decompress", headers: []string{"Content-Encoding", "gzip"}},
 	} {
 		got := s.answer("/api/Board/Add", test.body, append(test.headers, "User", "ann", "Content-Type", batchType)...)
 		if !strings.HasPrefix(got, "400 ") || !strings.Contains(got, `"not_done"`) || !strings.Contains(got, test.want) {

@@ -195,7 +195,7 @@ func TestWebhooks(t *testing.T) {
 	}
 	for body, want := range map[string]string{
 		" {\"by\": 2, \"more\": [null]}\n": "200 2",
-		`{"By":null}`:                      "200 0",
+		`{"By":null}`:                      `400 {"reason":"INVALID_FIELD"`,
 		`{"By":-1}`:                        `404 {"reason":"REFUSED"`,
 		`{"By":1} {}`:                      `400 {"reason":"INVALID_FIELD"`,
 		"":                                 `400 {"reason":"INVALID_FIELD"`,

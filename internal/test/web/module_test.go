@@ -37,6 +37,11 @@ func TestModuleBatches(t *testing.T) {
 	withModule(t).Run(t, "batches.js", batching.URL+"/api", plain.URL+"/api")
 }
 
+func TestModuleWaits(t *testing.T) {
+	t.Parallel()
+	withModule(t).Run(t, "waits.js")
+}
+
 // TestModuleRefusals checks the statuses and the short errors with the current module and with a released one.
 func TestModuleRefusals(t *testing.T) {
 	t.Parallel()

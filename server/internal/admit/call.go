@@ -80,7 +80,7 @@ func (c *Control) Endpoint(m *handles.Method, t Transport, label string) *Endpoi
 // Waiting returns the endpoint with which to run a command that a client has sent as a write. If this node
 // knows that the method may wait, the call counts neither as in flight nor in the latency of writes.
 func (e *Endpoint) Waiting(in *quernv1.GrainCommand) *Endpoint {
-	if e.Method != handles.GrainWrite || e.control.Waits == nil || !e.control.Waits(in.GetKind(), in.GetMethod()) {
+	if e.Method != handles.GrainWrite || !e.control.MayWait(in.GetKind(), in.GetMethod()) {
 		return e
 	}
 	as := *e
@@ -134,7 +134,7 @@ func (e *Endpoint) Run(ctx context.Context, request proto.Message, origin *handl
 	defer e.control.Calls.leaveCall(e.Method)
 	o, isOperation := w.(OperationWork)
 	if isOperation && e.control.Intercept != nil {
-		w = e.control.intercepted(TargetOf(o.Operation()), w)
+		w = e.control.intercepted(o)
 	}
 	if isOperation && e.control.Tracer != nil && e.Method != handles.GrainPoll {
 		w = e.traced(request, origin, w)

@@ -115,7 +115,12 @@ type OperationWork interface {
 }
 
 // intercepted returns work that passes w through the interceptor.
-func (c *Control) intercepted(to Target, w Work) WorkFunc {
+func (c *Control) intercepted(w OperationWork) WorkFunc {
+	o := w.Operation()
+	to := TargetOf(o)
+	if o.Method.Waits && c.MayWait(to.Kind, to.Method) {
+		return func(ctx context.Context) error { return c.aroundWait(ctx, to, w.Run) }
+	}
 	return func(ctx context.Context) error {
 		return c.Around(ctx, to, func(ctx context.Context) error { return w.Run(ctx) })
 	}

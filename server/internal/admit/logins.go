@@ -22,10 +22,14 @@ const (
 	longestTrust  = 50 * time.Second
 	// loginDelay is the time that a request may take from its middleware's check to the node's handler.
 	loginDelay = 2 * time.Second
+	// endTimeout is how long End waits for calls to be withdrawn. Other nodes wait longer for its result.
+	endTimeout = 2 * time.Second
 )
 
-// ErrLoginDue ends a stream whose login has to be checked again. Clients resume a stream after STOPPING.
-var ErrLoginDue = failure.New(failure.Stopping, "the stream has ended so that its login can be checked again; connect again to resume it")
+// ErrLoginDue ends a stream or a waiting call whose login has to be checked again. Clients resume a stream after STOPPING.
+var ErrLoginDue = failure.New(failure.Stopping, "the request has ended so that its login can be checked again; connect again to resume it")
+
+var errStillAtOwner = failure.New(failure.Unreachable, "a waiting call of the user has not been withdrawn from its grain within %v", endTimeout)
 
 func trustPeriod() time.Duration {
 	return shortestTrust + rand.N(longestTrust-shortestTrust) //nolint:gosec // jitter need not be secure
@@ -41,14 +45,15 @@ type Logins struct {
 	pruned time.Time
 }
 
-// login is one streamed response.
+// login is one streamed response, or one call that may wait.
 type login struct {
-	of      *Logins
-	arrived time.Time
-	expires bool
-	cancel  context.CancelCauseFunc
-	users   []string    // an interceptor may name another user than the middleware
-	exempt  atomic.Bool // see NoStream
+	of       *Logins
+	arrived  time.Time
+	expires  bool
+	cancel   context.CancelCauseFunc
+	users    []string      // an interceptor may name another user than the middleware
+	exempt   atomic.Bool   // see NoStream
+	returned chan struct{} // is closed when the call has returned; nil for a stream
 }
 
 func (l *login) end() {
@@ -66,25 +71,57 @@ func NoStream(ctx context.Context) {
 
 type loginKey struct{}
 
+// HasLogin reports whether ctx is derived from a result of [Logins.Begin].
+func HasLogin(ctx context.Context) bool { return ctx.Value(loginKey{}) != nil }
+
 // Begin returns the context of a streamed response, which End cancels with ErrLoginDue. If expires is set,
 // that also happens within a minute. The caller must call done when the response has ended.
 func (t *Logins) Begin(ctx context.Context, expires bool) (_ context.Context, done func()) {
+	return t.begin(ctx, &login{expires: expires})
+}
+
+// BeginWait is like Begin for a call that may wait. End also waits for its done.
+func (t *Logins) BeginWait(ctx context.Context) (_ context.Context, done func()) {
+	return t.begin(ctx, &login{returned: make(chan struct{})})
+}
+
+func (t *Logins) begin(ctx context.Context, l *login) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	l := &login{of: t, arrived: time.Now(), expires: expires, cancel: cancel}
+	l.of = t
+	l.arrived = time.Now()
+	l.cancel = cancel
 	l.name(callinfo.From(ctx).UserName())
 	timer := time.AfterFunc(trustPeriod(), l.end)
-	if !expires {
+	if !l.expires {
 		timer.Stop()
 	}
 	return context.WithValue(ctx, loginKey{}, l), func() {
 		timer.Stop()
 		cancel(nil)
 		l.forget()
+		if l.returned != nil {
+			close(l.returned)
+		}
 	}
 }
 
-// End ends the streams of a user. It does not wait for their clients.
-func (t *Logins) End(user string) {
+// End ends the streams and the waiting calls of a user. It does not wait for their clients, but it waits until the
+// calls have returned, so that they take nothing that is written afterwards.
+func (t *Logins) End(user string) error {
+	timer := time.NewTimer(endTimeout)
+	defer timer.Stop()
+	for _, call := range t.cancelAll(user) {
+		select {
+		case <-call.returned:
+		case <-timer.C:
+			return errStillAtOwner
+		}
+	}
+	return nil
+}
+
+// cancelAll ends the logins of a user, and returns those of calls.
+func (t *Logins) cancelAll(user string) (calls []*login) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
@@ -98,7 +135,11 @@ func (t *Logins) End(user string) {
 	t.ended[user] = now
 	for l := range t.byUser[user] {
 		l.end()
+		if l.returned != nil {
+			calls = append(calls, l)
+		}
 	}
+	return calls
 }
 
 // name records that the response serves a user. It does nothing if l is nil or the user is empty.

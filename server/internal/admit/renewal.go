@@ -33,13 +33,14 @@ func (c *Control) AroundWatch(ctx context.Context, to Target, work WorkFunc) err
 	}
 }
 
-// renewedWatch is a watch that outlasts its interceptions, which follow one another. Its work has a
+// renewedWatch is a watch or a waiting call that outlasts its interceptions, which follow one another. Its work has a
 // goroutine of its own, and the values of the first interception's context.
 type renewedWatch struct {
 	control *Control
 	method  string
 	login   *login // may be nil
 	work    WorkFunc
+	isCall  bool
 
 	// These fields are set by the first interception.
 	user    string
@@ -48,7 +49,8 @@ type renewedWatch struct {
 	ended   chan struct{} // closed once result is set
 	result  error
 
-	due bool // the last interception has ended only because its time was up
+	due      bool // the last interception has ended only because its time was up
+	reported bool // an interception has seen the work end
 }
 
 // next lets the work run for one period of trust.
@@ -74,12 +76,17 @@ func (w *renewedWatch) next(ctx context.Context) error {
 	select {
 	case <-timer.C:
 		w.due = true
+		if w.isCall {
+			return errStillWaiting
+		}
 		return nil
 	case <-w.ended:
+		w.reported = true
 		return w.result
 	case <-ctx.Done():
 		w.cancel(context.Cause(ctx))
 		<-w.ended
+		w.reported = true
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return ctx.Err()
 		}
@@ -88,6 +95,7 @@ func (w *renewedWatch) next(ctx context.Context) error {
 }
 
 func (w *renewedWatch) start(ctx context.Context, period time.Duration) {
+	deadline, hasDeadline := ctx.Deadline()
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	w.cancel = cancel
 	w.overdue = time.AfterFunc(period+renewalTimeout, func() { cancel(ErrLoginDue) })
@@ -99,7 +107,13 @@ func (w *renewedWatch) start(ctx context.Context, period time.Duration) {
 				w.result = w.control.Panicked(ctx, w.method, p)
 			}
 		}()
-		w.result = WhyEnded(ctx, w.work(ctx))
+		limited := ctx
+		if w.isCall && hasDeadline { // an interceptor's timeout must not begin again with each interception
+			var stop context.CancelFunc
+			limited, stop = context.WithDeadline(ctx, deadline)
+			defer stop()
+		}
+		w.result = WhyEnded(limited, w.work(limited))
 	}()
 }
 

@@ -2,6 +2,7 @@ package web
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net/http"
 	"runtime/debug"
@@ -92,7 +93,9 @@ func (b *batcher) admit(w http.ResponseWriter, r *http.Request) *failure.Error {
 
 // serve runs the calls of a batch and sends their results, or returns the reason why none has run.
 func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
-	calls, refused := readCalls(w, r, b.maxBytes)
+	body := &requestBody{request: r, memory: b.memory, maxBytes: b.maxBytes}
+	defer body.release()
+	calls, refused := readCalls(w, body)
 	if refused != nil {
 		return refused
 	}
@@ -102,6 +105,10 @@ func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
 	}
 	defer b.memory.Release(taken)
 
+	results := &resultStream{w: w}
+	if asksForPulse(r) {
+		r = r.WithContext(context.WithValue(r.Context(), pulseKey{}, &results.pulse))
+	}
 	finished := make(chan *result, len(calls))
 	var started atomic.Int32 // makes the calls start in their order, whichever goroutine runs first
 	for range calls {
@@ -110,7 +117,7 @@ func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
 			b.run(r, index, &calls[index], finished)
 		}()
 	}
-	sendResults(w, finished, len(calls))
+	results.send(finished, len(calls))
 	return nil
 }
 
@@ -127,53 +134,89 @@ var errNoResponse = failure.New(failure.OutcomeUnknown, "the server's handler ha
 
 // run serves one call, and always sends a result to finished.
 func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *result) {
-	out := &result{header: http.Header{}, memory: b.memory}
+	serve := b.next.ServeHTTP
+	if wrong := c.check(); wrong != nil {
+		serve = func(w http.ResponseWriter, r *http.Request) { writeBatchError(w, r, wrong) }
+	}
+	out := &result{index: index, header: http.Header{}, memory: b.memory}
+	out.record(serve, c.request(batch), finished)
+}
+
+// record stores the response to a request, and sends the result to finished even if the handler does not return.
+func (res *result) record(serve http.HandlerFunc, r *http.Request, finished chan<- *result) {
 	lost := errNoResponse // nil once the call has a response
 	defer func() {
 		if p := recover(); p != nil && p != http.ErrAbortHandler { //nolint:errorlint // net/http compares in the same way
-			slog.ErrorContext(batch.Context(), "the handler of a call in a batch has panicked", //nolint:sloglint // a batcher has no node
-				slog.String("path", batch.URL.Path), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
+			slog.ErrorContext(r.Context(), "the handler of a call in a batch has panicked", //nolint:sloglint // a batcher has no node
+				slog.String("path", r.URL.Path), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
 		}
 		if lost != nil {
-			out.reset()
-			writeBatchError(out, c.request(batch), lost)
+			res.reset()
+			writeBatchError(res, r, lost)
 		}
-		out.encode(index)
-		finished <- out
+		finished <- res
 	}()
-	r := c.request(batch)
-	if wrong := c.check(); wrong != nil {
-		writeBatchError(out, r, wrong)
-	} else {
-		b.next.ServeHTTP(out, r)
-	}
+	serve(res, r)
 	lost = nil
-	if out.dropped != nil {
-		lost = failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", out.dropped.Message)
+	if res.dropped != nil {
+		lost = failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", res.dropped.Message)
 	}
 }
 
-// sendResults writes n results as they finish. It waits for all of them, even if the client has gone.
-func sendResults(w http.ResponseWriter, finished <-chan *result, n int) {
-	for remaining := n; remaining > 0; {
-		together := gather(finished, remaining)
-		if remaining == n {
-			setBatchHeaders(w.Header(), together)
-		}
-		remaining -= len(together)
-		for _, one := range together {
-			_, _ = w.Write(one.line) // fails only if the client has gone
-			one.reset()
-		}
-		if remaining > 0 {
-			_ = http.NewResponseController(w).Flush() // if a middleware hides Flush, the results arrive at the end
+// resultStream is the response to a batch. Only its pulse may be used by other goroutines than the request's.
+type resultStream struct {
+	w     http.ResponseWriter
+	begun bool
+	pulse pulse
+}
+
+// send writes n results as they finish. It waits for all of them, even if the client has gone.
+func (s *resultStream) send(finished <-chan *result, n int) {
+	ticker := time.NewTicker(waitPulse)
+	defer ticker.Stop()
+	for n > 0 {
+		select {
+		case <-ticker.C:
+			s.beat()
+		case first := <-finished:
+			together := gather(first, finished, n)
+			s.begin(together...)
+			for _, one := range together {
+				_, _ = s.w.Write(one.line()) // fails only if the client has gone
+				one.reset()
+			}
+			n -= len(together)
+			if n > 0 {
+				flush(s.w)
+			}
 		}
 	}
 }
 
-// gather waits for one result, and then collects those that finish within gatherFor, up to n in all.
-func gather(finished <-chan *result, n int) []*result {
-	together := append(make([]*result, 0, n), <-finished)
+// beat sends a pulse if the calls need one.
+func (s *resultStream) beat() {
+	if header := s.pulse.Load(); header != nil {
+		s.begin(&result{header: *header})
+		_, _ = s.w.Write([]byte("\n")) // fails only if the client has gone
+		if err := http.NewResponseController(s.w).Flush(); errors.Is(err, http.ErrNotSupported) {
+			_, _ = s.w.Write(longPulse)
+		}
+	}
+}
+
+func (s *resultStream) begin(first ...*result) {
+	if !s.begun {
+		s.begun = true
+		setBatchHeaders(s.w.Header(), first)
+	}
+}
+
+// flush sends what has been written. If a middleware hides Flush, the client gets the response at the end.
+func flush(w http.ResponseWriter) { _ = http.NewResponseController(w).Flush() }
+
+// gather collects the results that finish within gatherFor after the first one, up to n in all.
+func gather(first *result, finished <-chan *result, n int) []*result {
+	together := append(make([]*result, 0, n), first)
 	timer := time.NewTimer(gatherFor)
 	defer timer.Stop()
 	for len(together) < n {

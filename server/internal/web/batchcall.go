@@ -14,7 +14,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/textfile"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -29,18 +28,18 @@ type call struct {
 }
 
 // readCalls reads the body of a batch.
-func readCalls(w http.ResponseWriter, r *http.Request, maxBytes int) ([]call, *failure.Error) {
-	if r.Header.Get(wire.HeaderIdempotencyKey) != "" {
+func readCalls(w http.ResponseWriter, body *requestBody) ([]call, *failure.Error) {
+	if body.request.Header.Get(wire.HeaderIdempotencyKey) != "" {
 		return nil, failure.New(failure.InvalidField, "a batch has no header Idempotency-Key; give each call its own idempotencyKey")
 	}
-	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
-		return nil, failure.New(failure.InvalidField, "a batch cannot be compressed, but has the Content-Encoding %.40q", encoding)
+	if refused := body.read(w); refused != nil {
+		return nil, refused
 	}
-	body, refused := readBody(w, r, maxBytes)
+	text, refused := body.text()
 	if refused != nil {
 		return nil, refused
 	}
-	calls, err := decodeCalls(body)
+	calls, err := decodeCalls(text)
 	switch {
 	case err != nil:
 		return nil, failure.New(failure.InvalidField, `a batch must be [{"key":…,"idempotencyKey":…,"request":…},…]: %.200v`, err.Error())
@@ -55,10 +54,6 @@ func readCalls(w http.ResponseWriter, r *http.Request, maxBytes int) ([]call, *f
 
 // decodeCalls stops at the first call beyond the limit, because tiny calls take more memory than their JSON.
 func decodeCalls(body []byte) (calls []call, err error) {
-	body, err = textfile.UTF8(body)
-	if err != nil {
-		return nil, err
-	}
 	in := json.NewDecoder(bytes.NewReader(body))
 	in.DisallowUnknownFields() // a misspelled idempotency key would let a retry be applied twice
 	if first, _ := in.Token(); first != json.Delim('[') {
@@ -113,6 +108,7 @@ func (c *call) request(batch *http.Request) *http.Request {
 	r.Header.Set("Content-Length", strconv.Itoa(len(c.Request)))
 	r.Header.Set("Content-Type", jsonType)
 	r.Header.Del("Accept-Encoding")
+	r.Header.Del("Content-Encoding")
 	r.Header.Del("Expect")
 	if c.IdempotencyKey != "" {
 		r.Header.Set(wire.HeaderIdempotencyKey, c.IdempotencyKey)
@@ -129,6 +125,7 @@ var resultHeaders = []string{"Retry-After", "Location", httpCookies}
 // result is the http.ResponseWriter of a call. It has no method Flush, so that a stream ends instead of
 // filling it. It belongs to the call's goroutine until the call has finished.
 type result struct {
+	index  int // of the call in its batch
 	header http.Header
 	status int
 	body   []byte
@@ -137,8 +134,6 @@ type result struct {
 	taken  int64
 	// dropped is set if there was no memory for the body.
 	dropped *failure.Error
-
-	line []byte // set once the call has finished
 }
 
 // Header implements http.ResponseWriter.
@@ -171,14 +166,14 @@ func (res *result) Write(p []byte) (int, error) {
 // reset discards the response, and frees its memory. It keeps the headers.
 func (res *result) reset() {
 	res.memory.Release(res.taken)
-	*res = result{header: res.header, memory: res.memory}
+	*res = result{index: res.index, header: res.header, memory: res.memory}
 }
 
-// encode replaces the body by the line for the call with the given index. A body that is JSON comes last, so
+// line returns the line of a call that has finished. A body that is JSON comes last, so
 // that a client can cut it out without decoding its numbers.
-func (res *result) encode(index int) {
+func (res *result) line() []byte {
 	line := bytes.NewBuffer(make([]byte, 0, len(res.body)+64))
-	fmt.Fprintf(line, `{"call":%d,"status":%d`, index, cmp.Or(res.status, http.StatusOK))
+	fmt.Fprintf(line, `{"call":%d,"status":%d`, res.index, cmp.Or(res.status, http.StatusOK))
 	headers := map[string]string{}
 	for _, name := range resultHeaders {
 		if value := res.header.Get(name); value != "" {
@@ -197,5 +192,5 @@ func (res *result) encode(index int) {
 		fmt.Fprintf(line, `,"text":%s`, text)
 	}
 	line.WriteString("}\n")
-	res.line, res.body = line.Bytes(), nil
+	return line.Bytes()
 }

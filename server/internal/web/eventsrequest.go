@@ -192,7 +192,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
 			ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 			defer stop()
-			return admit.WhyEnded(ctx, plumbing.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(to.sendEntries)))
+			return admit.WhyEnded(ctx, plumbing.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendEntries))))
 		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
 			return err
@@ -201,7 +201,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
 		ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 		defer stop()
-		return admit.WhyEnded(ctx, plumbing.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(to.sendReply)))
+		return admit.WhyEnded(ctx, plumbing.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendReply))))
 	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
 		return failure.New(failure.UnknownMethod, "%s, and %s", noFeed.Message, noMethod.Message)

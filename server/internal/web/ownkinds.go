@@ -27,6 +27,7 @@ import (
 type rawMessage struct {
 	bytes []byte
 	json  bool
+	empty bool // the request had no bytes, not even a byte-order mark
 }
 
 // ownKinds serves POST /Kind/Method as JSON, Connect or gRPC-Web, serves GET /Kind/name as server-sent
@@ -43,6 +44,9 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		if to.err != nil {
 			return nil, write.Transport.Fail(ctx, to.err)
 		}
+		if in.empty && to.hasJSON {
+			return nil, write.Transport.Fail(ctx, errBodyGone)
+		}
 		command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
 		command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
 		if reads := rt.cfg.Control.Reads; to.keyedIfWrite && reads != nil && reads(command.GetKind(), command.GetMethod()) {
@@ -57,6 +61,14 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		}
 		return &rawMessage{bytes: out.GetReply()}, nil
 	}, options...))
+	call := func(w http.ResponseWriter, r *http.Request) {
+		to := grainOf(r)
+		if r.Header.Get("Content-Type") == jsonType {
+			to.writer.ResponseWriter = w
+			w = &to.writer
+		}
+		handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
+	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case !isOwnKind(r.URL.Path):
@@ -66,13 +78,10 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		case r.Method != http.MethodPost:
 			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
 			handler.ServeHTTP(w, r) // refuses the request
+		case rt.needsPulse(r):
+			rt.serveWithPulse(w, r, call)
 		default:
-			to := grainOf(r)
-			if r.Header.Get("Content-Type") == jsonType {
-				to.writer.ResponseWriter = w
-				w = &to.writer
-			}
-			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
+			call(w, r)
 		}
 	})
 }
@@ -83,13 +92,15 @@ type calledGrain struct {
 	// keyedIfWrite is set by a client that cannot tell reads from writes, and gives every call an idempotency
 	// key. A read that kept its key would have to store its reply.
 	keyedIfWrite bool
+	hasJSON      bool // the headers announce plain JSON that is not empty
 	err          *failure.Error
 	writer       preparedWriter // zero unless the call is in plain JSON
 }
 
 func grainOf(r *http.Request) *calledGrain {
 	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header.Values(wire.HeaderIdempotencyKey), ",")}
-	to.keyedIfWrite = strings.Contains("&"+r.URL.RawQuery+"&", "&keyed=writes&")
+	to.keyedIfWrite = hasParameter(r, "keyed=writes")
+	to.hasJSON = r.ContentLength > 0 && r.Header.Get("Content-Encoding") == "" && strings.HasPrefix(r.Header.Get("Content-Type"), jsonType)
 	encoded := r.Header.Values(wire.HeaderKey + "-bin")
 	for i, name := range encoded {
 		b, err := connect.DecodeBinaryHeader(name)
@@ -107,6 +118,11 @@ func grainOf(r *http.Request) *calledGrain {
 	}
 	to.key, to.err = wire.OnlyKey(inQuery, inHeaders)
 	return to
+}
+
+// hasParameter reports whether the query of a request has a name and a value that need no escaping.
+func hasParameter(r *http.Request, pair string) bool {
+	return strings.Contains("&"+r.URL.RawQuery+"&", "&"+pair+"&")
 }
 
 // keysInQuery returns the values of the parameter "key". It rejects a parameter without "=", which
@@ -149,6 +165,7 @@ func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
 	if !ok {
 		return fmt.Errorf("server: cannot unmarshal into %T: not a raw message", message)
 	}
+	m.empty = len(data) == 0
 	m.json = c != "proto"
 	if m.json {
 		data, err = textfile.UTF8(data)

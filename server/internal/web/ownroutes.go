@@ -1,20 +1,15 @@
 package web
 
 import (
-	"bytes"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
-	"io"
 	"log/slog"
 	"mime"
 	"net/http"
-	"reflect"
 	"regexp"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -29,22 +24,33 @@ var position = regexp.MustCompile(`^operations\[\d+\](: |$)`)
 // module then reconnects its views, because their user may have changed.
 const httpCookies = "Quern-Cookies"
 
+// RouteFunc runs the function of a program's own route with a writer, and returns its reply.
+type RouteFunc = func(http.ResponseWriter) (any, error)
+
 // ServeJSON serves a request to a program's own route. It decodes the body into the pointer in, calls run,
 // and sends the reply or the error in the same form as a method's. The request's context should count the
 // route's writes; see callinfo.CountWrites. The request counts against the memory, which may be nil.
-func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run func() (any, error)) {
-	read := func(w http.ResponseWriter, r *http.Request) *failure.Error { return readRequest(w, r, in) }
+func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run RouteFunc) {
+	read := func(body *requestBody) *failure.Error { return readRequest(w, body, in) }
 	serveRoute(w, r, memory, read, run)
 }
 
 // readFunc checks and decodes the request of a route.
-type readFunc = func(http.ResponseWriter, *http.Request) *failure.Error
+type readFunc = func(*requestBody) *failure.Error
 
-func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, read readFunc, run func() (any, error)) {
+func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, read readFunc, run RouteFunc) {
 	admit.NoStream(r.Context())
 	refused := admit.TooLarge(maxJSONBytes)
 	if r.ContentLength <= maxJSONBytes {
-		serve := func(w http.ResponseWriter, r *http.Request) { respond(w, r, read, run) }
+		serve := func(w http.ResponseWriter, r *http.Request) {
+			body := &requestBody{request: r, memory: memory, maxBytes: maxJSONBytes}
+			defer body.release()
+			if unread := read(body); unread != nil {
+				writeRouteError(w, r, unread, false)
+				return
+			}
+			respond(w, r, run)
+		}
 		refused = withMemory(w, r, memory, listen.Call, listen.ConnBytes, http.HandlerFunc(serve))
 	}
 	if refused != nil {
@@ -52,17 +58,26 @@ func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, r
 	}
 }
 
-func respond(w http.ResponseWriter, r *http.Request, read readFunc, run func() (any, error)) {
-	reply, err := runRoute(w, r, read, run)
+func respond(w http.ResponseWriter, r *http.Request, run RouteFunc) {
+	own := &ownResponse{ResponseWriter: w, presetType: w.Header().Get("Content-Type")}
+	reply, err := run(own)
 	if w.Header().Get("Set-Cookie") != "" {
 		w.Header().Set(httpCookies, "changed")
 	}
-	if err != nil {
-		writeRouteError(w, r, routeFailure(r, err), callinfo.From(r.Context()).MayHaveWritten())
+	if err == nil {
+		err = own.finish(reply)
+	}
+	if err == nil {
 		return
 	}
-	w.Header().Set("Content-Type", jsonType)
-	_, _ = w.Write(reply) // the write fails only if the client has gone
+	shown := routeFailure(r, err)
+	if own.status >= http.StatusMultipleChoices { // the function has reported the failure in its own way
+		own.send()
+	}
+	if !own.sent || !own.hasBody {
+		w.Header().Del("Content-Length")
+		writeRouteError(w, r, shown, callinfo.From(r.Context()).MayHaveWritten())
+	}
 }
 
 // routeFailure returns the error of a route as its client gets it.
@@ -88,20 +103,9 @@ func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, w
 	_ = errorWriter.Write(&withReason{ResponseWriter: w, wrote: wrote, short: true}, r, response) // fails only if the client has gone
 }
 
-// runRoute returns the reply of a route as JSON.
-func runRoute(w http.ResponseWriter, r *http.Request, read readFunc, run func() (any, error)) ([]byte, error) {
-	if refused := read(w, r); refused != nil {
-		return nil, refused
-	}
-	out, err := run()
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(out)
-}
-
 // readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in.
-func readRequest(w http.ResponseWriter, r *http.Request, in any) *failure.Error {
+func readRequest(w http.ResponseWriter, body *requestBody, in any) *failure.Error {
+	r := body.request
 	if refused := checkOrigin(r); refused != nil {
 		return refused
 	}
@@ -109,58 +113,18 @@ func readRequest(w http.ResponseWriter, r *http.Request, in any) *failure.Error 
 	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {
 		return failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
 	}
-	body, refused := readBody(w, r, maxJSONBytes)
+	if refused := body.read(w); refused != nil {
+		return refused
+	}
+	text, refused := body.text()
+	if len(text) > 0 {
+		refused = decodeValue(text, in, true)
+	}
 	if refused != nil {
 		return refused
 	}
-	if err := decodeStrictly(body, in); err != nil {
-		return unreadable(err)
-	}
 	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
 		r.Header.Set("Idempotency-Key", rand.Text())
-	}
-	return nil
-}
-
-// readBody reads the body of a request that withMemory has admitted.
-func readBody(w http.ResponseWriter, r *http.Request, maxBytes int) ([]byte, *failure.Error) {
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(maxBytes)))
-	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-		return nil, admit.TooLarge(maxBytes)
-	}
-	if counted, ok := r.Body.(*countedBody); ok && counted.refused != nil {
-		return nil, counted.refused
-	}
-	if err != nil {
-		return nil, unreadable(err)
-	}
-	return body, nil
-}
-
-func unreadable(err error) *failure.Error {
-	return failure.New(failure.InvalidField, "cannot read the request: %.200v", err.Error())
-}
-
-// decodeStrictly decodes one JSON value that has no unknown fields, and no null in place of a number. An empty
-// body leaves the zero value.
-func decodeStrictly(body []byte, into any) error {
-	body = bytes.TrimSpace(bytes.TrimPrefix(body, []byte("\uFEFF")))
-	if len(body) == 0 {
-		return nil
-	}
-	values := json.NewDecoder(bytes.NewReader(body))
-	values.DisallowUnknownFields()
-	if err := values.Decode(into); err != nil {
-		return err
-	}
-	if values.InputOffset() < int64(len(body)) {
-		return errors.New("the JSON value is followed by more text")
-	}
-	if !bytes.Contains(body, []byte("null")) {
-		return nil
-	}
-	if gap := plan.Of(reflect.TypeOf(into).Elem()).FindGap(body, nil, plan.Gap.IsNullNumber); gap != nil {
-		return errors.New(gap.Describe("the JSON"))
 	}
 	return nil
 }

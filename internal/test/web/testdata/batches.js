@@ -124,15 +124,14 @@ await check("each result is read like a response", async ({ add }) => {
   assert.deepEqual(sent, [4, "alone", "alone"]);
 });
 
-await check("a call waits for no other, and is aborted alone", async ({ add }) => {
-  let connection, write;
+await check("a call waits for no other, and an aborted one leaves its batch", async ({ add }) => {
+  const connections = [];
   onBatch = async (_, { signal }) => {
-    connection = signal;
+    connections.push(signal);
     return lines(new ReadableStream({
       start(stream) {
-        write = (call) => stream.enqueue(new TextEncoder().encode(`{"call":${call},"status":200,"body":${call}}\n`));
+        stream.enqueue(new TextEncoder().encode(`{"call":0,"status":200,"body":${connections.length - 1}}\n`));
         signal.onabort = () => stream.error(signal.reason);
-        write(0);
       },
     }));
   };
@@ -143,12 +142,23 @@ await check("a call waits for no other, and is aborted alone", async ({ add }) =
   assert.equal(await fast, 0);
   one.abort();
   assert.equal(await aborted, "UNREACHABLE unknown 0");
-  write(2);
-  write(1);
   assert.equal(await slow, 1);
-  assert.equal(connection.aborted, false);
+  assert.deepEqual(connections.map(({ aborted }) => aborted), [true, false]);
   many.abort();
   await Promise.all([unsent, others]);
-  assert.equal(connection.aborted, true);
-  assert.ok(sent.includes(23), `the requests were ${sent}`);
+  assert.equal(connections[1].aborted, true);
+  assert.deepEqual(sent, [23, 21]);
+});
+
+await check("a call that has left a batch because of another is applied once", async ({ add, total }) => {
+  const one = new AbortController();
+  onBatch = async (...args) => {
+    await (await network(...args)).text();
+    onBatch = network;
+    one.abort();
+    throw one.signal.reason;
+  };
+  await Promise.all([failure(add(1, one)), add(), add()]);
+  assert.deepEqual(sent, [3, 2]);
+  assert.equal(await total(), 3);
 });

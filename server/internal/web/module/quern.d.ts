@@ -18,7 +18,7 @@ export interface Options {
   headers?: Record<string, string> | Headers;
   /** Is passed to fetch. A page needs "include" to send cookies to another origin. */
   credentials?: "include" | "same-origin" | "omit";
-  /** How long a call without a signal is retried, in milliseconds. The default is a minute. */
+  /** How long a call without a signal is retried, in milliseconds. The default is a minute, which begins again while the node reports that the call is waiting. */
   timeout?: number;
   /** If it is false, each call has its own request. By default, the calls of one method that are made in the same turn of the event loop share one, if the server allows that. */
   batch?: boolean;

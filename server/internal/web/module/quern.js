@@ -2,7 +2,8 @@
 // over one connection. quern.d.ts describes its use.
 
 // All times are in milliseconds.
-const attemptTimeout = 30_000; // a slow handler that outlasts it is joined by the retry
+const defaultTimeout = 60_000;
+const attemptTimeout = 30_000; // of silence; a call that waits gets a pulse, and a slow handler is joined by the retry
 const longestPause = 5_000;
 const connectTimeout = 10_000; // grows with each failure
 const pulse = 1_000; // the interval at which the node proves that a connection works
@@ -26,7 +27,7 @@ export class QuernError extends Error {
   }
 }
 
-export function connect(base = new URL(".", import.meta.url), { headers = {}, credentials, parse = parseExactly, timeout = 60_000, batch = true, onStatus } = {}) {
+export function connect(base = new URL(".", import.meta.url), { headers = {}, credentials, parse = parseExactly, timeout, batch = true, onStatus } = {}) {
   const root = String(new URL(base, globalThis.location?.href)).replace(/\/?$/, "/");
 
   // A page may change its headers at any time, and with them its user. So each call and each connection
@@ -45,30 +46,65 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   });
 
   const batches = new Batches((path, login, body, signal) =>
-    send(`${path}?keyed=writes`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
+    send(`${path}?keyed=writes&pulse=1`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
 
   // args holds the request and the options. If the caller has passed neither, the body is empty.
   async function exchange(path, isMethod, args) {
-    const [request, { idempotencyKey = randomID(), signal = AbortSignal.timeout(timeout) } = {}] = args;
+    const [request, { idempotencyKey = randomID(), signal } = {}] = args;
     // Invalid arguments must throw here, or they would be retried like a lost connection.
     const url = new URL(path, root);
     const body = args.length === 0 ? undefined : stringifyExactly(request);
     const login = currentLogin();
     const all = headersOf(login, { "Idempotency-Key": nameOf(idempotencyKey, "the idempotency key") });
     if (all["idempotency-key"] === "") throw new TypeError("the idempotency key is empty");
-    signal.throwIfAborted();
+    if (timeout !== undefined && !(timeout >= 0)) throw new TypeError(`the timeout is ${timeout}, but must be a number of milliseconds`);
+    signal?.throwIfAborted();
+
+    const limit = new Limit(signal ? Infinity : timeout ?? defaultTimeout, signal);
+    const onPulse = () => timeout === undefined && limit.restart(); // the default does not cut a wait short
+    try {
+      return await repeat({ url, login, all, body, isMethod, signal: limit.signal, onPulse });
+    } finally {
+      limit.release();
+    }
+  }
+
+  // sendAlone makes one attempt. The response to a call that has waited for long is like that to a batch.
+  async function sendAlone({ url, all, body, isMethod, onPulse }, silence) {
+    const response = await send(url, all, body, silence.signal);
+    if (!isMethod || !hasResults(response)) return { response, text: await response.text() };
+    let result;
+    await readResults(response, (_, one) => (result = one), () => {
+      silence.restart();
+      onPulse();
+    });
+    if (!result?.response) throw new Error("the response has ended without a result");
+    return result;
+  }
+
+  // repeat sends a call until it has a final answer, or its signal is aborted.
+  async function repeat(call) {
+    const { url, isMethod, signal } = call;
     let mayHaveRun = false;
+    let patience = attemptTimeout;
     for (let failures = 0; ; failures++) {
-      let response, text, problem;
+      let response, text, problem, silence;
       try {
-        if (batch && isMethod && failures === 0) {
-          ({ response, text, mayHaveRun = false } = await batches.add(url, login, all["idempotency-key"], body, signal));
+        for (let joins = batch && isMethod && failures === 0; joins && !signal.aborted; ) {
+          const result = await batches.add(call);
+          ({ response, text, rejoin: joins } = result);
+          if (result.mayHaveRun) mayHaveRun = true;
         }
-        response ??= await send(url, all, body, AbortSignal.any([signal, AbortSignal.timeout(attemptTimeout)]));
-        text ??= await response.text();
+        if (!response) {
+          signal.throwIfAborted();
+          silence = new Limit(patience, signal);
+          ({ response, text } = await sendAlone(call, silence));
+        }
       } catch (error) {
         problem = unreachable(error);
+        if (silence?.signal.aborted) patience *= 2; // a route has no pulse, and a proxy may hold one back
       }
+      silence?.release();
       if (!problem && response.headers.has("Quern-Cookies")) views.reconnect();
       if (!problem && response.ok) return replyOf(url, response, text, isMethod);
       problem ??= problemOf(response, text);
@@ -96,7 +132,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     }
   }
 
-  const call = async (method, key, ...args) => exchange(`.${pathOf(method, key, { keyed: "writes" })}`, true, args);
+  const call = async (method, key, ...args) => exchange(`.${pathOf(method, key, { keyed: "writes", pulse: 1 })}`, true, args);
 
   async function attempt(...args) {
     try {
@@ -117,6 +153,49 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   };
 }
 
+// Limit has a signal that is aborted after a time, or together with an outer signal. It replaces AbortSignal.timeout
+// and AbortSignal.any, whose signals Node.js 20 may collect as garbage before they fire.
+class Limit {
+  static #inner = new WeakMap(); // the limits of each outer signal; Node.js warns if one signal has many listeners
+
+  #controller = new AbortController();
+  #time;
+  #timer;
+  #outer;
+  signal = this.#controller.signal;
+
+  constructor(time, outer) {
+    this.#time = time;
+    this.restart();
+    if (!outer) return;
+    this.#outer = outer;
+    Limit.#inner.set(outer, (Limit.#inner.get(outer) ?? new Set()).add(this));
+    outer.addEventListener("abort", Limit.#abortInner); // is added only once
+    if (outer.aborted) this.abort(outer.reason);
+  }
+
+  static #abortInner({ target }) {
+    for (const limit of Limit.#inner.get(target)) limit.abort(target.reason);
+  }
+
+  restart(time = this.#time) {
+    clearTimeout(this.#timer);
+    if (time >= 2 ** 31) return; // such a timer would fire at once
+    this.#timer = setTimeout(() => this.abort(new DOMException(`timeout after ${time} ms`, "TimeoutError")), time);
+  }
+
+  abort(reason) {
+    this.#controller.abort(reason);
+  }
+
+  release() {
+    clearTimeout(this.#timer);
+    const siblings = Limit.#inner.get(this.#outer);
+    siblings?.delete(this);
+    if (siblings?.size === 0) this.#outer.removeEventListener("abort", Limit.#abortInner);
+  }
+}
+
 // Batches.
 
 // A browser delays the timers of a hidden page, so there a turn ends with the running script.
@@ -134,8 +213,10 @@ class Batches {
   }
 
   // add returns { response, text } like a single request, and throws if the result is lost. Without a response,
-  // the caller must send the call alone, and mayHaveRun tells whether it may have run already.
-  add(url, login, idempotencyKey, body, signal) {
+  // the caller must add the call again if rejoin is set, and otherwise send it alone. mayHaveRun tells whether it may
+  // have run already. The signal must belong to this call alone.
+  add({ url, login, all, body, signal, onPulse }) {
+    const idempotencyKey = all["idempotency-key"];
     const [path] = url.href.split("?");
     const key = url.searchParams.get("key");
     const fits = /^[ -~]+$/.test(idempotencyKey) && !key.includes("\ufffd"); // other keys could change on their way
@@ -154,7 +235,7 @@ class Batches {
       });
     }
     batch.length += json.length + 1;
-    return new Promise((resolve, reject) => batch.calls.push({ json, signal, resolve, reject }));
+    return new Promise((resolve, reject) => batch.calls.push({ json, signal, onPulse, resolve, reject }));
   }
 
   async #run({ path, login, calls }) {
@@ -164,21 +245,25 @@ class Batches {
     if (sent.length === 0) return;
 
     const waiting = new Map(sent.entries()); // the calls without a result, by position
-    const connection = new AbortController();
+    const connection = new Limit(attemptTimeout);
     for (const [position, call] of waiting) {
-      call.signal = AbortSignal.any([call.signal]); // Node.js warns if one signal has many listeners
+      // Only the end of the connection tells the node that a caller has left. The call might otherwise go on waiting,
+      // and take something that nobody receives.
       call.signal.onabort = () => {
         take(waiting, position).reject(call.signal.reason);
-        if (waiting.size === 0) connection.abort();
+        connection.abort();
+        for (const other of waiting.keys()) take(waiting, other).resolve({ rejoin: true, mayHaveRun: true });
       };
     }
-    const timer = setTimeout(() => connection.abort(), attemptTimeout);
     let lost = new Error("the batch has ended without a result for this call");
     try {
       const response = await this.#send(path, login, `[${sent.map(({ json }) => json)}]`, connection.signal);
-      if (response.ok && response.headers.get("Content-Type")?.startsWith("application/x-ndjson")) {
+      if (hasResults(response)) {
         this.#pauses.delete(path);
-        await readResults(response, waiting);
+        await readResults(response, (position, result) => take(waiting, position)?.resolve(result), () => {
+          connection.restart();
+          for (const call of waiting.values()) call.onPulse();
+        });
       } else {
         const outcome = this.#refused(path, response, await response.text());
         for (const position of waiting.keys()) take(waiting, position).resolve(outcome);
@@ -188,7 +273,7 @@ class Batches {
       if (!connection.signal.aborted) this.#pause(path);
       connection.abort();
     }
-    clearTimeout(timer);
+    connection.release();
     for (const position of waiting.keys()) take(waiting, position).reject(lost);
   }
 
@@ -220,8 +305,10 @@ function take(waiting, position) {
   return call;
 }
 
-// readResults passes each line of a batch's response to its call as soon as it arrives.
-async function readResults(response, waiting) {
+const hasResults = (response) => response.ok && response.headers.get("Content-Type")?.startsWith("application/x-ndjson");
+
+// readResults passes on each line of a batch's response as soon as it arrives. An empty line is a pulse.
+async function readResults(response, onResult, onPulse) {
   const reader = response.body.getReader();
   const decoder = new TextDecoder();
   for (let rest = ""; ; ) {
@@ -229,13 +316,14 @@ async function readResults(response, waiting) {
     if (done) return;
     const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
     rest = lines.pop();
-    for (const line of lines) {
+    if (lines.includes("")) onPulse();
+    for (const line of lines.filter(Boolean)) {
       // The body comes last. It is cut out instead of decoded, which would round its numbers.
       const at = line.indexOf(`,"body":`);
       const { call, status, headers = {}, text = line.slice(at + `,"body":`.length, -1) } = JSON.parse(at < 0 ? line : `${line.slice(0, at)}}`);
       const isRedirect = status >= 300 && status < 400; // only fetch can follow it
       const own = { ok: status < 300, status, headers: new Map(Object.entries(headers)) };
-      take(waiting, call)?.resolve(isRedirect ? { mayHaveRun: true } : { response: own, text });
+      onResult(call, isRedirect ? { mayHaveRun: true } : { response: own, text });
     }
   }
 }
@@ -720,11 +808,10 @@ class Stream {
 
   // read reads one response, and returns why it has ended.
   async #read(attempt, signal, timeout) {
-    const abandon = new AbortController();
-    let timer = setTimeout(() => abandon.abort(), timeout);
+    const silence = new Limit(timeout, signal);
     try {
       const body = JSON.stringify({ views: attempt.views.map(({ path, cursor }) => ({ path, cursor })) });
-      const response = await this.send(body, AbortSignal.any([signal, abandon.signal]));
+      const response = await this.send(body, silence.signal);
       if (!response.ok) return viewProblemOf(response, await response.text());
       const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
       let origin = Date.now(); // when the node began the response, at the latest
@@ -732,8 +819,7 @@ class Stream {
       for (let rest = ""; ; ) {
         const { value, done } = await reader.read();
         if (done || signal.aborted) return unreachable(new Error("the stream has ended"));
-        clearTimeout(timer);
-        timer = setTimeout(() => abandon.abort(), silenceLimit);
+        silence.restart(silenceLimit);
         const lines = (rest + value).split("\n");
         rest = lines.pop();
         const lastPulse = lines.findLast((line) => line.startsWith(": pulse "));
@@ -746,8 +832,8 @@ class Stream {
         if (texts.length > 0 || lastPulse) this.#take(attempt, texts, age === undefined ? Date.now() : origin + age, signal);
       }
     } finally {
-      clearTimeout(timer);
-      abandon.abort();
+      silence.release();
+      silence.abort();
     }
   }
 
