@@ -51,3 +51,28 @@ func TestEndStreamsReachesAllNodes(t *testing.T) {
 		}
 	})
 }
+
+func TestEndStreamsWithdrawsCallsFromTheirOwner(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		w.kinds = []*grains.Kind{booths()}
+		all := w.openAll("", "", "")
+		answers := make(chan string, len(all))
+		for _, p := range all {
+			take := takeOverHTTP(p.Web([]grains.Route{takeTicket.Allow(grains.Owner)}))
+			go func() { answers <- take(grains.WithUser(w.Context(), "ann"), "ann") }()
+		}
+		w.pass(5 * time.Second)
+		if err := all[0].EndStreams(w.Context(), "ann"); err != nil {
+			w.Fatal(err)
+		}
+		for want := 1; want <= len(all); want++ {
+			if got, err := printTicket.Call(w.Context(), all[0], "ann", 7); err != nil || got != want {
+				w.Errorf("the booth has %d tickets, want %d: %v", got, want, err)
+			}
+			if got := <-answers; !strings.Contains(got, `"reason":"STOPPING","outcome":"not_done"`) {
+				w.Errorf("a waiting call got %s", got)
+			}
+		}
+	})
+}
