@@ -24,8 +24,8 @@ type Range[K comparable] struct {
 	Backward bool
 	// Tag selects only the grains whose keys have this tag, so that only one shard is read.
 	Tag string
-	// After continues an earlier query after one of its matches. The query must have had the same direction
-	// and tag, and the match must not lie beyond the end of the range.
+	// After continues an earlier query after one of its matches. The query must have had the same direction,
+	// conditions and tag, and the match must not lie beyond the end of the range.
 	After Cursor
 	// KeysOnly leaves the State of each match nil, so that no state is decoded or sent.
 	KeysOnly bool

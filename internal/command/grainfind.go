@@ -73,6 +73,7 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 	if k.totals() {
 		return k.printTotals(ctx, a, timedCalls{c, k.Timeout}, in)
 	}
+	noteLiterals(a, where)
 	shown := 0
 	for g, err := range plumbing.FindGrains(ctx, timedCalls{c, k.Timeout}, in) {
 		if err != nil {

@@ -4,7 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"regexp"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
@@ -18,7 +22,25 @@ import (
 var conditionPattern = regexp.MustCompile(`(?s)^\s*([^=!<>^\s]*)\s*([!<>^]=|[=<>])\s*(.*)$`)
 
 // mistakePattern matches a constant that probably has the rest of an unknown operator, or a second condition.
-var mistakePattern = regexp.MustCompile(`^[=!<>~]|^[^"].*(,|&&|\s(?i:and|or)\s)\s*\w+\s*([!^]=|[=<>])`)
+var mistakePattern = regexp.MustCompile(`^[=!<>~]|^[^"].*(,|&&|\s(?i:and|or)\s)\s*\w+\s*([!^]=|[=<>])|^[^"].*(\s(AND|OR)\s|\|\|)`)
+
+// wildcardPattern matches a constant that looks like a wildcard, a list, a missing value or the end of a statement.
+var wildcardPattern = regexp.MustCompile(`^[%*(]|[%*;]$|^[^"\[].*(\||\sor\s)|^(?i:null)$`)
+
+// noteLiterals explains the constants that are valid, but probably select something else than was intended.
+func noteLiterals(a *app, where []*quernv1.IndexCondition) {
+	for _, c := range where {
+		value := c.GetValue()
+		_, notDate := time.Parse(time.DateOnly, value)
+		isList := c.GetField() != "" && strings.Contains(value, ",") && !strings.HasPrefix(value, `"`)
+		switch {
+		case isList || wildcardPattern.MatchString(value):
+			fmt.Fprintf(a.stderr, "note: %q is compared as one literal text; put it in double quotes if you mean that, or use ^= for a prefix\n", value)
+		case notDate == nil && slices.Contains([]string{"=", "!=", "<=", ">"}, c.GetOperator()):
+			fmt.Fprintf(a.stderr, "note: as a time, %s is only the first instant of that day in UTC; select whole days with >= and <\n", value)
+		}
+	}
+}
 
 func (k *grainFindCommand) totals() bool { return k.Count || k.Sum != "" }
 
@@ -54,6 +76,7 @@ func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.I
 	if find.GetTo() != "" {
 		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
 	}
+	noteLiterals(a, in.GetWhere())
 	totals, err := plumbing.TotalGrains(ctx, to, in)
 	if err != nil {
 		return err

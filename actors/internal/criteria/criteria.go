@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,6 +40,8 @@ type Criteria struct {
 	// from and to are the range of positions, and tests are the conditions that the range does not imply.
 	from, to []byte
 	tests    []test
+	// conditions is the result of Conditions.
+	conditions []string
 
 	// position is the last argument of Match. Its field i is position[starts[i]:starts[i+1]].
 	position []byte
@@ -71,10 +74,17 @@ func New(index kind.Index, where []*quernv1.IndexCondition, tag string) (*Criter
 			return nil, err
 		}
 		c.tests = append(c.tests, t)
+		c.conditions = append(c.conditions, fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated))
 	}
+	slices.Sort(c.conditions)
+	c.conditions = slices.Compact(c.conditions)
 	c.plan()
 	return c, nil
 }
+
+// Conditions identifies the conditions, whatever their order and their spelling. Cursors depend on the result, so its
+// form must not change.
+func (c *Criteria) Conditions() []string { return c.conditions }
 
 // Lookup returns the index and the type of a field, given its name or its position. It fails with INVALID_FIELD.
 func (c *Criteria) Lookup(field string) (i int, fieldType string, err error) {

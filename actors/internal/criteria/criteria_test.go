@@ -167,6 +167,18 @@ func TestBadConditions(t *testing.T) {
 	}
 }
 
+func TestStrayQuotes(t *testing.T) {
+	for text, valid := range map[string]bool{
+		"'acme'": false, "'acme';": false, "`acme`": false, "“acme”": false, `"acme`: false, `\"acme\"`: false, `"a" OR "b"`: false,
+		"acme ": false, " acme": false, "['acme']": false, "[acme]": false,
+		"acme": true, `"'acme'"`: true, `" acme"`: true, "O'Neil": true, "'s-Hertogenbosch": true, `12"`: true, "a b": true,
+	} {
+		if _, err := New(invoices, []*quernv1.IndexCondition{{Value: text}}, ""); (err == nil) != valid {
+			t.Errorf("%s: got %v", text, err)
+		}
+	}
+}
+
 func TestMalformedEntries(t *testing.T) {
 	c, err := New(invoices, nil, "")
 	if err != nil {

@@ -37,7 +37,7 @@ func (c cursors) encode(position []byte) string {
 
 var (
 	errMalformedCursor = failure.New(failure.InvalidCursor, "the cursor is malformed; pass a cursor exactly as it was returned, or an empty one to start at the beginning")
-	errOtherQuery      = failure.New(failure.InvalidCursor, "the cursor belongs to another kind, index, direction or tag; pass an empty cursor to start at the beginning")
+	errOtherQuery      = failure.New(failure.InvalidCursor, "the cursor belongs to another kind, index, direction, tag or set of conditions; pass an empty cursor to start at the beginning")
 )
 
 // decode returns the position in a cursor, and the fingerprint of its store.

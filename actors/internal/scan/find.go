@@ -93,7 +93,8 @@ func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_
 		q.prefix = record.AppendIndexPrefix(nil, k.Name(), q.index.Name)
 	}
 	q.cursors.store = fingerprint(string(s.Store[:]))
-	q.cursors.query = fingerprint(k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward()))
+	source := []string{k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward())}
+	q.cursors.query = fingerprint(append(source, q.where.Conditions()...)...)
 	if err := q.setBounds(); err != nil {
 		return nil, err
 	}
@@ -153,20 +154,16 @@ func indexNames(k kind.Indexer) string {
 
 // setBounds converts the conditions, the lowest value and the highest value to a range of keys.
 func (q *query) setBounds() error {
-	parse := q.index.Type.ValueFromJSON
-	if q.index.Name == "" {
-		parse = q.index.Type.FromJSON
-	}
 	q.from, q.to = q.where.Range(q.prefix)
 	if q.GetFrom() != "" {
-		value, err := parse(criteria.BoundJSON(q.index.Type, q.GetFrom()))
+		value, err := criteria.Bound(q.index, q.GetFrom())
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid value or lower bound: %v", err)
 		}
 		q.startAt(slices.Concat(q.prefix, value))
 	}
 	if q.GetTo() != "" {
-		value, err := parse(criteria.BoundJSON(q.index.Type, q.GetTo()))
+		value, err := criteria.Bound(q.index, q.GetTo())
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "invalid upper bound: %v", err)
 		}

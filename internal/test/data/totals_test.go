@@ -148,6 +148,25 @@ func TestPagesStayInTheirPart(t *testing.T) {
 	})
 }
 
+func TestCursorBelongsToItsConditions(t *testing.T) {
+	withRows(t, func(r *rig) {
+		t, ctx := r.t, r.t.Context()
+		oslo := byRow.Where("City", "=", "Oslo")
+		_, next, err := oslo.Where("Cents", "!=", 77).Page(ctx, r, grains.Range[row]{}, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		at := grains.Range[row]{After: next}
+		for _, other := range []grains.Index[order, row]{byRow, oslo, oslo.Where("Cents", "=", 77), oslo.Where("Cents", "!=", 78)} {
+			_, _, err := other.Page(ctx, r, at, 5)
+			wantError(t, err, failure.InvalidCursor, "conditions")
+		}
+		if page, _, err := byRow.Where("Cents", "!=", 77).Where("City", "=", "Oslo").Page(ctx, r, at, 5); len(page) != 2 || err != nil {
+			t.Errorf("the same conditions in another order: got %v, %v", page, err)
+		}
+	})
+}
+
 // A page continues past the entries that do not meet a condition, even if a request finds only those.
 func TestPageOfRareMatches(t *testing.T) {
 	inBubble(t, 2, func(t *testing.T, r *rig) {
