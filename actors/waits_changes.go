@@ -1,6 +1,11 @@
 package actors
 
-import "github.com/quern-io/quern/internal/op"
+import (
+	"cmp"
+	"slices"
+
+	"github.com/quern-io/quern/internal/op"
+)
 
 // The calls of user-defined kinds wait for any change of their grain, and each group of them is a line. A change
 // wakes only the first call of a line. If that call ends, it wakes the next one. If it waits again, so would the
@@ -42,16 +47,31 @@ func (wt *waits) awaitChange(g *grain, c *call, wait *Parked) {
 
 // changed wakes the lines of a grain, if its kind is user-defined.
 func (wt *waits) changed(g *grain) {
-	if g.kind.detaches && g.extra != nil {
-		for _, w := range g.extra.waiters {
-			wt.wakeFirst(w)
-		}
+	if g.kind.detaches && g.extra != nil && len(g.extra.waiters) > 0 {
+		wt.wakeLines(g)
 	}
 }
 
+// wakeLines wakes the lines in the order in which their first calls have arrived, because they may compete.
+func (wt *waits) wakeLines(g *grain) {
+	firsts := make([]*call, 0, 8)
+	for _, w := range g.extra.waiters {
+		if w.asleep() {
+			firsts = append(firsts, w.calls.first())
+		}
+	}
+	slices.SortFunc(firsts, func(a, b *call) int { return cmp.Compare(a.parking.seq, b.parking.seq) })
+	for _, c := range firsts {
+		wt.wake(c)
+	}
+}
+
+// asleep reports whether no call of a line is awake.
+func (w *waiters) asleep() bool { return w.n == w.calls.len() }
+
 // wakeFirst wakes the first call of a line, which may be nil, unless one of its calls is awake.
 func (wt *waits) wakeFirst(w *waiters) {
-	if w != nil && w.n == w.calls.len() {
+	if w != nil && w.asleep() {
 		wt.wake(w.calls.first())
 	}
 }

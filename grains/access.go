@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
@@ -50,6 +51,8 @@ type slowAccess struct {
 	// mu guards the access, and is not held while the user's code runs.
 	mu     sync.Mutex
 	cancel context.CancelCauseFunc // nil if the grain cannot have collections
+	// lastNow is the latest result of View.Now, in Unix milliseconds, or 0.
+	lastNow atomic.Int64
 }
 
 // keptRecord is the capacity of the largest buffer that is reused for the next entry.
@@ -182,6 +185,7 @@ func (v *View) seek(c *collection, from []byte, to kind.Direction) (key, record 
 	if opened == nil {
 		return nil, nil, false
 	}
+	v.noteRead(c)
 	key, record, ok, err := opened.Seek(from, to)
 	return key, record, v.access.check(err) && ok
 }

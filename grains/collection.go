@@ -28,17 +28,18 @@ const (
 )
 
 // Collection is a [Table] or a [Feed].
-type Collection interface{ collection() *collection }
+type Collection interface{ asKept() kept }
 
 // Keeps declares the collections that each grain of the kind has. It returns k.
 func (k *Kind) Keeps(collections ...Collection) *Kind {
 	site := caller()
 	for _, c := range collections {
-		one := kept{site: site}
+		var one kept
 		if c != nil {
-			one.collection = c.collection()
+			one = c.asKept()
 		}
-		k.kept = append(k.kept, one)
+		one.site = site
+		k.change(func() { k.kept = append(k.kept, one) })
 	}
 	return k
 }
@@ -47,17 +48,20 @@ func (k *Kind) Keeps(collections ...Collection) *Kind {
 type kept struct {
 	*collection
 
-	site string
+	site    string
+	expires bool // as in Feed
 }
 
 // collection is the declaration of a table or a feed, with its key and value types erased.
 type collection struct {
 	kind.Collection
+	latch
 
 	of       Name
 	site     string
 	problems []string // validation errors for its types
 	keys     keyForm  // nil for a feed
+	timed    bool     // the keys end with a time
 	values   *valueForm
 	public   bool  // see Feed.Public
 	period   int64 // in milliseconds, or 0; see Feed.KeepFor
@@ -78,6 +82,7 @@ func (c *collection) init(name string, keys reflect.Type, values *coder) {
 	c.Name = name
 	if keys != nil {
 		c.keys, c.KeyType, c.problems = describeKey(keys, false)
+		c.timed = len(c.keys) > 0 && c.keys[len(c.keys)-1].typ == kind.KeyTime
 	}
 	c.values = &valueForm{versions: newVersions(values, valueTerms)}
 	c.problems = append(c.problems, problemsOf(values.goType)...)
@@ -89,6 +94,10 @@ func (m *machine) addCollection(c kept, report func(site, format string, args ..
 	if c.collection == nil {
 		report(c.site, "a collection of %s is uninitialized; create collections with NewTable or NewFeed", m.name)
 		return
+	}
+	c.freeze()
+	if c.period != 0 && !c.expires {
+		m.keptBare = append(m.keptBare, c.collection)
 	}
 	declared := c.collection.site
 	for _, problem := range c.problems {

@@ -11,20 +11,23 @@ import (
 // Describe sets the description of the method's operation in OpenAPI. It changes the declaration for all
 // copies of m, so call it where m is declared. It returns m.
 func (m WriteMethod[Q, A]) Describe(text string) WriteMethod[Q, A] {
-	m.to.description = text
+	m.to.setDescription(text)
 	return m
 }
 
 // Describe is like [WriteMethod.Describe].
 func (m ReadMethod[Q, A]) Describe(text string) ReadMethod[Q, A] {
-	m.to.description = text
+	m.to.setDescription(text)
 	return m
+}
+
+func (m *method) setDescription(text string) {
+	m.change(m, "Describe", func() bool { return m.description == text }, func() { m.description = text })
 }
 
 // Describe sets the description of the kind's tag in OpenAPI. It returns k.
 func (k *Kind) Describe(text string) *Kind {
-	k.description = text
-	return k
+	return k.change(func() { k.description = text })
 }
 
 // DescribeType sets the descriptions of the struct type T and of its fields in OpenAPI. The keys of fields

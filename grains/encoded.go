@@ -28,7 +28,10 @@ type EncodedCall struct {
 // Encode returns a call of the method, with the idempotency key and the guard of m. It fails with
 // INVALID_FIELD if the request cannot be encoded.
 func (m WriteMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
-	c := EncodedCall{Key: key, IdempotencyKey: m.once, Guard: m.guard}
+	c := EncodedCall{Key: key, IdempotencyKey: m.once}
+	if m.guard != nil {
+		c.Guard = new(*m.guard)
+	}
 	err := m.to.encodeCall(&c, place(m.to.request, in, nil))
 	return c, err
 }

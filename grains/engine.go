@@ -28,6 +28,7 @@ var (
 	_ kind.Warner     = (*machine)(nil)
 	_ kind.Measured   = (*machine)(nil)
 	_ kind.Indexer    = (*machine)(nil)
+	_ kind.SumChecker = (*machine)(nil)
 	_ kind.Indexed    = (*state)(nil)
 	_ kind.Opener     = (*state)(nil)
 	_ kind.Detacher   = (*state)(nil)
@@ -40,6 +41,10 @@ var (
 //
 // Deprecated: only the engine needs it. Use package grainstest to check declarations.
 func Engines(kinds []*Kind) ([]kind.Kind, error) {
+	kinds = slices.Clone(kinds)
+	for i, k := range kinds {
+		kinds[i] = k.snapshot()
+	}
 	var wrong []error
 	built := make([]kind.Kind, 0, len(kinds))
 	names := make(map[Name]*Kind)
@@ -70,15 +75,15 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 //
 // Deprecated: only the engine needs it.
 func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
-	wrapped := *k
-	wrapped.build = func(_ *Kind, program []*Kind) (kind.Kind, error) {
-		engine, err := k.build(k, program)
+	wrapped := k.snapshot()
+	wrapped.build = func(own *Kind, program []*Kind) (kind.Kind, error) {
+		engine, err := k.build(own, program)
 		if err != nil {
 			return nil, err
 		}
 		return wrap(engine), nil
 	}
-	return &wrapped
+	return wrapped
 }
 
 // Name implements kind.Kind.

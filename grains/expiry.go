@@ -29,20 +29,30 @@ const (
 )
 
 // KeepFor makes the feed's entries expire, and returns f. Call it where the feed is declared. The period must
-// be at least a second.
+// be at least a second. A feed has one period for all grains, so a second one makes the declaration invalid.
 //
 // An entry expires once the period has passed since its Time. It is then removed as by [Feed.Trim]: never
 // earlier, and normally within a minute, even if nobody calls the grain. Until then, it can still be read.
 // The removal is a reminder, so it waits while the grains are paused. If a program adds or changes the period,
 // the new one also applies to the entries that are already stored.
 func (f Feed[V]) KeepFor(period time.Duration) Feed[V] {
-	switch c := f.of; {
-	case c == nil:
-	case period < minPeriod:
-		c.problems = append(c.problems, fmt.Sprintf("the period %v of KeepFor must be at least %v", period, minPeriod))
-	default:
-		c.period = (period - 1).Milliseconds() + 1 // rounds up
+	c := f.of
+	if c == nil {
+		return f
 	}
+	millis := (period - 1).Milliseconds() + 1 // rounds up
+	c.change(c, "KeepFor", func() bool { return period >= minPeriod && c.period == millis }, func() {
+		switch {
+		case period < minPeriod:
+			c.problems = append(c.problems, fmt.Sprintf("the period %v of KeepFor must be at least %v", period, minPeriod))
+		case c.period != 0:
+			c.problems = append(c.problems, fmt.Sprintf("KeepFor has given it two periods, %v and %v; declare one feed for each period",
+				time.Duration(c.period)*time.Millisecond, period))
+		default:
+			c.period = millis
+		}
+	})
+	f.expires = true
 	return f
 }
 

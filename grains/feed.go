@@ -4,6 +4,7 @@ import (
 	"iter"
 	"math"
 	"reflect"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -18,9 +19,14 @@ import (
 //
 // A feed is stored and read like a [Table], and its changes are undone in the same way. Only a
 // feed's iterators ever read from the disk.
+//
+// [Feed.KeepFor] and [Feed.Public] change the declaration for all copies of the feed. They panic if they
+// would change a feed that a node or a test world has used.
 type Feed[V any] struct {
 	_  [0]func(V) // prevents comparison, so that fields can be added later; see also erase.go
 	of *collection
+	// expires is true in the result of KeepFor.
+	expires bool
 }
 
 // Entry is an entry of a [Feed].
@@ -51,10 +57,13 @@ func NewFeed[V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Feed[V]
 	return Feed[V]{of: c}
 }
 
-func (f Feed[V]) collection() *collection { return f.of }
+func (f Feed[V]) asKept() kept { return kept{collection: f.of, expires: f.expires} }
 
 // Append adds a copy of value to the end of the feed, and returns the new entry's sequence number.
 func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
+	if f.expires && slices.Contains(t.ownKind().keptBare, f.of) {
+		suspectTurn(t, ownPeriod, f.of)
+	}
 	seq, expires := t.reader().append(f.of, placeValue(f.of, value))
 	if expires != 0 {
 		expiry{Feed: f.of.Name}.remind(t, expires)
@@ -66,7 +75,7 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 // returns the time at which it expires.
 func (v *View) append(c *collection, value unsafe.Pointer) (seq uint64, expires int64) {
 	a := &v.access
-	now := v.turn.Seen()
+	now := v.millis()
 	record, wrong := c.encode(a.buffer(), value, now, nil)
 	a.lock()
 	defer a.unlock()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"unicode/utf8"
 	"unsafe"
@@ -30,9 +29,9 @@ type (
 type handler struct {
 	*method
 
-	index    int      // in machine.handlers
-	internal bool     // only grains may call the method
-	problems []string // validation errors for the method's types and for the function
+	index    int    // in machine.handlers
+	internal bool   // only grains may call the method
+	problem  string // the validation error for the function, if any
 	// keeps is true if the state could retain a pointer into a request or a reply. These
 	// must then not share an allocation with others.
 	keeps bool
@@ -50,13 +49,24 @@ type encodedRun func(s *state, t *Turn, q *command, a *answer) error
 // newHandler returns a handler that has no code yet. handle is the user's function, and role is its
 // name in validation errors.
 func newHandler(m *method, role string, handle any, missing bool) *handler {
-	h := &handler{method: m, problems: slices.Clone(m.problems)}
+	h := &handler{method: m}
 	if missing {
-		h.problems = append(h.problems, "the "+role+" is nil")
-	} else if name := wrapped(handle); m.write && name != "" {
-		h.problems = append(h.problems, name)
+		h.problem = "the " + role + " is nil"
+	} else if m.write {
+		h.problem = wrapped(handle)
 	}
 	return h
+}
+
+// adopt freezes the method for a kind that is being built, and reports the problems of the method and the function.
+func (h *handler) adopt(site string, report func(site, format string, args ...any)) {
+	h.freeze()
+	for _, problem := range h.problems {
+		report(site, "%s: %s", h, problem)
+	}
+	if h.problem != "" {
+		report(site, "%s: %s", h, h.problem)
+	}
 }
 
 // bind binds an ordinary handler to a method. The function named face converts the Turn to the type

@@ -100,15 +100,13 @@ func (p Part[S]) KeepsIndexes() Part[S] {
 
 // TrackChanges lets [Changes] follow the grains of the kind. It returns k.
 func (k *Kind) TrackChanges() *Kind {
-	k.tracked = true
-	return k
+	return k.change(func() { k.tracked = true })
 }
 
 // PublicQueries lets the handlers of quern.Node.Handler serve the queries, the totals and the changes of the
 // kind. These return the whole state of any grain, so restrict them with an [Interceptor]. It returns k.
 func (k *Kind) PublicQueries() *Kind {
-	k.publicQueries = true
-	return k
+	return k.change(func() { k.publicQueries = true })
 }
 
 func (m *machine) addIndex(b *boundIndex, site string, report func(site, format string, args ...any)) {
@@ -195,6 +193,8 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 			l.Entries, err = b.add(l.Entries, unsafe.Add(first, uintptr(i)*b.size))
 			if len(l.Entries) > before {
 				count++
+			} else if err == nil {
+				m.noteEqualValues(t, b.index)
 			}
 			if count > MaxIndexValues {
 				err = failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)

@@ -3,6 +3,7 @@ package grains
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -86,6 +87,11 @@ func hasPrivateFields(t reflect.Type) bool {
 		}
 	}
 	return false
+}
+
+// hasInteger reports whether there is a field that can be added up.
+func (form keyForm) hasInteger() bool {
+	return slices.ContainsFunc(form, func(f keyField) bool { return f.bits != 0 })
 }
 
 // append appends the encoding of a key.

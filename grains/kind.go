@@ -18,6 +18,9 @@ import (
 
 // Kind is a type of grain: a state type and the handlers of its methods. Declare a kind with
 // [New], and serve it by passing it to quern.Config.Kinds or serve.Main.
+//
+// The methods of a Kind change it. A node or a test world takes a copy when it starts, so later changes do
+// not affect it.
 type Kind struct {
 	name, stored  Name
 	site          string
@@ -27,7 +30,7 @@ type Kind struct {
 	tracked       bool
 	publicQueries bool
 	history       *history
-	audits        []audit
+	audits        *[]audit // shared with the snapshots
 	invalid       []error
 	build         func(k *Kind, program []*Kind) (kind.Kind, error)
 }
@@ -68,7 +71,7 @@ func New[S any](name Name, parts ...Part[S]) *Kind {
 }
 
 func newKind(name Name, site string, state stateType, parts []part) *Kind {
-	k := &Kind{name: name, stored: name, site: site, history: historyOf(state.goType, parts)}
+	k := &Kind{name: name, stored: name, site: site, audits: new([]audit), history: historyOf(state.goType, parts)}
 	k.build = func(k *Kind, program []*Kind) (kind.Kind, error) { return build(k, program, state, parts) }
 	k.history.declare(name)
 	return k
@@ -76,20 +79,24 @@ func newKind(name Name, site string, state stateType, parts []part) *Kind {
 
 // StoredAs declares that the kind was renamed. The argument is the old name, under which the
 // kind's grains are stored. The grains stay under that name, and callers can use either name.
-// StoredAs returns k.
+// If the kind was renamed twice, pass only its first name. StoredAs returns k.
 func (k *Kind) StoredAs(old Name) *Kind {
-	k.stored = old
 	k.history.declare(old)
-	return k
+	return k.change(func() {
+		if k.stored != k.name && k.stored != old {
+			k.invalid = append(k.invalid, fmt.Errorf("it has both StoredAs(%q) and StoredAs(%q); keep only the name under which its grains are stored", k.stored, old))
+		}
+		k.stored = old
+	})
 }
 
 // Invalid makes quern.Open fail with err, unless it is nil. A library can thus report a mistake in its arguments
 // like one in the declaration. Invalid returns k.
 func (k *Kind) Invalid(err error) *Kind {
-	if err != nil {
-		k.invalid = append(k.invalid, err)
+	if err == nil {
+		return k
 	}
-	return k
+	return k.change(func() { k.invalid = append(k.invalid, err) })
 }
 
 // Name returns the kind's name.
@@ -171,12 +178,18 @@ type machine struct {
 	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
 	// tested and strict are the results of Turn.Testing.
 	tested, strict bool
-	audits         []audit
+	audits         *[]audit // guarded by declaring
 	// description and types are only for OpenAPI.
 	description string
 	types       []kind.TypeDescription
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
+	// warned has the mistakes that have been logged.
+	warned sync.Map
+	// repeating maps the name of an index to the key of a grain that has had equal values in it.
+	repeating sync.Map
+	// keptBare has the feeds that have a period, although Keeps has not got the result of KeepFor.
+	keptBare []*collection
 }
 
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
@@ -276,9 +289,7 @@ func (m *machine) addUpgrade(u stateUpgrade, site string, report func(site, form
 
 // checkHandler reports the problems with the declaration of a method or a task.
 func (m *machine) checkHandler(h *handler, site string, report func(site, format string, args ...any)) {
-	for _, problem := range h.problems {
-		report(site, "%s: %s", h, problem)
-	}
+	h.adopt(site, report)
 	switch {
 	case h.kind != m.name && h.kind != m.stored:
 		report(site, "%s handles %s, which was declared at %s for another kind", m.name, h, h.site)

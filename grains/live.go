@@ -60,8 +60,8 @@ func (m *method) watch(ctx context.Context, to handles.Invoker, key string, in u
 // feeds. Call Public where the feed is declared. Omitting Public does not keep a feed secret,
 // because the right to read a grain also allows exporting all of its collections.
 func (f Feed[V]) Public() Feed[V] {
-	if f.of != nil {
-		f.of.public = true
+	if c := f.of; c != nil {
+		c.change(c, "Public", func() bool { return c.public }, func() { c.public = true })
 	}
 	return f
 }

@@ -20,6 +20,9 @@ type Name string
 // WriteMethod is a method that may change its grain. Q is its request type and A is its reply
 // type. Q and A are either plain Go types, which are sent as JSON, or pointers to protobuf
 // messages. A program that only calls the method does not need the method's handler.
+//
+// Describe, Refuses, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
+// method. They panic if they would change a method that a node or a test world has used.
 type WriteMethod[Q, A any] struct {
 	_     [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
 	to    *method
@@ -61,7 +64,12 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].
+// A call has one guard. If m has the guard of another lock, the calls fail with INVALID_FIELD.
 func (m WriteMethod[Q, A]) Guarded(g handles.Guard) WriteMethod[Q, A] {
+	if m.guard != nil && m.guard.Lock != g.Lock {
+		m.to = newMethod[Q, A](m.to.kind, m.to.name, true, m.to.site)
+		m.to.problems = []string{fmt.Sprintf("it is Guarded by both %q and %q, but a call has only one guard", m.guard.Lock, g.Lock)}
+	}
 	m.guard = &g
 	return m
 }
@@ -81,6 +89,8 @@ func (m ReadMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key stri
 
 // method is a declared method or task, with its request and reply types erased.
 type method struct {
+	latch
+
 	kind  Name
 	name  string
 	write bool
@@ -94,7 +104,9 @@ type method struct {
 	description       string   // see WriteMethod.Describe
 	calls             pool
 
-	reaches func(*command) (string, error) // see WriteMethod.Reaches; may be nil
+	// These are guarded by declaring, even if the method is frozen.
+	reaches []reach
+	routed  bool // a web handler has taken the reaches
 }
 
 func newMethod[Q, A any](kind Name, name string, write bool, site string) *method {

@@ -48,7 +48,7 @@ func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bo
 		}
 		return func(user, key string) bool { return rule(user, key, load[Q](m.request, at)) }, nil
 	}
-	return seal(kind.Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind})
+	return seal(kind.Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind, Reacher: m})
 }
 
 // Anyone is a rule that admits every caller.
@@ -76,10 +76,12 @@ func (m ReadMethod[Q, A]) Refuses(refusals ...failure.Refusal) ReadMethod[Q, A] 
 
 func (m *method) addRefusals(refusals []failure.Refusal) {
 	for _, r := range refusals {
-		if r == "" {
-			m.problems = append(m.problems, "a refusal has no name")
-		} else if !slices.Contains(m.refusals, string(r)) {
-			m.refusals = append(m.refusals, string(r))
-		}
+		m.change(m, "Refuses", func() bool { return slices.Contains(m.refusals, string(r)) }, func() {
+			if r == "" {
+				m.problems = append(m.problems, "a refusal has no name")
+			} else {
+				m.refusals = append(m.refusals, string(r))
+			}
+		})
 	}
 }

@@ -2,7 +2,9 @@ package grains
 
 import (
 	"context"
+	"slices"
 	"strings"
+	"unsafe"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
@@ -20,6 +22,7 @@ type Rule struct{ ask *kind.Ask }
 // For each call to a key, the rule calls m on the grain [Tenant](key), as the same user and with an empty
 // request. It lets the call through if admits returns true for the reply. An anonymous caller is turned away
 // without that read. So is a key that has no tenant, and a key of m's own kind that is more than a tenant's name.
+// A write is denied if the key's tag does not belong to its tenant, as in "globex/{acme}".
 // If m refuses, the caller is denied. If the read fails, panics or takes more than 3 s, the call fails without
 // running, and does not learn the cause.
 //
@@ -58,21 +61,62 @@ func Tenant(key string) string {
 }
 
 // Reaches declares that a request of m names another grain. The function returns that grain's key, or "" for
-// none. A [Rule] then denies a call whose two keys have different tenants. Like [WriteMethod.Refuses], Reaches
-// changes the declaration for all copies of m, and returns m.
+// none. A [Rule] then denies a call whose two keys have different tenants. Call Reaches once for each key that
+// a request can name; all of them are checked.
+//
+// Reaches changes the declaration for all copies of m, and returns m. Once quern.Node.Web has put the method
+// behind a Rule, Reaches panics, because that handler would not check the key. Only a line that has called it
+// before may do so again, as it does if each test creates the same routes.
 func (m WriteMethod[Q, A]) Reaches(key func(in Q) string) WriteMethod[Q, A] {
-	if key == nil {
-		m.to.problems = append(m.to.problems, "the function of Reaches is nil")
-		return m
+	r := reach{site: caller()}
+	if key != nil {
+		r.key = func(in unsafe.Pointer) string { return key(load[Q](m.to.request, in)) }
 	}
-	m.to.reaches = func(q *command) (string, error) {
-		at, _, err := m.to.decode(q, nil) // exactly as the handler will
-		if err != nil {
-			return "", err
-		}
-		return key(load[Q](m.to.request, at)), nil
-	}
+	m.to.addReach(r)
 	return m
+}
+
+// reach is an argument of WriteMethod.Reaches, with its type erased.
+type reach struct {
+	site string
+	key  func(in unsafe.Pointer) string
+}
+
+func (m *method) addReach(r reach) {
+	declaring.Lock()
+	defer declaring.Unlock()
+	repeated := slices.ContainsFunc(m.reaches, func(other reach) bool { return other.site == r.site })
+	switch {
+	case m.routed && !repeated, r.key == nil && m.frozen.Load():
+		panicInUse(m, "Reaches")
+	case r.key == nil:
+		m.problems = append(m.problems, "the function of Reaches is nil")
+	default:
+		m.reaches = append(m.reaches, r)
+	}
+}
+
+// TakeReaches implements kind.Reacher.
+func (m *method) TakeReaches() kind.Reaches {
+	declaring.Lock()
+	defer declaring.Unlock()
+	m.routed = true
+	reaches := m.reaches
+	if len(reaches) == 0 {
+		return nil
+	}
+	return func(keys []string, q *command) ([]string, error) {
+		in, _, err := m.decode(q, nil) // exactly as the handler will
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range reaches {
+			if key := r.key(in); key != "" {
+				keys = append(keys, key)
+			}
+		}
+		return keys, nil
+	}
 }
 
 // Routable is a [WriteMethod], a [ReadMethod], a [Feed] or a [Route].
@@ -109,7 +153,7 @@ func (m *method) route() kind.Route {
 	if m == nil {
 		return kind.Route{}
 	}
-	return kind.Route{Kind: string(m.kind), Method: m.name}
+	return kind.Route{Kind: string(m.kind), Method: m.name, Reacher: m}
 }
 
 func (f Feed[V]) route() kind.Route {

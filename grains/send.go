@@ -35,6 +35,9 @@ const (
 // already has 1,000 pending messages, or 1 MiB of pending messages. Messages that are scheduled for a
 // time have a separate limit of 150,000 messages or 32 MiB.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
+	if m.once != "" || m.guard != nil {
+		suspectTurn(t, callOptions, m.to)
+	}
 	at, value := locate(m.to, in)
 	m.to.sendMessage(t, key, at, value, options)
 }
@@ -50,6 +53,12 @@ func (m *method) sendMessage(t AnyTurn, key string, in unsafe.Pointer, value *se
 // send fills in the remaining fields of a message or a task, and adds it to the effects of the
 // turn.
 func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value *sent, options []SendOption) error {
+	if !m.frozen.Load() { // no kind of this program has bound the method
+		m.freeze()
+	}
+	if len(options) > 1 {
+		m.checkNames(t, options)
+	}
 	e := t.more()
 	e.lock()
 	defer e.unlock()
@@ -227,9 +236,7 @@ func (r *refusal) call(s *state, t *Turn, q *command, back *kind.Returned, in un
 }
 
 func (m *machine) addRefusal(r *refusal, site string, report func(site, format string, args ...any)) {
-	for _, problem := range r.problems {
-		report(site, "%s: %s", r, problem)
-	}
+	r.adopt(site, report)
 	if slices.ContainsFunc(m.refusals, func(o *refusal) bool { return o.String() == r.String() }) {
 		report(site, "%s has two OnRefusal handlers for %s", m.name, r)
 	}

@@ -16,8 +16,7 @@ import (
 // The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
 // store. The declaration can be deleted once the program has been rolled out everywhere.
 func (k *Kind) Drops(paths ...string) *Kind {
-	k.dropped = append(k.dropped, paths...)
-	return k
+	return k.change(func() { k.dropped = append(k.dropped, paths...) })
 }
 
 // storagePlace is one of the places in which a kind stores values.

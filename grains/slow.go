@@ -145,6 +145,9 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	}
 	c.turn.ctx, c.turn.identity = c.turn.prepare(ctx, run, c.turn.of, c.turn.key), run.Identity //nolint:fatcontext // Run is called only once
 	c.turn.info = run.Info                                                                      // holds the span of this run
+	if c.turn.due == 0 {
+		c.turn.due = c.turn.turn.Seen()
+	}
 	a := &c.turn.access
 	a.entries = run.Entries
 	a.cold = false

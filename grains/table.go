@@ -44,7 +44,7 @@ func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgr
 	return Table[K, V]{of: newCollection(kind, name, caller(), reflect.TypeFor[K](), upgrades)}
 }
 
-func (tb Table[K, V]) collection() *collection { return tb.of }
+func (tb Table[K, V]) asKept() kept { return kept{collection: tb.of} }
 
 // Get returns the value of a key, and reports whether the table has the key. The value is a copy,
 // so to change the entry, pass the changed value to [Table.Put].
@@ -110,6 +110,7 @@ func (v *View) find(c *collection, key unsafe.Pointer) (record []byte, ok bool) 
 		return nil, false
 	}
 	a.key = c.keys.append(a.key[:0], key)
+	v.noteRead(c)
 	record, ok, err := table.Get(a.key)
 	return record, a.check(err) && ok
 }
@@ -117,17 +118,23 @@ func (v *View) find(c *collection, key unsafe.Pointer) (record []byte, ok bool) 
 // Put stores a copy of value under a key. If the handler has read the entry, the entry keeps the stored
 // fields that V lacks, such as those that a newer program has added.
 func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
-	t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
+	collided := t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
+	if collided {
+		suspectTurn(t, sameTime, tb.of)
+	} else if t.more().isDeleted() && tb.of != nil {
+		suspectTurn(t, afterDelete, tb.of)
+	}
 }
 
-func (v *View) put(c *collection, key, value unsafe.Pointer) {
+// put implements Table.Put. It reports whether the handler has made the mistake sameTime.
+func (v *View) put(c *collection, key, value unsafe.Pointer) (collided bool) {
 	a := &v.access
 	record, wrong := c.encode(a.buffer(), value, 0, v.unknownMembers(c, key))
 	a.lock()
 	defer a.unlock()
 	table := v.table(c, true)
 	if table == nil || !a.check(wrong) {
-		return
+		return false
 	}
 	a.reuse(record)
 	a.key = c.keys.append(a.key[:0], key)
@@ -136,9 +143,13 @@ func (v *View) put(c *collection, key, value unsafe.Pointer) {
 		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", c, len(a.key), MaxEntryKeyBytes))
 	case c.keys.problem(key) != "":
 		a.check(failure.New(failure.HandlerFailed, "a key of %s %s; the change was undone", c, c.keys.problem(key)))
+	case c.timed && v.assumesUniqueTime(c, key):
+		before := table.Len()
+		return a.check(table.Put(a.key, record)) && table.Len() == before
 	default:
 		a.check(table.Put(a.key, record))
 	}
+	return false
 }
 
 // Delete removes a key, if the table has it. Delete works even if the entry cannot be decoded.

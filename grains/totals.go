@@ -35,6 +35,9 @@ func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, err
 
 // Sum adds up an integer field of the entries, which is named as in [Index.Where]. It fails with OVERFLOW if the exact
 // sum does not fit into an int64, and otherwise works like [Index.Count].
+//
+// Equal values of one grain are one entry. If the index's function has returned such values, a node logs a warning,
+// and Sum fails in a strict test world.
 func (ix Index[S, K]) Sum(ctx context.Context, to handles.Invoker, field string) (int64, error) {
 	total, err := ix.query().total(ctx, to, &field)
 	return total.GetSum(), err

@@ -21,14 +21,43 @@ type View struct {
 	access  access
 	info    *callinfo.Info
 	from    kind.Address // empty unless the turn handles a message
+	clock   turnClock
+}
+
+// turnClock holds the time of one run of an ordinary handler.
+type turnClock struct {
+	now int64 // in Unix milliseconds; 0 until it is needed, so that most turns do not read the clock
+	// told is true once the handler has called Now, and readTimed once it has read a table whose keys end
+	// with a time; see View.assumesUniqueTime.
+	told, readTimed bool
 }
 
 // Key returns the grain's key.
 func (v *View) Key() string { return v.key }
 
-// Now returns the current time, with millisecond precision. For any one grain the time never goes
-// backwards, even across restarts and shard moves.
-func (v *View) Now() time.Time { return time.UnixMilli(v.turn.Seen()) }
+// Now returns the time of the turn, with millisecond precision. It stands still during an ordinary
+// handler, and advances during a slow one. For any one grain the time never goes backwards, even
+// across restarts and shard moves. Many turns can have the same time, so use [Turn.ID] to identify one.
+func (v *View) Now() time.Time {
+	now := v.millis()
+	if slow := v.access.slow; slow != nil {
+		slow.lastNow.Store(now)
+	} else {
+		v.clock.told = true
+	}
+	return time.UnixMilli(now)
+}
+
+// millis returns the result of Now in Unix milliseconds.
+func (v *View) millis() int64 {
+	if v.access.slow != nil {
+		return v.turn.Seen()
+	}
+	if v.clock.now == 0 {
+		v.clock.now = v.turn.Seen()
+	}
+	return v.clock.now
+}
 
 // Log returns the node's logger, with the grain's kind and key as attributes.
 func (v *View) Log() *slog.Logger {
@@ -146,6 +175,13 @@ func (e *effects) Delete() {
 	e.deleted = true
 }
 
+func (e *effects) isDeleted() bool {
+	e.lock()
+	deleted := e.deleted
+	e.unlock()
+	return deleted
+}
+
 // Purge is like Delete, but leaves none of the grain's data. It also drops the entries that subscribers
 // have yet to be sent, and all messages that wait at the grain, whoever has sent them. It erases the
 // results of the grain's idempotency keys, including the result of this call. A retry then fails with
@@ -188,7 +224,7 @@ func (t *Turn) ID() string {
 // Due returns the time for which the message was scheduled with [After] or [At], or the time of the
 // tick if the message is a periodic reminder. The message arrives at that time or later. For the
 // result of a task, Due returns the time at which the task ended. For calls, and for messages that
-// were not scheduled, Due returns Now.
+// were not scheduled, Due returns the time of the turn, or the time at which a slow handler began.
 func (t *Turn) Due() time.Time {
 	if t.due == 0 {
 		return t.Now()
@@ -222,6 +258,7 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	seen.call = 0 // a handler that has panicked has not left its call
 	seen.key = t.Key()
 	seen.info = t.Info
+	seen.clock = turnClock{}
 	if t.Message {
 		seen.from = t.From
 	} else if seen.from.Kind != "" {

@@ -14,40 +14,43 @@ import (
 // the request type was another one; see [UpgradeValue]. Calls are not converted. UpgradeRequest changes
 // the declaration for all copies of m, so call it where m is declared. It returns m.
 func (m WriteMethod[Q, A]) UpgradeRequest(upgrades ...ValueUpgrade[Q]) WriteMethod[Q, A] {
-	addUpgrades(m.to, &m.to.requests, upgrades)
+	addUpgrades(m.to, "UpgradeRequest", &m.to.requests, upgrades)
 	return m
 }
 
 // UpgradeReply is like [WriteMethod.UpgradeRequest], for the replies that are stored for retries with an
 // idempotency key.
 func (m WriteMethod[Q, A]) UpgradeReply(upgrades ...ValueUpgrade[A]) WriteMethod[Q, A] {
-	addUpgrades(m.to, &m.to.replies, upgrades)
+	addUpgrades(m.to, "UpgradeReply", &m.to.replies, upgrades)
 	return m
 }
 
 // UpgradeRequest is like [WriteMethod.UpgradeRequest], for the requests of unfinished tasks.
 func (task Task[Q, A]) UpgradeRequest(upgrades ...ValueUpgrade[Q]) Task[Q, A] {
-	addUpgrades(task.to, &task.to.requests, upgrades)
+	addUpgrades(task.to, "UpgradeRequest", &task.to.requests, upgrades)
 	return task
 }
 
 // UpgradeReply is like [WriteMethod.UpgradeRequest], for the replies that their grains have yet to receive.
 func (task Task[Q, A]) UpgradeReply(upgrades ...ValueUpgrade[A]) Task[Q, A] {
-	addUpgrades(task.to, &task.to.replies, upgrades)
+	addUpgrades(task.to, "UpgradeReply", &task.to.replies, upgrades)
 	return task
 }
 
-func addUpgrades[V any](m *method, to *versions, upgrades []ValueUpgrade[V]) {
+func addUpgrades[V any](m *method, option string, to *versions, upgrades []ValueUpgrade[V]) {
 	for _, u := range upgrades {
-		m.addUpgrade(to, u.upgrade)
+		m.addUpgrade(option, to, u.upgrade)
 	}
 }
 
-func (m *method) addUpgrade(to *versions, u upgrade) {
-	m.problems = append(m.problems, u.problems...)
-	if err := to.add(&u, "the "+to.terms.value); err != nil {
-		m.problems = append(m.problems, err.Error())
-	}
+func (m *method) addUpgrade(option string, to *versions, u upgrade) {
+	isRetired := func() bool { return u.retires && u.from >= 1 && u.from <= int(to.retired) }
+	m.change(m, option, isRetired, func() {
+		m.problems = append(m.problems, u.problems...)
+		if err := to.add(&u, "the "+to.terms.value); err != nil {
+			m.problems = append(m.problems, err.Error())
+		}
+	})
 }
 
 // current returns a stored request or reply in the current version, and without its tag.

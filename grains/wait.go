@@ -2,8 +2,11 @@ package grains
 
 import (
 	"errors"
+	"fmt"
 	"time"
 	"unsafe"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
@@ -12,8 +15,11 @@ import (
 // Waits declares that the method's handler may call [Turn.Wait]. The handler must not be slow. Waits changes
 // the declaration for all copies of m, so call it where m is declared. It returns m.
 func (m WriteMethod[Q, A]) Waits() WriteMethod[Q, A] {
-	m.to.waits = true
-	m.to.calls.op = handles.GrainWriteSlow
+	to := m.to
+	to.change(to, "Waits", func() bool { return to.waits }, func() {
+		to.waits = true
+		to.calls.op = handles.GrainWriteSlow
+	})
 	return m
 }
 
@@ -33,9 +39,11 @@ var (
 // A waiting call has no goroutine, stores nothing, and ends with its caller. The method must be declared
 // with [WriteMethod.Waits].
 //
-// The calls that name the same line wait in the order of their arrival, and must wait for the same condition.
-// After a change of the grain's state or collections, only the first call of each line runs again. If it ends,
-// the next one follows. If it waits again, it keeps its place.
+// Calls wait in lines. After a change of the grain's state or collections, the first call of each line runs
+// again, in the order of their arrival. If it ends, the next one follows. If it waits again, it keeps its place.
+//
+// Each method has its own lines. If line is empty, the calls with the same request and user share one. Name a line
+// if many different calls wait for the same condition, so that a change runs only one of them.
 func (t *Turn) Wait(line string, d time.Duration) error {
 	p := t.patience
 	if p == nil {
@@ -69,10 +77,23 @@ func (h *handler) allowWaits() {
 		defer func() { t.patience = nil }()
 		out, err := code(s, t, in, room)
 		if err != nil && p.asked.For != 0 {
+			p.asked.Waiter = h.lineOf(t, p.asked.Waiter, in)
 			return nil, &p.asked
 		}
 		return out, err
 	}
+}
+
+// lineOf returns the name by which the shard knows the line of a call, given the argument of Turn.Wait.
+func (h *handler) lineOf(t *Turn, line string, in unsafe.Pointer) string {
+	if line != "" {
+		return h.name + "/" + line
+	}
+	request, err := h.request.append(nil, in, h.request.own())
+	if err != nil { // the call cannot be compared with others, so it waits alone
+		return h.name + " " + t.ID()
+	}
+	return fmt.Sprintf("%s %x %s", h.name, xxhash.Sum64(request), t.info.UserName())
 }
 
 // Waiting implements kind.Waiter.

@@ -313,3 +313,39 @@ func TestOnlyDeclaredMethodsWait(t *testing.T) {
 	slow := grains.OnWrite(takeLoaf, func(*int, *grains.SlowTurn, time.Duration) (int, error) { return 0, nil })
 	wantInvalidKind(t, grains.New("Bakery", slow), "has a slow handler")
 }
+
+func TestNoCallSleepsBehindAnotherCondition(t *testing.T) {
+	t.Parallel()
+	for _, line := range []string{"", "copied"} {
+		synctest.Test(t, func(t *testing.T) {
+			buy, never := grains.Write[int, int]("Bakery", "Buy").Waits(), grains.Write[int, int]("Bakery", "Never").Waits()
+			r := newRig(t, newStore(), grains.New("Bakery",
+				grains.OnWrite(bakeLoaf, func(stock *int, _ *grains.Turn, n int) (int, error) {
+					*stock = n
+					return 0, nil
+				}),
+				grains.OnWrite(never, func(_ *int, t *grains.Turn, _ int) (int, error) { return 0, t.Wait(line, time.Hour) }),
+				grains.OnWrite(buy, func(stock *int, t *grains.Turn, least int) (int, error) {
+					if *stock < least {
+						return 0, t.Wait(line, time.Hour)
+					}
+					*stock = 0
+					return least, nil
+				})))
+			queueUp(t, r, never, 1)
+			if line == "" {
+				queueUp(t, r, buy, 100)
+			}
+			var all []*customer
+			for i := range 8 {
+				all = append(all, queueUp(t, r, buy, i+1))
+			}
+			want := slices.Repeat([]string{"waits"}, len(all))
+			for i := range all { // the calls that compete are served in order
+				bake(t, r, 10)
+				want[i] = fmt.Sprint(i + 1)
+				wantCustomers(t, all, want...)
+			}
+		})
+	}
+}

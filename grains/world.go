@@ -14,8 +14,10 @@ func (t *Turn) Testing() (world, strict bool) { return t.machine.tested, t.machi
 // Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is
 // idle. An error fails the test. Nodes never run the check. Audit returns k.
 func (k *Kind) Audit(check func(ctx context.Context, to handles.Invoker) error) *Kind {
-	k.audits = append(k.audits, check)
-	return k
+	if check == nil {
+		return k.Invalid(errors.New("the function passed to Audit is nil"))
+	}
+	return k.change(func() { *k.audits = append(*k.audits, check) })
 }
 
 // audit is an argument of Kind.Audit.
@@ -26,7 +28,10 @@ func (m *machine) EnterWorld(strict bool) { m.tested, m.strict = true, strict }
 
 // Audit is for package grainstest. It runs the checks of Kind.Audit.
 func (m *machine) Audit(ctx context.Context, to handles.Invoker) (err error) {
-	for _, check := range m.audits {
+	declaring.Lock()
+	checks := *m.audits
+	declaring.Unlock()
+	for _, check := range checks {
 		err = errors.Join(err, check(ctx, to))
 	}
 	return err

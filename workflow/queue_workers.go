@@ -34,7 +34,7 @@ func takeJobs[Q any](k *queueKind, s *queueState, t *grains.Turn, in Take) ([]Le
 	if *s != before { // waiting would undo the change, even if it has only cleared the way
 		return leases, nil
 	}
-	return leases, t.Wait("", in.Wait)
+	return leases, t.Wait("jobs", in.Wait)
 }
 
 // leaseJobs starts up to n jobs, as far as they fit into a reply. A job that no reply can carry, because

@@ -19,7 +19,8 @@ import (
 // or if a message or the result of a task is stuck when the test ends.
 // A task that is being retried is not lost, and is only logged, unless its retries get a replay of a
 // refusal; see [grains.TaskTurn.Afresh]. A reminder is lost if its recipient's kind has not bound its method.
-// The world also runs the checks of [grains.Kind.Audit].
+// The world also runs the checks of [grains.Kind.Audit], and fails a call or a sum for which a node would log
+// that the program probably gets a wrong result.
 // Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()

@@ -32,6 +32,7 @@ type engine interface {
 	kind.Tasker
 	kind.Measured
 	kind.Indexer
+	kind.SumChecker
 	kind.Waiter
 	EnterWorld(strict bool)
 	Audit(ctx context.Context, to handles.Invoker) error

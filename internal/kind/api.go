@@ -69,9 +69,17 @@ type Signature struct {
 	Request, Reply reflect.Type
 	// Refusals is empty if the method does not declare its refusals.
 	Refusals []string
-	// Reaches decodes a request, and returns the other key that it names, or "". It is nil if no request names one.
-	Reaches func(*quernv1.GrainCommand) (key string, err error)
+	Reacher  Reacher
 }
+
+// Reacher is the declaration of a method, whose requests may name other grains.
+type Reacher interface {
+	// TakeReaches returns nil if no request names one. The program cannot declare further keys afterwards.
+	TakeReaches() Reaches
+}
+
+// Reaches decodes a request, and appends the other keys that it names.
+type Reaches func(keys []string, q *quernv1.GrainCommand) ([]string, error)
 
 // PublicFeed describes a feed that clients may follow.
 type PublicFeed struct {
@@ -87,6 +95,8 @@ type Route struct {
 	Kind, Method, Feed string
 	// Bind decodes a request, and returns the rule for it. Bind is nil if the route has no rule of its own.
 	Bind func(*quernv1.GrainCommand) (Rule, error)
+	// Reacher is nil unless the route opens a method. The kind may have bound another declaration of that method.
+	Reacher Reacher
 
 	Pattern string // as for http.ServeMux
 	Handler http.Handler
@@ -107,13 +117,14 @@ type SealedRoute struct {
 	handler http.Handler
 	ask     *Ask
 	members []Route
+	reacher Reacher
 }
 
 // Seal returns the route in the form that programs hold.
 func (r Route) Seal() SealedRoute {
 	return SealedRoute{
 		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
-		pattern: r.Pattern, handler: r.Handler, ask: r.Ask, members: r.Members,
+		pattern: r.Pattern, handler: r.Handler, ask: r.Ask, members: r.Members, reacher: r.Reacher,
 	}
 }
 
@@ -121,7 +132,7 @@ func (r Route) Seal() SealedRoute {
 func (r SealedRoute) Unseal() Route {
 	return Route{
 		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
-		Pattern: r.pattern, Handler: r.handler, Ask: r.ask, Members: r.members,
+		Pattern: r.pattern, Handler: r.handler, Ask: r.ask, Members: r.members, Reacher: r.reacher,
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"iter"
+	"log/slog"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -53,6 +54,12 @@ type Indexer interface {
 	// Present returns the state in a record as a client gets it: in the current type, and as JSON unless
 	// binary is true and the type is a protobuf message. It runs the user's code, and recovers from panics.
 	Present(record []byte, binary bool) (state []byte, isJSON bool, err error)
+}
+
+// SumChecker is an [Indexer] that notices if its entries do not add up to the values of its grains.
+type SumChecker interface {
+	// CheckSum is called for each sum of an index. It may log a warning, or fail the sum.
+	CheckSum(log *slog.Logger, index string) error
 }
 
 // Indexed is the State of an [Indexer].

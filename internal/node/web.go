@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/conceal"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -71,8 +72,9 @@ type route struct {
 	shown reflect.Type
 	// ofTenant is set if a rule asks the route's own kind, whose only keys are then the names of tenants.
 	ofTenant bool
-	// reaches is as in kind.Signature. It is nil unless the route has asks.
-	reaches func(*quernv1.GrainCommand) (string, error)
+	// writes and reaches describe the method. They are zero unless the route has asks.
+	writes  bool
+	reaches []kind.Reaches
 }
 
 // add opens a route. The argument asks holds the rules of the routes of which it is a member.
@@ -129,13 +131,28 @@ func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
 	if _, again := w.routes[name]; again {
 		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
 	}
-	added := route{bind: r.Bind, asks: asks, shown: w.signature(name).Reply}
+	bound := w.signature(name)
+	added := route{bind: r.Bind, asks: asks, shown: bound.Reply}
 	if len(asks) > 0 {
 		added.ofTenant = slices.ContainsFunc(asks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
-		added.reaches = w.signature(name).Reaches
+		added.writes = bound.Write
+		added.reaches = takeReaches(bound.Reacher, r.Reacher)
 	}
 	w.routes[name] = added
 	return nil
+}
+
+// takeReaches collects the functions of a method's declarations, which may be nil or equal.
+func takeReaches(declarations ...kind.Reacher) (all []kind.Reaches) {
+	for _, d := range slices.Compact(declarations) {
+		if d == nil {
+			continue
+		}
+		if reaches := d.TakeReaches(); reaches != nil {
+			all = append(all, reaches)
+		}
+	}
+	return all
 }
 
 // signature returns the signature of a method, or one that has only the type of a feed's values as its Reply.
@@ -252,7 +269,7 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 // requestChecks holds the checks of a call that depend on its request.
 type requestChecks struct {
 	allows  kind.Rule // may be nil
-	reached string    // another key that the request names, or ""
+	reached []string  // the other keys that the request names
 }
 
 func (r route) decode(to server.Target) (checks requestChecks, err error) {
@@ -263,8 +280,10 @@ func (r route) decode(to server.Target) (checks requestChecks, err error) {
 	if r.bind != nil {
 		checks.allows, err = r.bind(q)
 	}
-	if r.reaches != nil && err == nil {
-		checks.reached, err = r.reaches(q)
+	for _, reaches := range r.reaches {
+		if err == nil {
+			checks.reached, err = reaches(checks.reached, q)
+		}
 	}
 	return checks, err
 }
@@ -279,9 +298,10 @@ func (w *web) admit(ctx context.Context, call grains.Call, r route, checks reque
 		if refused := w.asker.check(ctx, r.asks, tenant); refused != nil {
 			return cmp.Or[error](ctx.Err(), refused) // a stream must end for the reason that has canceled it
 		}
-		if checks.reached != "" && grains.Tenant(checks.reached) != tenant {
-			return failure.New(failure.Denied, "the request names the key %.200q, which does not belong to %q; begin it with %q",
-				checks.reached, tenant, tenant+"/")
+		if r.writes || len(checks.reached) > 0 {
+			if err := checkWritten(tenant, append([]string{call.Key}, checks.reached...)); err != nil {
+				return err
+			}
 		}
 	}
 	switch {
@@ -292,4 +312,20 @@ func (w *web) admit(ctx context.Context, call grains.Call, r route, checks reque
 	default:
 		return errRule
 	}
+}
+
+// checkWritten returns an error unless the keys that a write names belong to a tenant. So must their tags, because a
+// grain with the tag of another tenant would appear in that tenant's queries.
+func checkWritten(tenant string, keys []string) error {
+	for _, key := range keys {
+		if grains.Tenant(key) != tenant {
+			return failure.New(failure.Denied, "the request names the key %.200q, which does not belong to %q; begin it with %q",
+				key, tenant, tenant+"/")
+		}
+		if tag := keyspace.Tag(key); grains.Tenant(tag) != tenant {
+			return failure.New(failure.Denied, "the key %.200q has the tag %.200q, which does not belong to %q; remove the braces, or begin the tag with %q",
+				key, tag, tenant, tenant+"/")
+		}
+	}
+	return nil
 }

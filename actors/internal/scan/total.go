@@ -40,6 +40,11 @@ func (s *Scanner) Total(
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
+	if checker, ok := k.(kind.SumChecker); ok && in.GetSum() != "" {
+		if err := checker.CheckSum(s.Log, index.Name); err != nil {
+			return nil, false, err
+		}
+	}
 	totals, err := t.Totals()
 	if err != nil {
 		return nil, false, err

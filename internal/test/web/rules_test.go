@@ -169,6 +169,36 @@ func TestAKeyBelongsToOneTenant(t *testing.T) {
 	})
 }
 
+func TestAWriteStaysInItsTenant(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		type keys struct{ A, B, C string }
+		bound := grains.Write[keys, none]("Purse", "Pay").Reaches(func(in keys) string { return in.A })
+		w := grainstest.Strict(t, orgs(nil), grains.New("Purse", grains.OnWrite(bound, func(*none, *grains.Turn, keys) (none, error) {
+			return none{}, nil
+		})))
+		give(t, w, "acme", "ann", "admin")
+		var api http.Handler
+		for range 2 { // as in two tests of a program
+			bound.Reaches(func(in keys) string { return in.B })
+			api = w.Web(admin.Allow(grains.Write[keys, none]("Purse", "Pay").Reaches(func(in keys) string { return in.C })))
+		}
+		for key, status := range map[string]string{
+			"acme/1": "200", "{acme}:{evil}": "200", "acme/{acme}": "200", "acme/{acme/7}:1": "200", "acme/{}": "200",
+			"evil/1": "403", "acme/for {evil}": "403", "acme/{evil/7}": "403",
+		} {
+			if got := post(t, api, "ann", "/Purse/Pay?key="+url.QueryEscape(key), "{}"); !strings.HasPrefix(got, status) {
+				t.Errorf("the key %s: got %s", key, got)
+			}
+			for _, field := range []string{"A", "B", "C"} {
+				if got := post(t, api, "ann", "/Purse/Pay?key=acme/1", fmt.Sprintf("{%q:%q}", field, key)); !strings.HasPrefix(got, status) {
+					t.Errorf("%s in %s: got %s", key, field, got)
+				}
+			}
+		}
+	})
+}
+
 func TestATenantHasOneGrainOfItsOwnKind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

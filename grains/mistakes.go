@@ -1,0 +1,116 @@
+package grains
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+	"unsafe"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Some uses of this package are valid, but almost always give a result that the program does not intend. They
+// fail in a strict test world. A node only warns, because a program that is in production may depend on them.
+
+// A mistake is the format of a message, whose argument is a declaration.
+type mistake string
+
+const (
+	equalValues mistake = "the index %s has got equal values from one grain, which count once in a total; " +
+		"add a field that tells them apart, such as the number of a line, or return each value once"
+	sameTime mistake = "Put has replaced an entry of %s whose key ends with t.Now(), which is the same for all turns of a millisecond; " +
+		"use a feed, or end the key with t.ID(); to replace the entry on purpose, call Has or Get first"
+	ownPeriod mistake = "the period of KeepFor applies to all entries of %s, but Keeps has got the feed without it; " +
+		"declare one feed for each period, and pass the result of KeepFor to Keeps"
+	callOptions mistake = "a message of %s ignores IdempotencyKey and Guarded, so each Send is applied; " +
+		"put the ID or the token into the request, and check it in the handler"
+	afterDelete mistake = "Put has added an entry to %s after t.Delete(), which removes it when the turn ends; to start over, use Clear"
+	twoNames    mistake = "a message or task of %s has two options Named, and only the last name can cancel or replace it"
+)
+
+// suspect returns an error for a mistake in a strict world. Anywhere else, it warns.
+func (m *machine) suspect(log *slog.Logger, key string, what mistake, of fmt.Stringer) error {
+	if m.strict {
+		return failure.New(failure.HandlerFailed, string(what), of)
+	}
+	m.warn(log, key, what, of)
+	return nil
+}
+
+// warn logs a mistake, once for each declaration.
+func (m *machine) warn(log *slog.Logger, key string, what mistake, of fmt.Stringer) {
+	if _, again := m.warned.LoadOrStore([2]string{string(what), of.String()}, true); !again {
+		log.Warn("the program probably gets a wrong result", slog.String("kind", string(m.name)), slog.String("key", key),
+			slog.String("err", fmt.Sprintf(string(what), of)))
+	}
+}
+
+// suspectTurn is like machine.suspect, but fails the turn. The caller must not hold the lock of the effects.
+func suspectTurn(t AnyTurn, what mistake, of fmt.Stringer) {
+	if err := t.ownKind().suspect(t.reader().turn.Log(), t.Key(), what, of); err != nil {
+		t.more().fail(err)
+	}
+}
+
+// noteEqualValues records that a grain has returned a value twice. That is harmless in an index that is only
+// searched, so it does not fail the turn.
+func (m *machine) noteEqualValues(t *kind.Turn, ix *index) {
+	if !ix.values.hasInteger() {
+		return
+	}
+	m.repeating.LoadOrStore(ix.Name, strings.Clone(t.Key()))
+	if t.Outside != nil { // otherwise, the turn may have no logger
+		m.warn(t.Log(), t.Key(), equalValues, ix)
+	}
+}
+
+// CheckSum implements kind.SumChecker.
+func (m *machine) CheckSum(log *slog.Logger, index string) error {
+	stored, _ := m.repeating.Load(index)
+	key, repeats := stored.(string)
+	for _, b := range m.indexes {
+		if repeats && b.Name == index {
+			return m.suspect(log, key, equalValues, b.index)
+		}
+	}
+	return nil
+}
+
+// noteRead records that the handler has read a collection. It requires the lock.
+func (v *View) noteRead(c *collection) {
+	if c.timed {
+		v.clock.readTimed = true
+	}
+}
+
+// assumesUniqueTime reports whether a key of a timed table ends with a result of Now, and the handler has
+// read no timed table. It requires the lock.
+func (v *View) assumesUniqueTime(c *collection, key unsafe.Pointer) bool {
+	if v.clock.readTimed {
+		return false
+	}
+	now, told := v.clock.now, v.clock.told
+	if slow := v.access.slow; slow != nil {
+		now = slow.lastNow.Load()
+		told = now != 0
+	}
+	at := (*time.Time)(unsafe.Add(key, c.keys[len(c.keys)-1].offset))
+	return told && at.Equal(time.UnixMilli(now))
+}
+
+// checkNames reports options that give a message or a task two names.
+func (m *method) checkNames(t AnyTurn, options []SendOption) {
+	name := ""
+	for i := range options {
+		o := &options[i]
+		if o.is != optionName {
+			continue
+		}
+		if name != "" && name != o.text {
+			suspectTurn(t, twoNames, m)
+		}
+		name = o.text
+	}
+}

@@ -1,0 +1,125 @@
+package grains_test
+
+import (
+	"bytes"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+var (
+	jotFast  = grains.Write[int, int]("Pad", "Fast")
+	jotSlow  = grains.Write[int, int]("Pad", "Slow")
+	jotLines = grains.Write[[]int, int]("Pad", "Lines")
+	padLines = grains.NewIndex[[]int, int]("Pad", "lines")
+	padTimes = grains.NewTable[time.Time, int]("Pad", "times")
+	padFeed  = grains.NewFeed[int]("Pad", "feed")
+	padBrief = padFeed.KeepFor(time.Hour)
+)
+
+// pads returns a kind whose methods jotFast and jotSlow call a function.
+func pads(do func(grains.AnyTurn)) *grains.Kind {
+	return grains.New("Pad",
+		grains.OnWrite(jotFast, func(_ *[]int, t *grains.Turn, _ int) (int, error) { do(t); return 0, nil }),
+		grains.OnWrite(jotSlow, func(_ *[]int, t *grains.SlowTurn, _ int) (int, error) { do(t); return 0, nil }),
+		grains.OnWrite(jotLines, func(s *[]int, _ *grains.Turn, lines []int) (int, error) {
+			*s = append(*s, lines...)
+			return 0, nil
+		}),
+		grains.OnIndex(padLines, func(s *[]int) []int { return *s }),
+	).Keeps(padTimes, padFeed)
+}
+
+func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		want string // empty if the function is innocent
+		do   func(grains.AnyTurn)
+	}{
+		{"ends with t.Now()", func(t grains.AnyTurn) { padTimes.Put(t, t.Now().UTC(), 1) }},
+		{"after t.Delete()", func(t grains.AnyTurn) { t.Delete(); padTimes.Put(t, time.Time{}, 1) }},
+		{"one feed for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
+		{"ignores IdempotencyKey", func(t grains.AnyTurn) { jotLines.IdempotencyKey("id").Send(t, "b", nil) }},
+		{"two options Named", func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, grains.Named("a"), grains.Named("b")) }},
+		{"", func(t grains.AnyTurn) {
+			padTimes.Put(t, t.Now().Add(-time.Hour), 1)
+			n, _ := padTimes.Get(t, t.Now())
+			padTimes.Put(t, t.Now(), n+1)
+			padFeed.Append(t, 1)
+		}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var log bytes.Buffer
+			w := grainstest.Strict(t, pads(tt.do))
+			r := newRigWith(t, actors.Config{Store: newStore(), Logger: slog.New(slog.NewTextHandler(&log, nil))}, pads(tt.do))
+			for i, m := range []grains.WriteMethod[int, int]{jotFast, jotFast, jotSlow} {
+				if _, err := m.Call(t.Context(), r, "a", 0); err != nil {
+					t.Error(err)
+				}
+				_, err := m.Call(t.Context(), w, "a", 0)
+				if tt.want != "" && i > 0 {
+					wantFailure(t, err, failure.HandlerFailed, tt.want)
+				} else if tt.want == "" && err != nil {
+					t.Error(err)
+				}
+			}
+			synctest.Wait()
+			if got := log.String(); strings.Count(got, "wrong result") != min(len(tt.want), 1) || !strings.Contains(got, tt.want) {
+				t.Errorf("got the log %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestEqualValuesFailOnlyASum(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := grainstest.Strict(t, pads(nil))
+		add := func(key string) (int64, error) {
+			if _, err := jotLines.Call(t.Context(), w, key, []int{500}); err != nil {
+				t.Fatal(err)
+			}
+			return padLines.Sum(t.Context(), w, "")
+		}
+		_, _ = add("a")
+		if sum, err := add("b"); sum != 1000 || err != nil {
+			t.Errorf("equal values of two grains: got %d, %v", sum, err)
+		}
+		_, err := add("b")
+		wantFailure(t, err, failure.HandlerFailed, "Pad/lines has got equal values")
+		if n, err := padLines.Count(t.Context(), w); n != 2 || err != nil {
+			t.Errorf("got the count %d, %v", n, err)
+		}
+	})
+}
+
+func TestATurnHasOneTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var passed atomic.Int64
+		var previous time.Time
+		clock := func() time.Time { return time.Now().Add(time.Duration(passed.Load())) }
+		r := newRigWith(t, actors.Config{Store: newStore(), Now: clock}, pads(func(turn grains.AnyTurn) {
+			first := turn.Now()
+			passed.Add(int64(time.Millisecond))
+			_, slow := turn.(*grains.SlowTurn)
+			if !first.After(previous) || !first.Equal(turn.Due()) || turn.Now().After(first) != slow {
+				t.Errorf("%T: after %v, got %v and %v, due at %v", turn, previous, first, turn.Now(), turn.Due())
+			}
+			previous = first
+		}))
+		for _, m := range []grains.WriteMethod[int, int]{jotFast, jotFast, jotSlow} {
+			if _, err := m.Call(t.Context(), r, "a", 0); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
