@@ -162,7 +162,7 @@ func (m *machine) EntryFromJSON(name string, e kind.Entry) (_ kind.Entry, err er
 	}
 	c := m.collection(name)
 	if c == nil {
-		return e, failure.New(failure.InvalidField, "%s keeps no collection named %.200q; declare it with Keeps", m.name, name)
+		return e, failure.New(failure.InvalidField, "%s keeps no collection named %.200q; declare it first", m.name, name)
 	}
 	defer func() {
 		if reason := recover(); reason != nil {

@@ -97,6 +97,7 @@ func TestBadUseFailsWholeTurn(t *testing.T) {
 		{failure.HandlerFailed, "not valid UTF-8", func(t grains.AnyTurn) { shelves.Put(t, shelfMark{Room: "\xff"}, nil) }},
 		{failure.HandlerFailed, "cannot store a value in Library/loans", func(t grains.AnyTurn) { loans.Append(t, "\xff") }},
 		{failure.HandlerFailed, "must not be negative", func(t grains.AnyTurn) { loans.Trim(t, -1) }},
+		{failure.HandlerFailed, "call a method of Shop", func(t grains.AnyTurn) { grains.NewFeed[int]("Shop", "other").Len(t) }},
 		{failure.HandlerFailed, "does not keep the collection Library/other", func(t grains.AnyTurn) { grains.NewFeed[int]("Library", "other").Len(t) }},
 		{failure.HandlerFailed, "an uninitialized collection", func(t grains.AnyTurn) { grains.Table[int, int]{}.Put(t, 1, 1) }},
 	} {

@@ -146,11 +146,17 @@ func invoke[Q, A any](ctx context.Context, m *method, to handles.Invoker, key, o
 	return finish[A](c, to.Invoke(ctx, &c.op))
 }
 
+// markedSite begins the site of a declaration that "quern generate" has written. A line of that file would not help.
+const markedSite = "package "
+
 // caller returns the last directory, the file and the line of the call to the function that calls caller.
 func caller() string {
 	_, file, line, ok := runtime.Caller(2)
 	if !ok {
 		return "an unknown location"
+	}
+	if path.Base(file) == "quern_gen.go" {
+		return markedSite + path.Base(path.Dir(file))
 	}
 	lastDir := strings.LastIndexByte(path.Dir(file), '/') + 1
 	return fmt.Sprintf("%s:%d", file[lastDir:], line)

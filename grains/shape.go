@@ -62,16 +62,16 @@ func (p *storagePlace) storesType() bool {
 
 // Shape implements kind.Declarer.
 func (m *machine) Shape() shape.Kind {
-	k := shape.Kind{Name: string(m.stored), Detailed: true, Dropped: slices.Clone(m.dropped)}
+	k := shape.Kind{Name: string(m.stored), Detailed: true, Dropped: slices.Clone(m.dropped), GoNames: make(map[string]string)}
 	if m.name != m.stored {
 		k.Alias = string(m.name)
 	}
 	var source []string
 	for _, p := range m.places() {
 		p.KeyFields = p.keys.shape()
-		p.addVersion(p.versions.version, &p.versions.storedType)
+		p.addVersion(&k, p.versions.version, &p.versions.storedType)
 		for version, u := range p.versions.upgrades {
-			p.addVersion(version, &u.old)
+			p.addVersion(&k, version, &u.old)
 		}
 		k.Values = append(k.Values, p.Value)
 		source = append(source, p.versions.coder.goType.String())
@@ -88,6 +88,7 @@ func (m *machine) Shape() shape.Kind {
 	for _, declared := range m.program {
 		if declared.name == m.name {
 			source = append(source, declared.site)
+			k.Marked = strings.HasPrefix(declared.site, markedSite)
 		}
 	}
 	k.Source = strings.Join(source, " ")
@@ -101,7 +102,7 @@ func (m *machine) takesUpgradedFeed(to *method) bool {
 	})
 }
 
-func (p *storagePlace) addVersion(version uint32, t *storedType) {
+func (p *storagePlace) addVersion(k *shape.Kind, version uint32, t *storedType) {
 	describe := func(detailed bool) shape.Type {
 		if !t.coder.message {
 			return t.coder.plan.Shape(detailed)
@@ -113,6 +114,9 @@ func (p *storagePlace) addVersion(version uint32, t *storedType) {
 		return s
 	}
 	p.AddVersion(version, describe(false), describe(true))
+	if !t.coder.message {
+		k.AddGoNames(&p.Value, version, t.coder.plan.GoNames())
+	}
 }
 
 // shape returns the value of shape.Value.KeyFields.

@@ -370,7 +370,7 @@ func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err
 		return s.returnedAny(t, q, h.refusals[fallback])
 	}
 	if r == nil {
-		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())
+		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s; with marks, add a method that takes a grains.Refused", h.name, q.GetKind(), q.GetMethod())
 	}
 	back := t.Returned
 	return s.react(t, q, r.method, h.refusalIndex(r), func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })

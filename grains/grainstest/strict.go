@@ -71,7 +71,7 @@ func (k *watched) checkReminders(sent []kind.Message) {
 			continue
 		}
 		if !slices.ContainsFunc(to.Handlers(), func(h kind.Handler) bool { return h.Name == m.Method }) {
-			k.tb.Errorf("grainstest: the reminder to %s/%s would get stuck: %s has not bound %s with OnWrite", m.Kind, m.Key, m.Kind, m.Method)
+			k.tb.Errorf("grainstest: the reminder to %s/%s would get stuck: %s has not bound %s as a write method", m.Kind, m.Key, m.Kind, m.Method)
 		}
 	}
 }
@@ -190,6 +190,6 @@ func (k *watched) checkRefusal(method string, err error) {
 	api := k.API()
 	at := slices.IndexFunc(api.Methods, func(m kind.Signature) bool { return m.Name == method })
 	if at >= 0 && len(api.Methods[at].Refusals) > 0 && !slices.Contains(api.Methods[at].Refusals, string(e.Refusal())) {
-		k.tb.Errorf("%s/%s was refused with %s, which it does not declare; add it to Refuses", api.Name, method, string(e.Refusal()))
+		k.tb.Errorf("%s/%s was refused with %s, which it does not declare; add it to //quern:refuses or to Refuses", api.Name, method, string(e.Refusal()))
 	}
 }

@@ -54,16 +54,17 @@ func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) e
 	var added shape.History
 	for _, k := range program {
 		stored := func(v *shape.Value) bool { return !k.Converts(v) }
+		moved := history.CheckMoved(k, stored)
 		switch {
-		case !history.Has(k):
+		case !history.Has(k) || moved != nil:
 			addressed := func(string) bool { return true }
-			conflicts := errors.Join(history.Check(k, stored), history.CheckRevived(k, stored), history.CheckAlias(k, addressed))
+			conflicts := errors.Join(history.Check(k, stored), history.CheckRevived(k, stored), history.CheckAlias(k, addressed), moved)
 			k.Accepted = conflicts != nil
 			wrong = errors.Join(wrong, conflicts)
-		case !history.Predates(k):
+		case !history.Predates(k) && history.HasGoNames(k):
 			continue
 		case !writes:
-			tb.Logf("grainstest: %s lacks the keys, enums and marshalers of %s; to check them too, run the test with QUERN_TYPES=record", file, k.Name)
+			tb.Logf("grainstest: %s lacks some details of %s, such as the Go names of its fields; to check them too, run the test with QUERN_TYPES=record", file, k.Name)
 			continue
 		}
 		k.Dropped = append(k.Dropped, absent...)

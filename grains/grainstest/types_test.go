@@ -111,6 +111,38 @@ func TestHistoryOfTypes(t *testing.T) {
 	wantRefused(t, w, vaults(reused{}).Drops("state.B"), "state.B is stored as int64, but would be read as string; undo the change, or declare Upgrade(1, …)")
 }
 
+func TestJSONNameMovesToAnotherField(t *testing.T) {
+	type (
+		plain   struct{ Net, Gross int }
+		swapped struct {
+			Net   int `json:"Gross"`
+			Gross int `json:"Net"`
+		}
+		displaced struct {
+			Net   int `json:"Net2"`
+			Tax   int `json:"Net"`
+			Gross int
+		}
+		renamed struct {
+			Price int `json:"Net"`
+			Gross int
+		}
+	)
+	const want = "state.*.Net was stored by the field Net, but would be read into the field "
+	w := filledVault(t, vaults([]plain{{1, 2}}), "state")
+	wantRefused(t, w, vaults([]swapped{}), want+"Gross")
+	wantRefused(t, w, vaults([]displaced{}), want+"Tax")
+	deploy(t, w, vaults([]renamed{}))
+	deploy(t, w, vaults([]displaced{})) // by now, it renames Price and adds a field
+
+	check := typeChecker(t, filepath.Join(t.TempDir(), "types.json"))
+	check("record", vaults([]plain{}), "")
+	check("", vaults([]renamed{}), "")
+	check("", vaults([]swapped{}), want+"Gross")
+	check("accept", vaults([]swapped{}), "")
+	check("", vaults([]swapped{}), "")
+}
+
 func TestMistakenUpgrades(t *testing.T) {
 	t.Parallel()
 	same := func(_, _ *centPurse) error { return nil }

@@ -179,7 +179,7 @@ func (w *web) checkServed(kindName, method, feed string) error {
 	case at < 0:
 		return fmt.Errorf("this node does not serve the kind %s", kindName)
 	case feed != "" && !slices.ContainsFunc(w.apis[at].Feeds, func(f kind.PublicFeed) bool { return f.Name == feed }):
-		return fmt.Errorf("%s has no public feed %s; declare the feed with Public, and pass it to Keeps", kindName, feed)
+		return fmt.Errorf("%s has no public feed %s; declare the feed with Public, and run quern generate or pass it to Keeps", kindName, feed)
 	case feed == "" && !slices.ContainsFunc(w.apis[at].Methods, func(m kind.Signature) bool { return m.Name == method && !m.Internal }):
 		return fmt.Errorf("%s has no handler for %s, or the handler is internal", kindName, method)
 	default:

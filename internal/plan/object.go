@@ -22,6 +22,7 @@ type member struct {
 	path []int
 	// optional is true if the member is omitted for some values.
 	optional bool
+	goName   string
 }
 
 // tag describes how encoding/json treats a field.
@@ -252,7 +253,7 @@ func (n *node) listMembers() {
 			switch f, here := &in.fields[i], append(slices.Clip(path), i); {
 			case f.role != stored:
 			case f.label != "":
-				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.label, f.node, here, f.omit != nil})
+				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.label, f.node, here, f.omit != nil, f.name})
 			case f.node.kind == kindPointer:
 				walk(f.node.elem, here)
 			default:

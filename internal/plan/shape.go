@@ -11,16 +11,22 @@ import (
 )
 
 // Shape returns the detailed type of a Go type, or its outline. The plan must not describe a protobuf message.
-func (p *Plan) Shape(detailed bool) shape.Type {
-	s := shaper{t: make(shape.Type), seen: make(map[reflect.Type]string), detailed: detailed}
+func (p *Plan) Shape(detailed bool) shape.Type { return p.describe(detailed).t }
+
+// GoNames returns the names of the fields that have other names in JSON, by their paths in the detailed type.
+func (p *Plan) GoNames() map[string]string { return p.describe(true).goNames }
+
+func (p *Plan) describe(detailed bool) *shaper {
+	s := &shaper{t: make(shape.Type), goNames: make(map[string]string), seen: make(map[reflect.Type]string), detailed: detailed}
 	s.inner.nodes = make(map[use]*node)
 	s.add(shape.Root, p.root)
-	return s.t
+	return s
 }
 
 // shaper builds a shape.
 type shaper struct {
 	t        shape.Type
+	goNames  map[string]string
 	seen     map[reflect.Type]string // the path of each first occurrence
 	detailed bool
 	inner    compiler // compiles the insides of marshalers
@@ -57,6 +63,9 @@ func (s *shaper) addParts(path string, n *node) {
 	}
 	for _, m := range n.members {
 		s.add(shape.Field(path, m.name), m.node)
+		if m.goName != m.name {
+			s.goNames[shape.Field(path, m.name)] = m.goName
+		}
 	}
 	if hasElements {
 		s.add(path+shape.Elements, n.elem)

@@ -128,7 +128,7 @@ func (h History) checkPlace(k *Kind, place *Value) (found []string) {
 			same := func(other conflict) bool { return other.site == c.site }
 			isAccepted := slices.ContainsFunc(inLatest, same) && slices.ContainsFunc(inReleased, same)
 			if !isAccepted && !c.excused(old.Value, k.Dropped) && !old.excusesAsFirst(&c, now, k.Dropped) {
-				found = append(found, c.describe(old.Value))
+				found = append(found, c.describe(k, old.Value))
 			}
 		}
 	}
@@ -162,7 +162,7 @@ func (h History) checkIndexes(k *Kind, stored func(*Value) bool) (wrong error) {
 		}
 		for _, c := range compareKeys(&old, now) {
 			if stored(state) {
-				wrong = errors.Join(wrong, errors.New(k.Name+": "+c.describe(&old)))
+				wrong = errors.Join(wrong, errors.New(k.Name+": "+c.describe(k, &old)))
 			}
 		}
 	}
@@ -178,7 +178,7 @@ func (h History) revivedIn(k *Kind, place *Value) (found []string) {
 		return nil
 	case latest == nil && place.Place == Collection:
 		c := conflict{site: site{problem: revived, path: Root}}
-		return []string{c.describe(place)}
+		return []string{c.describe(k, place)}
 	case latest == nil: // messages have waited for their method
 		return nil
 	}
@@ -189,7 +189,7 @@ func (h History) revivedIn(k *Kind, place *Value) (found []string) {
 			lacks := (c.problem == removed || c.problem == vacated) && !latest.typeOf(c.version).reads(c.path)
 			if lacks && old.typeOf(c.version).reads(c.path) && now.typeOf(c.version).reads(c.path) {
 				c.problem = revived
-				found = append(found, c.describe(place))
+				found = append(found, c.describe(k, place))
 			}
 		}
 	}

@@ -53,12 +53,14 @@ func (c *conflict) cutsValues() bool {
 }
 
 // describe explains a conflict and its fix.
-func (c *conflict) describe(of *Value) string {
+func (c *conflict) describe(k *Kind, of *Value) string {
 	name := c.name(of)
 	var convert string
 	switch {
 	case c.upgraded:
 		convert = fmt.Sprintf("give the upgrade from version %d the type that was stored", c.version)
+	case of.Place == State && k.Marked:
+		convert = fmt.Sprintf("convert the old state in a method with the mark //quern:upgrade %d", c.version)
 	case of.Place == State:
 		convert = fmt.Sprintf("declare Upgrade(%d, …)", c.version)
 	case of.Place == Collection:
@@ -75,6 +77,8 @@ func (c *conflict) describe(of *Value) string {
 		keys, anew = "values", "give the index a new name"
 	}
 	switch {
+	case c.problem == removed && c.path == Root && of.Place == Collection && k.Marked:
+		return fmt.Sprintf("the collection %s is gone; keep its variable and run quern generate, or declare Drops(%q)", name, name)
 	case c.problem == removed && c.path == Root && of.Place == Collection:
 		return fmt.Sprintf("the collection %s is gone; pass it to Keeps, or declare Drops(%q)", name, name)
 	case c.problem == removed && c.path == Root:

@@ -75,7 +75,7 @@ func (h History) EndsWith(k Kind) bool {
 			return false
 		}
 	}
-	return latest.Detailed && latest.sameTypes(&k) && (k.Again || !latest.Again) && subset(k.Dropped, h.Dropped(k.Name))
+	return latest.Detailed && latest.sameTypes(&k) && h.HasGoNames(k) && (k.Again || !latest.Again) && subset(k.Dropped, h.Dropped(k.Name))
 }
 
 // hasDisplaced reports whether a kind has displaced another one, which has not returned since.

@@ -32,6 +32,11 @@ type Kind struct {
 	Accepted bool `json:"accepted,omitempty"`
 	// Again is set if the shape was recorded when a build returned, as in a rollback.
 	Again bool `json:"again,omitempty"`
+	// GoNames holds the names of the fields that are stored under other names; see [Kind.AddGoNames]. It is nil
+	// in the shapes of 0.5.0 and earlier.
+	GoNames map[string]string `json:"goNames,omitzero"`
+	// Marked is set if the kind is declared by marks, so that errors advise those.
+	Marked bool `json:"-"`
 	// Source identifies the declaration within its executable.
 	Source string `json:"-"`
 	// Converted lists the methods that take the entries of a feed with upgrades.

@@ -167,6 +167,7 @@ func (c *typeCheck) checkKind(ctx context.Context, k *shape.Kind) {
 	before := len(c.conflicts)
 	c.add(c.history.Check(*k, stored), predates)
 	c.add(c.history.CheckRevived(*k, stored), predates || c.known)
+	c.add(c.history.CheckMoved(*k, stored), c.known)
 	c.add(c.history.CheckAlias(*k, addressed), c.known)
 	c.add(c.history.CheckRetired(*k, retired), false)
 	if c.accept || len(c.conflicts) == before {

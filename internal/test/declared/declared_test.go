@@ -229,3 +229,23 @@ func TestCommentsReachOpenAPI(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorsSpeakOfMarks(t *testing.T) {
+	t.Parallel()
+	type old struct{ Cents string }
+	fill := grains.Write[string, bool](AccountKind, "Fill")
+	w := grainstest.New(t, grains.New(AccountKind, grains.OnWrite(fill, func(s *old, _ *grains.Turn, cents string) (bool, error) {
+		s.Cents = cents
+		return true, nil
+	})))
+	_, err := fill.Call(t.Context(), w, "ann", "5")
+	must(t, err)
+	for want, k := range map[string]*grains.Kind{
+		"the mark //quern:upgrade 1":                    NewAccountKind(quiet, upTo100),
+		"package declared: Account: an invalid setting": NewAccountKind(quiet, upTo100).Invalid(errors.New("an invalid setting")),
+	} {
+		if err := w.Deploy(k); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v; want %q", err, want)
+		}
+	}
+}
