@@ -20,7 +20,7 @@ func main() {
 	if *check {
 		run = generate.Check
 	}
-	if err := run(flag.Args()...); err != nil {
+	if err := run(os.Stderr, flag.Args()...); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

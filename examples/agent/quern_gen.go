@@ -72,6 +72,22 @@ func NewConversationKind(more ...grains.Part[Conversation]) *grains.Kind {
 var _ func(*Conversation, *grains.Turn, Result) = (*Conversation).Finish
 var _ func(*Conversation, *grains.Turn) = (*Conversation).Stop
 
+// This function stops compiling if Conversation gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ askRefused, AskRefused, emitRefused, EmitRefused, finishRefused, FinishRefused, stopRefused, StopRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Conversation
+		absent3
+	}
+	_ = []runQuernGenerate{has.askRefused, has.AskRefused, has.emitRefused, has.EmitRefused, has.finishRefused, has.FinishRefused, has.stopRefused, has.StopRefused}
+}
+
 // ConversationHandle calls one grain of Conversation.
 type ConversationHandle struct {
 	to        handles.Invoker

@@ -54,6 +54,22 @@ func NewUserKind(more ...grains.Part[User]) *grains.Kind {
 
 var _ func(*User, *grains.Turn, string) = (*User).LogOut
 
+// This function stops compiling if User gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ logInRefused, LogInRefused, logOutRefused, LogOutRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		User
+		absent3
+	}
+	_ = []runQuernGenerate{has.logInRefused, has.LogInRefused, has.logOutRefused, has.LogOutRefused}
+}
+
 // UserHandle calls one grain of User.
 type UserHandle struct {
 	to        handles.Invoker
@@ -206,6 +222,22 @@ func NewRoomKind(more ...grains.Part[Room]) *grains.Kind {
 }
 
 var _ func(*Room, *grains.Turn) = (*Room).Leave
+
+// This function stops compiling if Room gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ joinRefused, JoinRefused, leaveRefused, LeaveRefused, postRefused, PostRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Room
+		absent3
+	}
+	_ = []runQuernGenerate{has.joinRefused, has.JoinRefused, has.leaveRefused, has.LeaveRefused, has.postRefused, has.PostRefused}
+}
 
 // RoomHandle calls one grain of Room.
 type RoomHandle struct {

@@ -32,6 +32,22 @@ func NewAccountKind(more ...grains.Part[Account]) *grains.Kind {
 	return k.Invalid(generated.Check[Account]("Deposit"))
 }
 
+// This function stops compiling if Account gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ depositRefused, DepositRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Account
+		absent3
+	}
+	_ = []runQuernGenerate{has.depositRefused, has.DepositRefused}
+}
+
 // AccountHandle calls one grain of Account.
 type AccountHandle struct {
 	to        handles.Invoker

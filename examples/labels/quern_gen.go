@@ -53,6 +53,22 @@ func NewParcelKind(more ...grains.Part[Parcel]) *grains.Kind {
 var _ func(*Parcel, *grains.Turn, Parcel) = (*Parcel).Ship
 var _ func(*Parcel, *grains.Turn, workflow.Done[string]) = (*Parcel).Labeled
 
+// This function stops compiling if Parcel gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ shipRefused, ShipRefused, labeledRefused, LabeledRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Parcel
+		absent3
+	}
+	_ = []runQuernGenerate{has.shipRefused, has.ShipRefused, has.labeledRefused, has.LabeledRefused}
+}
+
 // ParcelHandle calls one grain of Parcel.
 type ParcelHandle struct {
 	to        handles.Invoker

@@ -78,6 +78,22 @@ func NewAccountKind(cards Cards, more ...grains.Part[Account]) *grains.Kind {
 var _ func(*Account, *grains.Turn) = (*Account).Close
 var _ func(*Account, *grains.Turn, grains.Refused[int64]) = (*Account).DepositRefused
 
+// This function stops compiling if Account gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ withdrawRefused, WithdrawRefused, closeRefused, CloseRefused, transferRefused, TransferRefused, topUpRefused, TopUpRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Account
+		absent3
+	}
+	_ = []runQuernGenerate{has.withdrawRefused, has.WithdrawRefused, has.closeRefused, has.CloseRefused, has.transferRefused, has.TransferRefused, has.topUpRefused, has.TopUpRefused}
+}
+
 // AccountHandle calls one grain of Account.
 type AccountHandle struct {
 	to        handles.Invoker
@@ -259,6 +275,22 @@ func NewLoginKind(more ...grains.Part[Login]) *grains.Kind {
 var _ func(*Login, *grains.Turn, string) = (*Login).Extend
 var _ func(*Login, *grains.Turn) = (*Login).expire
 
+// This function stops compiling if Login gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ extendRefused, ExtendRefused, expireRefused, ExpireRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Login
+		absent3
+	}
+	_ = []runQuernGenerate{has.extendRefused, has.ExtendRefused, has.expireRefused, has.ExpireRefused}
+}
+
 // LoginHandle calls one grain of Login.
 type LoginHandle struct {
 	to        handles.Invoker
@@ -393,6 +425,22 @@ func NewMeterKind(more ...grains.Part[Meter]) *grains.Kind {
 }
 
 var _ func(*Meter, *grains.Turn, Reading) = (*Meter).Record
+
+// This function stops compiling if Meter gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ recordRefused, RecordRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Meter
+		absent3
+	}
+	_ = []runQuernGenerate{has.recordRefused, has.RecordRefused}
+}
 
 // MeterHandle calls one grain of Meter.
 type MeterHandle struct {
@@ -540,6 +588,22 @@ var _ func(*Subscription, *grains.Turn) = (*Subscription).renew
 var _ func(*Subscription, *grains.Turn) = (*Subscription).Unsubscribe
 var _ func(*Subscription, *grains.Turn, grains.Result[int64, string]) = (*Subscription).CollectDone
 
+// This function stops compiling if Subscription gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ subscribeRefused, SubscribeRefused, renewRefused, RenewRefused, unsubscribeRefused, UnsubscribeRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Subscription
+		absent3
+	}
+	_ = []runQuernGenerate{has.subscribeRefused, has.SubscribeRefused, has.renewRefused, has.RenewRefused, has.unsubscribeRefused, has.UnsubscribeRefused}
+}
+
 // SubscriptionHandle calls one grain of Subscription.
 type SubscriptionHandle struct {
 	to        handles.Invoker
@@ -666,6 +730,22 @@ func NewBuyerKind(more ...grains.Part[Buyer]) *grains.Kind {
 	return k.Invalid(generated.Check[Buyer]("Buy"))
 }
 
+// This function stops compiling if Buyer gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ buyRefused, BuyRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Buyer
+		absent3
+	}
+	_ = []runQuernGenerate{has.buyRefused, has.BuyRefused}
+}
+
 // BuyerHandle calls one grain of Buyer.
 type BuyerHandle struct {
 	to        handles.Invoker
@@ -758,6 +838,22 @@ func NewAuthorKind(more ...grains.Part[Author]) *grains.Kind {
 
 var _ func(*Author, *grains.Turn, string) = (*Author).AddFollower
 var _ func(*Author, *grains.Turn, string) = (*Author).Publish
+
+// This function stops compiling if Author gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ addFollowerRefused, AddFollowerRefused, publishRefused, PublishRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Author
+		absent3
+	}
+	_ = []runQuernGenerate{has.addFollowerRefused, has.AddFollowerRefused, has.publishRefused, has.PublishRefused}
+}
 
 // AuthorHandle calls one grain of Author.
 type AuthorHandle struct {
@@ -869,6 +965,22 @@ func NewTimelineKind(more ...grains.Part[Timeline]) *grains.Kind {
 }
 
 var _ func(*Timeline, *grains.Turn, grains.Entry[string]) = (*Timeline).Deliver
+
+// This function stops compiling if Timeline gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ deliverRefused, DeliverRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Timeline
+		absent3
+	}
+	_ = []runQuernGenerate{has.deliverRefused, has.DeliverRefused}
+}
 
 // TimelineHandle calls one grain of Timeline.
 type TimelineHandle struct {

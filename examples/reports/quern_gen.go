@@ -76,6 +76,22 @@ var _ func(*Order, *grains.Turn, Order) = (*Order).Put
 var _ func(*Order, *grains.Turn) = (*Order).Remove
 var _ func(*Order, *orderV1) = (*Order).fromV1
 
+// This function stops compiling if Order gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ putRefused, PutRefused, removeRefused, RemoveRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Order
+		absent3
+	}
+	_ = []runQuernGenerate{has.putRefused, has.PutRefused, has.removeRefused, has.RemoveRefused}
+}
+
 // OrderHandle calls one grain of Order.
 type OrderHandle struct {
 	to        handles.Invoker

@@ -130,6 +130,22 @@ var _ func(*Customer, *grains.Turn, bool) = (*Customer).Appoint
 var _ func(*Customer, *grains.Turn, Order) = (*Customer).Settle
 var _ func(*Customer, *grains.Turn) = (*Customer).Leave
 
+// This function stops compiling if Customer gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ logInRefused, LogInRefused, logOutRefused, LogOutRefused, disconnectDone, DisconnectDone, appointRefused, AppointRefused, payRefused, PayRefused, settleRefused, SettleRefused, leaveRefused, LeaveRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Customer
+		absent3
+	}
+	_ = []runQuernGenerate{has.logInRefused, has.LogInRefused, has.logOutRefused, has.LogOutRefused, has.disconnectDone, has.DisconnectDone, has.appointRefused, has.AppointRefused, has.payRefused, has.PayRefused, has.settleRefused, has.SettleRefused, has.leaveRefused, has.LeaveRefused}
+}
+
 // CustomerHandle calls one grain of Customer.
 type CustomerHandle struct {
 	to        handles.Invoker
@@ -419,6 +435,22 @@ var _ func(*Event, *grains.Turn, int) = (*Event).Release
 var _ func(*Event, *grains.Turn, []int) = (*Event).Free
 var _ func(*Event, *grains.Turn, string) = (*Event).Forget
 
+// This function stops compiling if Event gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ openRefused, OpenRefused, holdRefused, HoldRefused, releaseRefused, ReleaseRefused, sellRefused, SellRefused, freeRefused, FreeRefused, forgetRefused, ForgetRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Event
+		absent3
+	}
+	_ = []runQuernGenerate{has.openRefused, has.OpenRefused, has.holdRefused, has.HoldRefused, has.releaseRefused, has.ReleaseRefused, has.sellRefused, has.SellRefused, has.freeRefused, has.FreeRefused, has.forgetRefused, has.ForgetRefused}
+}
+
 // EventHandle calls one grain of Event.
 type EventHandle struct {
 	to        handles.Invoker
@@ -637,6 +669,22 @@ func NewOrderKind(more ...grains.Part[Order]) *grains.Kind {
 }
 
 var _ func(*Order, *grains.Turn, string) = (*Order).Settle
+
+// This function stops compiling if Order gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ placeRefused, PlaceRefused, settleRefused, SettleRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Order
+		absent3
+	}
+	_ = []runQuernGenerate{has.placeRefused, has.PlaceRefused, has.settleRefused, has.SettleRefused}
+}
 
 // OrderHandle calls one grain of Order.
 type OrderHandle struct {

@@ -50,6 +50,22 @@ func NewInvoiceKind(more ...grains.Part[Invoice]) *grains.Kind {
 
 var _ func(*Invoice, *grains.Turn, Invoice) = (*Invoice).Issue
 
+// This function stops compiling if Invoice gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ issueRefused, IssueRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Invoice
+		absent3
+	}
+	_ = []runQuernGenerate{has.issueRefused, has.IssueRefused}
+}
+
 // InvoiceHandle calls one grain of Invoice.
 type InvoiceHandle struct {
 	to        handles.Invoker
@@ -168,6 +184,22 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 }
 
 var _ func(*Org, *grains.Turn, Grant) = (*Org).SetRole
+
+// This function stops compiling if Org gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ createRefused, CreateRefused, setRoleRefused, SetRoleRefused, spendRefused, SpendRefused, creditRefused, CreditRefused, newKeyRefused, NewKeyRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Org
+		absent3
+	}
+	_ = []runQuernGenerate{has.createRefused, has.CreateRefused, has.setRoleRefused, has.SetRoleRefused, has.spendRefused, has.SpendRefused, has.creditRefused, has.CreditRefused, has.newKeyRefused, has.NewKeyRefused}
+}
 
 // OrgHandle calls one grain of Org.
 type OrgHandle struct {

@@ -35,8 +35,8 @@ func Check[S any](bound ...string) error {
 	return errors.Join(problems...)
 }
 
-// CheckReply returns an error if A, the only result of a method, is an error type. The generator cannot tell
-// that from the syntax if the type is declared in another package.
+// CheckReply returns an error if A, the only result of a method, is an error type. The generator does not read
+// every package, and a type can become an error later.
 func CheckReply[A any](method string) error {
 	if reflect.TypeFor[A]().Implements(reflect.TypeFor[error]()) {
 		return fmt.Errorf("%s returns an error as its reply, which would not undo its changes; give the result the type error", method)

@@ -86,7 +86,7 @@ func awaitChange(ctx context.Context, files *sources, before string) bool {
 
 // build updates the generated code, builds the program, and returns the hash of the binary.
 func (k *devCommand) build(ctx context.Context, a *app, files *sources, binary string) (version [sha256.Size]byte, err error) {
-	if err := files.generate(); err != nil {
+	if err := files.generate(a.stderr); err != nil {
 		fmt.Fprintln(a.stderr, err)
 		return version, err
 	}

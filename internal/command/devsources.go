@@ -88,11 +88,11 @@ func (s *sources) expect(path string) {
 }
 
 // generate updates the generated code of the packages in the program's own modules.
-func (s *sources) generate() error {
+func (s *sources) generate(warnings io.Writer) error {
 	var problems []error
 	for _, p := range s.packages {
 		if p.Module != nil && p.Module.Main {
-			problems = append(problems, generate.Refresh(p.Dir))
+			problems = append(problems, generate.Refresh(warnings, p.Dir))
 		}
 	}
 	return errors.Join(problems...)

@@ -20,7 +20,7 @@ func (k *generateCommand) Run(a *app) error {
 		run = generate.Check
 		failed = "the check of the generated code has failed"
 	}
-	if err := run(k.Dirs...); err != nil {
+	if err := run(a.stderr, k.Dirs...); err != nil {
 		fmt.Fprintln(a.stderr, err)
 		return errors.New(failed)
 	}

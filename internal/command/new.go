@@ -6,6 +6,7 @@ import (
 	"embed"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -108,7 +109,7 @@ func (k *newCommand) create(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := generate.Write(dir); err != nil {
+	if err := generate.Write(io.Discard, dir); err != nil {
 		return err
 	}
 	name := cmp.Or(strings.Trim(notInModulePath.ReplaceAllString(filepath.Base(dir), "-"), "-."), "app")

@@ -16,7 +16,7 @@ type emitter struct {
 	grains, handles, context string
 }
 
-func emit(s *source, kinds []*kind) ([]byte, error) {
+func emit(s *source) ([]byte, error) {
 	e := &emitter{imports: imports{s: s, names: make(map[string]string)}}
 	e.grains = e.use(grainsPath, "grains")
 	e.handles = e.use(handlesPath, "handles")
@@ -24,7 +24,7 @@ func emit(s *source, kinds []*kind) ([]byte, error) {
 	// The first pass finds all imports, so that the second gives none of their names to a parameter.
 	for range 2 {
 		e.body.Reset()
-		for _, k := range kinds {
+		for _, k := range s.kinds {
 			e.declarations(k)
 			e.constructor(k)
 			e.handle(k)
@@ -33,14 +33,17 @@ func emit(s *source, kinds []*kind) ([]byte, error) {
 		}
 	}
 	e.line("// The generator reports a name that disappears from this list, and tests compare the sum with the sources.\n//")
-	for _, name := range served(kinds) {
+	for _, name := range served(s.kinds) {
 		e.line("%s%s", servesPrefix, name)
 	}
-	e.body.WriteString(sumLine(kinds))
+	e.body.WriteString(sumLine(s.kinds))
 	if err := s.err(); err != nil {
 		return nil, err
 	}
 	file := fmt.Sprintf("%s\n// If the compiler reports an error in this file, run quern generate again.\n\npackage %s\n\n%s\n%s", header, s.name, e.declaration(), &e.body)
+	if s.constraint != "" {
+		file = "//go:build " + s.constraint + "\n\n" + file
+	}
 	formatted, err := format.Source([]byte(file))
 	if err != nil {
 		return nil, fmt.Errorf("the generated code for %s is invalid, which is a defect of Quern: %w", s.dir, err)
@@ -112,9 +115,4 @@ func (e *emitter) modifiers(m *method) string {
 		calls += fmt.Sprintf(".\nDescribe(%q)", m.about)
 	}
 	return calls
-}
-
-// isPublic reports whether callers other than grains can use a method.
-func (m *method) isPublic() bool {
-	return (m.role == roleWrite || m.role == roleSlow || m.role == roleRead) && !m.marks.has("internal")
 }

@@ -3,6 +3,8 @@ package generate
 import (
 	"fmt"
 	"go/token"
+	"go/types"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -35,16 +37,17 @@ func (e *emitter) constructor(k *kind) {
 	generated := e.use(generatedPath, "generated")
 	var exported []string
 	for _, m := range k.methods {
-		if m.turn != "" && m.reply != nil && !m.fails && !isPredeclared(text(m.reply)) {
+		if m.turn != "" && m.reply != nil && !m.fails && !isPredeclared(m.reply.String()) {
 			e.line("%s.Invalid(%s.CheckReply[%s](%q))", result, generated, e.typ(m.reply), m.goName)
 		}
-		if token.IsExported(m.goName) {
+		if token.IsExported(m.goName) && !m.promoted {
 			exported = append(exported, strconv.Quote(m.goName))
 		}
 	}
 	e.line("return %s.Invalid(%s.Check[%s](%s))", result, generated, k.goName, strings.Join(exported, ", "))
 	e.line("}\n")
 	e.assertNoResults(k)
+	e.assertNoReceivers(k)
 }
 
 // binding returns the call of a function in package grains that makes a method a part of its kind.
@@ -62,7 +65,7 @@ func (e *emitter) binding(k *kind, m *method) string {
 		return call
 	case roleRefusal:
 		switch mark := m.marks["refused"]; {
-		case m.anyRefusal:
+		case isAnyRefusal(m.request.typ):
 			return fmt.Sprintf("OnAnyRefusal(%s)", e.adapter(k, m))
 		case m.refused != nil:
 			return fmt.Sprintf("OnRefusal(%sMethods.%s, %s)", k.goName, m.refused.goName, e.adapter(k, m))
@@ -71,7 +74,7 @@ func (e *emitter) binding(k *kind, m *method) string {
 		}
 	default:
 		call := fmt.Sprintf("On%s(%sMethods.%s, %s)", declarers[m.role].function, k.goName, m.goName, e.adapter(k, m))
-		if m.marks.has("internal") {
+		if m.isInternal() {
 			call += ".Internal()"
 		}
 		return call
@@ -146,17 +149,59 @@ func (e *emitter) assertNoResults(k *kind) {
 		if m.reply != nil || m.fails {
 			continue
 		}
-		types := []string{"*" + k.goName}
+		parameters := []string{"*" + k.goName}
 		for _, d := range m.dependencies {
-			types = append(types, e.typ(d.typ))
+			parameters = append(parameters, e.typ(d.typ))
 		}
 		if m.turn != "" {
-			types = append(types, "*"+e.grains+"."+m.turn)
+			parameters = append(parameters, "*"+e.grains+"."+m.turn)
 		}
 		if m.request.typ != nil {
-			types = append(types, e.typ(m.request.typ))
+			parameters = append(parameters, e.typ(m.request.typ))
 		}
-		e.line("var _ func(%s) = (*%s).%s", strings.Join(types, ", "), k.goName, m.goName)
+		e.line("var _ func(%s) = (*%s).%s", strings.Join(parameters, ", "), k.goName, m.goName)
 	}
 	e.line("")
+}
+
+// assertNoReceivers makes the compiler notice a new receiver, which reflection cannot find if it is unexported.
+// A selector means a method of the state if there is one, and otherwise a field that is embedded more deeply.
+func (e *emitter) assertNoReceivers(k *kind) {
+	absent := e.s.absentReceivers(k)
+	if len(absent) == 0 {
+		return
+	}
+	e.line(`// This function stops compiling if %[1]s gains one of these receivers.
+func _() {
+type (
+runQuernGenerate bool
+absent0 struct{ %[2]s runQuernGenerate }
+absent1 struct{ absent0 }
+absent2 struct{ absent1 }
+absent3 struct{ absent2 }
+)
+var has struct{ %[1]s; absent3 }
+_ = []runQuernGenerate{has.%[3]s}
+}
+`, k.goName, strings.Join(absent, ", "), strings.Join(absent, ", has."))
+}
+
+// absentReceivers returns the names that new receivers would have, unless the struct already uses them.
+func (s *source) absentReceivers(k *kind) (names []string) {
+	for _, m := range k.with(roleWrite, roleSlow, roleTask) {
+		name := m.goName + "Refused"
+		if m.role == roleTask {
+			name = m.goName + "Done"
+		}
+		if k.find(name, "", roleResult, roleRefusal) != nil {
+			continue
+		}
+		for _, name := range []string{lowerFirst(name), upperFirst(name)} {
+			_, path, _ := types.LookupFieldOrMethod(k.state, true, s.pkg, name)
+			if path == nil && name != k.goName && s.declarationsOf(k.goName, name) == nil && !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
 }

@@ -13,9 +13,10 @@ import (
 func (e *emitter) describeTypes(k *kind) {
 	var types []*typeDecl
 	for _, m := range k.methods {
-		if m.isPublic() {
-			types = e.s.reach(types, m.request.typ)
-			types = e.s.reach(types, m.reply)
+		for _, t := range []*typ{m.request.typ, m.reply} {
+			if t != nil && m.isPublic() {
+				types = e.s.reach(types, t.expr)
+			}
 		}
 	}
 	for _, c := range k.collections {

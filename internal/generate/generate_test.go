@@ -38,7 +38,7 @@ func save(t *testing.T, path, content string) {
 func generateFrom(t *testing.T, content string) string {
 	t.Helper()
 	save(t, "bank.go", content)
-	if err := Write(); err != nil {
+	if err := Write(t.Output()); err != nil {
 		t.Fatal(err)
 	}
 	out, err := os.ReadFile(File)
@@ -118,7 +118,7 @@ func TestMistakesNameTheLineAndTheRemedy(t *testing.T) {
 		t.Run(c.remedy, func(t *testing.T) {
 			t.Chdir(t.TempDir())
 			save(t, "bank.go", account+c.added+"\n")
-			wantError(t, Write(), "bank.go:"+c.line+":", c.remedy)
+			wantError(t, Write(t.Output()), "bank.go:"+c.line+":", c.remedy)
 			if _, err := os.Stat(File); err == nil {
 				t.Error("a file was written")
 			}
@@ -127,7 +127,7 @@ func TestMistakesNameTheLineAndTheRemedy(t *testing.T) {
 }
 
 func TestAMarkMayBeTypedLoosely(t *testing.T) {
-	for _, mark := range []string{"//quern:internal", "// quern:internal", "//Quern: Internal", "/* quern:internal */", "//quern:internal // for reminders", "//quern:internal \t"} {
+	for _, mark := range []string{"//quern:internal", "// quern:internal", "//Quern: Internal", "/* quern:internal */", "//quern:internal // for reminders", "//quern:internal \t", "// +quern:internal", "//go:quern:internal"} {
 		t.Chdir(t.TempDir())
 		if out := generateFrom(t, account+mark+"\n// Add adds.\nfunc (a *Account) Add(*grains.Turn)\n"); !strings.Contains(out, ".Internal()") {
 			t.Errorf("%q leaves the method public", mark)
@@ -158,7 +158,7 @@ func TestAHandlerThatThisPlatformDoesNotBuild(t *testing.T) {
 	save(t, "pro.go", other)
 	generateFrom(t, account)
 	save(t, "pro.go", strings.Replace(other, "add", "Add", 1))
-	wantError(t, Write(), "pro.go:5: Add is a write handler", "a file that all platforms build")
+	wantError(t, Write(t.Output()), "pro.go:5: Add is a write handler", "a file that all platforms build")
 }
 
 func TestAnErrorOfAnotherPackageIsCheckedAtTheStart(t *testing.T) {
@@ -175,11 +175,11 @@ func TestFilesAsEditorsSaveThem(t *testing.T) {
 		t.Errorf("got\n%s", out)
 	}
 	save(t, File, strings.ReplaceAll(clean, "\n", "\r\n"))
-	if err := Check(); err != nil {
+	if err := Check(t.Output()); err != nil {
 		t.Error(err)
 	}
 	save(t, File, "<<<<<<< ours\n"+clean+"=======\n//quern:serves Account/Theirs\n>>>>>>> theirs\n")
-	wantError(t, Write(), "Account/Theirs is gone")
+	wantError(t, Write(t.Output()), "Account/Theirs is gone")
 }
 
 func TestARenameIsNoticed(t *testing.T) {
@@ -188,7 +188,7 @@ func TestARenameIsNoticed(t *testing.T) {
 	renamed := strings.Replace(account, "Pay(", "Transfer(", 1)
 	save(t, "bank.go", renamed)
 	for range 2 {
-		wantError(t, Write(), "bank.go:11: Account/Pay is gone", "//quern:name Pay")
+		wantError(t, Write(t.Output()), "bank.go:11: Account/Pay is gone", "//quern:name Pay")
 	}
 	kept := strings.Replace(renamed, "// Pay pays.", "//quern:name Pay", 1)
 	if out := generateFrom(t, kept); !strings.Contains(out, `(AccountKind, "Pay")`) {
@@ -197,11 +197,11 @@ func TestARenameIsNoticed(t *testing.T) {
 
 	wallet := strings.ReplaceAll(kept, "Account", "Wallet")
 	save(t, "bank.go", wallet)
-	wantError(t, Write(), "the kind Account is gone", "//quern:name Account")
+	wantError(t, Write(t.Output()), "the kind Account is gone", "//quern:name Account")
 	generateFrom(t, strings.Replace(wallet, "//quern:kind", "//quern:kind\n//quern:name Account", 1))
 
 	save(t, "bank.go", "package bank")
-	wantError(t, Write(), "the kind Account is gone")
+	wantError(t, Write(t.Output()), "the kind Account is gone")
 	if err := os.Remove(File); err != nil {
 		t.Fatal(err)
 	}
@@ -229,7 +229,7 @@ func TestAStaleFileIsNoticed(t *testing.T) {
 		if err := Stale("."); (err != nil) != c.stale {
 			t.Errorf("after %q, Stale returns %v", c.changed, err)
 		}
-		if err := Check(); err == nil {
+		if err := Check(t.Output()); err == nil {
 			t.Errorf("after %q, Check passes", c.changed)
 		}
 		if after, _ := os.ReadFile(File); string(after) != before {
@@ -251,8 +251,8 @@ func TestTheSumIsStable(t *testing.T) {
 
 func TestPatterns(t *testing.T) {
 	t.Chdir(t.TempDir())
-	wantError(t, Write(), "put the line //quern:kind")
-	wantError(t, Write("missing"), "missing is not a directory")
+	wantError(t, Write(t.Output()), "put the line //quern:kind")
+	wantError(t, Write(t.Output(), "missing"), "missing is not a directory")
 	for _, dir := range []string{"a/b", "testdata", "vendor/x", ".hidden", "nested"} {
 		save(t, dir+"/bank.go", account)
 	}
@@ -260,7 +260,7 @@ func TestPatterns(t *testing.T) {
 	save(t, "a/broken.go", "package a\nfunc {")
 	save(t, "a/b/bank_test.go", "package bank_test\nfunc {")
 	save(t, "a/b/tool.go", "//go:build ignore\n\npackage main")
-	if err := Write("./..."); err != nil {
+	if err := Write(t.Output(), "./..."); err != nil {
 		t.Fatal(err)
 	}
 	deep, _ := filepath.Glob("*/*/quern_gen*")
@@ -274,5 +274,5 @@ func TestAHandWrittenFileIsNotOverwritten(t *testing.T) {
 	t.Chdir(t.TempDir())
 	save(t, "bank.go", account)
 	save(t, File, "package bank\n")
-	wantError(t, Write(), "was not generated")
+	wantError(t, Write(t.Output()), "was not generated")
 }

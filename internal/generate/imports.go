@@ -1,15 +1,11 @@
 package generate
 
 import (
-	"context"
 	"fmt"
 	"go/ast"
-	"go/parser"
 	"go/token"
+	"go/types"
 	"maps"
-	"os/exec"
-	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,6 +31,9 @@ func (im *imports) use(importPath, wanted string) string {
 
 // free returns a name that means nothing else in the generated file: wanted, or wanted with a number.
 func (im *imports) free(wanted string) string {
+	if !token.IsIdentifier(wanted) { // such as the rest of _type
+		wanted = "_" + wanted
+	}
 	name := wanted
 	for n := 2; im.isTaken(name); n++ {
 		name = wanted + strconv.Itoa(n)
@@ -52,53 +51,81 @@ func (im *imports) local(name string) string {
 
 func (im *imports) isTaken(name string) bool {
 	_, declared := im.s.declared[name]
-	return declared || isPredeclared(name) || slices.Contains(locals, name) || slices.Contains(slices.Collect(maps.Values(im.names)), name)
+	return declared || !token.IsIdentifier(name) || isPredeclared(name) || slices.Contains(locals, name) || slices.Contains(slices.Collect(maps.Values(im.names)), name)
 }
 
 // typ returns a type of the source as the generated file must write it.
-func (im *imports) typ(e ast.Expr) string {
-	if e == nil {
-		return text(nil)
+func (im *imports) typ(t *typ) string {
+	switch {
+	case t == nil:
+		return t.String()
+	case t.expr != nil:
+		return im.rewrite(t.expr)
+	case !isDeclared(t.checked):
+		im.s.report(t.at, "a part of the type %s is unknown; declare it, or give the whole type a name", t)
 	}
-	return im.rewrite(e, e.Pos())
+	return types.TypeString(t.checked, func(pkg *types.Package) string {
+		if pkg == im.s.pkg {
+			return ""
+		}
+		return im.use(pkg.Path(), pkg.Name())
+	})
 }
 
 // expression is like typ, for an argument of a mark, which must be a name such as NoFunds or bank.NoFunds.
 func (im *imports) expression(m mark, argument string) string {
 	names := strings.Split(argument, ".")
-	e, err := parser.ParseExpr(argument)
-	if err != nil || slices.ContainsFunc(names, func(name string) bool { return !token.IsIdentifier(name) }) {
+	if slices.ContainsFunc(names, func(name string) bool { return !token.IsIdentifier(name) }) {
 		im.s.report(m.at, "%s is not a Go name; write %s", argument, markForms[m.word].usage)
 		return argument
-	}
-	if _, declared := im.s.declared[argument]; len(names) == 1 && !declared {
-		im.s.report(m.at, "the package does not declare %s; write the Go name of a constant or a variable", argument)
 	}
 	if k := im.s.owners[names[0]]; k != nil && len(names) == 2 && k.find(names[1], "", roleWrite, roleSlow) == nil {
 		im.s.report(m.at, "%s has no write method %s; correct the name", k.goName, names[1])
 	}
-	return im.rewrite(e, m.at)
+	dotted := im.s.info.Scopes[im.s.fileAt(m.at).File].Lookup(names[0])
+	switch {
+	case im.s.declared[names[0]].IsValid():
+	case im.s.isImported(dotted):
+		return im.use(dotted.Pkg().Path(), dotted.Pkg().Name()) + "." + argument
+	case len(names) == 1:
+		im.s.report(m.at, "the package does not declare %s; write the Go name of a constant or a variable", argument)
+	default:
+		names[0] = im.use(im.s.findImport(names[0], m.at), names[0])
+	}
+	return strings.Join(names, ".")
 }
 
-// rewrite prints an expression of the file at the given position, with the generated file's names for packages.
-func (im *imports) rewrite(e ast.Expr, at token.Pos) string {
-	original := make(map[*ast.Ident]string)
+// rewrite copies an expression from its file, with the generated file's names for packages.
+func (im *imports) rewrite(e ast.Expr) string {
+	f := im.s.fileAt(e.Pos())
+	var out strings.Builder
+	copied := e.Pos()
+	replace := func(from, to token.Pos, with string) {
+		out.WriteString(f.content[copied-f.FileStart : from-f.FileStart])
+		out.WriteString(with)
+		copied = to
+	}
 	ast.Inspect(e, func(n ast.Node) bool {
-		selector, ok := n.(*ast.SelectorExpr)
-		if !ok {
-			return true
-		}
-		if pkg, ok := selector.X.(*ast.Ident); ok && !im.s.declared[pkg.Name].IsValid() {
-			original[pkg] = pkg.Name
-			pkg.Name = im.use(im.s.findImport(pkg.Name, at), pkg.Name)
+		switch n := n.(type) {
+		case *ast.SelectorExpr:
+			if name, _ := cutQualifier(n); name != "" && !im.s.declared[name].IsValid() {
+				replace(n.X.Pos(), n.X.End(), im.use(im.s.findImport(name, n.Pos()), name))
+				return false
+			}
+		case *ast.Ident:
+			if dotted := im.s.info.Uses[n]; im.s.isImported(dotted) {
+				replace(n.Pos(), n.Pos(), im.use(dotted.Pkg().Path(), dotted.Pkg().Name())+".")
+			}
 		}
 		return true
 	})
-	printed := text(e)
-	for pkg, name := range original {
-		pkg.Name = name
-	}
-	return printed
+	replace(e.End(), e.End(), "")
+	return out.String()
+}
+
+// isImported reports whether an object is declared at the top level of another package. It may be nil.
+func (s *source) isImported(object types.Object) bool {
+	return object != nil && object.Pkg() != nil && object.Pkg() != s.pkg && object.Parent() == object.Pkg().Scope()
 }
 
 // declaration returns the import declaration of the generated file.
@@ -117,50 +144,11 @@ func (im *imports) declaration() string {
 // findImport returns the path of the package that has the given name at a position. A package that appears
 // only in a mark cannot be imported by the mark's file, so the other files count too.
 func (s *source) findImport(name string, at token.Pos) string {
-	for _, file := range append([]*ast.File{s.fileAt(at)}, s.files...) {
-		if found := guessImport(file, name); found != "" {
-			return found
-		}
-		if found := s.listImport(file, name); found != "" {
-			return found
+	for _, f := range append([]*file{s.fileAt(at)}, s.files...) {
+		if found, ok := s.info.Scopes[f.File].Lookup(name).(*types.PkgName); ok {
+			return found.Imported().Path()
 		}
 	}
 	s.report(at, "no import provides the package %s; import it, and write %[1]s before its path", name)
 	return name
-}
-
-var majorVersion = regexp.MustCompile(`[/.]v\d+$`)
-
-// guessImport finds an import by its explicit name, or else by the end of its path. It returns "" if there is none.
-func guessImport(file *ast.File, name string) string {
-	found := ""
-	for _, spec := range file.Imports {
-		importPath, _ := strconv.Unquote(spec.Path.Value) // the parser has checked it
-		switch {
-		case spec.Name != nil && spec.Name.Name == name:
-			return importPath
-		case spec.Name == nil && path.Base(majorVersion.ReplaceAllString(importPath, "")) == name:
-			found = importPath
-		}
-	}
-	return found
-}
-
-// listImport asks the go command for an import whose name differs from its path. It returns "" if there is none.
-func (s *source) listImport(file *ast.File, name string) string {
-	arguments := []string{"list", "-e", "-find", "-f={{.Name}} {{.ImportPath}}", "--"}
-	for _, spec := range file.Imports {
-		if spec.Name == nil {
-			arguments = append(arguments, strings.Trim(spec.Path.Value, "\"`"))
-		}
-	}
-	list := exec.CommandContext(context.Background(), "go", arguments...)
-	list.Dir = s.dir
-	out, _ := list.Output() // findImport reports a remedy that needs no go command
-	for line := range strings.Lines(string(out)) {
-		if importPath, ok := strings.CutPrefix(line, name+" "); ok {
-			return strings.TrimSpace(importPath)
-		}
-	}
-	return ""
 }

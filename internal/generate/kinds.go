@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"go/ast"
 	"go/token"
+	"go/types"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,8 @@ import (
 type kind struct {
 	*typeDecl
 
+	state        types.Type
+	functions    []*function
 	goName       string
 	name         string // for callers and the store
 	about        string
@@ -27,9 +30,8 @@ type collection struct {
 	entries  []ast.Expr // the type of a feed's entries
 }
 
-// read returns the package's kinds.
-func (s *source) read() ([]*kind, error) {
-	var kinds []*kind
+// readKinds sets s.kinds.
+func (s *source) readKinds() {
 	for _, t := range s.order {
 		marks, about := s.takeMarks(t.doc)
 		if !marks.has("kind") {
@@ -37,29 +39,39 @@ func (s *source) read() ([]*kind, error) {
 			continue
 		}
 		s.allowMarks(marks, "a kind", "kind", "name")
-		k := &kind{typeDecl: t, goName: t.Name.Name, name: storedName(t.Name.Name, marks), about: about}
+		k := &kind{typeDecl: t, state: s.info.Defs[t.Name].Type(), goName: t.Name.Name, name: storedName(t.Name.Name, marks), about: about}
 		if _, ok := t.Type.(*ast.StructType); !ok || t.TypeParams != nil || t.Assign.IsValid() {
 			s.report(t.Pos(), "%s cannot be a kind; declare it as a struct without type parameters", k.goName)
 		}
+		s.checkConstraint(t.Pos(), k.goName+" is a kind")
+		s.kinds = append(s.kinds, k)
+	}
+	for _, k := range s.kinds {
+		k.functions = s.functionsOf(k)
 		s.readMethods(k)
 		s.readCollections(k)
-		kinds = append(kinds, k)
 	}
 	s.reportUnreadMarks()
-	s.checkNames(kinds)
-	return kinds, s.err()
+	s.checkNames()
+	if len(s.problems) == 0 {
+		s.warnOfUnbound()
+	}
 }
 
 func (s *source) readMethods(k *kind) {
 	reported := len(s.problems)
-	for _, decl := range s.methods[k.goName] {
-		s.refuseDotImports(decl)
-		switch m := s.readMethod(decl); {
-		case m == nil:
-		case s.unbuilt[s.fileAt(m.at)]:
-			s.report(m.at, "%s is %s, but its file has a build constraint; move it to a file that all platforms build", m.goName, m.role)
-		default:
-			k.methods = append(k.methods, m)
+	var promoted []*function
+	for _, f := range k.functions {
+		s.lookForTurn(f)
+		if !f.promoted || (hasMarks(f.doc()) && !s.isFromKind(f)) {
+			s.addMethod(k, s.readMethod(f))
+		} else {
+			promoted = append(promoted, f)
+		}
+	}
+	for _, f := range promoted {
+		if s.needsReceiver(k, f) {
+			s.addMethod(k, s.readMethod(f))
 		}
 	}
 	if len(s.problems) > reported {
@@ -75,8 +87,8 @@ func (s *source) readMethods(k *kind) {
 		default:
 		}
 	}
-	for _, decl := range s.methods[k.goName] {
-		s.checkNearMiss(k, decl.Name)
+	for _, f := range k.functions {
+		s.checkNearMiss(k, f)
 	}
 	if len(k.with(roleWrite, roleSlow, roleRead)) == 0 {
 		s.report(k.Pos(), "%s has no handlers; add an exported method whose first parameter is a *grains.Turn or a *grains.View", k.goName)
@@ -84,45 +96,74 @@ func (s *source) readMethods(k *kind) {
 	slices.SortFunc(k.dependencies, func(a, b field) int { return cmp.Compare(a.name, b.name) })
 }
 
-// checkNearMiss reports a method that has the name of a receiver of results or refusals, but is not one.
-func (s *source) checkNearMiss(k *kind, name *ast.Ident) {
-	i := slices.IndexFunc(k.methods, func(m *method) bool { return m.goName == name.Name })
+// addMethod adds a method to its kind, unless it is nil.
+func (s *source) addMethod(k *kind, m *method) {
+	if m == nil {
+		return
+	}
+	k.methods = append(k.methods, m)
+	if m.decl == nil {
+		return
+	}
+	_, owner := m.owner()
+	twins := s.declarationsOf(owner, m.goName)
+	if len(twins) < 2 {
+		s.checkConstraint(m.at, m.goName+" is "+string(m.role))
+	}
+	for _, twin := range twins {
+		if other, _ := s.takeMarks(twin.Doc); !slices.Equal(other.words(), m.marks.words()) {
+			s.report(twin.Pos(), "%s has other marks at %s; give it the same marks on all platforms", m.goName, s.place(m.at))
+		}
+	}
+}
+
+// needsReceiver reports whether a promoted method receives results or refusals for which the kind has no receiver.
+func (s *source) needsReceiver(k *kind, f *function) bool {
+	i := slices.IndexFunc(f.parameters, isOutcome)
+	name := f.object.Name()
 	switch {
-	case i < 0 && s.selected[name.Name]:
+	case i < 0 || k.find(name, "", roleResult, roleRefusal) != nil:
+		return false
+	case isAnyRefusal(f.parameters[i].typ):
+		return !s.isFromKind(f) && !slices.ContainsFunc(k.methods, func(m *method) bool { return isAnyRefusal(m.request.typ) })
+	default:
+		return k.find(name, "Done", roleTask) != nil || k.find(name, "Refused", roleWrite, roleSlow) != nil
+	}
+}
+
+// checkNearMiss reports a method that has the name of a receiver of results or refusals, but is not one.
+func (s *source) checkNearMiss(k *kind, f *function) {
+	name := f.object.Name()
+	i := slices.IndexFunc(k.methods, func(m *method) bool { return m.goName == name })
+	switch {
+	case i < 0 && (f.promoted || s.isUsed(f.object)):
 		return // a helper
 	case i >= 0 && (k.methods[i].role == roleResult || k.methods[i].role == roleRefusal || k.methods[i].marks.has("name")):
 		return
 	}
 	const remedy = "%s is named like a receiver for %s, but is not one; give it the parameters (t *grains.Turn, r grains.%s), or another name"
-	if task := k.find(name.Name, "Done", roleTask); task != nil {
-		s.report(name.Pos(), remedy, name.Name, task.goName, "Result["+text(task.request.typ)+", "+text(task.reply)+"]")
+	if task := k.find(name, "Done", roleTask); task != nil {
+		s.report(f.at, remedy, name, task.goName, "Result["+task.request.typ.String()+", "+task.reply.String()+"]")
 	}
-	if write := k.find(name.Name, "Refused", roleWrite, roleSlow); write != nil {
-		s.report(name.Pos(), remedy, name.Name, write.goName, "Refused["+text(write.request.typ)+"]")
-	}
-}
-
-// refuseDotImports reports the imports that could hide the meaning of a method's signature.
-func (s *source) refuseDotImports(decl *ast.FuncDecl) {
-	for _, spec := range s.fileAt(decl.Pos()).Imports {
-		if spec.Name != nil && spec.Name.Name == "." {
-			s.report(spec.Pos(), "a file with methods of a kind cannot import %s with a dot; remove the dot", spec.Path.Value)
-		}
+	if write := k.find(name, "Refused", roleWrite, roleSlow); write != nil {
+		s.report(f.at, remedy, name, write.goName, "Refused["+write.request.typ.String()+"]")
 	}
 }
 
 func (s *source) addDependencies(k *kind, m *method) {
 	for _, d := range m.dependencies {
-		i := slices.IndexFunc(k.dependencies, func(other field) bool { return other.name == d.name || s.sameType(other.typ, d.typ) })
+		i := slices.IndexFunc(k.dependencies, func(other field) bool {
+			return other.name == d.name || (isDeclared(d.typ.resolved()) && types.Identical(other.typ.resolved(), d.typ.resolved()))
+		})
 		if i < 0 {
 			k.dependencies = append(k.dependencies, d)
 			continue
 		}
 		switch other := k.dependencies[i]; {
 		case other.name != d.name: // a new name could swap the two in the constructor, and its callers would still compile
-			s.report(m.at, "the dependency %s has the same type as %s at %s; give them one name, or two types", d.name, other.name, s.place(other.typ.Pos()))
+			s.report(m.at, "the dependency %s has the same type as %s at %s; give them one name, or two types", d.name, other.name, s.place(other.typ.at))
 		case !s.sameType(d.typ, other.typ):
-			s.report(m.at, "the dependency %s has the type %s here, and %s at %s; give it one type, or two names", d.name, text(d.typ), text(other.typ), s.place(other.typ.Pos()))
+			s.report(m.at, "the dependency %s has the type %s here, and %s at %s; give it one type, or two names", d.name, d.typ, other.typ, s.place(other.typ.at))
 		}
 	}
 }
@@ -137,20 +178,19 @@ func (s *source) linkResult(k *kind, m *method) {
 		s.report(m.at, "%s already receives the result of the task %s; remove one of the two", task.done.goName, task.goName)
 	}
 	task.done = m
-	_, have := s.member(m.request.typ, grainsPath)
+	have := m.request.typ.arguments()
 	if len(have) != 2 || !s.sameType(have[0], task.request.typ) || !s.sameType(have[1], task.reply) {
-		s.report(m.at, "%s does not fit the task %s; let it take a grains.Result[%s, %s]", m.goName, task.goName, text(task.request.typ), text(task.reply))
+		s.report(m.at, "%s does not fit the task %s; let it take a grains.Result[%s, %s]", m.goName, task.goName, task.request.typ, task.reply)
 	}
 }
 
 func (s *source) linkRefusal(k *kind, m *method) {
-	_, have := s.member(m.request.typ, grainsPath)
+	have := m.request.typ.arguments()
 	if len(have) != 1 {
 		s.report(m.at, "grains.Refused needs one type argument; add the type of the message's request")
 		return
 	}
-	if name, _ := s.member(have[0], grainsPath); name == "EncodedCall" {
-		m.anyRefusal = true
+	if isAnyRefusal(m.request.typ) {
 		s.allowMarks(m.marks, "a method that receives all refusals")
 		return
 	}
@@ -161,12 +201,9 @@ func (s *source) linkRefusal(k *kind, m *method) {
 	if m.refused == nil {
 		s.report(m.at, "%s takes a grains.Refused, but belongs to no method; name it after a write method of %s, followed by Refused, or put a line like //quern:refused AccountMethods.Deposit above it", m.goName, k.goName)
 	} else if !s.sameType(have[0], m.refused.request.typ) {
-		s.report(m.at, "%s does not fit the method %s; let it take a grains.Refused[%s]", m.goName, m.refused.goName, text(m.refused.request.typ))
+		s.report(m.at, "%s does not fit the method %s; let it take a grains.Refused[%s]", m.goName, m.refused.goName, m.refused.request.typ)
 	}
 }
-
-// sameType reports whether two types are written in the same way. Nil stands for the empty struct.
-func (s *source) sameType(a, b ast.Expr) bool { return text(s.unalias(a)) == text(s.unalias(b)) }
 
 // find returns the method after which a name with the given suffix is formed, or nil.
 func (k *kind) find(name, suffix string, roles ...role) *method {
@@ -194,14 +231,31 @@ func (s *source) readCollections(k *kind) {
 			if call == nil || len(call.Args) == 0 || !k.isNamedBy(call.Args[0]) || spec.Names[i].Name == "_" {
 				continue
 			}
-			switch name, types := s.member(call.Fun, grainsPath); name {
+			generic, arguments := cutTypeArguments(call.Fun)
+			c := collection{variable: spec.Names[i].Name}
+			switch s.functionOfGrains(generic) {
 			case "NewTable":
-				k.collections = append(k.collections, collection{variable: spec.Names[i].Name})
 			case "NewFeed":
-				k.collections = append(k.collections, collection{variable: spec.Names[i].Name, entries: types})
+				c.entries = arguments
+			default:
+				continue
 			}
+			s.checkConstraint(spec.Pos(), c.variable+" is a collection")
+			k.collections = append(k.collections, c)
 		}
 	}
+}
+
+// functionOfGrains returns X if e denotes grains.X, and otherwise "".
+func (s *source) functionOfGrains(e ast.Expr) string {
+	if selector, ok := e.(*ast.SelectorExpr); ok {
+		e = selector.Sel
+	}
+	name, _ := e.(*ast.Ident)
+	if object := s.info.Uses[name]; s.isImported(object) && object.Pkg().Path() == grainsPath {
+		return object.Name()
+	}
+	return ""
 }
 
 // firstCall returns the call f(…) of a chain like f(…).g(…).h(…), or nil if e is not a call.
@@ -221,7 +275,7 @@ func (k *kind) isNamedBy(e ast.Expr) bool {
 		name, _ := strconv.Unquote(literal.Value) // the parser has checked it
 		return name == k.name
 	}
-	return text(e) == k.goName+"Kind"
+	return types.ExprString(ast.Unparen(e)) == k.goName+"Kind"
 }
 
 // storedName returns the name of a declaration for callers and the store.

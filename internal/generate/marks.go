@@ -3,6 +3,7 @@ package generate
 import (
 	"go/ast"
 	"go/token"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -31,7 +32,7 @@ var markForms = map[string]struct {
 
 // markPattern also matches the ways in which people mistype a mark, because a mark that was taken for
 // prose could leave an internal method public.
-var markPattern = regexp.MustCompile(`^(?://|/\*)\s*(?i:quern) ?:(\s*)(\w[\w-]*)(.*?)(?:\*/)?$`)
+var markPattern = regexp.MustCompile(`^(?://+|/\*+)\s*(?:[+@#]|go:)?(?i:quern) ?:(\s*)(\w[\w-]*)(.*?)(?:\*/)?$`)
 
 func parseMark(comment string) (m mark, ok bool) {
 	found := markPattern.FindStringSubmatch(comment)
@@ -47,10 +48,58 @@ func parseMark(comment string) (m mark, ok bool) {
 	return m, true
 }
 
+func isKindMark(comment string) bool {
+	m, ok := parseMark(comment)
+	return ok && m.word == "kind"
+}
+
+// kindMarks returns the positions of the marks that declare kinds.
+func kindMarks(file *ast.File) (all []token.Pos) {
+	for _, group := range file.Comments {
+		for _, c := range group.List {
+			if isKindMark(c.Text) {
+				all = append(all, c.Pos())
+			}
+		}
+	}
+	return all
+}
+
+func hasMarks(doc *ast.CommentGroup) bool {
+	return doc != nil && slices.ContainsFunc(doc.List, isMark)
+}
+
+func isMark(c *ast.Comment) bool {
+	_, ok := parseMark(c.Text)
+	return ok
+}
+
+// lookalikes match the lines that are no marks, but were probably meant as marks. Each captures the mark's word.
+var lookalikes = []*regexp.Regexp{
+	regexp.MustCompile(`(?i)quern:+(\w+)`),                                     // within other text
+	regexp.MustCompile(`(?i)^\W*(?:go:)?quern[\W_]*(\w+)(?:\W+\w+)?\W*$`),      // with another separator
+	regexp.MustCompile(`(?i)^\W*(?:go|grains?|workflow|\w*q\w*|\w*ern):(\w+)`), // with another prefix
+	regexp.MustCompile(`(?i)^\W*(internal)[\s*/]*$`),
+}
+
+// checkLookalikes reports the lines of a doc comment that resemble a mark which the declaration does not have.
+func (s *source) checkLookalikes(c *ast.Comment, all marks) {
+	for line := range strings.Lines(c.Text) {
+		for _, pattern := range lookalikes {
+			for _, found := range pattern.FindAllStringSubmatch(strings.TrimSpace(line), -1) {
+				word := strings.ToLower(found[1])
+				if form, known := markForms[word]; known && !all.has(word) {
+					s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", form.usage)
+				}
+			}
+		}
+	}
+}
+
 func (s *source) collectMarks(file *ast.File) {
 	for _, group := range file.Comments {
 		for _, c := range group.List {
-			if _, ok := parseMark(c.Text); ok {
+			if isMark(c) {
 				s.unread[c] = true
 			}
 		}
@@ -66,6 +115,7 @@ func (s *source) takeMarks(doc *ast.CommentGroup) (marks, string) {
 	if doc == nil {
 		return all, ""
 	}
+	reported := len(s.problems)
 	for _, c := range doc.List {
 		m, ok := parseMark(c.Text)
 		if !ok {
@@ -87,6 +137,11 @@ func (s *source) takeMarks(doc *ast.CommentGroup) (marks, string) {
 			all[m.word] = m
 		}
 	}
+	for _, c := range doc.List {
+		if len(s.problems) == reported {
+			s.checkLookalikes(c, all)
+		}
+	}
 	return all, prose(doc)
 }
 
@@ -95,11 +150,16 @@ func prose(doc *ast.CommentGroup) string {
 	if doc == nil {
 		return ""
 	}
-	rest := slices.DeleteFunc(slices.Clone(doc.List), func(c *ast.Comment) bool {
-		_, ok := parseMark(c.Text)
-		return ok
-	})
+	rest := slices.DeleteFunc(slices.Clone(doc.List), isMark)
 	return strings.TrimSpace((&ast.CommentGroup{List: rest}).Text())
+}
+
+// words returns each mark's word and its arguments, in the order of the words.
+func (all marks) words() (words []string) {
+	for _, word := range slices.Sorted(maps.Keys(all)) {
+		words = append(words, word, strings.Join(all[word].arguments, " "))
+	}
+	return words
 }
 
 func (all marks) has(word string) bool {

@@ -1,8 +1,8 @@
 package generate
 
 import (
-	"go/ast"
 	"go/token"
+	"go/types"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,7 +31,8 @@ var turnRoles = map[string]role{"Turn": roleWrite, "SlowTurn": roleSlow, "View":
 //
 // An index has only a reply, which is its value. The request of an upgrade is the old state.
 type method struct {
-	at     token.Pos
+	*function
+
 	role   role
 	goName string
 	name   string // for callers and the store
@@ -39,97 +40,67 @@ type method struct {
 	marks  marks
 
 	dependencies []field
-	turn         string   // the name of the turn's type in package grains
-	request      field    // zero if there is none
-	reply        ast.Expr // nil if there is none
-	fails        bool     // whether the last result is an error
+	turn         string // the name of the turn's type in package grains
+	request      field  // zero if there is none
+	reply        *typ   // nil if there is none
+	fails        bool   // whether the last result is an error
 
 	many, optional bool    // whether an index returns a slice, or also a bool
 	from           int     // the version from which an upgrade converts
 	done           *method // receives the result of a task; may be nil
 	refused        *method // the kind's own method whose refusals this one receives; may be nil
-	anyRefusal     bool    // whether this method receives the refusals of all methods
-}
-
-// A field is one parameter or result. Its name may be empty.
-type field struct {
-	name string
-	typ  ast.Expr
-}
-
-func fields(list *ast.FieldList) []field {
-	if list == nil {
-		return nil
-	}
-	var all []field
-	for _, f := range list.List {
-		if len(f.Names) == 0 {
-			all = append(all, field{typ: f.Type})
-		}
-		for _, name := range f.Names {
-			all = append(all, field{strings.TrimLeft(name.Name, "_"), f.Type})
-		}
-	}
-	return all
 }
 
 // readMethod returns nil for an ordinary method, which Quern does not call.
-func (s *source) readMethod(decl *ast.FuncDecl) *method {
-	m := &method{at: decl.Name.Pos(), goName: decl.Name.Name}
-	m.marks, m.about = s.takeMarks(decl.Doc)
+func (s *source) readMethod(f *function) *method {
+	m := &method{function: f, goName: f.object.Name()}
+	m.marks, m.about = s.takeMarks(f.doc())
 	m.name = storedName(m.goName, m.marks)
 	switch {
 	case m.marks.has("index"):
-		s.readIndex(m, decl)
+		s.readIndex(m)
 	case m.marks.has("upgrade"):
-		s.readUpgrade(m, decl)
+		s.readUpgrade(m)
 	default:
-		s.readHandler(m, decl)
+		s.readHandler(m)
 	}
 	if m.role == "" {
 		return nil
 	}
-	receiver := fields(decl.Recv)[0]
+	receiver := f.object.Signature().Recv()
+	_, owner := f.owner()
 	switch {
-	case m.role == roleTask && receiver.name != "":
+	case m.role == roleTask && strings.TrimLeft(receiver.Name(), "_") != "":
 		s.report(m.at, "%s is a task, which has no access to the state; remove the name of its receiver, and pass what it needs in the request", m.goName)
-	case m.role != roleTask && m.role != roleRead && m.role != roleIndex && !isPointer(receiver.typ):
-		s.report(m.at, "%s has a value receiver, so its changes would be lost; declare it on *%s", m.goName, text(receiver.typ))
+	case m.role != roleTask && m.role != roleRead && m.role != roleIndex && !isPointer(receiver.Type()):
+		s.report(m.at, "%s has a value receiver, so its changes would be lost; declare it on *%s", m.goName, owner)
 	}
 	return m
 }
 
-func (s *source) readHandler(m *method, decl *ast.FuncDecl) {
-	parameters := fields(decl.Type.Params)
-	i := slices.IndexFunc(parameters, func(p field) bool { return turnRoles[s.turnOf(p)] != "" })
+func (s *source) readHandler(m *method) {
+	parameters := m.parameters
+	i := slices.IndexFunc(parameters, isTurn)
 	if i < 0 {
-		if slices.ContainsFunc(parameters, func(p field) bool { return s.received(p) != "" }) && !s.selected[m.goName] {
+		if slices.ContainsFunc(parameters, isOutcome) && !s.isUsed(m.object) {
 			s.report(m.at, "nothing calls %s; to receive results or refusals, it must take a *grains.Turn first", m.goName)
 		}
 		s.allowMarks(m.marks, "a method that takes no *grains.Turn, View, SlowTurn or TaskTurn")
 		return
 	}
-	m.dependencies, m.turn = parameters[:i], s.turnOf(parameters[i])
-	requests := parameters[i+1:]
-	if len(requests) > 0 {
-		m.request = requests[0]
-	}
+	m.splitAt(i)
 	m.role = s.roleOf(m)
 	if m.role == "" {
-		s.allowMarks(m.marks, "an unexported method without //quern:internal")
+		s.allowMarks(m.marks, m.goName+", an unexported method without //quern:internal")
 		return
 	}
-	if !isPointer(s.unalias(parameters[i].typ)) {
-		s.report(m.at, "%s takes its turn by value; write *grains.%s", m.goName, m.turn)
+	s.checkSignature(m)
+	if m.isPublic() && m.role != roleRead && m.request.typ.nameIn(grainsPath) == "Entry" && !m.marks.has("name") {
+		s.warn(m.at, "%s is public, so callers can make up the entries of a feed; put //quern:internal above it, or //quern:name %[1]s if they may", m.goName)
 	}
-	if _, variadic := m.request.typ.(*ast.Ellipsis); variadic || len(requests) > 1 {
-		s.report(m.at, "%s has more than one request; put them in a struct or a slice, or unexport the method if it is not a handler", m.goName)
-	}
-	s.checkDependencies(m)
-	s.readResults(m, decl)
 	switch m.role {
 	case roleResult, roleRefusal:
-		if m.turn != "Turn" || m.reply != nil || isPointer(m.request.typ) {
+		if m.turn != "Turn" || m.reply != nil || isPointer(m.request.typ.resolved()) {
 			s.report(m.at, "%s is %s; let it take a *grains.Turn and a value, and return nothing or an error", m.goName, m.role)
 		}
 		if m.role == roleResult {
@@ -144,30 +115,78 @@ func (s *source) readHandler(m *method, decl *ast.FuncDecl) {
 	}
 }
 
-func (s *source) turnOf(parameter field) string {
-	name, _ := s.member(unstar(s.unalias(parameter.typ)), grainsPath)
-	return name
+// splitAt divides the parameters at the turn.
+func (m *method) splitAt(turn int) {
+	m.dependencies = m.parameters[:turn]
+	_, m.turn = nameOf(m.parameters[turn].typ.resolved())
+	if turn+1 < len(m.parameters) {
+		m.request = m.parameters[turn+1]
+	}
 }
 
-// received returns "Result" or "Refused" if a parameter has that type of package grains, and otherwise "".
-func (s *source) received(parameter field) string {
-	name, _ := s.member(unstar(parameter.typ), grainsPath)
-	if name != "Result" && name != "Refused" {
-		return ""
+// checkSignature checks the parameters that splitAt has divided, and reads the results.
+func (s *source) checkSignature(m *method) {
+	if turn := m.parameters[len(m.dependencies)].typ; !isPointer(turn.resolved()) {
+		s.report(m.at, "%s takes its turn by value; write *%s", m.goName, turn)
 	}
-	return name
+	if m.object.Signature().Variadic() || len(m.parameters) > len(m.dependencies)+2 {
+		s.report(m.at, "%s has more than one request; put them in a struct or a slice, or unexport the method if it is not a handler", m.goName)
+	}
+	s.checkDependencies(m)
+	s.readResults(m)
+}
+
+// lookForTurn looks into the parameters that may be aliases of a turn, or of a request that gives f a role.
+func (s *source) lookForTurn(f *function) {
+	for _, p := range f.parameters[slices.IndexFunc(f.parameters, isTurn)+1:] {
+		s.lookInto(p.typ)
+		if p.typ.nameIn(grainsPath) == "Refused" {
+			for _, request := range p.typ.arguments() {
+				s.lookInto(request)
+			}
+		}
+	}
+	for _, spec := range s.fileAt(f.at).Imports {
+		if spec.Name.String() == "." && s.loader.isOpaque(pathOf(spec)) {
+			s.report(spec.Pos(), "%s, which is imported with a dot; remove the dot", s.loader.whyOpaque(pathOf(spec)))
+		}
+	}
+}
+
+func isTurn(parameter field) bool { return turnRoles[parameter.typ.nameIn(grainsPath)] != "" }
+
+// isOutcome reports whether a parameter is the result of a task, or the refusal of a message.
+func isOutcome(parameter field) bool {
+	name := parameter.typ.nameIn(grainsPath)
+	return name == "Result" || name == "Refused"
+}
+
+// isAnyRefusal reports whether t is a grains.Refused[grains.EncodedCall].
+func isAnyRefusal(t *typ) bool {
+	of := t.arguments()
+	return t.nameIn(grainsPath) == "Refused" && len(of) == 1 && of[0].nameIn(grainsPath) == "EncodedCall"
+}
+
+// isInternal reports whether only grains may use a handler. Nobody else may make up the result of a job.
+func (m *method) isInternal() bool {
+	return m.marks.has("internal") || m.request.typ.nameIn(workflowPath) == "Done"
+}
+
+// isPublic reports whether callers other than grains can use a method.
+func (m *method) isPublic() bool {
+	return (m.role == roleWrite || m.role == roleSlow || m.role == roleRead) && !m.isInternal()
 }
 
 // roleOf returns the role of a method that takes a turn. It is empty for a helper of the handlers.
 func (s *source) roleOf(m *method) role {
 	bound := token.IsExported(m.goName) || m.marks.has("internal")
-	isHelper := !bound && s.selected[m.goName]
-	switch request := s.received(m.request); {
+	isHelper := !bound && s.isUsed(m.object)
+	switch request := m.request.typ.nameIn(grainsPath); {
 	case request == "Result" && (!isHelper || strings.HasSuffix(m.goName, "Done")):
 		return roleResult
 	case request == "Refused" && (!isHelper || strings.HasSuffix(m.goName, "Refused") || m.marks.has("refused")):
 		return roleRefusal
-	case bound:
+	case bound || (m.isInternal() && !isHelper):
 		return turnRoles[m.turn]
 	default:
 		return ""
@@ -177,27 +196,28 @@ func (s *source) roleOf(m *method) role {
 // checkDependencies reports the parameters before the turn that were probably not meant as dependencies.
 func (s *source) checkDependencies(m *method) {
 	for _, d := range m.dependencies {
-		name, isName := d.typ.(*ast.Ident)
-		inContext, _ := s.member(d.typ, "context")
 		switch {
-		case inContext == "Context":
+		case d.typ.nameIn("context") == "Context":
 			s.report(m.at, "%s takes a context before its turn; remove it, because a *grains.SlowTurn or a *grains.TaskTurn is a context", m.goName)
-		case isName && s.types[name.Name] == nil && isPredeclared(name.Name):
-			s.report(m.at, "%s takes a parameter of type %s before its turn, where dependencies go; move a request after the turn, or declare a type for a dependency", m.goName, name.Name)
+		case isPredeclared(d.typ.String()) && s.types[d.typ.String()] == nil:
+			s.report(m.at, "%s takes a parameter of type %s before its turn, where dependencies go; move a request after the turn, or declare a type for a dependency", m.goName, d.typ)
 		case d.name == "":
-			s.report(m.at, "the dependency %s of %s has no name; name it, or remove it", text(d.typ), m.goName)
+			s.report(m.at, "the dependency %s of %s has no name; name it, or remove it", d.typ, m.goName)
 		}
 	}
 }
 
-func (s *source) readResults(m *method, decl *ast.FuncDecl) {
-	results := fields(decl.Type.Results)
-	if n := len(results); n > 0 && text(s.unalias(results[n-1].typ)) == "error" {
-		m.fails, results = true, results[:n-1]
+func (s *source) readResults(m *method) {
+	results := m.results
+	if n := len(results); n > 0 {
+		s.lookInto(results[n-1].typ)
+		if types.Identical(results[n-1].typ.resolved(), errorType) {
+			m.fails, results = true, results[:n-1]
+		}
 	}
 	switch {
 	case len(results) == 0:
-	case slices.ContainsFunc(results, s.isError):
+	case slices.ContainsFunc(results, m.isError):
 		s.report(m.at, "%s returns an error as its reply, which would not undo its changes; make it the last result, with the type error", m.goName)
 	case len(results) > 1:
 		s.report(m.at, "%s has more than one reply; put them in a struct, or unexport the method if it is not a handler", m.goName)
@@ -206,34 +226,38 @@ func (s *source) readResults(m *method, decl *ast.FuncDecl) {
 	}
 }
 
-func (s *source) isError(f field) bool {
-	typ := s.unalias(unstar(s.unalias(f.typ)))
-	name, _ := s.member(typ, failurePath)
-	hasError := slices.ContainsFunc(s.methods[text(typ)], func(d *ast.FuncDecl) bool { return d.Name.Name == "Error" })
-	return hasError || name == "Refusal" || name == "Error" || text(typ) == "error"
+var errorType = types.Universe.Lookup("error").Type()
+
+// isError reports whether a result of m is meant as an error. Beside a real error, a reply may be a
+// type of another package that happens to have the method Error.
+func (m *method) isError(result field) bool {
+	t := result.typ.resolved()
+	if name := result.typ.nameIn(failurePath); name == "Refusal" || name == "Error" || types.Identical(t, errorType) {
+		return true
+	}
+	isOwn := result.typ.nameIn(ownPath) != ""
+	found, path, _ := types.LookupFieldOrMethod(t, isOwn, nil, "Error")
+	_, hasMethod := found.(*types.Func)
+	return hasMethod && (!m.fails || (isOwn && len(path) == 1))
 }
 
-func (s *source) readIndex(m *method, decl *ast.FuncDecl) {
+func (s *source) readIndex(m *method) {
 	m.role = roleIndex
 	s.allowMarks(m.marks, string(m.role), "index", "name")
-	results := fields(decl.Type.Results)
-	m.optional = len(results) == 2 && text(results[1].typ) == "bool"
+	results := m.results
+	m.optional = len(results) == 2 && types.Identical(results[1].typ.resolved(), types.Typ[types.Bool])
 	if len(results) == 1 || m.optional {
 		m.reply = results[0].typ
 	}
-	underlying := s.unalias(m.reply)
-	if named := s.types[text(underlying)]; named != nil {
-		underlying = named.Type
+	if element := s.elementOf(m.reply); element != nil {
+		m.many, m.reply = true, element
 	}
-	if slice, ok := underlying.(*ast.ArrayType); ok && slice.Len == nil {
-		m.many, m.reply = true, slice.Elt
-	}
-	if decl.Type.Params.NumFields() > 0 || m.reply == nil || (m.many && m.optional) {
+	if len(m.parameters) > 0 || m.reply == nil || (m.many && m.optional) {
 		s.report(m.at, "%s is an index; let it take no parameters, and return a value, a value and a bool, or a slice of values", m.goName)
 	}
 }
 
-func (s *source) readUpgrade(m *method, decl *ast.FuncDecl) {
+func (s *source) readUpgrade(m *method) {
 	m.role = roleUpgrade
 	s.allowMarks(m.marks, string(m.role), "upgrade")
 	mark := m.marks["upgrade"]
@@ -241,9 +265,9 @@ func (s *source) readUpgrade(m *method, decl *ast.FuncDecl) {
 	if m.from < 1 || (len(mark.arguments) > 1 && mark.arguments[1] != "keeps-indexes") {
 		s.report(mark.at, "this mark has an invalid argument; write %s. The first version is 1", markForms["upgrade"].usage)
 	}
-	s.readResults(m, decl)
-	parameters := fields(decl.Type.Params)
-	if len(parameters) != 1 || !isPointer(parameters[0].typ) || m.reply != nil {
+	s.readResults(m)
+	parameters := m.parameters
+	if len(parameters) != 1 || !isPointer(parameters[0].typ.resolved()) || m.reply != nil {
 		s.report(m.at, "%s is an upgrade; let it take a pointer to the old state, and return nothing or an error", m.goName)
 		return
 	}

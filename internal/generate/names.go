@@ -4,7 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"go/token"
-	"maps"
+	"go/types"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,18 +17,20 @@ func upperFirst(name string) string {
 	return string(unicode.ToUpper(first)) + name[size:]
 }
 
+func lowerFirst(name string) string {
+	first, size := utf8.DecodeRuneInString(name)
+	return string(unicode.ToLower(first)) + name[size:]
+}
+
 // prefixed forms a name like NewAccount, which is exported only if name is.
 func prefixed(prefix, name string) string {
 	if !token.IsExported(name) {
-		prefix = strings.ToLower(prefix[:1]) + prefix[1:]
+		prefix = lowerFirst(prefix)
 	}
 	return prefix + upperFirst(name)
 }
 
-var predeclared = strings.Fields(`any bool byte complex64 complex128 error float32 float64 int int8 int16 int32 int64 rune string
-	uint uint8 uint16 uint32 uint64 uintptr append new nil`)
-
-func isPredeclared(name string) bool { return slices.Contains(predeclared, name) }
+func isPredeclared(name string) bool { return types.Universe.Lookup(name) != nil }
 
 // declares returns the package-level names of a kind's generated code.
 func (k *kind) declares() []string {
@@ -50,9 +52,9 @@ var (
 
 // checkNames reports the names that are invalid or taken. It never falls back to other names, because
 // those would change whenever a declaration is added.
-func (s *source) checkNames(kinds []*kind) {
+func (s *source) checkNames() {
 	owners, stored := make(map[string]*kind), make(map[string]*kind)
-	for _, k := range kinds {
+	for _, k := range s.kinds {
 		if !validKindName.MatchString(k.name) {
 			s.report(k.Pos(), "%q cannot be the name of a kind; use //quern:name with ASCII letters, digits, dots and underscores", k.name)
 		}
@@ -61,7 +63,7 @@ func (s *source) checkNames(kinds []*kind) {
 		}
 		stored[k.name] = k
 		for _, name := range k.declares() {
-			if at, taken := s.declared[name]; taken {
+			if at, taken := s.declared[name]; taken && !s.isStandIn(at) {
 				s.report(at, "%s is also generated for the kind %s; rename or remove this declaration", name, k.goName)
 			} else if other := owners[name]; other != nil {
 				s.report(k.Pos(), "%s is generated for both %s and %s; rename one of them", name, other.goName, k.goName)
@@ -74,6 +76,12 @@ func (s *source) checkNames(kinds []*kind) {
 		s.declared[name] = k.Pos()
 	}
 	s.owners = owners
+}
+
+// isStandIn reports whether a declaration may be for the builds that lack the generated file.
+func (s *source) isStandIn(at token.Pos) bool {
+	f := s.fileAt(at)
+	return s.constraint != "" && f != nil && f.constraint != "" && f.constraint != s.constraint
 }
 
 // handleMembers are the fields and methods that the generated handles have for every kind.
@@ -89,7 +97,7 @@ func (s *source) checkMethodNames(k *kind) {
 			s.report(m.at, "the handles of %s need the name %s; rename the method, and put //quern:name %s above it if callers use that name", k.goName, m.goName, m.name)
 		}
 	}
-	s.checkStoredNames(k.with(roleWrite, roleSlow, roleRead, roleTask))
+	s.checkStoredNames(k.with(servedRoles...))
 	s.checkStoredNames(k.with(roleIndex))
 	versions := make(map[int]*method)
 	for _, m := range k.with(roleUpgrade) {
@@ -119,49 +127,20 @@ const (
 	sumPrefix    = "//quern:sum "
 )
 
+// servedRoles are the roles of the methods that callers or stored data name.
+var servedRoles = []role{roleWrite, roleSlow, roleRead, roleTask}
+
 // served returns the names on which callers and stored messages rely, such as Account/Deposit. Indexes
 // are not among them, because a new name is the way to change an index.
 func served(kinds []*kind) []string {
 	var names []string
 	for _, k := range kinds {
-		for _, m := range k.with(roleWrite, roleSlow, roleRead, roleTask) {
+		for _, m := range k.with(servedRoles...) {
 			names = append(names, k.name+"/"+m.name)
 		}
 	}
 	slices.Sort(names)
 	return names
-}
-
-// checkLost reports the names that the previous generated file has served, and that the kinds no longer have.
-func (s *source) checkLost(kinds []*kind, previous []byte) error {
-	var before []string
-	for line := range strings.Lines(string(previous)) {
-		if name, ok := strings.CutPrefix(line, servesPrefix); ok {
-			before = append(before, strings.TrimSpace(name))
-		}
-	}
-	now := served(kinds)
-	const otherwise = "If it is gone on purpose, delete " + File + ", and generate again"
-	for _, name := range before {
-		if slices.Contains(now, name) {
-			continue
-		}
-		kindName, methodName, _ := strings.Cut(name, "/")
-		i := slices.IndexFunc(kinds, func(k *kind) bool { return k.name == kindName })
-		if i < 0 {
-			s.report(token.NoPos, "the kind %s is gone, so its grains would be out of reach. If you have renamed its struct, put //quern:name %[1]s above it. %s", kindName, otherwise)
-			continue
-		}
-		at := kinds[i].Pos()
-		for _, m := range kinds[i].with(roleWrite, roleSlow, roleRead, roleTask) {
-			if !slices.Contains(before, kindName+"/"+m.name) {
-				at = m.at // probably the renamed method
-				break
-			}
-		}
-		s.report(at, "%s is gone, so its callers and its waiting messages would fail. If you have renamed the method, put //quern:name %s above it. %s", name, methodName, otherwise)
-	}
-	return s.err()
 }
 
 // sumLine returns a hash of everything that decides how the generated code behaves. Tests compare it with
@@ -174,13 +153,11 @@ func sumLine(kinds []*kind) string {
 			lines = append(lines, fmt.Sprintln(k.goName, "keeps", c.variable))
 		}
 		for _, m := range k.methods {
-			parts := []string{k.goName, m.goName, m.turn, text(m.request.typ), text(m.reply), fmt.Sprint(m.fails, m.many, m.optional)}
+			parts := []string{k.goName, m.goName, m.turn, m.request.typ.String(), m.reply.String(), fmt.Sprint(m.fails, m.many, m.optional)}
 			for _, d := range m.dependencies {
-				parts = append(parts, d.name, text(d.typ))
+				parts = append(parts, d.name, d.typ.String())
 			}
-			for _, word := range slices.Sorted(maps.Keys(m.marks)) {
-				parts = append(parts, word, strings.Join(m.marks[word].arguments, " "))
-			}
+			parts = append(parts, m.marks.words()...)
 			lines = append(lines, fmt.Sprintln(parts))
 		}
 	}

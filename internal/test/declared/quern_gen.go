@@ -184,6 +184,22 @@ var _ func(*Account, *grains.Turn) = (*Account).Close
 var _ func(*Account, *grains.Turn, int64) = (*Account).Order
 var _ func(*Account, *grains.Turn, grains.Result[int64, string]) = (*Account).chargeDone
 
+// This function stops compiling if Account gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ transferRefused, TransferRefused, subscribeRefused, SubscribeRefused, feeRefused, FeeRefused, closeRefused, CloseRefused, tagRefused, TagRefused, topUpRefused, TopUpRefused, orderRefused, OrderRefused, warnDone, WarnDone runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Account
+		absent3
+	}
+	_ = []runQuernGenerate{has.transferRefused, has.TransferRefused, has.subscribeRefused, has.SubscribeRefused, has.feeRefused, has.FeeRefused, has.closeRefused, has.CloseRefused, has.tagRefused, has.TagRefused, has.topUpRefused, has.TopUpRefused, has.orderRefused, has.OrderRefused, has.warnDone, has.WarnDone}
+}
+
 // AccountHandle calls one grain of Account.
 type AccountHandle struct {
 	to        handles.Invoker
@@ -459,6 +475,22 @@ func newLedgerKind(more ...grains.Part[ledger]) *grains.Kind {
 }
 
 var _ func(*ledger, *grains.Turn, grains.Refused[grains.EncodedCall]) = (*ledger).Lost
+
+// This function stops compiling if ledger gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ countRefused, CountRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		ledger
+		absent3
+	}
+	_ = []runQuernGenerate{has.countRefused, has.CountRefused}
+}
 
 // ledgerHandle calls one grain of ledger.
 type ledgerHandle struct {
