@@ -72,14 +72,29 @@ func (ml *mail) delayTask(g *grain, msg *message, until int64) {
 	ml.markChanged(g, msg)
 }
 
+// taskCode returns the code of one of the grain's tasks, or nil if the node's program lacks it.
+func (g *grain) taskCode(msg *message) kind.Task {
+	if k, ok := g.kind.kind.(kind.Tasker); ok {
+		return k.Task(msg.handler())
+	}
+	return nil
+}
+
+// refuseAttempt handles a task that is suspected of crashes, and may not run before its NextAtMs. A supervised
+// task ends instead of being parked, because its grain would keep waiting for it.
+func (ml *mail) refuseAttempt(g *grain, msg *message) {
+	if code := g.taskCode(msg); msg.GetNextAtMs() == kind.MaxDue && code != nil && code.Supervised() {
+		ml.endTask(g, msg, nil, failure.New(failure.Limit, "its attempts keep crashing the node"))
+		return
+	}
+	ml.delayTask(g, msg, msg.GetNextAtMs())
+}
+
 // beginTaskAttempt counts an attempt of a queued task, and returns the task's code. If the task
 // cannot run now, beginTaskAttempt takes it out of the queue and returns nil.
 func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	s, state := ml.shard, msg.GetTask()
-	var code kind.Task
-	if k, ok := g.kind.kind.(kind.Tasker); ok {
-		code = k.Task(msg.handler())
-	}
+	code := g.taskCode(msg)
 	if code == nil { // the node may run an older program
 		if !msg.awaitsMethod() {
 			log := s.taskLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
@@ -145,9 +160,12 @@ func (ml *mail) forgetCrashes(g *grain, msg *message) {
 // endsTask reports whether an attempt's error is the result of its task; see [kind.Task].
 func endsTask(e *failure.Error) bool { return e.Reason == failure.Refused || e.Reason == failure.Limit }
 
+// asksForLater reports whether an attempt has returned grains.Later.
+func asksForLater(err error) bool { return errors.Is(err, kind.ErrLater) }
+
 // endTaskAttempt stores the result of an attempt, which either ends the task or schedules another
 // attempt.
-func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) {
+func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply []byte, err error) {
 	s, state := ml.shard, msg.GetTask()
 	state.Crashes = 0
 	e, failed := errors.AsType[*failure.Error](err)
@@ -157,20 +175,41 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 	case !failed, s.rt.stopsTasks(): // the attempt was interrupted
 		ml.delayTask(g, msg, s.now())
 		ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+	case !asksForLater(e):
+		ml.failAttempt(g, msg, e, run.Excuses(e))
+	case g.taskCode(msg).Supervised():
+		state.Excused = true
+		ml.endTask(g, msg, nil, e)
 	default:
-		s.counts.attemptsFailed.Add(1)
-		msg.Failures++
-		log := func(why slots.Trouble) *slog.Logger {
-			limited := s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why)
-			return limited.With(slog.Any("failures", msg.GetFailures()), slog.Any("err", err))
-		}
-		if limit := state.GetMaxAttempts(); limit != 0 && msg.GetFailures() >= limit {
-			log(slots.GaveUp).Warn("task failed; it has no attempts left")
-			ml.endTask(g, msg, nil, e)
-			return
-		}
+		msg.Failure = ""
+		ml.delayTask(g, msg, s.now()+e.RetryAfter.Milliseconds())
+	}
+}
+
+// failAttempt handles an attempt that has failed. An excused failure raises the task's limit. So it uses up no
+// attempt, but the delay still grows, and the task is still listed as stuck.
+func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bool) {
+	s, state := ml.shard, msg.GetTask()
+	s.counts.attemptsFailed.Add(1)
+	msg.Failures++
+	if excused && state.GetMaxAttempts() != 0 {
+		state.MaxAttempts++
+	}
+	log := func(why slots.Trouble) *slog.Logger {
+		return s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))
+	}
+	failures := slog.Any("failures", msg.GetFailures())
+	switch limit := state.GetMaxAttempts(); {
+	case g.taskCode(msg).Supervised():
+		log(slots.Failed).Warn("an attempt failed; its grain decides whether to retry")
+		state.Excused = excused
+		ml.endTask(g, msg, nil, e)
+	case limit != 0 && msg.GetFailures() >= limit:
+		log(slots.GaveUp).Warn("task failed; it has no attempts left", failures)
+		ml.endTask(g, msg, nil, e)
+	default:
 		delay := ml.taskRetryDelay(msg, e)
-		log(slots.Failed).Warn("task failed; retrying", slog.Duration("delay", time.Duration(delay)*time.Millisecond))
+		log(slots.Failed).Warn("task failed; retrying", failures, slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
 	}

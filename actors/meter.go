@@ -201,6 +201,10 @@ func (m *turnMeter) attemptEnded(a *attempt) {
 	if of == nil || a.err == kind.ErrInterrupted || (a.err != nil && rt.stopsTasks()) { //nolint:errorlint // tasks return it bare
 		return
 	}
-	m.counts.AddRun(of, outcomeOf(a.err))
+	err := a.err
+	if asksForLater(err) {
+		err = nil
+	}
+	m.counts.AddRun(of, outcomeOf(err))
 	of.Ran(time.Since(clockOrigin)-a.launched, 1)
 }

@@ -119,7 +119,7 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		a.stage = attemptFinished
 		ts.note(taskStep{a, g, stepFinish})
 		s.meter.attemptEnded(a)
-		s.mail.endTaskAttempt(g, msg, a.reply, a.err)
+		s.mail.endTaskAttempt(g, msg, &a.run, a.reply, a.err)
 	case s.holds.cancels(g): // the transaction may already have been acknowledged
 		s.holds.await(g, c)
 		return
@@ -129,7 +129,7 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		case crashes.Wait:
 			return
 		case crashes.Refuse:
-			s.mail.delayTask(g, msg, msg.GetNextAtMs())
+			s.mail.refuseAttempt(g, msg)
 			ts.forget(a)
 		case crashes.Proceed:
 			a.mark = s.crashes.Extend()
@@ -172,7 +172,8 @@ func (ts *tasks) launch(a *attempt) {
 	s := ts.shard
 	a.stage = attemptRunning
 	a.since = time.Since(clockOrigin)
-	a.deadline = s.now() + a.timeout.Milliseconds()
+	a.run.Began = s.now()
+	a.deadline = a.run.Began + a.timeout.Milliseconds()
 	a.launched, a.context.Until = a.since, a.since+a.timeout
 	ts.sweepAt(a.deadline)
 	if a.message.GetTask().GetCrashes() > 0 {
@@ -197,7 +198,7 @@ func (a *attempt) Work() {
 			err = a.panicked(recover())
 		}
 		e, failed := errors.AsType[*failure.Error](err)
-		failed = failed && !endsTask(e)
+		failed = failed && !endsTask(e) && !asksForLater(e)
 		if failed && returned && a.overran() {
 			err = a.timedOut(e.Message).After(e.RetryAfter)
 		}

@@ -211,6 +211,21 @@ groups:
           summary: "a job of {{ $labels.kind }} has been due for {{ $value | humanizeDuration }}"
           description: '"quern top" names the queue. Resume it, start more workers, or raise its limits.'
 
+      - alert: QuernJobsFail
+        expr: max by (job, namespace, kind) (quern_queue_with_failing_jobs) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "jobs of {{ $labels.kind }} keep failing"
+          description: '"quern top" names the queue, and "quern queue show" the errors. Repair the cause, or drop the jobs.'
+
+      - alert: QuernJobsDead
+        expr: max by (job, namespace, kind) (quern_queue_with_dead_jobs) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} queues of {{ $labels.kind }} have dead jobs"
+          description: '"quern top" names a queue. Repair the cause, and run "quern queue retry" or "quern queue drop".'
+
       - alert: QuernCountUnknown
         expr: max by (job, namespace, kind) (quern_kind_count_unknown) > 0
         for: 15m

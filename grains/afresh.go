@@ -59,6 +59,7 @@ func (t *innerCalls) noteRefusal(w *namedWrite, e *failure.Error) {
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	t.refusal = w.grain + " has refused a write with " + name
+	t.last, t.lastWhy = w, e
 }
 
 // explainReplay adds to the error of a failed run that a retry will not get past a stored refusal. The

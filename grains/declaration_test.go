@@ -83,6 +83,8 @@ var (
 		"WriteMethod.Once":           func(s *specimen) { s.write.Once("id") },
 		"WriteMethod.IdempotencyKey": func(s *specimen) { s.write.IdempotencyKey("id") },
 		"WriteMethod.Guarded":        func(s *specimen) { s.write.Guarded(handles.Guard{Lock: "a"}) },
+		"Task.With":                  func(s *specimen) { s.task.With(grains.Retries{Attempts: 1}) },
+		"Task.Supervised":            func(s *specimen) { s.task.Supervised() },
 		"Index.Where":                func(s *specimen) { s.index.Where("", "=", 1) },
 		"Index.WithTag":              func(s *specimen) { s.index.WithTag("a") },
 		"Local.IdleFor":              func(s *specimen) { s.local.IdleFor(time.Hour) },
@@ -109,7 +111,7 @@ var (
 		"Rule":        "Allow",
 		"Kind":        "Name",
 	}
-	notDeclarations = []string{"Answer", "EncodedCall", "Reply", "SlowTurn", "TaskTurn", "Turn", "View"}
+	notDeclarations = []string{"Answer", "EncodedCall", "Later", "Reply", "Retries", "SlowTurn", "TaskTurn", "Turn", "View"}
 )
 
 func TestEachMethodOfADeclarationIsChecked(t *testing.T) {

@@ -78,6 +78,10 @@ type innerCalls struct {
 	homes  map[string]*snapshots
 	// refusal describes the latest refusal that later runs get as a replay, or is empty.
 	refusal string
+	// last is the latest write if it was refused, and lastWhy is its error.
+	last    *namedWrite
+	lastWhy *failure.Error
+	repeats []string // see TaskTurn.Repeat
 }
 
 // invokeAll implements SlowTurn.InvokeAll and TaskTurn.InvokeAll. If the goroutines named the writes,
@@ -163,6 +167,11 @@ func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.
 	}
 	err := t.invokeSigned(ctx, to, by, op, w)
 	t.run.EndWrite(open, err)
+	if !w.fresh && op.Method.Kind != handles.KindLock {
+		t.naming.Lock()
+		defer t.naming.Unlock()
+		t.last = nil // until noteRefusal
+	}
 	return err
 }
 
@@ -249,6 +258,7 @@ type namedWrite struct {
 	request        []byte
 	idempotencyKey string
 	fresh          bool // no later run repeats the key
+	many           bool // a bulk write, of which some keys may have succeeded
 }
 
 // nameWrite chooses the idempotency key of a write. The first write to a grain uses the handler's
@@ -271,10 +281,12 @@ func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 	}
 	t.writes[w.grain]++
 	if op.Method.Many {
+		w.many = true
 		w.idempotencyKey += "*" // keeps a bulk write distinct from single writes to the same keys
 	}
 	if n := t.writes[w.grain]; n > 1 {
 		w.idempotencyKey += "-" + strconv.Itoa(n)
 	}
+	t.renameRepeated(&w)
 	return w
 }

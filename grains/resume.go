@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"strconv"
 	"strings"
 	"unsafe"
 
@@ -73,6 +74,43 @@ func (task *boundTask) workOf(in unsafe.Pointer) string {
 // grain calls the given work of its [Resumable] task unfinished. Call KeepFor before the first write.
 func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
 	t.attempt.Message = kind.MessageName(string(of), key, listedWork(task, work))
+}
+
+// Repeat makes the attempt ask again for writes that earlier tasks of its work were refused. All other writes
+// still get a replay. The arguments are the [Result.Refused] of those tasks, oldest first, and every later task of
+// the work must pass them too. Call Repeat before the first write.
+func (t *TaskTurn) Repeat(refused ...string) { t.repeats = append(t.repeats, refused...) }
+
+// name returns the Result.Refused of a write. It is a stored format.
+func (w *namedWrite) name() string {
+	return strconv.FormatUint(digest([]byte(w.idempotencyKey+" "+w.grain)), 36)
+}
+
+// renameRepeated gives a write another idempotency key for each of its refusals that Repeat has set aside.
+func (t *innerCalls) renameRepeated(w *namedWrite) {
+	first := w.idempotencyKey
+	for _, refused := range t.repeats {
+		if refused == w.name() {
+			w.idempotencyKey = first + "~" + refused
+		}
+	}
+}
+
+// nameRefused adds a kind.RefusedWrite to the error of an attempt that has given up at a refusal. If the attempt has
+// written anything since, or might have gone on, another answer could add the write's effect to that of a fallback.
+func (t *innerCalls) nameRefused(err error) error {
+	t.naming.Lock()
+	defer t.naming.Unlock()
+	e, ok := err.(*failure.Error)
+	if !ok || t.last == nil || t.last.many {
+		return err
+	}
+	if e.Reason != failure.Refused && !strings.Contains(e.Message, t.lastWhy.Error()) {
+		return err
+	}
+	named := *e
+	named.Cause = kind.RefusedWrite(t.last.name())
+	return &named
 }
 
 // listedWork returns the ID under which stored results ask about a piece of work. It is a stored format.

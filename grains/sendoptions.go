@@ -179,11 +179,10 @@ func (o SendOption) limitTask(to *kind.Message) error {
 
 // setBackoff applies the option Backoff.
 func (o SendOption) setBackoff(to *kind.Message) error {
-	const limit = 30 * 24 * time.Hour
 	switch {
 	case to.Timeout == 0:
 		return errors.New("the option Backoff applies only to tasks")
-	case o.duration < time.Millisecond || o.longest < o.duration || o.longest > limit:
+	case o.duration < time.Millisecond || o.longest < o.duration || o.longest > maxRetryDelay:
 		return fmt.Errorf("invalid back-off from %v to %v: the delays must be in order, and between 1ms and 30 days", o.duration, o.longest)
 	}
 	to.FirstRetry, to.LastRetry = uint32(o.duration.Milliseconds()), uint32(o.longest.Milliseconds())

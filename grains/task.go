@@ -2,6 +2,7 @@ package grains
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -31,6 +32,9 @@ const (
 type Task[Q, A any] struct {
 	_  [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
 	to *method
+
+	retries    Retries
+	supervised bool
 }
 
 // NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
@@ -53,13 +57,17 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // A task counts as one of the grain's pending messages. Start fails the turn under the same
 // conditions as [WriteMethod.Send].
 func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
-	task.to.start(t, place(task.to.request, in, nil), options)
+	task.to.start(t, place(task.to.request, in, nil), task.retries, options)
 }
 
 // start implements Task.Start.
-func (m *method) start(t AnyTurn, in unsafe.Pointer, options []SendOption) {
+func (m *method) start(t AnyTurn, in unsafe.Pointer, r Retries, options []SendOption) {
 	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds()}
-	if err := m.send(t, &message, in, nil, options); err != nil {
+	err := r.apply(&message)
+	if err == nil {
+		err = m.send(t, &message, in, nil, options)
+	}
+	if err != nil {
 		t.more().fail(fmt.Errorf("cannot start task %s: %w", m, err))
 	}
 }
@@ -73,8 +81,9 @@ func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, 
 // [Result] then has the error of the last attempt. By default there is no limit.
 //
 // An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
-// a task may run more than n times. A task that keeps crashing its node is parked until an operator
-// retries it, regardless of n.
+// a task may run more than n times. Nor does one that returns [Later], or that fails because Quern
+// has turned away one of its calls, as it does in read-only mode. A task that keeps crashing its node
+// is parked until an operator retries it, regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
 
 // Backoff sets the delay after a task's first failed attempt, and the longest delay. Both must be
@@ -97,6 +106,10 @@ type Result[Q, A any] struct {
 	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
 	// refusal was too large. RetryAfter is the delay for which the last attempt has asked.
 	Err error
+	// Excused is set if the attempt of a [Task.Supervised] task does not count as failed; see [Attempts].
+	Excused bool
+	// Refused names the task's last write if the refusal of that write has caused Err; see [TaskTurn.Repeat].
+	Refused string
 }
 
 // TaskTurn is passed to each attempt of a task. TaskTurn implements context.Context. The context is
@@ -146,6 +159,9 @@ func (t *TaskTurn) ownID() string { return t.run.Identity.ID(t.attempt.Cluster, 
 // skipped.
 func (t *TaskTurn) Attempt() int { return int(t.attempt.Attempt) }
 
+// Began returns the time at which this attempt began, by the clock of [View.Now].
+func (t *TaskTurn) Began() time.Time { return time.UnixMilli(t.attempt.Began) }
+
 // Log returns the node's logger, with the grain's kind and key and the attempt's number as
 // attributes.
 func (t *TaskTurn) Log() *slog.Logger {
@@ -183,7 +199,7 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 // does not run again.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
-	bound := &boundTask{handler: newHandler(m, "handler", done, run == nil || done == nil)}
+	bound := &boundTask{handler: newHandler(m, "handler", done, run == nil || done == nil), supervised: task.supervised}
 	bound.attempt = func(t *TaskTurn, in unsafe.Pointer) (unsafe.Pointer, error) {
 		out, err := run(t, load[Q](m.request, in))
 		if !isNil(err) {
@@ -192,7 +208,10 @@ func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error)
 		return place(m.reply, out, nil), nil
 	}
 	bound.done = func(s *state, t *Turn, r erasedResult) error {
-		return done((*S)(s.value()), t, Result[Q, A]{Name: r.Name, ID: r.ID, Request: load[Q](m.request, r.Request), Reply: load[A](m.reply, r.Reply), Err: r.Err})
+		return done((*S)(s.value()), t, Result[Q, A]{
+			Name: r.Name, ID: r.ID, Request: load[Q](m.request, r.Request), Reply: load[A](m.reply, r.Reply),
+			Err: r.Err, Excused: r.Excused, Refused: r.Refused,
+		})
 	}
 	return Part[S]{part: part{task: bound, site: caller()}}
 }
@@ -205,8 +224,9 @@ type erasedResult = Result[unsafe.Pointer, unsafe.Pointer]
 type boundTask struct {
 	*handler
 
-	attempt func(t *TaskTurn, in unsafe.Pointer) (out unsafe.Pointer, err error)
-	done    func(s *state, t *Turn, r erasedResult) error
+	attempt    func(t *TaskTurn, in unsafe.Pointer) (out unsafe.Pointer, err error)
+	done       func(s *state, t *Turn, r erasedResult) error
+	supervised bool
 
 	// Each machine has its own copy of the task, in which it sets these fields.
 	stored     string      // the name under which the kind is stored
@@ -215,7 +235,7 @@ type boundTask struct {
 
 // deliver decodes the result of the task q, and runs the function that receives the result.
 func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskResult) (err error) {
-	m, r := task.method, erasedResult{Name: ended.Name}
+	m, r := task.method, erasedResult{Name: ended.Name, Excused: ended.Excused, Refused: string(ended.Refused)}
 	if r.Request, _, err = m.decode(q, nil); err != nil {
 		return err
 	}
@@ -258,6 +278,9 @@ func (task *boundTask) Versions() (request, reply uint32) {
 	return task.requests.version, task.replies.version
 }
 
+// Supervised implements kind.Task.
+func (task *boundTask) Supervised() bool { return task.supervised }
+
 // Run implements kind.Task.
 func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
 	m := task.method
@@ -280,7 +303,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
 	out, err := task.attempt(t, in)
 	if err != nil {
-		return nil, t.explainReplay(attemptError(m, err))
+		return nil, t.nameRefused(t.explainReplay(attemptError(m, err)))
 	}
 	reply, err := m.reply.append(kind.AppendVersion(nil, m.replies.version), out, as)
 	switch {
@@ -296,6 +319,9 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 func attemptError(m *method, err error) error {
 	if e := refusalIn(err); e != nil {
 		return checkRefusal(m, e, failure.Limit)
+	}
+	if later, ok := errors.AsType[Later](err); ok {
+		return later.forRuntime()
 	}
 	return failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err))
 }

@@ -1,43 +1,18 @@
 package workflow
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 )
 
-// Retries says how the attempts of a step or a job are repeated. Zero fields have the defaults of tasks:
-// one minute for each attempt, no limit on attempts, and a delay that grows from a second to five minutes.
-type Retries struct {
-	Timeout        time.Duration `json:",omitempty"` // for a worker, the length of its lease
-	Attempts       int           `json:",omitempty"`
-	First, Longest time.Duration `json:",omitempty"`
-}
-
-// withDefaults returns r with all its durations set, or an error if no task can follow r.
-func (r Retries) withDefaults() (Retries, error) {
-	const longestDelay = 30 * 24 * time.Hour // see grains.Backoff
-	r.Timeout = cmp.Or(r.Timeout, grains.DefaultTaskTimeout)
-	r.Longest = cmp.Or(r.Longest, max(r.First, 5*time.Minute))
-	r.First = cmp.Or(r.First, min(r.Longest, time.Second))
-	switch {
-	case r.Timeout < time.Millisecond || r.Timeout > grains.MaxTaskTimeout:
-		return r, fmt.Errorf("invalid timeout %v: must be between 1ms and %v", r.Timeout, grains.MaxTaskTimeout)
-	case r.Attempts < 0:
-		return r, fmt.Errorf("invalid number of attempts %d: must not be negative", r.Attempts)
-	case r.First < time.Millisecond || r.Longest < r.First || r.Longest > longestDelay:
-		return r, fmt.Errorf("invalid delays from %v to %v: must be in order, and between 1ms and 30 days", r.First, r.Longest)
-	default:
-		return r, nil
-	}
-}
+// Retries says how the attempts of a step or a job are repeated, as it does for a task.
+type Retries = grains.Retries
 
 // Attempt is passed to each attempt of a step or a job. It is a context and a handles.Invoker. If each
 // attempt makes the same writes to grains in the same order, they are applied once, however long the
@@ -56,7 +31,10 @@ func (a *Attempt) ID() string { return a.id }
 // Key returns the key of the run or of the queue.
 func (a *Attempt) Key() string { return a.task.Key() }
 
-// Number counts the attempts from 1.
+// Attempt counts the attempts from 1, like grains.TaskTurn.Attempt and Lease.Attempt.
+func (a *Attempt) Attempt() int { return a.number }
+
+// Number is the same as Attempt.
 func (a *Attempt) Number() int { return a.number }
 
 // Log returns the node's logger.

@@ -11,12 +11,18 @@ import (
 // Job is a request for a queue.
 type Job[Q any] struct {
 	Request  Q
-	ID       string    `json:",omitempty"` // while the queue has a job with this ID, adding another has no effect
+	ID       string    `json:",omitempty"` // is taken while the job waits, runs or is dead
 	Group    string    `json:",omitempty"` // such as a tenant; groups take turns
 	Priority int       `json:",omitempty"` // higher runs first
 	At       time.Time `json:",omitzero"`  // not before this time
 	Reply    string    `json:",omitempty"` // if a grain adds the job: its method that receives the Done, exactly once
 	Tag      string    `json:",omitempty"` // returned in the Done
+
+	IfTaken IfTaken `json:",omitempty"` // what to do if another job has the ID
+	// Deadline is when the job fails with TimedOut, unless it has ended. An attempt times out then, and a run is canceled.
+	Deadline time.Time `json:",omitzero"`
+	// Interruptible lets a run cancel the job after it has begun. That, or Replace, also ends the attempt's context.
+	Interruptible bool `json:",omitempty"`
 }
 
 // Done is the result of a job.
@@ -47,7 +53,8 @@ const (
 type assignment struct {
 	rawJob
 
-	Try int `json:",omitempty"`
+	Try       int  `json:",omitempty"`
+	FromQueue bool `json:",omitempty"` // the sender is a queue, not a parent run
 }
 
 // resendDelay is the time after which a message is sent again to a grain whose inbox was full.

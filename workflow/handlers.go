@@ -32,6 +32,11 @@ func start[Q any](r *turn, in Q) (Phase, error) {
 func (r *turn) begin(j assignment) error {
 	parent := senderOf(r.t, doneMethod, j.ID, j.Tag)
 	if !r.isParent(j.ID) {
+		if r.Phase.Final() && j.FromQueue && j.IfTaken.replaces(r.Parent, parent) {
+			r.records.Clear(r.t)
+			r.unread.Clear(r.t)
+			r.Phase = ""
+		}
 		return r.create(j.Request, state{Parent: parent, Seed: j.ID + "/" + strconv.Itoa(j.Try)})
 	}
 	r.Parent = parent

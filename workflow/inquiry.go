@@ -24,6 +24,9 @@ type inquiry struct {
 	ID  string
 	Tag string `json:",omitempty"` // as in the job
 	At  int64  `json:",omitempty"`
+	// Queued tells a run that its job waits in the sender's queue. IfTaken is then that of the job.
+	Queued  bool    `json:",omitempty"`
+	IfTaken IfTaken `json:",omitempty"`
 }
 
 // nextInquiry returns the time until an inquiry, given the time before the previous one, or 0.
@@ -58,7 +61,7 @@ func (r *turn) survey(in survey) error {
 	for path, op := range r.records.From(r.t, in.After+"\x00") {
 		switch {
 		case op.inFlight() && op.isDelegated() && !op.Lost:
-			method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{r.idOf(path), path, r.now()}, grains.After(0))
+			method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{ID: r.idOf(path), Tag: path, At: r.now()}, grains.After(0))
 			r.surveyAfter(nextInquiry(in.Delay))
 		case op.inFlight() && op.Due != 0:
 			r.setTimer(path, &op)

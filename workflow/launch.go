@@ -68,7 +68,7 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
-		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{o.job, op.Try}, grains.After(0), grains.OnBehalfOf(r.Requester))
+		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{rawJob: o.job, Try: op.Try}, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.surveyAfter(nextInquiry(0))
 	case op.Type == typeSignal && r.takeUnread(x, op):
 		x.stale = true
@@ -86,17 +86,10 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 func (r *turn) startTask(op *operation, o *order) {
 	id := r.idOf(op.path)
 	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
-	if o.retries != (Retries{}) {
-		retries, _ := o.retries.withDefaults() // Step.Go has checked them
-		options = append(options, grains.Timeout(retries.Timeout), grains.Backoff(retries.First, retries.Longest))
-	}
-	if o.retries.Attempts > 0 {
-		options = append(options, grains.Attempts(o.retries.Attempts))
-	}
 	if op.Type == typeCall { // otherwise a retry would get a replay of the refusal
 		id += strconv.Itoa(op.Try)
 	}
-	o.task.Start(r.t, taskRequest{ID: id, Path: op.path, Request: o.job.Request}, options...)
+	o.task.With(o.retries).Start(r.t, taskRequest{ID: id, Path: op.path, Request: o.job.Request}, options...)
 }
 
 // takeUnread ends a wait with the oldest unread value of its signal, and reports whether there is one.

@@ -178,7 +178,7 @@ func encode[V any](w *Run, name string, value V) json.RawMessage {
 func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q]) Future[A] {
 	name := string(kind)
 	op := w.begin(name, wish{as: as, kind: kind, key: key, hash: hashOf(w, name, j.Request)}, func(o *order) {
-		o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Reply: doneMethod}
+		o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
 		encode(w, name, o.job)
 		o.job.Request = encode(w, name, j.Request)
 	})

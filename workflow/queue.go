@@ -11,6 +11,9 @@ import (
 // Invalid is the refusal of a request that a queue cannot follow. Its message names the cause.
 const Invalid = failure.Refusal("INVALID")
 
+// Taken is the refusal of a job whose ID another job has; see [IfTaken].
+const Taken = failure.Refusal("ID_TAKEN")
+
 // Queue declares a kind whose grains are queues. Each key is an independent queue. The fields are ordinary
 // methods, with the same names over HTTP.
 //
@@ -39,7 +42,7 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		Add:       declareAdd[Q](kind),
 		Take:      grains.Write[Take, []Lease[Q]](kind, "Take").Refuses(Invalid).Waits(),
 		Extend:    grains.Write[string, time.Time](kind, "Extend").Refuses(Lost),
-		Finish:    grains.Write[Outcome[A], none](kind, "Finish").Refuses(Lost),
+		Finish:    grains.Write[Outcome[A], none](kind, "Finish").Refuses(Lost, Invalid),
 		Retry:     grains.Write[string, none](kind, "Retry").Refuses(NotFound),
 		Drop:      grains.Write[string, none](kind, "Drop").Refuses(NotFound),
 		Interrupt: grains.Write[string, none](kind, "Interrupt").Refuses(NotFound),
@@ -54,10 +57,10 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 }
 
 func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
-	return grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge)
+	return grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge, Taken)
 }
 
-// Go adds a job on behalf of a run, and ignores j.ID, j.Reply and j.Tag. The operation's name is the queue's kind.
+// Go adds a job on behalf of a run, and ignores j.ID, j.IfTaken, j.Reply and j.Tag. The operation's name is the queue's kind.
 func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
 	return delegate[A](w, typeJob, q.name, key, j)
 }
@@ -77,6 +80,9 @@ type Limit struct {
 type Limits struct {
 	Total, Group Limit
 	Retries      Retries
+	// Ordered makes each group run one job at a time, in the order in which they were added. A job that waits for
+	// its next attempt, or is dead, holds up its group. Jobs cannot have a Priority or an At.
+	Ordered bool `json:",omitempty"`
 }
 
 // Override replaces the limit of a group, or of the whole queue if Group is nil. A nil Limit restores the program's.
@@ -104,6 +110,8 @@ type Outcome[A any] struct {
 	Token string
 	Reply A      `json:",omitzero"`
 	Fault *Fault `json:",omitempty"`
+	// Later gives the job back for that long, between 1 ms and 30 days, without using up an attempt.
+	Later time.Duration `json:",omitempty"`
 }
 
 // DeadJob is a job that was refused or has run out of attempts, and has nobody to reply to.

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -81,7 +82,13 @@ func (q *queueTurn) review(name string, g groupState) {
 	g.Pace = g.Pace.clamp(q.now)
 
 	canStart := g.Head != "" && !limit.isFull(g.Running)
-	idle := g.Head == "" && g.Running == 0
+	if !q.limits.Ordered || (g.Current != "" && !q.isCurrent(name, g.Current)) {
+		g.Current = ""
+	}
+	if q.limits.Ordered {
+		canStart = canStart && g.Running == 0 && (g.Current == "" || q.isDue(g.Current))
+	}
+	idle := g.Head == "" && g.Running == 0 && g.Current == ""
 	var at int64
 	if canStart {
 		at = g.Pace.nextAt(limit)
@@ -106,6 +113,30 @@ func (q *queueTurn) review(name string, g groupState) {
 	} else {
 		q.groups.Put(q.t, name, g)
 	}
+}
+
+// isCurrent reports whether a job still holds up its group. On a node of 0.5.0, a job of another group may have
+// taken its ID.
+func (q *queueTurn) isCurrent(group, id string) bool {
+	j, table := q.find(q.t, id)
+	if table == nil { // the job may be between two tables
+		return q.bodies.Has(q.t, id)
+	}
+	return j.Group == group
+}
+
+func (q *queueTurn) isDue(id string) bool {
+	j, _ := q.waiting.Get(q.t, id)
+	return j.Since != 0
+}
+
+// groupRules returns a value that changes whenever the groups must be placed anew, also for a node of 0.5.0.
+func (k *queueKind) groupRules() Limit {
+	rules := k.limits.Group
+	if k.limits.Ordered {
+		rules.Running = -1
+	}
+	return rules
 }
 
 func (q *queueTurn) leaveRotation(g *groupState) {
@@ -157,8 +188,12 @@ func (q *queueTurn) next() *jobState {
 				continue
 			}
 		}
-		j, _ := jobIn(q.t, q.waiting, q.group(name).Head)
-		return j
+		g := q.group(name)
+		j, _ := jobIn(q.t, q.waiting, cmp.Or(g.Current, g.Head))
+		if !q.hasExpired(j) {
+			return j
+		}
+		q.stop(j)
 	}
 	return nil
 }

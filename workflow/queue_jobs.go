@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
 	"regexp"
 	"strings"
 	"time"
@@ -15,10 +16,11 @@ import (
 // This file moves jobs through the queue: enqueue, start, release, and then enqueue again or end.
 
 const (
-	jobNameBytes   = 256      // an ID or a group
-	jobTagBytes    = 4 << 10  // a tag
-	jobWorkerBytes = 60 << 10 // a request that workers take; the reply of a write has 4 KiB more
-	jobLastYear    = 9000
+	jobNameBytes    = 256      // an ID or a group
+	jobTagBytes     = 4 << 10  // a tag
+	jobWorkerBytes  = 60 << 10 // a request that workers take; the reply of a write has 4 KiB more
+	jobLastYear     = 9000
+	jobKeepsFailing = 3 // the number of failures from which a job is reported, as a task is
 )
 
 var jobReplyName = regexp.MustCompile(`^\w{1,200}$`)
@@ -28,10 +30,26 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	if err != nil {
 		return "", Invalid.Refuse("cannot store the request: %.500s", err)
 	}
-	if in.ID == "" { // the time keeps neighbors in the queue close together in its tables
-		in.ID = fmt.Sprintf("%012x-%s", q.now, q.t.ID())
+	if in.ID == "" {
+		in.ID = q.newID()
 	}
-	return in.ID, q.add(&jobState{Key: q.t.ID()}, rawJob{request, in.ID, in.Group, in.Priority, in.At, in.Reply, in.Tag})
+	return in.ID, q.add(&jobState{Key: q.t.ID()}, rawJob{
+		Request: request, ID: in.ID, Group: in.Group, Priority: in.Priority, At: in.At,
+		Reply: in.Reply, Tag: in.Tag, IfTaken: in.IfTaken, Deadline: in.Deadline, Interruptible: in.Interruptible,
+	})
+}
+
+// newID returns the ID for a job that has none. The time keeps neighbors in the queue close together in its tables.
+// If the ID is the key of a run, it belongs to the queue's tenant.
+func (q *queueTurn) newID() string {
+	id := fmt.Sprintf("%012x-%s", q.now, q.t.ID())
+	if q.workflow == "" {
+		return id
+	}
+	if tenant := grains.Tenant(q.t.Key()); tenant != "" && len(tenant)+len(id) < jobNameBytes {
+		return tenant + "/" + id
+	}
+	return id
 }
 
 // addForRun handles Queue.Go. The job's ID is its key, because it must be the same after Workflow.Retry.
@@ -45,19 +63,40 @@ func (q *queueTurn) add(j *jobState, in rawJob) error {
 	if in.Reply != "" {
 		body.To = senderOf(q.t, in.Reply, in.ID, in.Tag)
 	}
-	if err := q.checkJob(in, body.To); err != nil || q.bodies.Has(q.t, in.ID) {
+	if err := q.checkJob(in, body.To); err != nil {
 		return err
 	}
-	q.bodies.Put(q.t, in.ID, body)
 	j.ID, j.Replies = in.ID, body.To != nil
 	j.Group, j.Priority = in.Group, in.Priority
-	j.Seq = q.nextSeq()
-	at := q.now
+	j.IfTaken, j.Interruptible = in.IfTaken, in.Interruptible
 	if in.At.After(q.t.Now()) {
-		at = in.At.Add(time.Millisecond - 1).UnixMilli()
+		j.Due = in.At.Add(time.Millisecond - 1).UnixMilli()
 	}
-	q.enqueue(j, at)
+	if !in.Deadline.IsZero() {
+		j.Deadline = max(q.now, in.Deadline.UnixMilli())
+	}
+	if q.bodies.Has(q.t, in.ID) {
+		return q.addTaken(j, body)
+	}
+	q.admit(j, body)
 	return nil
+}
+
+// admit stores a new job, whose ID is free.
+func (q *queueTurn) admit(j *jobState, body jobBody) {
+	q.bodies.Put(q.t, j.ID, body)
+	j.Seq = q.nextSeq()
+	q.setTimer(&j.Expiry, j.Deadline, queueTimer{Of: timerExpiry, Name: j.ID})
+	at := max(j.Due, q.now)
+	if j.Follows != "" {
+		q.enqueue(j, max(at, q.now+queueCheck))
+		return
+	}
+	j.Due = 0
+	q.enqueue(j, at)
+	if q.workflow != "" {
+		q.admitted = append(q.admitted, j.ID)
+	}
 }
 
 func (q *queueTurn) checkJob(in rawJob, to *address) error {
@@ -76,6 +115,14 @@ func (q *queueTurn) checkJob(in rawJob, to *address) error {
 		return TooLarge.Refuse("the tag is too long: %d bytes, limit %d", len(in.Tag), jobTagBytes)
 	case in.At.Year() > jobLastYear:
 		return Invalid.Refuse("At is after the year %d", jobLastYear)
+	case in.Deadline.Year() > jobLastYear:
+		return Invalid.Refuse("Deadline is after the year %d", jobLastYear)
+	case !in.Deadline.IsZero() && !in.Deadline.After(in.At):
+		return Invalid.Refuse("Deadline is not after At")
+	case !in.IfTaken.isValid():
+		return Invalid.Refuse("invalid IfTaken %.50q: must be %q, %q or %q", in.IfTaken, Refuse, Replace, Follow)
+	case q.limits.Ordered && (in.Priority != 0 || !in.At.IsZero()):
+		return Invalid.Refuse("the jobs of %s are ordered, so they cannot have a Priority or an At", q.name)
 	case to != nil && (to.Kind == "" || to.Kind == q.name):
 		return Invalid.Refuse("Reply is set, but the job does not come from a grain of another kind")
 	case to != nil && !jobReplyName.MatchString(to.Method):
@@ -100,6 +147,8 @@ func (q *queueTurn) enqueue(j *jobState, at int64) {
 	if g := q.group(j.Group); g.Head == "" || j.place().Rank.before(g.Rank) {
 		g.Head, g.Rank = j.ID, j.place().Rank
 		q.review(j.Group, g)
+	} else if g.Current == j.ID {
+		q.review(j.Group, g)
 	}
 }
 
@@ -123,7 +172,12 @@ func (q *queueTurn) dequeue(j *jobState) groupState {
 }
 
 // remove takes a waiting job out of the queue without starting it.
-func (q *queueTurn) remove(j *jobState) { q.review(j.Group, q.dequeue(j)) }
+func (q *queueTurn) remove(j *jobState) {
+	q.review(j.Group, q.dequeue(j))
+	if q.workflow != "" && j.Attempt == 0 && j.Follows == "" {
+		q.cancelRun(q.workflow, j) // see announce
+	}
+}
 
 func (q *queueTurn) countAge(second int64, by int) {
 	n, _ := q.ages.Get(q.t, second)
@@ -143,6 +197,10 @@ func (q *queueTurn) start(j *jobState, token string) {
 	g := q.dequeue(j)
 	j.Attempt++
 	j.Token = token
+	j.Follows, j.Refused = "", ""
+	if q.limits.Ordered {
+		g.Current = j.ID
+	}
 	q.s.Pace = q.s.Pace.started(q.totalLimit(), q.now)
 	g.Running++
 	g.Pace = g.Pace.started(q.groupLimit(j.Group), q.now)
@@ -174,6 +232,11 @@ func (q *queueTurn) release(j *jobState) {
 func (q *queueTurn) finish(j *jobState, reply json.RawMessage, f *Fault, delay time.Duration) {
 	r := q.limits.Retries
 	final := f == nil || f.Refusal != "" || j.Run != "" || (r.Attempts != 0 && j.Failures+1 >= r.Attempts)
+	if j.Run != "" && f != nil && f.Refusal == string(Canceled) && q.hasExpired(j) {
+		f = jobExpired
+	} else if why := q.whyStopped(j); why != nil && f != nil && f.Refusal == "" && j.Run == "" {
+		f = why
+	}
 	q.release(j)
 	if final {
 		q.end(j, reply, f)
@@ -181,38 +244,121 @@ func (q *queueTurn) finish(j *jobState, reply json.RawMessage, f *Fault, delay t
 	}
 	j.Failures++
 	q.backOff(j, f, j.Failures, delay)
-	if j.ForRun {
-		body, _ := q.bodies.Get(q.t, j.ID)
-		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.ID})
-	}
+}
+
+// excuse ends an attempt that has failed through no fault of the job.
+func (q *queueTurn) excuse(j *jobState, f *Fault, delay time.Duration) {
+	q.release(j)
+	j.Skips++
+	q.backOff(j, f, j.Skips, delay)
+}
+
+// postpone ends an attempt that has not failed, and makes the job wait for exactly the delay.
+func (q *queueTurn) postpone(j *jobState, delay time.Duration) {
+	q.release(j)
+	q.requeue(j, delay)
 }
 
 // backOff makes a job wait after its nth failure or skip, and at least for delay.
 func (q *queueTurn) backOff(j *jobState, f *Fault, n int, delay time.Duration) {
 	r := q.limits.Retries
 	backoff := r.First
-	for ; n > 1 && backoff < r.Longest; n-- {
+	for i := 1; i < n && backoff < r.Longest; i++ {
 		backoff *= 2
 	}
 	j.Fault = &Fault{Reason: f.Reason, Message: strings.ToValidUTF8(f.Message[:min(len(f.Message), jobNameBytes)], "")}
-	q.enqueue(j, q.now+max(min(backoff, r.Longest), delay).Milliseconds())
+	if n >= jobKeepsFailing {
+		q.s.Failing = j.ID
+	}
+	backoff = min(backoff, r.Longest)
+	jitter := float64(crc32.ChecksumIEEE(fmt.Append(nil, n, j.Key))) / (1 << 33) // less than a half
+	q.requeue(j, max(backoff-time.Duration(jitter*float64(backoff)), delay, time.Millisecond))
 }
 
-// end ends a job that neither waits nor runs. A failed job becomes dead, unless it has somebody to reply to.
+// requeue makes a released job wait for its next attempt, or ends it if it may have none.
+func (q *queueTurn) requeue(j *jobState, delay time.Duration) {
+	if why := q.whyStopped(j); why != nil {
+		q.end(j, nil, why)
+		return
+	}
+	q.enqueue(j, q.now+delay.Milliseconds())
+	if j.ForRun {
+		body, _ := q.bodies.Get(q.t, j.ID)
+		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.ID})
+	}
+}
+
+var jobExpired = faultOf(TimedOut.Refuse("the job's deadline has passed"))
+
+func (q *queueTurn) hasExpired(j *jobState) bool { return j.Deadline != 0 && j.Deadline <= q.now }
+
+// whyStopped returns the fault of a job that may have no further attempt, or nil.
+func (q *queueTurn) whyStopped(j *jobState) *Fault {
+	switch {
+	case q.hasExpired(j):
+		return jobExpired
+	case j.Withdrawn:
+		return faultOf(Canceled)
+	default:
+		return nil
+	}
+}
+
+// stop ends a job that waits. A running job ends with its attempt, so that nothing overtakes that attempt, and a
+// success is not reported as a failure.
+func (q *queueTurn) stop(j *jobState) {
+	j.Withdrawn = true
+	if j.Token == "" {
+		q.remove(j)
+		q.end(j, nil, q.whyStopped(j))
+		return
+	}
+	q.running.Put(q.t, j.ID, *j)
+	if j.Run != "" {
+		q.cancelRun(j.Run, j)
+	}
+}
+
+// timeout returns the time that an attempt of a job has from now.
+func (q *queueTurn) timeout(j *jobState) time.Duration {
+	if left := j.Deadline - q.now; j.Deadline != 0 && left < q.limits.Retries.Timeout.Milliseconds() {
+		return time.Duration(left) * time.Millisecond
+	}
+	return q.limits.Retries.Timeout
+}
+
+// end ends a job that neither waits nor runs. A failed job becomes dead, unless it has somebody to reply to,
+// or a follower.
 func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
 	if f == nil || j.Replies {
 		q.forget(j, reply, f)
 		return
 	}
 	j.Fault = f
+	if _, followed := q.followerOf(j); followed {
+		q.discardDead(j)
+		return
+	}
+	q.stopTimer(&j.Expiry)
+	j.Follows = ""
 	q.dead.Put(q.t, j.ID, *j)
 }
 
-// forget removes the rest of a job, and sends its Done.
+// forget removes the rest of a job, sends its Done, and lets the jobs go on that have waited for it.
 func (q *queueTurn) forget(j *jobState, reply json.RawMessage, f *Fault) {
 	if j.Replies {
 		body, _ := q.bodies.Get(q.t, j.ID)
-		q.post(messageTo(body.To, body.Requester, rawDone{ID: j.ID, Tag: body.To.Tag, Reply: reply, Fault: f}))
+		q.post(messageTo(body.To, body.Requester, rawDone{ID: body.To.ID, Tag: body.To.Tag, Reply: reply, Fault: f}))
 	}
 	q.bodies.Delete(q.t, j.ID)
+	q.stopTimer(&j.Expiry)
+	if q.s.Failing == j.ID {
+		q.s.Failing = ""
+	}
+	if q.limits.Ordered {
+		q.review(j.Group, q.group(j.Group))
+	}
+	if follower, ok := q.followerOf(j); ok {
+		q.promote(follower)
+	}
 }

@@ -31,15 +31,17 @@ func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 type queueKind struct {
 	queueTables
 
-	name   grains.Name
-	limits Limits
+	name        grains.Name
+	limits      Limits
+	sameRequest func(stored, given json.RawMessage) bool
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attempter
 	workflow grains.Name
 
-	tick  grains.WriteMethod[none, none]
-	task  grains.Task[jobTask, jobEnding]
-	fetch grains.ReadMethod[string, json.RawMessage]
+	tick    grains.WriteMethod[none, none]
+	task    grains.Task[jobTask, jobEnding]
+	fetch   grains.ReadMethod[string, json.RawMessage]
+	stopped grains.ReadMethod[string, bool]
 }
 
 func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow == "" }
@@ -48,13 +50,15 @@ func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow =
 // previous deployment can end.
 func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	k.name = q.name
+	k.sameRequest = sameRequest[Q]
 	k.queueTables = newQueueTables(q.name)
 	k.tick = grains.Write[none, none](q.name, "workflow_tick")
-	k.task = grains.NewTask[jobTask, jobEnding](q.name, "Work")
+	k.task = grains.NewTask[jobTask, jobEnding](q.name, "Work").Supervised()
 	k.fetch = grains.Read[string, json.RawMessage](q.name, "workflow_request")
+	k.stopped = grains.Read[string, bool](q.name, "workflow_stopped")
 
 	var wrong error
-	k.limits.Retries, wrong = k.limits.Retries.withDefaults()
+	k.limits.Retries, wrong = k.limits.Retries.WithDefaults()
 	wrong = errors.Join(wrong, k.limits.Total.check(), k.limits.Group.check())
 	if wrong != nil {
 		_, file, line, _ := runtime.Caller(2) // has called Kind or KindFor
@@ -75,6 +79,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		grains.OnTask(k.task, k.attempt, queueEvent(k, (*queueTurn).taskEnded)),
 		grains.Resumable(k.task, func(in jobTask) string { return in.Work }, k.isUnfinished),
 		grains.OnRead(k.fetch, k.request).Internal(),
+		grains.OnRead(k.stopped, k.isStopped).Internal(),
 		queueCommand(k, method[rawDone](q.name, doneMethod), (*queueTurn).runEnded).Internal(),
 		grains.OnAnyRefusal(queueEvent(k, (*queueTurn).returned)),
 

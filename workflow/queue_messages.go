@@ -24,36 +24,50 @@ func (q *queueTurn) post(m jobBody) {
 func (q *queueTurn) startRun(j *jobState, body jobBody) {
 	j.Run = q.workflow
 	to := &address{Kind: j.Run, Key: j.ID, Method: beginMethod}
-	job := rawJob{Request: body.Request, ID: j.Key, Reply: doneMethod, Tag: j.Token}
-	q.post(messageTo(to, body.Requester, assignment{job, j.Try + j.Attempt}))
+	job := rawJob{Request: body.Request, ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
+	q.post(messageTo(to, body.Requester, assignment{rawJob: job, Try: j.Try + j.Attempt, FromQueue: true}))
 	q.watchRun(j, 0)
 }
 
-func (q *queueTurn) cancelRun(j *jobState) {
-	q.post(messageTo(&address{Kind: j.Run, Key: j.ID, Method: withdrawMethod}, q.t.Requester(), j.Key))
+// queuedTag takes the place of a token in the messages about a run that has not begun.
+const queuedTag = "queued"
+
+// announce tells the runs of the turn's new jobs that they wait in the queue, unless they have been started.
+func (q *queueTurn) announce() {
+	for _, id := range q.admitted {
+		if j, ok := q.waiting.Get(q.t, id); ok {
+			body, _ := q.bodies.Get(q.t, id)
+			to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
+			q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: queuedTag, Queued: true, IfTaken: j.IfTaken}))
+		}
+	}
+}
+
+func (q *queueTurn) cancelRun(kind grains.Name, j *jobState) {
+	q.post(messageTo(&address{Kind: kind, Key: j.ID, Method: withdrawMethod}, q.t.Requester(), j.Key))
 }
 
 func (q *queueTurn) runEnded(d rawDone) error {
 	if j, ok := q.attemptOf(d.Tag); ok && j.Run != "" {
 		q.finish(j, d.Reply, d.Fault, 0)
 	}
+	if d.Tag != queuedTag {
+		return nil
+	}
+	if j, table := q.find(q.t, q.t.Caller().Key); table != nil && table != &q.dead && j.Key == d.ID {
+		q.stop(j)
+	}
 	return nil
 }
 
 // withdraw cancels a job for the run that has added it. A job that has begun goes on, so that the run learns
-// its result.
+// its result, unless it is interruptible.
 func (q *queueTurn) withdraw(id string) error {
 	if !q.isSender(id) {
 		return nil
 	}
-	if j, ok := jobIn(q.t, q.waiting, id); ok && j.Attempt == 0 {
-		q.remove(j)
-		q.forget(j, nil, faultOf(Canceled))
-	}
-	if j, ok := jobIn(q.t, q.running, id); ok && j.Run != "" {
-		j.Withdrawn = true
-		q.running.Put(q.t, id, *j)
-		q.cancelRun(j)
+	if j, _ := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
+		q.stop(j)
 	}
 	return nil
 }
@@ -64,17 +78,18 @@ func (q *queueTurn) abandon(id string) error {
 	if !q.isSender(id) {
 		return nil
 	}
-	switch j, running := jobIn(q.t, q.running, id); {
+	j, table := q.find(q.t, id) // a job with a sender never becomes dead
+	switch {
 	case j.Run != "":
 		return q.withdraw(id)
-	case running:
+	case table == &q.running:
 		q.t.Cancel(j.Key)
 		q.release(j)
 	default:
-		j, _ = jobIn(q.t, q.waiting, id) // a job with a sender never becomes dead
 		q.remove(j)
 	}
-	q.bodies.Delete(q.t, id)
+	j.Replies = false
+	q.forget(j, nil, nil)
 	return nil
 }
 
@@ -122,7 +137,7 @@ func (q *queueTurn) runRefused(j *jobState, why *failure.Error) {
 	j.Attempt--
 	switch {
 	case j.Withdrawn:
-		q.end(j, nil, faultOf(Canceled))
+		q.end(j, nil, q.whyStopped(j))
 	case errors.Is(why, failure.Overloaded):
 		q.enqueue(j, q.now+resendDelay.Milliseconds())
 	default:

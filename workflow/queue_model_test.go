@@ -1,6 +1,7 @@
 package workflow_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 
 // TestQueueModel makes random calls, crashes and deployments, and compares the queue with a list of jobs. No
 // limit may be exceeded, no job may wait without a reason, groups take turns, and each job ends exactly once.
+// A job whose ID is taken is refused, or replaces or follows the other. No job outlives its deadline.
 func TestQueueModel(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, tier.Size(4, 100)) {
@@ -42,6 +44,10 @@ type modelJob struct {
 	lease              *textLease
 	attempts, failures int
 	dead               bool
+	replaced           bool // the running attempt is the last
+	follower           *modelJob
+	// These numbers order the timers of the lease and of the deadline among those of the same time.
+	leaseTimer, deadlineTimer int
 }
 
 type queueModel struct {
@@ -54,7 +60,9 @@ type queueModel struct {
 	jobs      []*modelJob // in the order in which they were added or retried
 	added     int
 	stale     []string          // tokens
-	ended     map[string]string // the reply or the refusal that the boss must hear for each ID
+	ended     map[string]string // the reply or the refusal that the boss must hear for each request
+	timers    int
+	current   map[string]*modelJob // the job that holds up each ordered group
 	// latest has the time of each group's latest start, and starts has all since its limit has changed.
 	latest map[string]time.Time
 	starts map[string][]time.Time
@@ -77,9 +85,13 @@ func (m *queueModel) randomLimit() workflow.Limit {
 }
 
 func (m *queueModel) chooseLimits() {
-	retries := workflow.Retries{Timeout: 5 * time.Second, Attempts: 2, First: time.Second, Longest: time.Second}
+	retries := workflow.Retries{Timeout: 5 * time.Second, Attempts: 2, Longest: time.Millisecond} // too short for jitter
 	m.limits = workflow.Limits{Total: m.randomLimit(), Group: m.randomLimit(), Retries: retries}
 	m.limits.Total.Running *= 2
+	m.limits.Ordered = m.rng.IntN(3) == 0
+	if !m.limits.Ordered || m.current == nil {
+		m.current = map[string]*modelJob{}
+	}
 	m.starts, m.rivals = map[string][]time.Time{}, map[string]*rivalry{}
 	if m.latest == nil {
 		m.latest = map[string]time.Time{}
@@ -114,7 +126,13 @@ func (m *queueModel) hasRoom(group string) bool {
 
 // head returns the job that is next in a group, or nil.
 func (m *queueModel) head(group string) (best *modelJob) {
+	if m.limits.Ordered && m.running(group) > 0 {
+		return nil
+	}
 	for _, j := range m.jobs {
+		if current := m.current[group]; current != nil && current != j {
+			continue
+		}
 		if j.Group == group && j.lease == nil && !j.dead && !j.due.After(m.Now()) && (best == nil || j.Priority > best.Priority) {
 			best = j
 		}
@@ -161,27 +179,68 @@ func (m *queueModel) act() {
 	}
 }
 
+func (m *queueModel) newTimer() int {
+	m.timers++
+	return m.timers
+}
+
+func (j *modelJob) hasExpired(now time.Time) bool {
+	return !j.Deadline.IsZero() && !j.Deadline.After(now)
+}
+
 func (m *queueModel) addJob() {
-	if len(m.jobs) > 0 && m.rng.IntN(10) == 0 {
-		queueDo(m.queueRig, chores.Add, textJob{ID: m.jobs[m.rng.IntN(len(m.jobs))].ID, Request: "a duplicate"})
-		return
-	}
 	m.added++
 	j := &modelJob{due: m.Now()}
 	j.ID = fmt.Sprint(m.added)
-	j.Request = j.ID
+	j.Request, j.Tag = j.ID, j.ID
 	j.Group = modelGroups[min(m.rng.IntN(6), 3)]
-	j.Priority = m.rng.IntN(7)/3 - 1
-	if m.rng.IntN(4) == 0 {
+	if !m.limits.Ordered {
+		j.Priority = m.rng.IntN(7)/3 - 1
+	}
+	if !m.limits.Ordered && m.rng.IntN(4) == 0 {
 		j.At = m.Now().Add(time.Duration(m.rng.IntN(4000)-1000) * time.Millisecond)
 		j.due = j.At
 	}
-	m.jobs = append(m.jobs, j)
+	if holder := m.pick(func(j *modelJob) bool { return j.attempts > 0 || m.rng.IntN(4) == 0 }); holder != nil && m.rng.IntN(3) == 0 {
+		m.repeat(holder)
+		m.supersede(holder, j)
+	} else {
+		if m.rng.IntN(4) == 0 {
+			j.Deadline = j.due.Add(time.Duration(1001+m.rng.IntN(6000)) * time.Millisecond)
+			j.deadlineTimer = m.newTimer()
+		}
+		m.jobs = append(m.jobs, j)
+	}
 	if m.rng.IntN(2) == 0 {
 		j.Reply = "Hear"
 		queueDo(m.queueRig, assign, j.textJob)
 	} else {
 		queueDo(m.queueRig, chores.Add, j.textJob)
+	}
+}
+
+// repeat makes the calls with a job's ID that must change nothing.
+func (m *queueModel) repeat(holder *modelJob) {
+	queueRefuses(m.queueRig, chores.Add, textJob{ID: holder.ID, Request: "another"}, workflow.Taken, "")
+	same := textJob{ID: holder.ID, Request: cmp.Or(holder.follower, holder).Request}
+	if holder.dead {
+		queueRefuses(m.queueRig, chores.Add, same, workflow.Taken, "dead")
+	} else {
+		queueDo(m.queueRig, chores.Add, same)
+	}
+}
+
+// supersede gives j the ID of the holder.
+func (m *queueModel) supersede(holder, j *modelJob) {
+	j.ID = holder.ID
+	j.IfTaken = []workflow.IfTaken{workflow.Replace, workflow.Follow}[m.rng.IntN(2)]
+	if holder.follower != nil {
+		m.remove(holder.follower, string(workflow.Canceled))
+	}
+	holder.follower = j
+	holder.replaced = holder.replaced || j.IfTaken == workflow.Replace
+	if holder.dead || holder.attempts == 0 || (holder.replaced && holder.lease == nil) {
+		m.end(holder, string(workflow.Canceled))
 	}
 }
 
@@ -192,8 +251,15 @@ func (m *queueModel) takeJobs(most int) {
 		if m.paused || j == nil || j.Request != l.Request || l.Attempt != j.attempts+1 {
 			m.t.Fatalf("%+v has started, but %+v is next; paused: %t", l, j, m.paused)
 		}
+		if !j.Deadline.IsZero() && l.Until.After(j.Deadline) {
+			m.t.Fatalf("%+v outlasts the deadline of %+v", l, j)
+		}
+		if m.limits.Ordered {
+			m.current[j.Group] = j
+		}
 		m.checkTurn(j)
 		j.lease = &l
+		j.leaseTimer = m.newTimer()
 		j.attempts++
 		m.checkLimit(j.Group)
 		m.checkLimit(wholeQueue)
@@ -206,6 +272,9 @@ func (m *queueModel) takeJobs(most int) {
 }
 
 func (m *queueModel) checkTurn(j *modelJob) {
+	if m.limits.Ordered && slices.ContainsFunc(m.jobs, func(j *modelJob) bool { return j.Priority != 0 }) {
+		clear(m.rivals) // a job from before the deployment may have lent its priority to its group
+	}
 	for group, r := range m.rivals {
 		if r.priority > j.Priority || (r.priority == j.Priority && slices.Contains(r.started, j.Group)) {
 			m.t.Fatalf("%+v has overtaken the group %q: %+v", j, group, r)
@@ -248,7 +317,9 @@ func (m *queueModel) useLease() {
 	}
 	switch token := j.lease.Token; m.rng.IntN(8) {
 	case 0:
-		j.lease.Until = queueDo(m.queueRig, chores.Extend, token)
+		if until := queueDo(m.queueRig, chores.Extend, token); !until.Equal(j.lease.Until) {
+			j.lease.Until, j.leaseTimer = until, m.newTimer()
+		}
 	case 1:
 		queueDo(m.queueRig, chores.Finish, textOutcome{Token: token, Fault: &workflow.Fault{Refusal: "NO"}})
 		m.end(j, "NO")
@@ -258,9 +329,12 @@ func (m *queueModel) useLease() {
 	case 3:
 		queueDo(m.queueRig, chores.Interrupt, j.ID)
 		m.fail(j, m.Now())
+	case 4:
+		queueDo(m.queueRig, chores.Finish, textOutcome{Token: token, Later: time.Second})
+		m.requeue(j, m.Now(), time.Second)
 	default:
 		m.finish(*j.lease)
-		m.remove(j, "did "+j.ID)
+		m.remove(j, "did "+j.Request)
 	}
 }
 
@@ -272,10 +346,20 @@ func (m *queueModel) endLease(j *modelJob) {
 }
 
 func (m *queueModel) fail(j *modelJob, at time.Time) {
-	m.endLease(j)
 	j.failures++
-	j.due = at.Add(m.limits.Retries.First)
-	if j.failures == m.limits.Retries.Attempts {
+	m.requeue(j, at, m.limits.Retries.Longest)
+}
+
+// requeue makes a job wait for its next attempt, if it may have one.
+func (m *queueModel) requeue(j *modelJob, at time.Time, delay time.Duration) {
+	m.endLease(j)
+	j.due = at.Add(delay)
+	switch {
+	case j.hasExpired(at):
+		m.end(j, string(workflow.TimedOut))
+	case j.replaced:
+		m.end(j, string(workflow.Canceled))
+	case j.failures == m.limits.Retries.Attempts:
 		m.end(j, "")
 	}
 }
@@ -284,7 +368,8 @@ func (m *queueModel) fail(j *modelJob, at time.Time) {
 func (m *queueModel) end(j *modelJob, refusal string) {
 	m.endLease(j)
 	j.dead = true
-	if j.Reply != "" {
+	delete(m.rivals, j.Group)
+	if j.Reply != "" || j.follower != nil {
 		m.remove(j, refusal)
 	}
 }
@@ -293,16 +378,41 @@ func (m *queueModel) remove(j *modelJob, heard string) {
 	m.endLease(j)
 	m.jobs = slices.DeleteFunc(m.jobs, func(other *modelJob) bool { return other == j })
 	if j.Reply != "" {
-		m.ended[j.ID] = heard
+		m.ended[j.Tag] = heard
 	}
+	if m.current[j.Group] == j {
+		delete(m.current, j.Group)
+	}
+	if j.follower != nil {
+		m.jobs = append(m.jobs, j.follower)
+	}
+}
+
+// timer returns the time and the number of the job's next timer. The time is zero if it has none.
+func (j *modelJob) timer() (time.Time, int) {
+	if j.lease != nil {
+		return j.lease.Until, j.leaseTimer
+	}
+	return j.Deadline, j.deadlineTimer
 }
 
 func (m *queueModel) pass(d time.Duration) {
 	m.Advance(d)
-	for _, j := range slices.Clone(m.jobs) {
-		if j.lease != nil && !j.lease.Until.After(m.Now()) {
-			m.fail(j, j.lease.Until)
+	for {
+		due := slices.DeleteFunc(slices.Clone(m.jobs), func(j *modelJob) bool {
+			at, _ := j.timer()
+			return j.dead || at.IsZero() || at.After(m.Now())
+		})
+		if len(due) == 0 {
+			return
 		}
+		j := slices.MinFunc(due, func(a, b *modelJob) int {
+			at, n := a.timer()
+			other, k := b.timer()
+			return cmp.Or(at.Compare(other), n-k)
+		})
+		at, _ := j.timer()
+		m.fail(j, at)
 	}
 }
 
@@ -311,13 +421,22 @@ func (m *queueModel) repair() {
 	if j == nil {
 		return
 	}
+	wasCurrent := m.current[j.Group] == j
 	m.remove(j, string(workflow.Canceled))
+	delete(m.rivals, j.Group)
 	if !j.dead || m.rng.IntN(3) == 0 {
 		queueDo(m.queueRig, chores.Drop, j.ID)
 		return
 	}
 	queueDo(m.queueRig, chores.Retry, j.ID)
-	m.jobs = append(m.jobs, &modelJob{textJob: j.textJob, due: m.Now(), attempts: j.attempts})
+	j = &modelJob{textJob: j.textJob, due: m.Now(), attempts: j.attempts, deadlineTimer: m.newTimer()}
+	if j.hasExpired(m.Now()) {
+		j.Deadline = time.Time{}
+	}
+	m.jobs = append(m.jobs, j)
+	if wasCurrent {
+		m.current[j.Group] = j
+	}
 }
 
 func (m *queueModel) override() {
@@ -338,12 +457,16 @@ func (m *queueModel) override() {
 func (m *queueModel) check() {
 	m.updateRivals()
 	running, dead := m.running(wholeQueue), 0
+	all := len(m.jobs)
 	for _, j := range m.jobs {
+		if j.follower != nil {
+			all++
+		}
 		if j.dead {
 			dead++
 		}
 	}
-	m.counts(len(m.jobs)-running-dead, running, dead)
+	m.counts(all-running-dead, running, dead)
 }
 
 // drain ends all jobs, and checks what the boss has heard, and that nothing is left.
@@ -372,10 +495,10 @@ func (m *queueModel) drain() {
 		if done.Fault != nil {
 			done.Reply = done.Fault.Refusal
 		}
-		if want, ok := m.ended[done.ID]; !ok || done.Reply != want {
+		if want, ok := m.ended[done.Tag]; !ok || done.Reply != want {
 			wrong = errors.Join(wrong, fmt.Errorf("the boss has heard %+v, want %q (%t)", done, want, ok))
 		}
-		delete(m.ended, done.ID)
+		delete(m.ended, done.Tag)
 	}
 	if queues := m.listed(); wrong != nil || len(m.ended) > 0 || len(queues) > 0 {
 		m.t.Errorf("%v\nunheard: %v\nqueues: %v", wrong, m.ended, queues)

@@ -29,19 +29,32 @@ func (q *queueTurn) retry(id string) error {
 		q.post(done)
 		return nil
 	}
-	j.Failures = 0
-	j.Fault = nil
+	if j.Refused != "" {
+		body, _ := q.bodies.Get(q.t, id)
+		body.Repeats = append(slices.Clip(body.Repeats), j.Refused)
+		q.bodies.Put(q.t, id, body)
+	}
+	if q.hasExpired(j) {
+		j.Deadline = 0
+	}
+	q.setTimer(&j.Expiry, j.Deadline, queueTimer{Of: timerExpiry, Name: id})
+	j.Failures, j.Skips = 0, 0
+	j.Fault, j.Refused = nil, ""
+	j.Withdrawn = false
+	if q.workflow != "" && !j.hasBegun() { // the run that has waited for the job has been stopped, and must not answer for it
+		j.Key = q.t.ID()
+	}
 	j.Seq = q.nextSeq()
 	q.enqueue(j, q.now)
 	return nil
 }
 
 func (q *queueTurn) drop(id string) error {
-	j, ok := jobIn(q.t, q.waiting, id)
-	switch {
-	case ok:
+	j, table := q.find(q.t, id)
+	switch table {
+	case &q.waiting:
 		q.remove(j)
-	case q.dead.Has(q.t, id):
+	case &q.dead:
 		q.dead.Delete(q.t, id)
 	default:
 		return q.errNoJob("dead or waiting", id)
@@ -59,7 +72,7 @@ func (q *queueTurn) interrupt(id string) error {
 	}
 	q.t.Cancel(j.Key)
 	if j.Run != "" {
-		q.cancelRun(j)
+		q.cancelRun(j.Run, j)
 	}
 	q.finish(j, nil, &Fault{Reason: failure.Canceled.String(), Message: "the attempt was interrupted"}, 0)
 	logRepair(q.t, "queue-interrupt", slog.String("job", id))
@@ -119,7 +132,7 @@ func (k *queueKind) describe(s *queueState, t *grains.View, _ none) (QueueInfo, 
 
 func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]PendingJob, error) {
 	page := []PendingJob{}
-	for _, table := range []grains.Table[string, jobState]{k.running, k.waiting} {
+	for _, table := range []jobTable{k.running, k.waiting} {
 		full := len(page) + pageItems
 		for id, j := range table.From(t, from) {
 			page = append(page, PendingJob{ID: id, Group: j.Group, Running: j.Token != "", Attempts: j.Attempt, Fault: j.Fault})

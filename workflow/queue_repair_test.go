@@ -34,7 +34,7 @@ func TestQueueDescribesItself(t *testing.T) {
 	if want := "{2 0 1} trueworkers{7 0 0s} 1m0s 100"; got != want || info.Oldest.Unix() != r.Now().Unix() {
 		t.Errorf("the queue is %s since %v, want %s since %v", got, info.Oldest, want, r.Now())
 	}
-	if got := r.listed(); !slices.Equal(got, []int64{r.Now().Unix()}) {
+	if got := r.listed(); !slices.Equal(got, []int64{-1, r.Now().Unix()}) {
 		t.Errorf("the index has %v", got)
 	}
 }

@@ -21,13 +21,17 @@ type queueState struct {
 	Oldest int64   `json:",omitempty"` // the first key of ages, or 0
 	Load   int     `json:",omitempty"` // the sum of jobState.Load
 	Wake   int64   `json:",omitempty"` // when the reminder is due, or 0; no timer is earlier
-	Rules  Limit   `json:",omitzero"`  // the Limits.Group of the program that has made the latest change
+	Rules  Limit   `json:",omitzero"`  // the groupRules of the program that has made the latest change
 	Sweep  *string `json:",omitempty"` // the first group that has not been reviewed under Rules
+	// Failing is the ID of the latest job that has failed several times, until that job ends.
+	Failing string `json:",omitempty"`
 }
+
+type jobTable = grains.Table[string, jobState]
 
 // queueTables are the tables of a queue. A job is in exactly one of the first three, and has a body.
 type queueTables struct {
-	waiting, running, dead grains.Table[string, jobState]
+	waiting, running, dead jobTable
 	bodies                 grains.Table[string, jobBody]
 	line                   grains.Table[jobPlace, string]   // the IDs of the waiting jobs that are due
 	ages                   grains.Table[int64, int]         // counts the jobs in line by jobState.Since
@@ -68,22 +72,38 @@ type jobState struct {
 	Try       int           `json:",omitempty"` // of that run's assignment
 	Attempt   int           `json:",omitempty"` // the number of the latest attempt
 	Failures  int           `json:",omitempty"` // since the job was added or retried
-	Skips     int           `json:",omitempty"` // counts the tasks that could not call the function
+	Skips     int           `json:",omitempty"` // counts the tasks that Quern has kept from doing the work
 	Since     int64         `json:",omitempty"` // the second at which the job became due, while it is in line
 	Timer     queueTimerKey `json:",omitzero"`  // ends a delay or a lease, or asks for the run
 	Token     string        `json:",omitempty"` // names the running attempt
 	Load      int           `json:",omitempty"` // about the size of the attempt's task, if it has one
 	Run       grains.Name   `json:",omitempty"` // the kind of the attempt's run, if it has one
-	Withdrawn bool          `json:",omitempty"` // the sender has canceled that run
+	Withdrawn bool          `json:",omitempty"` // the running attempt is the last, and its run has been canceled
 	Fault     *Fault        `json:",omitempty"` // the latest one; shortened unless the job is dead
 	Returned  bool          `json:",omitempty"` // the job is dead, and its body is a Done that was refused
+
+	// A node of 0.5.0 drops the following fields when the job starts or ends an attempt.
+
+	IfTaken       IfTaken       `json:",omitempty"`
+	Interruptible bool          `json:",omitempty"`
+	Deadline      int64         `json:",omitempty"`
+	Expiry        queueTimerKey `json:",omitzero"`  // the timer of the deadline
+	Due           int64         `json:",omitempty"` // Job.At, until the job has its own ID
+	Follows       string        `json:",omitempty"` // the ID for which the job waits as a follower
+	Followed      bool          `json:",omitempty"` // the job may have a follower
+	Resumed       bool          `json:",omitempty"` // an attempt that Attempt does not count may have called the function
+	Refused       string        `json:",omitempty"` // the Result.Refused of the latest attempt
 }
 
-// jobBody is the part of a job that never changes. A message of the queue has the same form.
+// hasBegun reports whether the job may have had an effect.
+func (j *jobState) hasBegun() bool { return j.Attempt > 0 || j.Resumed }
+
+// jobBody is the part of a job that only Retry changes. A message of the queue has the same form.
 type jobBody struct {
 	Request   json.RawMessage
 	Requester grains.Requester `json:",omitzero"`
 	To        *address         `json:",omitempty"`
+	Repeats   []string         `json:",omitempty"` // see grains.TaskTurn.Repeat
 }
 
 // groupState is the state of a group.
@@ -92,8 +112,9 @@ type groupState struct {
 	Rank    rank          `json:",omitzero"`  // of that job
 	Running int           `json:",omitempty"`
 	Pace    pace          `json:",omitempty"`
-	Place   rank          `json:",omitzero"` // set while the group is in the rotation
-	Timer   queueTimerKey `json:",omitzero"` // set while only time has to pass for its next start, or for its removal
+	Place   rank          `json:",omitzero"`  // set while the group is in the rotation
+	Timer   queueTimerKey `json:",omitzero"`  // set while only time has to pass for its next start, or for its removal
+	Current string        `json:",omitempty"` // with Limits.Ordered, the ID of the job that has begun and must end first
 }
 
 // rank orders the jobs in a line, and the groups in the rotation. Urgency is the complement of a priority, so
@@ -128,26 +149,48 @@ const (
 	timerGroup  = "group"
 	timerRun    = "run"
 	timerResend = "resend"
+	timerExpiry = "expiry"
 )
 
-// listing returns the value of a queue in the index of its kind, in which nodes find the oldest job.
-func (s *queueState) listing() []int64 { return []int64{s.Oldest} }
+// These values in the index of a kind mark the queues that need an operator.
+const (
+	listedDead    = -1
+	listedFailing = -2
+)
+
+// listing returns the values of a queue in the index of its kind, in which nodes find the oldest job.
+func (s *queueState) listing() []int64 {
+	values := []int64{s.Oldest}
+	if s.Dead > 0 {
+		values = append(values, listedDead)
+	}
+	if s.Failing != "" {
+		values = append(values, listedFailing)
+	}
+	return values
+}
 
 // jobIn returns the job with the given ID, if the table has it.
-func jobIn(t grains.Reader, table grains.Table[string, jobState], id string) (*jobState, bool) {
+func jobIn(t grains.Reader, table jobTable, id string) (*jobState, bool) {
 	j, ok := table.Get(t, id)
 	j.ID = id
 	return &j, ok
 }
 
-// hasJob reports whether the queue has the job with the given ID and key, even as a dead one.
-func (q *queueTables) hasJob(t *grains.View, id, key string) bool {
-	for _, table := range []grains.Table[string, jobState]{q.running, q.waiting, q.dead} {
-		if j, ok := table.Get(t, id); ok {
-			return j.Key == key
+// find returns the job with the given ID and its table. The table is nil if there is no such job.
+func (q *queueTables) find(t grains.Reader, id string) (*jobState, *jobTable) {
+	for _, table := range []*jobTable{&q.running, &q.waiting, &q.dead} {
+		if j, ok := jobIn(t, *table, id); ok {
+			return j, table
 		}
 	}
-	return false
+	return new(jobState), nil
+}
+
+// hasJob reports whether the queue has the job with the given ID and key, even as a dead one.
+func (q *queueTables) hasJob(t *grains.View, id, key string) bool {
+	j, table := q.find(t, id)
+	return table != nil && j.Key == key
 }
 
 // firstEntry returns the first of the entries, if there is one.

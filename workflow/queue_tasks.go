@@ -1,11 +1,13 @@
 package workflow
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -18,6 +20,7 @@ const (
 	jobTasks       = 500
 	jobTasksBytes  = 768 << 10
 	jobTaskBytes   = 256 // about the size of a task without its variable parts
+	jobRepeatBytes = 16
 	jobInlineBytes = 512 // an attempt reads a larger request from the queue
 )
 
@@ -30,6 +33,11 @@ type jobTask struct {
 	// Kind and Key name the run that has added the job. It can retry the job after the queue has forgotten it.
 	Kind grains.Name `json:",omitempty"`
 	Key  string      `json:",omitempty"`
+
+	Interruptible bool      `json:",omitempty"`
+	Deadline      int64     `json:",omitempty"`
+	Repeats       []string  `json:",omitempty"`
+	Rates         *jobRates `json:",omitempty"` // nil unless the job's starts are limited
 }
 
 // jobEnding is the reply of a task.
@@ -37,9 +45,15 @@ type jobEnding struct {
 	ending
 
 	Skipped bool `json:",omitempty"` // the function was not called, so there was no attempt
+	Held    bool `json:",omitempty"` // the task was skipped only because it began at the wrong time
+	Resumed bool `json:",omitempty"` // the skipped task had been interrupted, perhaps after calling the function
 }
 
-func skipped(why error) jobEnding { return jobEnding{ending{Fault: faultOf(why)}, true} }
+var errHeld = errors.New("the node has held the attempt back")
+
+func skipped(t *grains.TaskTurn, why error) jobEnding {
+	return jobEnding{ending: ending{Fault: faultOf(why)}, Skipped: true, Held: errors.Is(why, errHeld), Resumed: t.Attempt() > 1}
+}
 
 func (q *queueTurn) tasksAreFull(running int) bool {
 	return q.function != nil && (running >= jobTasks || q.s.Load >= jobTasksBytes)
@@ -63,7 +77,8 @@ func (q *queueTurn) perform() {
 }
 
 func (q *queueTurn) startTask(j *jobState, body jobBody) {
-	in := jobTask{Work: j.Key + " " + j.ID, Token: j.Token, Number: j.Attempt}
+	in := jobTask{Work: j.Key + " " + j.ID, Token: j.Token, Number: j.Attempt, Deadline: j.Deadline, Repeats: body.Repeats, Rates: q.ratesOf(j)}
+	in.Interruptible = j.Interruptible
 	if len(body.Request) <= jobInlineBytes {
 		in.Request = body.Request
 	}
@@ -75,29 +90,73 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 	for name, value := range by.Meta {
 		j.Load += len(name) + len(value)
 	}
+	j.Load += len(in.Repeats) * jobRepeatBytes
+	if in.Rates != nil {
+		j.Load += len(in.Rates.Name)
+	}
 	q.s.Load += j.Load
-	q.task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), grains.Timeout(q.limits.Retries.Timeout), grains.OnBehalfOf(by))
+	// Attempts(1) is for the nodes of 0.5.0, which know no supervised tasks.
+	q.task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), grains.Timeout(q.timeout(j)), grains.OnBehalfOf(by))
 }
 
 // attempt is the code of the task. The previous deployment may have started it.
 func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 	key, id, _ := strings.Cut(in.Work, " ")
 	if k.function == nil {
-		return skipped(errors.New("a deployment has taken the queue's function away")), nil
+		return skipped(t, errors.New("a deployment has taken the queue's function away")), nil
+	}
+	if (in.Deadline != 0 && t.Began().UnixMilli() >= in.Deadline) || !in.Rates.admit(t, in.Token) {
+		return skipped(t, errHeld), nil
 	}
 	if in.Request == nil {
 		request, err := k.fetch.Call(t, t, t.Key(), id)
 		if err != nil {
 			t.Log().Warn("cannot read the request of a job; retrying", slog.String("job", id), slog.Any("err", err))
-			return skipped(fmt.Errorf("cannot read the request: %w", err)), nil
+			return skipped(t, fmt.Errorf("cannot read the request: %w", err)), nil
 		}
 		in.Request = request
 	}
 	if in.Kind != "" {
 		t.KeepFor(in.Kind, in.Key, callTask, key)
 	}
+	if in.Interruptible {
+		defer k.watchStop(t, id)()
+	}
+	t.Repeat(in.Repeats...)
 	result, err := k.function(t, key, in.Number, in.Request)
 	return jobEnding{ending: result}, err
+}
+
+// watchStop makes the context of an attempt end soon after its job has been stopped. The queue cannot cancel the
+// task for that, because it would never learn when and how the attempt has ended. The result ends the watch.
+func (k *queueKind) watchStop(t *grains.TaskTurn, id string) (end func()) {
+	ctx, cancel := context.WithCancelCause(t.Context)
+	t.Context = ctx
+	ended := make(chan none)
+	go func() {
+		defer close(ended)
+		ticker := time.NewTicker(time.Second)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+			}
+			if stopped, _ := k.stopped.Call(ctx, t, t.Key(), id); stopped { // after an error, the next tick asks again
+				cancel(fmt.Errorf("%w: the job was canceled (%w)", context.Canceled, failure.Canceled))
+			}
+		}
+	}()
+	return func() {
+		cancel(nil)
+		<-ended
+	}
+}
+
+func (k *queueKind) isStopped(_ *queueState, t *grains.View, id string) (bool, error) {
+	j, _ := k.running.Get(t, id)
+	return j.Withdrawn, nil
 }
 
 func (k *queueKind) request(_ *queueState, t *grains.View, id string) (json.RawMessage, error) {
@@ -113,17 +172,28 @@ func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
 	if !ok { // the queue has been put back
 		return nil
 	}
-	if e, failed := errors.AsType[*failure.Error](r.Err); failed {
-		q.finish(j, nil, faultOf(e), e.RetryAfter)
-		return nil
-	}
-	q.release(j)
 	if r.Reply.Skipped {
 		j.Attempt--
-		j.Skips++
-		q.backOff(j, r.Reply.Fault, j.Skips, 0)
-	} else {
+		j.Resumed = j.Resumed || r.Reply.Resumed
+	}
+	j.Refused = r.Refused
+	switch e, failed := errors.AsType[*failure.Error](r.Err); {
+	case r.Reply.Held:
+		q.postpone(j, 0)
+	case r.Reply.Skipped:
+		q.excuse(j, r.Reply.Fault, 0)
+	case !failed:
+		q.release(j)
 		q.end(j, r.Reply.Reply, r.Reply.Fault)
+	case e.Reason == failure.Limit: // for example, the job keeps crashing the node
+		q.release(j)
+		q.end(j, nil, faultOf(e))
+	case r.Excused && e.Reason == failure.Overloaded: // grains.Later
+		q.postpone(j, e.RetryAfter)
+	case r.Excused:
+		q.excuse(j, faultOf(e), e.RetryAfter)
+	default:
+		q.finish(j, nil, faultOf(e), e.RetryAfter)
 	}
 	return nil
 }

@@ -92,9 +92,17 @@ func TestQueueBacksOff(t *testing.T) {
 	}))
 	r.add("a1")
 	for n, delay := range []time.Duration{time.Second, 2 * time.Second, 3 * time.Second, time.Minute, 3 * time.Second} {
-		r.Advance(delay - time.Millisecond)
+		least := delay / 2
+		if delay == time.Minute {
+			least = delay
+		}
+		const step = 100 * time.Millisecond
+		waited := least - 2*step
+		r.Advance(waited)
 		before := latest.Load()
-		r.Advance(time.Millisecond)
+		for ; latest.Load() == before && waited < delay; waited += step {
+			r.Advance(step)
+		}
 		if before != int64(n+1) || latest.Load() != before+1 {
 			t.Fatalf("attempt %d has not followed after %v", n+2, delay)
 		}
@@ -113,7 +121,7 @@ func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		do(t, n, chores.Add, "main", textJob{Request: strings.Repeat("x", 1000)})
-		n.Advance(40 * time.Second) // the tries are 1, 2, 4, 8, 16 and 32 s apart
+		n.Advance(40 * time.Second)
 		jobs, err := chores.Pending.Call(t.Context(), n, "main", "")
 		if err != nil || len(jobs) != 1 || jobs[0].Attempts != 0 || !strings.Contains(jobs[0].Fault.Message, "cannot read the request") {
 			t.Fatalf("the jobs are %+v, %v", jobs, err)
@@ -121,11 +129,9 @@ func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
 		if _, err := n.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Chores", Method: "workflow_request"}); err != nil {
 			t.Fatal(err)
 		}
-		for _, want := range []int64{0, 1} {
-			n.Advance(15 * time.Second)
-			if number.Load() != want {
-				t.Errorf("the latest attempt is %d, want %d", number.Load(), want)
-			}
+		n.Advance(2 * time.Minute)
+		if number.Load() != 1 {
+			t.Errorf("the latest attempt is %d, want 1", number.Load())
 		}
 	})
 }

@@ -25,6 +25,8 @@ type queueTurn struct {
 	wake int64 // the earliest time at which the turn needs the reminder
 	left int   // the number of jobs that the turn may still start or pass over
 	sent int   // the size of its messages
+
+	admitted []string // the IDs of the new jobs that runs will perform
 }
 
 // open begins a turn. If the program's limit has changed, or an import has set the time back, the groups
@@ -32,10 +34,10 @@ type queueTurn struct {
 func (k *queueKind) open(s *queueState, t *grains.Turn) *queueTurn {
 	q := &queueTurn{queueKind: k, s: s, t: t, now: t.Now().UnixMilli(), wake: math.MaxInt64, left: queueBatch}
 	clamped := s.Pace.clamp(q.now)
-	if (s.Rules != k.limits.Group || s.Pace != clamped) && k.groups.Len(t) > 0 {
+	if (s.Rules != k.groupRules() || s.Pace != clamped) && k.groups.Len(t) > 0 {
 		s.Sweep = new("")
 	}
-	s.Rules = k.limits.Group
+	s.Rules = k.groupRules()
 	s.Pace = clamped
 	return q
 }
@@ -43,7 +45,11 @@ func (k *queueKind) open(s *queueState, t *grains.Turn) *queueTurn {
 // settle ends a turn. It starts the jobs that may start, and sets the reminder.
 func (q *queueTurn) settle() {
 	q.perform()
+	q.announce()
 	s := q.s
+	if s.Failing != "" && !q.waiting.Has(q.t, s.Failing) && !q.running.Has(q.t, s.Failing) {
+		s.Failing = ""
+	}
 	s.Stats = Stats{Waiting: q.waiting.Len(q.t), Running: q.running.Len(q.t), Dead: q.dead.Len(q.t)}
 	if at, ok := q.nextStart(); ok && (at > q.now || !q.hasWorkers()) {
 		q.wakeAt(at)
@@ -114,8 +120,10 @@ func (q *queueTurn) runTimers(none) error {
 			break
 		}
 		handled++
-		q.timers.Delete(q.t, key)
-		q.fire(timer, key.At)
+		if q.timers.Has(q.t, key) { // an earlier timer may have ended its job
+			q.timers.Delete(q.t, key)
+			q.fire(timer, key.At)
+		}
 	}
 	return nil
 }
@@ -123,12 +131,18 @@ func (q *queueTurn) runTimers(none) error {
 func (q *queueTurn) fire(timer queueTimer, at int64) {
 	switch timer.Of {
 	case timerDelay:
-		if j, ok := jobIn(q.t, q.waiting, timer.Name); ok {
+		if j, ok := jobIn(q.t, q.waiting, timer.Name); j.Follows != "" {
+			q.checkFollower(j)
+		} else if ok {
 			q.enqueue(j, at)
+		}
+	case timerExpiry:
+		if j, table := q.find(q.t, timer.Name); table != &q.dead && q.hasExpired(j) {
+			q.stop(j)
 		}
 	case timerLease:
 		if j, ok := jobIn(q.t, q.running, timer.Name); ok {
-			q.finish(j, nil, leaseExpired, 0)
+			q.expireLease(j, at)
 		}
 	case timerGroup:
 		q.review(timer.Name, q.group(timer.Name))

@@ -12,6 +12,8 @@ import (
 const (
 	leasesPerTake = 100
 	leaseWait     = 30 * time.Second
+	longestLater  = 30 * 24 * time.Hour // as for grains.Later
+	leaseOverdue  = 1000                // milliseconds; see expireLease
 )
 
 var leaseExpired = &Fault{Reason: failure.DeadlineExceeded.String(), Message: "the lease has expired"}
@@ -75,19 +77,29 @@ func newLease[Q any](q *queueTurn, j *jobState) (lease Lease[Q], size int, err e
 	if err != nil {
 		return lease, 0, failure.New(failure.HandlerFailed, "cannot read the request: %v", err)
 	}
-	lease = Lease[Q]{Token: j.newToken(), ID: j.Key, Group: j.Group, Attempt: j.Attempt + 1, Request: request, Until: q.leaseEnd()}
+	lease = Lease[Q]{Token: j.newToken(), ID: j.Key, Group: j.Group, Attempt: j.Attempt + 1, Request: request, Until: q.leaseEnd(j)}
 	encoded, err := grains.Marshal(lease)
 	return lease, len(encoded), err
 }
 
-func (q *queueTurn) leaseEnd() time.Time {
-	return time.UnixMilli(q.now + q.limits.Retries.Timeout.Milliseconds()).UTC()
+func (q *queueTurn) leaseEnd(j *jobState) time.Time {
+	return time.UnixMilli(q.now + q.timeout(j).Milliseconds()).UTC()
 }
 
 // lease starts or restarts the lease of a running job.
 func (q *queueTurn) lease(j *jobState) {
-	q.setTimer(&j.Timer, q.leaseEnd().UnixMilli(), queueTimer{Of: timerLease, Name: j.ID})
+	q.setTimer(&j.Timer, q.leaseEnd(j).UnixMilli(), queueTimer{Of: timerLease, Name: j.ID})
 	q.running.Put(q.t, j.ID, *j)
+}
+
+// expireLease ends a lease that has expired at the given time. If the timer is overdue, the queue was read-only,
+// blocked or out of service then, so the worker could neither extend nor finish the lease.
+func (q *queueTurn) expireLease(j *jobState, at int64) {
+	if q.now-at > leaseOverdue {
+		q.excuse(j, leaseExpired, 0)
+	} else {
+		q.finish(j, nil, leaseExpired, 0)
+	}
 }
 
 // leased returns the job whose lease has the given token.
@@ -104,8 +116,11 @@ func (q *queueTurn) extend(token string) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
+	if j.Withdrawn && j.Interruptible {
+		return time.Time{}, Lost.Refuse("the job was canceled; stop its work, and finish the lease")
+	}
 	q.lease(j)
-	return q.leaseEnd(), nil
+	return q.leaseEnd(j), nil
 }
 
 func finishLease[A any](q *queueTurn, o Outcome[A]) error {
@@ -113,7 +128,15 @@ func finishLease[A any](q *queueTurn, o Outcome[A]) error {
 	if err != nil {
 		return err
 	}
-	if o.Fault != nil {
+	switch {
+	case o.Later != 0 && o.Fault != nil:
+		return Invalid.Refuse("an outcome cannot have both Later and a Fault")
+	case o.Later != 0 && (o.Later < time.Millisecond || o.Later > longestLater):
+		return Invalid.Refuse(`invalid Later %v: must be between "1ms" and 30 days`, o.Later)
+	case o.Later != 0:
+		q.postpone(j, o.Later)
+		return nil
+	case o.Fault != nil:
 		q.finish(j, nil, faultOf(o.Fault.Err()), 0)
 		return nil
 	}

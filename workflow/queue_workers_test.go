@@ -91,6 +91,8 @@ func TestQueueRefusesBadInput(t *testing.T) {
 	queueRefuses(r, chores.Add, textJob{Tag: strings.Repeat(long, 20)}, workflow.TooLarge, "tag")
 	queueRefuses(r, chores.Add, textJob{At: time.Date(9999, 12, 31, 23, 59, 59, 1e9-1, time.UTC)}, workflow.Invalid, "year")
 	queueRefuses(r, chores.Add, textJob{Reply: "Hear"}, workflow.Invalid, "does not come from a grain")
+	queueRefuses(r, chores.Add, textJob{IfTaken: "skip"}, workflow.Invalid, "IfTaken")
+	queueRefuses(r, chores.Add, textJob{At: r.Now(), Deadline: r.Now()}, workflow.Invalid, "Deadline")
 	for _, in := range []workflow.Take{{Max: -1}, {Max: 101}, {Wait: -1}, {Wait: 30}, {Wait: time.Minute}} {
 		queueRefuses(r, chores.Take, in, workflow.Invalid, "must be between")
 	}

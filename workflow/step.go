@@ -41,7 +41,7 @@ func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	bound := x.engine.steps[s.name]
 	want := wish{as: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
 	op := w.begin(s.name, want, func(o *order) {
-		if _, err := s.retries.withDefaults(); err != nil {
+		if _, err := s.retries.WithDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
 		o.task, o.retries = bound.task, s.retries

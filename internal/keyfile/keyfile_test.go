@@ -125,7 +125,7 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 			m.Refusal = refusal(r)
 		case 2:
 			m.Task = &storev1.TaskRecord{
-				FirstRetryMs: r.Uint32(), LastRetryMs: r.Uint32(),
+				FirstRetryMs: r.Uint32(), LastRetryMs: r.Uint32(), Excused: r.IntN(2) == 0, RefusedWrite: text(r),
 				TimeoutMs: r.Int64N(1 << 35), MaxAttempts: r.Uint32N(3), Attempt: r.Uint32(), Ended: r.IntN(2) == 0, Reply: []byte(text(r)), Error: pick(r, nil, refusal(r)),
 				StoreId: []byte(text(r)),
 			}

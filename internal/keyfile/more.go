@@ -100,8 +100,10 @@ type taskLine struct {
 	Error       *refusalLine `json:"error,omitempty"`
 	StoreID     []byte       `json:"store_id,omitempty"`
 	// Earlier readers ignore these members.
-	FirstRetryMs count `json:"first_retry_ms,omitempty"`
-	LastRetryMs  count `json:"last_retry_ms,omitempty"`
+	FirstRetryMs count  `json:"first_retry_ms,omitempty"`
+	LastRetryMs  count  `json:"last_retry_ms,omitempty"`
+	Excused      bool   `json:"excused,omitempty"`
+	RefusedWrite string `json:"refused_write,omitempty"`
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
@@ -110,7 +112,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 	}
 	return &storev1.TaskRecord{
 		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
-		FirstRetryMs: uint32(t.FirstRetryMs), LastRetryMs: uint32(t.LastRetryMs),
+		FirstRetryMs: uint32(t.FirstRetryMs), LastRetryMs: uint32(t.LastRetryMs), Excused: t.Excused, RefusedWrite: t.RefusedWrite,
 	}
 }
 
@@ -157,7 +159,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 		if t := m.GetTask(); t != nil {
 			one.Task = &taskLine{
 				number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId(),
-				count(t.GetFirstRetryMs()), count(t.GetLastRetryMs()),
+				count(t.GetFirstRetryMs()), count(t.GetLastRetryMs()), t.GetExcused(), t.GetRefusedWrite(),
 			}
 		}
 		if r := m.GetRepeat(); r != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -67,6 +68,7 @@ type SlowRun struct {
 	unsettled []Write    // writes that ended with an unknown outcome
 	wrote     bool
 	hindrance *failure.Error
+	barred    bool // an operator's block or read-only mode has stopped a call
 	closed    bool
 }
 
@@ -117,11 +119,36 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 
 // NoteError records the result of a call that has no effects, such as a read.
 func (r *SlowRun) NoteError(err error) {
-	if e, ok := errors.AsType[*failure.Error](err); ok && (e.Retryable() || e.Reason == failure.OutcomeUnknown) {
-		r.mu.Lock()
-		defer r.mu.Unlock()
+	e, ok := errors.AsType[*failure.Error](err)
+	if !ok {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if e.Retryable() || e.Reason == failure.OutcomeUnknown {
 		r.hindrance = e
 	}
+	r.barred = r.barred || (e.Reason != failure.Refused && isOperatorRefusal(e.Error()))
+}
+
+// These texts begin the messages of the errors that an operator causes. A cause would not cross the network.
+const (
+	BlockedText  = "blocked by an operator"
+	ReadOnlyText = "an operator has made the cluster read-only"
+)
+
+// isOperatorRefusal reports whether the text of an error is, or quotes, that of a block or of read-only mode.
+func isOperatorRefusal(text string) bool {
+	return strings.Contains(text, "DENIED: "+BlockedText) || strings.Contains(text, "READ_ONLY: "+ReadOnlyText)
+}
+
+// Excuses reports whether Quern has caused the error with which the run has failed. That is so if an operator has
+// stopped one of its calls, or if the error quotes that of a call which Quern could not serve for the time being.
+func (r *SlowRun) Excuses(e *failure.Error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	quoted := r.hindrance != nil && r.hindrance.Retryable() && strings.Contains(e.Message, r.hindrance.Reason.Error())
+	return quoted || r.barred || isOperatorRefusal(e.Message)
 }
 
 // OpenWrites returns the writes that are in progress.

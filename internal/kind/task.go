@@ -38,7 +38,18 @@ type Task interface {
 	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
 	// Versions returns the current versions of the request and the reply; see [AppendVersion].
 	Versions() (request, reply uint32)
+	// Supervised reports whether the task ends with its first attempt that returns, and instead of being parked.
+	Supervised() bool
 }
+
+// ErrLater is the cause of the error of an attempt that has not failed, but wants another after its RetryAfter.
+var ErrLater = errors.New("kind: the attempt has asked to be repeated later")
+
+// RefusedWrite is the cause of the error of an attempt that has ended because its last write was refused. The
+// value names that write.
+type RefusedWrite string
+
+func (w RefusedWrite) Error() string { return "kind: the write " + string(w) + " was refused" }
 
 // ErrInterrupted is returned by [Task.Run] to discard an attempt that has not failed, as a shard
 // move does. Only package grainstest returns this error.
@@ -56,6 +67,8 @@ type TaskRun struct {
 	// Ticket and Attempt identify the attempt to the task's grain; see GrainCaller.
 	Ticket  uint64
 	Attempt uint32
+	// Began is when the attempt began, in Unix milliseconds on the shard's clock.
+	Began int64
 	// Cluster is the ID of the store in which the task was started.
 	Cluster [16]byte
 	// Log and Invoker are as in [Shard].
@@ -76,4 +89,7 @@ type TaskResult struct {
 	// Reply is the encoded reply. It is valid only if Err is nil.
 	Reply []byte
 	Err   *failure.Error
+	// Excused is set if Err does not count as a failure. Refused is the write that has caused Err, if any.
+	Excused bool
+	Refused RefusedWrite
 }

@@ -60,7 +60,8 @@ func TestAClusterCountsEachRunOnce(t *testing.T) {
 		all := w.openAll("", "", "")
 		startRuns(w.T, all[0].Node, "it's ", "no plan", 7)
 		startRuns(w.T, all[0].Node, "fine", "", 5)
-		const want = "quern_workflow_blocked_runs{kind=\"Subscription\"} 7\nquern_queue_oldest_job_seconds{kind=\"Labels\"} 0\n"
+		const want = "quern_workflow_blocked_runs{kind=\"Subscription\"} 7\nquern_queue_oldest_job_seconds{kind=\"Labels\"} 0\n" +
+			"quern_queue_with_dead_jobs{kind=\"Labels\"} 0\nquern_queue_with_failing_jobs{kind=\"Labels\"} 0\n"
 		if got := censusOf(all[0].Node, all[1].Node, all[2].Node); got != want {
 			t.Errorf("the metrics are %q, want %q", got, want)
 		}

@@ -63,7 +63,7 @@ const damageText = `the record of this shard's blocks is damaged; see "quern top
 
 var (
 	errReadOnly = failure.New(failure.ReadOnly,
-		`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
+		kind.ReadOnlyText+`; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
 	errWriteUnknown = failure.New(failure.ReadOnly, damageText).After(time.Second)
 	errRunUnknown   = failure.Wrap(kind.ErrWithheld, failure.Denied, damageText)
 )
@@ -180,9 +180,6 @@ func (s *Set) Rollback() {
 	}
 }
 
-// refusalText begins the message of every refusal.
-const refusalText = "blocked by an operator"
-
 // Refusal returns DENIED with the cause kind.ErrWithheld if a handler is blocked on a grain, and nil
 // otherwise. The argument names all three, and name is the current name of the kind.
 func Refusal(all record.Blocks, name string, run record.Block) error {
@@ -191,7 +188,7 @@ func Refusal(all record.Blocks, name string, run record.Block) error {
 	}
 	for _, b := range [...]record.Block{{Kind: run.Kind, Key: run.Key}, {Kind: run.Kind, Method: run.Method}, run} {
 		if _, blocked := all[b]; blocked {
-			return failure.Wrap(kind.ErrWithheld, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", refusalText, name, run.Method, run.Key)
+			return failure.Wrap(kind.ErrWithheld, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", kind.BlockedText, name, run.Method, run.Key)
 		}
 	}
 	return nil
@@ -200,5 +197,5 @@ func Refusal(all record.Blocks, name string, run record.Block) error {
 // Caused reports whether a stored failure of a message is the text of a [Refusal].
 func Caused(failed string) bool {
 	rest, denied := strings.CutPrefix(failed, failure.Denied.String())
-	return denied && strings.HasPrefix(rest, ": "+refusalText)
+	return denied && strings.HasPrefix(rest, ": "+kind.BlockedText)
 }

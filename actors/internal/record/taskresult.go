@@ -26,6 +26,10 @@ func EndedTask(task *storev1.TaskRecord, reply []byte, err *failure.Error) *stor
 	if err != nil {
 		ended.Error = StoredRefusal(KeptRefusal(err))
 		ended.FirstRetryMs = uint32(min(max(err.RetryAfter.Milliseconds(), 0), math.MaxUint32))
+		ended.Excused = task.GetExcused()
+		if write, ok := err.Cause.(kind.RefusedWrite); ok {
+			ended.RefusedWrite = string(write)
+		}
 	}
 	return ended
 }
@@ -37,6 +41,8 @@ func TaskResult(m *storev1.MessageRecord, identity kind.Identity) *kind.TaskResu
 	if task.GetError() != nil {
 		result.Err = RefusalOf(task.GetError())
 		result.Err.RetryAfter = time.Duration(task.GetFirstRetryMs()) * time.Millisecond
+		result.Excused = task.GetExcused()
+		result.Refused = kind.RefusedWrite(task.GetRefusedWrite())
 	}
 	return result
 }

@@ -18,12 +18,12 @@ import (
 
 const (
 	censusKept = 5 * time.Second
-	maxBlocked = 10_000 // the most blocked runs of a kind that are counted
+	maxBlocked = 10_000 // the most runs or queues of a kind that are counted
 	longWait   = 15 * time.Minute
 )
 
-// Census counts the blocked runs of workflows, and finds the oldest jobs of queues. It reads only the ends of the
-// indexes that package workflow declares, and only when it is asked. Its methods may be called concurrently.
+// Census counts the blocked runs of workflows, and finds the oldest, dead and failing jobs of queues. It reads only
+// the ends of the indexes that package workflow declares, and only when it is asked. Its methods may be called concurrently.
 type Census struct {
 	APIs   []kind.API
 	Index  handles.Invoker
@@ -87,10 +87,13 @@ func (c *Census) begin(ctx context.Context) {
 	ctx, c.stop = context.WithCancel(ctx)
 	c.began = time.Now()
 	c.counting, c.tallies = new(sync.WaitGroup), nil
-	counters := map[string]func(context.Context, *tally){"workflow_phase": c.countBlocked, "workflow_queue": c.findOldest}
+	counters := map[string][]func(context.Context, *tally){
+		"workflow_phase": {c.countBlocked},
+		"workflow_queue": {c.findOldest, c.countDead, c.countFailing},
+	}
 	for _, api := range c.APIs {
 		for _, index := range api.Indexes {
-			if count := counters[index.Name]; count != nil {
+			for _, count := range counters[index.Name] {
 				t := &tally{kind: api.Name}
 				c.tallies = append(c.tallies, t)
 				c.counting.Go(func() { count(ctx, t) })
@@ -155,15 +158,39 @@ func (c *Census) findOldest(ctx context.Context, t *tally) {
 	}
 }
 
+func (c *Census) countDead(ctx context.Context, t *tally) {
+	var q struct{ Dead int64 }
+	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-1", To: "-1"}
+	t.metric, t.value = "quern_queue_with_dead_jobs", c.scan(ctx, t, in, maxBlocked, &q)
+	if t.value > 0 {
+		t.alert = "QuernJobsDead"
+	}
+	t.what = fmt.Sprintf("%s/%s has dead jobs: %d; such queues of this kind: at least %d", t.kind, t.key, q.Dead, t.value)
+	t.remedy = "Repair the cause, and then retry or drop the jobs. To see their errors, run: quern queue show "
+}
+
+func (c *Census) countFailing(ctx context.Context, t *tally) {
+	var q struct{ Failing string }
+	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-2", To: "-2"}
+	t.metric, t.value = "quern_queue_with_failing_jobs", c.scan(ctx, t, in, maxBlocked, &q)
+	if t.value > 0 {
+		t.alert = "QuernJobsFail"
+	}
+	t.what = fmt.Sprintf("the job %q of %s/%s keeps failing; such queues of this kind: at least %d", q.Failing, t.kind, t.key, t.value)
+	t.remedy = "Repair the cause, or drop the job. To see the errors, run: quern queue show "
+}
+
 // Findings returns the problems of workflows and queues.
 func (c *Census) Findings(ctx context.Context) []*quernv1.Finding {
 	var found findings
+	unknown := "" // the latest kind that has been reported as such
 	for _, t := range c.current(ctx) {
 		if t.alert != "" {
 			one := found.add(false, t.alert, t.remedy+shell.Arguments(t.kind, t.key), "%s", t.what)
 			one.Kind, one.Key = t.kind, t.key
 		}
-		if t.err != nil {
+		if t.err != nil && t.kind != unknown {
+			unknown = t.kind
 			found.add(false, "QuernCountUnknown", `Check the store and the load, and that "quern grain kinds" shows the kind's index as ready.`,
 				"the blocked runs or waiting jobs of %s cannot be counted: %v", t.kind, t.err)
 		}
@@ -173,8 +200,10 @@ func (c *Census) Findings(ctx context.Context) []*quernv1.Finding {
 
 // WriteMetrics writes the metrics of workflows and queues. It leaves out a value of which nothing is known.
 func (c *Census) WriteMetrics(w io.Writer) {
+	unknown := "" // as in Findings
 	for _, t := range c.current(context.Background()) {
-		if t.err != nil {
+		if t.err != nil && t.kind != unknown {
+			unknown = t.kind
 			fmt.Fprintf(w, "quern_kind_count_unknown{kind=%q} 1\n", t.kind)
 		}
 		if t.err == nil || t.value > 0 {

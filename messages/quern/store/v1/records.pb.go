@@ -1191,8 +1191,12 @@ type TaskRecord struct {
 	// The delay after the first failed attempt, and the longest delay. 0 means the default, which
 	// earlier releases always use. Once the task has ended, `first_retry_ms` is the delay that its
 	// error has asked for.
-	FirstRetryMs  uint32 `protobuf:"varint,11,opt,name=first_retry_ms,json=firstRetryMs,proto3" json:"first_retry_ms,omitempty"`
-	LastRetryMs   uint32 `protobuf:"varint,12,opt,name=last_retry_ms,json=lastRetryMs,proto3" json:"last_retry_ms,omitempty"`
+	FirstRetryMs uint32 `protobuf:"varint,11,opt,name=first_retry_ms,json=firstRetryMs,proto3" json:"first_retry_ms,omitempty"`
+	LastRetryMs  uint32 `protobuf:"varint,12,opt,name=last_retry_ms,json=lastRetryMs,proto3" json:"last_retry_ms,omitempty"`
+	// The task has ended with the error of an attempt that does not count as failed.
+	Excused bool `protobuf:"varint,14,opt,name=excused,proto3" json:"excused,omitempty"`
+	// The name of the write whose refusal has caused the error, if any.
+	RefusedWrite  string `protobuf:"bytes,15,opt,name=refused_write,json=refusedWrite,proto3" json:"refused_write,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1309,6 +1313,20 @@ func (x *TaskRecord) GetLastRetryMs() uint32 {
 		return x.LastRetryMs
 	}
 	return 0
+}
+
+func (x *TaskRecord) GetExcused() bool {
+	if x != nil {
+		return x.Excused
+	}
+	return false
+}
+
+func (x *TaskRecord) GetRefusedWrite() string {
+	if x != nil {
+		return x.RefusedWrite
+	}
+	return ""
 }
 
 // RepeatRecord makes a reminder periodic. MessageRecord.due_at_ms is the time of its current tick.
@@ -1463,7 +1481,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
 	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
 	"\x04info\x18\x13 \x01(\fR\x04info\x12\x19\n" +
-	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xf4\x02\n" +
+	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xb3\x03\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
@@ -1479,7 +1497,9 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\bstore_id\x18\n" +
 	" \x01(\fR\astoreId\x12$\n" +
 	"\x0efirst_retry_ms\x18\v \x01(\rR\ffirstRetryMs\x12\"\n" +
-	"\rlast_retry_ms\x18\f \x01(\rR\vlastRetryMs\"D\n" +
+	"\rlast_retry_ms\x18\f \x01(\rR\vlastRetryMs\x12\x18\n" +
+	"\aexcused\x18\x0e \x01(\bR\aexcused\x12#\n" +
+	"\rrefused_write\x18\x0f \x01(\tR\frefusedWrite\"D\n" +
 	"\fRepeatRecord\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"

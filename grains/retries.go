@@ -1,0 +1,89 @@
+package grains
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+const maxRetryDelay = 30 * 24 * time.Hour
+
+// Retries says how the attempts of a task, a step or a job are repeated; see [Timeout], [Attempts] and [Backoff].
+// Zero fields have the defaults: one minute for each attempt, no limit on attempts, and a delay that grows from
+// a second to five minutes.
+type Retries struct {
+	Timeout        time.Duration `json:",omitempty"` // for a queue's worker, the length of its lease
+	Attempts       int           `json:",omitempty"`
+	First, Longest time.Duration `json:",omitempty"`
+}
+
+// WithDefaults returns r with all its durations set, or an error if no task can follow r.
+func (r Retries) WithDefaults() (Retries, error) {
+	r.Timeout = cmp.Or(r.Timeout, DefaultTaskTimeout)
+	r.Longest = cmp.Or(r.Longest, max(r.First, 5*time.Minute))
+	r.First = cmp.Or(r.First, min(r.Longest, time.Second))
+	switch {
+	case r.Timeout < time.Millisecond || r.Timeout > MaxTaskTimeout:
+		return r, fmt.Errorf("invalid timeout %v: must be between 1ms and %v", r.Timeout, MaxTaskTimeout)
+	case r.Attempts < 0:
+		return r, fmt.Errorf("invalid number of attempts %d: must not be negative", r.Attempts)
+	case r.First < time.Millisecond || r.Longest < r.First || r.Longest > maxRetryDelay:
+		return r, fmt.Errorf("invalid delays from %v to %v: must be in order, and between 1ms and 30 days", r.First, r.Longest)
+	default:
+		return r, nil
+	}
+}
+
+// apply gives the rules to the message that starts a task.
+func (r Retries) apply(to *kind.Message) error {
+	full, err := r.WithDefaults()
+	if err == nil {
+		err = Timeout(full.Timeout).limitTask(to)
+	}
+	if err == nil && r.Attempts != 0 {
+		err = Attempts(r.Attempts).limitTask(to)
+	}
+	if err == nil && (r.First != 0 || r.Longest != 0) {
+		err = Backoff(full.First, full.Longest).setBackoff(to)
+	}
+	return err
+}
+
+// With returns a copy of the task whose [Task.Start] follows other rules. The options of Start override them.
+func (task Task[Q, A]) With(r Retries) Task[Q, A] {
+	task.retries = r
+	return task
+}
+
+// Supervised returns a copy of the task for a grain that does its own retrying. If [OnTask] binds that copy, the
+// task ends with its first attempt that returns or times out, and [Result.Excused] says whether the attempt counts.
+// After [Later], the result's error is OVERLOADED. A task that keeps crashing its node ends with LIMIT.
+func (task Task[Q, A]) Supervised() Task[Q, A] {
+	task.supervised = true
+	return task
+}
+
+// Later is the error with which an attempt of a task, a step or a job asks to be repeated after a delay:
+//
+//	return "", grains.Later(time.Hour)
+//
+// The attempt has not failed, so it does not count toward the limit on attempts, and is not reported. The delay
+// is at most 30 days. One of less than a millisecond means a second. The error may be wrapped.
+type Later time.Duration
+
+func (l Later) Error() string { return "try again in " + l.delay().String() }
+
+func (l Later) delay() time.Duration {
+	if time.Duration(l) < time.Millisecond {
+		return time.Second
+	}
+	return min(time.Duration(l), maxRetryDelay)
+}
+
+// forRuntime returns l as an error of kind.Task.Run.
+func (l Later) forRuntime() *failure.Error {
+	return failure.Wrap(kind.ErrLater, failure.Overloaded, "%v", l).After(l.delay())
+}

@@ -1,0 +1,100 @@
+package workflow
+
+import (
+	"context"
+	"maps"
+	"sync"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// A queue counts a start when it creates the task, but the node may hold tasks back, and then begin them all at once:
+// after a restart, a move or a block, or if its slots were full. So the attempts check the rates once more as they
+// begin. They all run on the queue's node, so memory is enough. An attempt that comes too early returns to the queue.
+
+// rateSlack is the least number of microseconds by which an attempt may be early, because the previous one was late.
+const rateSlack = paceBurst + 200_000
+
+// jobRates has the microseconds between two starts of a queue, and of the group with the given name. 0 is no limit.
+type jobRates struct {
+	Total, Group int64  `json:",omitempty"`
+	Name         string `json:",omitempty"`
+}
+
+// ratesOf returns the rates that apply to a job, or nil if there are none.
+func (q *queueTurn) ratesOf(j *jobState) *jobRates {
+	total, group := q.totalLimit().gap(), q.groupLimit(j.Group).gap()
+	if total == 0 && group == 0 {
+		return nil
+	}
+	return &jobRates{Total: total, Group: group, Name: j.Group}
+}
+
+// beginnings has the paces of the attempts that a queue has really begun on this node.
+type beginnings struct {
+	mu       sync.Mutex // guards the fields below
+	total    pace
+	groups   map[string]pace
+	attempts map[string]beginning // the recent ones, by their tokens
+	sweepAt  int                  // the length of attempts at which the old ones are removed
+}
+
+// beginning is an attempt that has given its group a pace, which matters until the given time.
+type beginning struct {
+	group       string
+	pace, until pace
+}
+
+var begun = grains.NewLocal(func(context.Context, string) (*beginnings, error) {
+	return &beginnings{groups: make(map[string]pace), attempts: make(map[string]beginning)}, nil
+}, nil)
+
+// admit reports whether an attempt may begin, and then counts it. r may be nil.
+func (r *jobRates) admit(t *grains.TaskTurn, token string) bool {
+	if r == nil {
+		return true
+	}
+	b, err := begun.Of(t)
+	if err != nil { // the attempt's context has ended
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if _, counted := b.attempts[token]; counted { // a test world runs each attempt twice
+		return true
+	}
+	now := pace(t.Began().UnixMicro())
+	total, fitsTotal := b.total.follow(pace(r.Total), now)
+	group, fitsGroup := b.groups[r.Name].follow(pace(r.Group), now)
+	if !fitsTotal || !fitsGroup {
+		return false
+	}
+	b.sweep(now)
+	b.total = total
+	b.groups[r.Name] = group
+	b.attempts[token] = beginning{group: r.Name, pace: group, until: group + pace(r.Group)}
+	return true
+}
+
+// follow returns the pace after another start, and reports whether that start keeps the gap closely enough.
+func (p pace) follow(gap, now pace) (next pace, fits bool) {
+	if gap == 0 {
+		return now, true
+	}
+	next = max(p+gap, now)
+	return next, next-now <= max(rateSlack, gap/10)
+}
+
+// sweep removes the attempts and the groups that have rested, whenever the number of attempts has doubled.
+func (b *beginnings) sweep(now pace) {
+	if len(b.attempts) < b.sweepAt {
+		return
+	}
+	maps.DeleteFunc(b.attempts, func(_ string, a beginning) bool {
+		if a.until < now && b.groups[a.group] == a.pace {
+			delete(b.groups, a.group)
+		}
+		return a.until < now
+	})
+	b.sweepAt = 2*len(b.attempts) + queueBatch
+}

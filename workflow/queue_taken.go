@@ -1,0 +1,138 @@
+package workflow
+
+import (
+	"bytes"
+	"encoding/json"
+	"log/slog"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// This file adds the jobs whose IDs are taken. A job that must wait for the holder of its ID is a follower. It is
+// stored as a delayed job with another ID, so even a release that knows no followers runs it.
+
+// followerID returns the ID under which the job's follower waits.
+func (j *jobState) followerID() string { return j.ID + "/" + j.Key }
+
+// followerOf returns a job's follower, if it has one.
+func (q *queueTurn) followerOf(j *jobState) (*jobState, bool) {
+	if !j.Followed {
+		return nil, false
+	}
+	follower, ok := jobIn(q.t, q.waiting, j.followerID())
+	return follower, ok && follower.Follows == j.ID
+}
+
+// hasStrayFollower reports whether a former follower goes on as an ordinary job, as it does after Retry.
+func (q *queueTurn) hasStrayFollower(j *jobState) bool {
+	other, table := q.find(q.t, j.followerID())
+	return table == &q.running || (table == &q.waiting && other.Follows == "")
+}
+
+// sameRequest reports whether two requests are equal, even if a deployment has added or reordered fields.
+func sameRequest[Q any](stored, given json.RawMessage) bool {
+	if bytes.Equal(stored, given) {
+		return true
+	}
+	request, err := grains.Unmarshal[Q](stored)
+	if err == nil {
+		stored, err = grains.Marshal(request)
+	}
+	return err == nil && bytes.Equal(stored, given)
+}
+
+// addTaken adds a job whose ID is taken, or refuses it.
+func (q *queueTurn) addTaken(j *jobState, body jobBody) error {
+	holder, table := q.find(q.t, j.ID)
+	isDead := table == &q.dead
+	switch {
+	case holder.Key == j.Key && j.ForRun: // a run has sent its job again
+		return nil
+	case holder.ForRun || holder.Returned || holder.Follows != "":
+		return q.errTaken(j, "which no other job can replace")
+	case j.IfTaken.supersedes() && q.hasStrayFollower(holder):
+		return q.errTaken(j, "whose earlier follower has yet to end")
+	case j.IfTaken.supersedes():
+		q.supersede(holder, table, j, body)
+		return nil
+	case isDead:
+		return q.errTaken(j, "which is dead; retry or drop that job, or set IfTaken")
+	}
+	if follower, ok := q.followerOf(holder); ok {
+		holder = follower
+	}
+	switch held, _ := q.bodies.Get(q.t, holder.ID); {
+	case !q.sameRequest(held.Request, body.Request):
+		return q.errTaken(j, "which has another request; use another ID, or set IfTaken")
+	case body.To != nil && (held.To == nil || *held.To != *body.To):
+		return q.errTaken(j, "whose Done has another recipient or tag; use another ID, or set IfTaken")
+	case q.whyStopped(holder) != nil:
+		return q.errTaken(j, "which is being stopped; add the job later, or set IfTaken")
+	default:
+		return nil
+	}
+}
+
+func (q *queueTurn) errTaken(j *jobState, detail string) error {
+	return Taken.Refuse("%s/%s already has a job %q, %s", q.name, q.t.Key(), j.ID, detail)
+}
+
+// supersede lets j take the ID of the holder, either at once or as its follower.
+func (q *queueTurn) supersede(holder *jobState, table *jobTable, j *jobState, body jobBody) {
+	replaced := faultOf(Canceled.Refuse("a later job has replaced the job"))
+	if earlier, ok := jobIn(q.t, q.waiting, holder.followerID()); ok {
+		q.remove(earlier)
+		q.forget(earlier, nil, replaced)
+	}
+	if earlier, ok := jobIn(q.t, q.dead, holder.followerID()); ok { // its deadline has passed
+		q.discardDead(earlier)
+	}
+	switch {
+	case table == &q.dead:
+		q.discardDead(holder)
+	case table == &q.waiting && (j.IfTaken == Replace || !holder.hasBegun()):
+		q.remove(holder)
+		q.forget(holder, nil, replaced)
+	default:
+		holder.Followed = true
+		table.Put(q.t, holder.ID, *holder)
+		if j.IfTaken == Replace {
+			q.stop(holder)
+		}
+		j.Follows, j.ID = j.ID, holder.followerID()
+	}
+	q.admit(j, body)
+}
+
+// discardDead removes a failed job whose ID a later job takes.
+func (q *queueTurn) discardDead(j *jobState) {
+	if !j.Withdrawn {
+		q.t.Log().Warn("a later job replaces one that has failed", slog.String("job", j.ID), slog.Any("err", j.Fault.Err()))
+	}
+	q.dead.Delete(q.t, j.ID)
+	q.forget(j, nil, nil)
+}
+
+// promote gives a follower its own ID, which has become free.
+func (q *queueTurn) promote(j *jobState) {
+	body, _ := q.bodies.Get(q.t, j.ID)
+	q.remove(j)
+	q.stopTimer(&j.Expiry)
+	q.bodies.Delete(q.t, j.ID)
+	j.ID, j.Follows = j.Follows, ""
+	q.admit(j, body)
+}
+
+// checkFollower handles the timer of a follower, which matters only if a node of 0.5.0 has handled the holder.
+func (q *queueTurn) checkFollower(j *jobState) {
+	switch holder, table := q.find(q.t, j.Follows); table {
+	case &q.dead:
+		holder.Followed = false
+		q.discardDead(holder)
+		q.promote(j)
+	case nil:
+		q.promote(j)
+	default:
+		q.enqueue(j, q.now+queueCheck)
+	}
+}

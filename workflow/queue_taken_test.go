@@ -1,0 +1,94 @@
+package workflow_test
+
+import (
+	"errors"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/workflow"
+)
+
+func (r *queueRig) deadOf(want error) {
+	r.t.Helper()
+	if dead := queueRead(r, chores.Dead, ""); len(dead) != 1 || !errors.Is(dead[0].Fault.Err(), want) {
+		r.t.Fatalf("the dead jobs are %+v, want one with %v", dead, want)
+	}
+}
+
+func TestQueueUsesTheKeyOfItsRunAgain(t *testing.T) {
+	t.Parallel()
+	var mended atomic.Bool
+	mended.Store(true)
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(writeAndRefuse(&mended)))
+	for range 2 {
+		r.add("a1", "a1")
+		queueTell(r, errandEnds.WriteMethod, "a1", "well")
+	}
+	queueDo(r, chores.Add, textJob{ID: "a1", IfTaken: workflow.Refuse})
+	r.deadOf(workflow.Exists)
+	for _, choice := range []workflow.IfTaken{workflow.Replace, workflow.Replace, workflow.Follow} {
+		queueDo(r, chores.Add, textJob{ID: "a1", IfTaken: choice})
+	}
+	r.Advance(time.Hour)
+	r.counts(1, 1, 0)
+	queueTell(r, errandEnds.WriteMethod, "a1", "well")
+	r.counts(0, 1, 0)
+	if total := r.boss().Total; total != 5 {
+		t.Errorf("%d runs have begun, want 5", total)
+	}
+	if id := do(t, r, chores.Add, "{acme}:mail", textJob{}); grains.Tenant(id) != "acme" {
+		t.Errorf("the run has the key %s", id)
+	}
+}
+
+func TestQueueRefusesARepetitionThatWouldGetNoDone(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, forWorkers(workflow.Limits{}))
+	queueDo(r, assign, textJob{ID: "j"})
+	queueDo(r, assign, textJob{ID: "j"})
+	_, err := chores.Add.Call(t.Context(), r.As(grains.Caller{Kind: "Boss", Key: "other"}), "main", textJob{ID: "j", Reply: "Hear"})
+	if !errors.Is(err, workflow.Taken) {
+		t.Errorf("the second sender got %v", err)
+	}
+}
+
+func TestDeadlineCancelsTheRunOfAJob(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+	queueDo(r, chores.Add, textJob{ID: "j", Deadline: r.Now().Add(time.Hour)})
+	r.Advance(time.Hour)
+	r.runIs(errand, "j", workflow.Stopped, "")
+	r.deadOf(workflow.TimedOut)
+}
+
+func TestRunEndsAJobThatHasBegun(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		var running atomic.Int64
+		queue := chores.Kind(workflow.Limits{Retries: workflow.Retries{Timeout: time.Hour}}, func(a *workflow.Attempt, request string) (string, error) {
+			running.Add(1)
+			defer running.Add(-1)
+			if request != "fails" {
+				<-a.Done()
+				time.Sleep(3 * time.Second)
+			}
+			return "", io.ErrUnexpectedEOF
+		})
+		n.deploy(queue, manager.Kind(func(w *workflow.Run, request string) (string, error) {
+			return chores.Do(w, "main", textJob{Request: request, Interruptible: true, Deadline: w.Now().Add(20 * time.Second)})
+		}))
+		for key, want := range map[string]error{"fails": workflow.Canceled, "hangs": workflow.Canceled, "expires": workflow.TimedOut} {
+			do(t, n, manager.Start, key, key)
+			n.Settle()
+			if key != "expires" {
+				do(t, n, manager.Cancel, key, "")
+			}
+			if _, err := manager.Wait(t.Context(), n, key); !errors.Is(err, want) || running.Load() != 0 {
+				t.Errorf("%s: the run has ended with %v, while %d attempts are running", key, err, running.Load())
+			}
+		}
+	})
+}
